@@ -383,7 +383,7 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
         arrived: Arrived,
         reassembly: &mut ReassemblyBuffer,
     ) -> Option<Self> {
-        let Arrived { id, first_id, from, flags, body, is_here, announced_type, .. } = arrived;
+        let Arrived { id, first_id, from, flags, body, is_local, announced_type, .. } = arrived;
         let announced_type = announced_type.as_deref();
         let mut value = None;
         let mut decode = |body: &[u8]| {
@@ -395,7 +395,7 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
                 let decoded = catch(|| reassembly.join(&pieces, decode));
                 let whole =
                     || ReturnParts::Whole(Body::Single { flags, pieces, meta: meta.clone() });
-                let return_parts = if is_here { whole() } else { ReturnParts::Nothing };
+                let return_parts = if is_local { whole() } else { ReturnParts::Nothing };
                 (decoded, meta, return_parts)
             }
             JobBody::Value(mut queue) => {
@@ -557,7 +557,7 @@ impl IntoFuture for Done {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             match self.report {
-                Some((report, shared)) => shared.inbox.has_counted(self.id, report).await,
+                Some((report, shared)) => shared.inbox.wait_for_verdict(self.id, report).await,
                 None => false,
             }
         })

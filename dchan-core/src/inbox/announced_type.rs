@@ -1,5 +1,9 @@
 //! The receiver's half of schema evolution: decodes messages using the types that sending nodes announce, or checks
 //! those types against the receiver's own (protocol rule 10).
+//!
+//! A *schema* describes the sender's type, so that a message can be converted to the receiver's. An older node sends a
+//! *trace* instead: the serde calls of one message, which only show whether the types differ. A type *fits* if postcard
+//! alone decodes its messages correctly. Its fields are *renamed* if they match only by their position.
 
 use std::{
     any::TypeId,
@@ -32,20 +36,23 @@ use crate::{
 /// The maximum size, in bytes, of all traces in this process that wait for their messages to be taken. A peer can open
 /// many lanes, so a limit is needed. Beyond it, messages of further types are refused.
 const MAX_PENDING_TRACE_BYTES: usize = 4 << 20;
-static WAITING: AtomicUsize = AtomicUsize::new(0);
+static PENDING_TRACE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum size, in bytes, of all descriptions of type differences in this process. There may be many lanes, and a
 /// peer may have chosen the names. Beyond it, a description is dropped once the types are compared.
 const MAX_DIFFERENCE_BYTES: usize = 1 << 20;
-static DIFFERENCES: AtomicUsize = AtomicUsize::new(0);
+static DIFFERENCE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum size, in bytes, of all schemas in this process. Beyond it, messages of newly announced types are
 /// refused.
 const MAX_TOTAL_SCHEMA_BYTES: usize = 64 << 20;
-static SCHEMAS: AtomicUsize = AtomicUsize::new(0);
+static SCHEMA_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum length, in characters, of the explanation of why a message cannot be read.
 const MAX_REASON_CHARS: usize = 400;
+
+/// Stands for the receiver's type where all messages are decoded as the same one: see [`ReceivedType::decode_as`].
+const ONLY_TYPE: u64 = 0;
 
 /// Why a message is read without its schema, or refused.
 const NO_SCHEMA: &str = "its sender has not described its type, as nodes of version 0.3 describe only 8 types to a receiver";
@@ -56,9 +63,10 @@ static LOG: LogLimit = LogLimit::new(10, Duration::from_secs(60));
 /// The types that were announced in one lane.
 #[derive(Default)]
 pub(super) struct AnnouncedTypes {
+    /// The types by their numbers in the lane. The type with the number 1 comes first.
     known: Vec<Arc<AnnouncedType>>,
     /// The type of the next message.
-    now: Option<Arc<AnnouncedType>>,
+    current: Option<Arc<AnnouncedType>>,
 }
 
 /// A message type that a sending node has announced, by a schema or by a trace.
@@ -72,9 +80,9 @@ pub(crate) struct AnnouncedType {
 enum DescribedBy {
     Trace(TracedType),
     Schema(SchemaType),
-    /// By each message itself.
+    /// Each message begins with its own schema.
     Message(LastType),
-    /// Not at all, though its sender has described others by their schemas.
+    /// The type was not described, although its sender has described other types by their schemas.
     Nothing,
 }
 
@@ -87,29 +95,37 @@ struct SchemaType {
     is_dropped: AtomicBool,
 }
 
-/// The type of the last message that brought its schema: most jobs of a queue bring the same.
+/// Caches the schema of the last message that began with one, because most jobs of a queue have the same schema.
 #[derive(Default)]
-struct LastType(Mutex<Option<Arc<(InlineSchema, SchemaMemory)>>>);
+struct LastType(Mutex<Option<Arc<CachedSchema>>>);
+
+/// A schema that a message began with.
+struct CachedSchema {
+    schema: InlineSchema,
+    _memory: SchemaMemory,
+}
 
 /// A type that is known by the trace of one message.
 struct TracedType {
-    /// The number of that message.
-    of: u64,
-    /// Removed once the types are compared.
+    /// The number of that message in its lane.
+    number: u64,
+    /// Removed once the types are compared. `None` from the start if too many traces were pending.
     trace: Mutex<Option<Counted>>,
     /// Whether the type fits that of the receiver, once the two are compared.
     compared: OnceLock<Compared>,
 }
 
-/// How much memory a schema takes, as a part of [`SCHEMAS`] until it is dropped.
+/// How much memory a schema takes, as a part of [`SCHEMA_BYTES`] until it is dropped.
 #[derive(Default)]
 struct SchemaMemory(AtomicUsize);
 
+/// The result of comparing a trace with the receiver's type. A description is `None` if it would have exceeded
+/// [`MAX_DIFFERENCE_BYTES`].
 enum Compared {
     Fits,
-    /// The types differ in names only. Says in which, unless there are too many such texts.
+    /// The types differ only in the names that the description lists.
     Renamed(Option<Counted>),
-    /// Says how the types differ, unless there are too many such texts.
+    /// The types differ in the described way.
     Differs(Option<Counted>),
 }
 
@@ -120,72 +136,89 @@ struct Counted {
 }
 
 impl AnnouncedTypes {
-    /// Handles an announcement, which holds until the next one of the lane. `tell` creates the type from its trace, if
+    /// Handles an announcement, which holds until the next one of the lane. `create` makes the type from its trace, if
     /// the announcement has one. Otherwise its number refers to a type that was announced before, or to none.
     pub(super) fn on_announced(
         &mut self,
         message_type: &MessageType,
-        tell: impl FnOnce(&[u8]) -> AnnouncedType,
+        create: impl FnOnce(&[u8]) -> AnnouncedType,
     ) {
-        let at = usize::from(message_type.number.wrapping_sub(1));
-        if !message_type.trace.is_empty()
-            && at <= self.known.len()
-            && message_type.number <= MessageType::MAX_TYPES
-        {
-            self.known.truncate(at);
-            self.known.push(Arc::new(tell(&message_type.trace)));
+        // The number 0 stands for no type. It wraps around to an index that `known` never reaches.
+        let index = usize::from(message_type.number.wrapping_sub(1));
+
+        let is_in_turn = index <= self.known.len() && message_type.number <= MessageType::MAX_TYPES;
+        if !message_type.trace.is_empty() && is_in_turn {
+            self.known.truncate(index);
+            self.known.push(Arc::new(create(&message_type.trace)));
         }
-        let undescribed = || {
-            let other = self.known.first().filter(|known| known.has_schema())?;
-            Some(AnnouncedType::described_by(&other.namespace, other.from, DescribedBy::Nothing))
+
+        self.current = match self.known.get(index) {
+            Some(known) => Some(known.clone()),
+            None => self.undescribed(),
         };
-        self.now = self.known.get(at).cloned().or_else(|| undescribed().map(Arc::new));
     }
 
-    /// As [`on_announced`](Self::on_announced), for a type with a schema. `tell` creates a type that is described in the
-    /// given way.
+    /// Creates the type of messages that were not described, if the lane uses schemas. Decoding them is then logged or
+    /// refused, with the reason [`NO_SCHEMA`].
+    fn undescribed(&self) -> Option<Arc<AnnouncedType>> {
+        let first = self.known.first().filter(|known| known.has_schema())?;
+        let undescribed =
+            AnnouncedType::described_by(&first.namespace, first.from, DescribedBy::Nothing);
+        Some(Arc::new(undescribed))
+    }
+
+    /// As [`on_announced`](Self::on_announced), for a type with a schema. `create` makes a new type, and gets the
+    /// argument `has_schema` of [`AnnouncedType::with_schema`].
     pub(super) fn on_schema(
         &mut self,
         announced: &TypeSchema,
-        tell: impl FnOnce(bool) -> AnnouncedType,
+        create: impl FnOnce(bool) -> AnnouncedType,
     ) {
-        let Some(at) = usize::from(announced.number).checked_sub(1) else {
-            self.now = Some(Arc::new(tell(false)));
+        let Some(index) = usize::from(announced.number).checked_sub(1) else {
+            // The number 0 means that each message begins with its schema.
+            self.current = Some(Arc::new(create(false)));
             return;
         };
-        let known = self.known.get(at).filter(|known| known.has_schema()).cloned();
-        let now = known.unwrap_or_else(|| Arc::new(tell(true)));
-        if at == self.known.len() && announced.number <= MessageType::MAX_TYPES {
-            self.known.push(now.clone());
+
+        let current = match self.known.get(index) {
+            Some(known) if known.has_schema() => known.clone(),
+            _ => Arc::new(create(true)),
+        };
+        if index == self.known.len() && announced.number <= MessageType::MAX_TYPES {
+            self.known.push(current.clone());
         }
-        // A number that is out of turn has an empty schema, by which no message can be read.
-        if self.known.get(at).is_some_and(|known| Arc::ptr_eq(known, &now))
-            && let DescribedBy::Schema(schema) = &now.described
-        {
+
+        // A type whose number is out of turn is not kept. Its schema stays empty, so that no message can be read by it.
+        let is_kept = self.known.get(index).is_some_and(|known| Arc::ptr_eq(known, &current));
+        if is_kept && let DescribedBy::Schema(schema) = &current.described {
             schema.extend(&announced.news, MAX_TOTAL_SCHEMA_BYTES);
         }
-        self.now = Some(now);
+        self.current = Some(current);
     }
 
     /// The type that was announced for the next message. `None` if there is none, or if it is known to fit.
     pub(super) fn unverified(&self) -> Option<Arc<AnnouncedType>> {
-        self.now.as_ref().filter(|announced_type| !announced_type.fits()).cloned()
+        self.current.as_ref().filter(|announced_type| !announced_type.fits()).cloned()
     }
 }
 
 impl AnnouncedType {
-    /// Creates the type of message number `of`, which `trace` was made from, and of those that follow.
-    pub(super) fn new(namespace: &Namespace, from: NodeId, of: u64, trace: &[u8]) -> Self {
-        let trace = Mutex::new(Counted::keep(trace, &WAITING, MAX_PENDING_TRACE_BYTES));
-        let described = DescribedBy::Trace(TracedType { of, trace, compared: OnceLock::new() });
-        Self::described_by(namespace, from, described)
+    /// Creates the type of message `number`, which `trace` was made from, and of the messages that follow.
+    pub(super) fn new(namespace: &Namespace, from: NodeId, number: u64, trace: &[u8]) -> Self {
+        let trace = Counted::keep(trace, &PENDING_TRACE_BYTES, MAX_PENDING_TRACE_BYTES);
+        let traced = TracedType { number, trace: Mutex::new(trace), compared: OnceLock::new() };
+        Self::described_by(namespace, from, DescribedBy::Trace(traced))
     }
 
-    /// Creates a type that is described by a schema, of which nothing is known so far, or by each message itself.
+    /// Creates a type whose messages are decoded by a schema. With `has_schema`, the lane announces that schema, which
+    /// is still empty. Without it, each message begins with its own schema.
     pub(crate) fn with_schema(namespace: &Namespace, from: NodeId, has_schema: bool) -> Self {
-        let schema = || DescribedBy::Schema(SchemaType::default());
-        let message = || DescribedBy::Message(LastType::default());
-        Self::described_by(namespace, from, if has_schema { schema() } else { message() })
+        let described = if has_schema {
+            DescribedBy::Schema(SchemaType::default())
+        } else {
+            DescribedBy::Message(LastType::default())
+        };
+        Self::described_by(namespace, from, described)
     }
 
     fn described_by(namespace: &Namespace, from: NodeId, described: DescribedBy) -> Self {
@@ -224,7 +257,8 @@ impl AnnouncedType {
         if let DescribedBy::Trace(traced) = &self.described {
             traced.compare(slot, number, message);
         }
-        let renamed = self.read(slot, message, 0, matching.allowed())?;
+
+        let renamed = self.read(slot, message, ONLY_TYPE, matching.allowed())?;
         report_renamed(renamed, &self.namespace, self.from, matching);
         Ok(())
     }
@@ -237,7 +271,7 @@ impl AnnouncedType {
         matching: &FieldMatching,
     ) -> Result<T, DecodeError> {
         let mut answer = None;
-        let renamed = self.read(&mut answer, message, number_of::<T>(), matching.allowed())?;
+        let renamed = self.read(&mut answer, message, type_number::<T>(), matching.allowed())?;
         report_renamed(renamed, service, self.from, matching);
         answer.ok_or(DecodeError::Value)
     }
@@ -248,11 +282,12 @@ impl AnnouncedType {
         message: &[u8],
     ) -> Option<T> {
         let mut envelope = None;
-        self.read(&mut envelope, message, number_of::<T>(), Matching::Name).ok()?;
+        self.read(&mut envelope, message, type_number::<T>(), Matching::Name).ok()?;
         envelope
     }
 
-    /// Decodes a message. `receiver`: see [`ReceivedType::decode_as`].
+    /// Decodes a message into `slot`. Returns a description of the renamed fields, if there are any. `receiver`
+    /// identifies the type of `slot`: see [`ReceivedType::decode_as`].
     fn read(
         &self,
         slot: &mut dyn DecodeSlot,
@@ -268,10 +303,18 @@ impl AnnouncedType {
             DescribedBy::Trace(traced) => traced.renamed()?,
             DescribedBy::Nothing => Some(NO_SCHEMA.into()),
         };
-        match renamed {
-            Some(why) if matching == Matching::Name => Err(DecodeError::Type(why)),
-            renamed if slot.decode_plain(message) => Ok(renamed),
-            _ => Err(DecodeError::Value),
+
+        // Without a schema, only postcard can decode the message, and postcard matches all fields by position.
+        if matching == Matching::Name
+            && let Some(why) = renamed
+        {
+            return Err(DecodeError::Type(why));
+        }
+        let is_decoded = slot.decode_plain(message);
+        if is_decoded {
+            Ok(renamed)
+        } else {
+            Err(DecodeError::Value)
         }
     }
 
@@ -281,11 +324,13 @@ impl AnnouncedType {
         let DescribedBy::Trace(traced) = &self.described else {
             return false;
         };
+
         let was_compared = traced.compared.get().is_some();
         traced.compare(&None::<T>, number, message);
         let Err(why) = traced.renamed() else {
             return false;
         };
+
         if !was_compared {
             log_difference(&self.namespace, self.from, &why);
         }
@@ -293,28 +338,35 @@ impl AnnouncedType {
     }
 }
 
-/// A number that stands for a type.
-fn number_of<T: 'static>() -> u64 {
+/// Returns a number that identifies the type `T` within this process.
+fn type_number<T: 'static>() -> u64 {
     let mut hasher = DefaultHasher::new();
     TypeId::of::<T>().hash(&mut hasher);
     hasher.finish()
 }
 
 impl SchemaType {
-    /// Adds `news` to the schema. Drops the schema if all together have more than `most` bytes then.
-    fn extend(&self, news: &[u8], most: usize) {
+    /// Adds `news` to the schema. Drops the schema if all schemas of this process then have more than `max` bytes.
+    fn extend(&self, news: &[u8], max: usize) {
         if news.is_empty() || self.is_dropped.load(Ordering::Relaxed) {
             return;
         }
+
         // An unsound schema is empty from then on, so that no message can be read by it.
-        let grown = self.received.announce(news).unwrap_or_default();
-        if grown > 0 && !self.memory.add(grown, most) {
+        let added_bytes = self.received.announce(news).unwrap_or_default();
+        if added_bytes == 0 {
+            return;
+        }
+
+        let is_within_limit = self.memory.add(added_bytes, max);
+        if !is_within_limit {
             self.is_dropped.store(true, Ordering::Relaxed);
             self.received.clear();
             self.memory.release();
         }
     }
 
+    /// Decodes a message by this schema, as [`ReceivedType::decode_as`].
     fn decode(
         &self,
         slot: &mut dyn DecodeSlot,
@@ -329,6 +381,7 @@ impl SchemaType {
             );
             return Err(DecodeError::Type(why));
         }
+
         Ok(slot.decode_as(&self.received, message, receiver, matching)?)
     }
 }
@@ -343,21 +396,25 @@ impl LastType {
         matching: Matching,
     ) -> Result<Option<String>, Misfit> {
         let (announced, message) = split_described(message)?;
-        let last = self.0.lock().clone().filter(|last| *last.0.announced == *announced);
-        let described = match last {
+
+        let last = self.0.lock().clone();
+        let cached = match last.filter(|last| *last.schema.announced == *announced) {
             Some(last) => last,
-            None => self.keep(InlineSchema::new(announced)?),
+            None => self.replace(InlineSchema::new(announced)?),
         };
-        slot.decode_as(&described.0.received, message, receiver, matching)
+
+        slot.decode_as(&cached.schema.received, message, receiver, matching)
     }
 
-    /// Caches a type instead of the previous one, unless the schemas of this process would exceed their limit.
-    fn keep(&self, described: InlineSchema) -> Arc<(InlineSchema, SchemaMemory)> {
+    /// Caches a schema instead of the previous one, and returns it. If the schemas of this process would exceed their
+    /// limit, the cache is left empty, and the schema serves only one message.
+    fn replace(&self, schema: InlineSchema) -> Arc<CachedSchema> {
         let memory = SchemaMemory::default();
-        let has_room = memory.add(described.memory(), MAX_TOTAL_SCHEMA_BYTES);
-        let new = Arc::new((described, memory));
-        *self.0.lock() = has_room.then(|| new.clone());
-        new
+        let is_within_limit = memory.add(schema.memory(), MAX_TOTAL_SCHEMA_BYTES);
+        let cached = Arc::new(CachedSchema { schema, _memory: memory });
+
+        *self.0.lock() = if is_within_limit { Some(cached.clone()) } else { None };
+        cached
     }
 }
 
@@ -377,7 +434,8 @@ pub(crate) fn report_renamed(
     if let Some(why) = renamed
         && let Some(held) = matching.on_position(namespace, peer, &why)
     {
-        let (why, suppressed) = (DecodeError::Type(why), held.lines());
+        let why = DecodeError::Type(why);
+        let suppressed = held.lines();
         warn!(%peer, %namespace, why = %ErrorChain(&why), suppressed, "sender and receiver have other names in their types");
     }
 }
@@ -391,40 +449,52 @@ impl fmt::Debug for AnnouncedType {
 }
 
 impl TracedType {
-    /// Compares the type with `T`, unless that was done before. `message`: the encoding of message `number`. The first
-    /// call needs the message that the trace was made from: if it is another one, the type counts as fitting.
+    /// Compares the type with that of `slot`, unless that was done before. `message` is the encoding of message
+    /// `number`.
     fn compare(&self, slot: &dyn DecodeSlot, number: u64, message: &[u8]) {
         self.compared.get_or_init(|| {
-            let text = |why: String| {
-                let why = ErrorChain(&DecodeError::Type(why)).to_string();
-                Counted::keep(why.as_bytes(), &DIFFERENCES, MAX_DIFFERENCE_BYTES)
-            };
             let Some(trace) = self.trace.lock().take() else {
-                return Compared::Differs(text("too many types wait to be compared".into()));
+                let why = "too many types wait to be compared";
+                return Compared::Differs(keep_description(why.into()));
             };
-            if number != self.of {
+            // Only the message that the trace was made from can be compared with it. Without that message, the type
+            // counts as fitting.
+            if number != self.number {
                 return Compared::Fits;
             }
+
             // If decoding panics here, it will panic again where that is handled.
             match catch_unwind(AssertUnwindSafe(|| slot.compare(&trace.bytes, message))) {
                 Ok(TypeMatch::Fits) | Err(_) => Compared::Fits,
-                Ok(TypeMatch::Renamed(why)) => Compared::Renamed(text(why)),
-                Ok(TypeMatch::Differs(why)) => Compared::Differs(text(why)),
+                Ok(TypeMatch::Renamed(why)) => Compared::Renamed(keep_description(why)),
+                Ok(TypeMatch::Differs(why)) => Compared::Differs(keep_description(why)),
             }
         });
     }
 
-    /// Says which names differ, if the comparison has found that. Fails if values would be decoded as others.
+    /// Returns which names differ, if the comparison has found only such differences. Fails if the types differ in
+    /// other ways, so that postcard would misread the values.
     fn renamed(&self) -> Result<Option<String>, DecodeError> {
-        let text = |why: &Option<Counted>| match why {
-            Some(why) => String::from_utf8_lossy(&why.bytes).into_owned(),
-            None => "too many types differ".into(),
-        };
         match self.compared.get() {
             Some(Compared::Fits) | None => Ok(None),
-            Some(Compared::Renamed(why)) => Ok(Some(text(why))),
-            Some(Compared::Differs(why)) => Err(DecodeError::Type(text(why))),
+            Some(Compared::Renamed(why)) => Ok(Some(description_text(why.as_ref()))),
+            Some(Compared::Differs(why)) => Err(DecodeError::Type(description_text(why.as_ref()))),
         }
+    }
+}
+
+/// Stores the description of how two types differ, as the log would show it. `None` if all descriptions together would
+/// be too large.
+fn keep_description(why: String) -> Option<Counted> {
+    let text = ErrorChain(&DecodeError::Type(why)).to_string();
+    Counted::keep(text.as_bytes(), &DIFFERENCE_BYTES, MAX_DIFFERENCE_BYTES)
+}
+
+/// Returns the text of a [stored](keep_description) description, or a substitute if it could not be stored.
+fn description_text(description: Option<&Counted>) -> String {
+    match description {
+        Some(description) => String::from_utf8_lossy(&description.bytes).into_owned(),
+        None => "too many types differ".into(),
     }
 }
 
@@ -437,23 +507,29 @@ pub(crate) fn log_difference(namespace: &Namespace, peer: NodeId, why: &DecodeEr
 }
 
 impl Counted {
-    /// Copies `bytes`, unless `total` would be above `most` then.
-    fn keep(bytes: &[u8], total: &'static AtomicUsize, most: usize) -> Option<Self> {
+    /// Copies `bytes`, unless `total` would be above `max` then.
+    fn keep(bytes: &[u8], total: &'static AtomicUsize, max: usize) -> Option<Self> {
         let before = total.fetch_add(bytes.len(), Ordering::Relaxed);
         let kept = Self { bytes: bytes.into(), total };
-        (before + bytes.len() <= most).then_some(kept)
+
+        // If `kept` is dropped here, that subtracts its bytes from the total again.
+        if before + bytes.len() <= max { Some(kept) } else { None }
     }
 }
 
 impl SchemaMemory {
-    /// Adds bytes. Returns whether all schemas together have at most `most`.
-    fn add(&self, bytes: usize, most: usize) -> bool {
+    /// Counts more bytes for this schema, even beyond the limit. Returns whether all schemas together have at most
+    /// `max`.
+    fn add(&self, bytes: usize, max: usize) -> bool {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        SCHEMAS.fetch_add(bytes, Ordering::Relaxed) + bytes <= most
+        let before = SCHEMA_BYTES.fetch_add(bytes, Ordering::Relaxed);
+        before + bytes <= max
     }
 
+    /// Subtracts all bytes of this schema from the total.
     fn release(&self) {
-        SCHEMAS.fetch_sub(self.0.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        let bytes = self.0.swap(0, Ordering::Relaxed);
+        SCHEMA_BYTES.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 

@@ -1,4 +1,7 @@
 //! The mutable state of an inbox, which its lock guards.
+//!
+//! A lane is opened in `lanes`, and gets its credit in `credit`. Its messages are stored in `arrive`, and leave through
+//! `take`, or through `work` if the receiver is a worker. `close` hands back the messages that are left.
 
 mod activity;
 mod arrive;
@@ -33,39 +36,44 @@ pub(crate) struct Core {
     /// The inbox that this is the state of.
     inbox: Weak<Inbox>,
     window: Window,
-    /// A sorted vector, as there are few in general.
+    /// A sorted vector, because there are usually few lanes.
     lanes: LiteMap<SlotId, InLane>,
+    /// The batches of all lanes that wait for the receiver, in the order of their arrival.
     queue: VecDeque<Batch>,
     /// An empty queue of values, for the next message of a sender in this process.
     spare: Option<Box<dyn ErasedQueue>>,
     current: Option<CurrentBatch>,
-    /// How many messages of the receiver's batch were counted as taken when the inbox handed everything back. That may
-    /// happen again before the receiver notices: the first number counts.
-    counted: Option<u64>,
+    /// How many messages of the receiver's batch were settled when the inbox handed the others back. The receiver must
+    /// return exactly these to the application. A second hand-back finds no current batch, and leaves this number.
+    settled_at_hand_back: Option<u64>,
     state: State,
-    /// The largest message, without entries of its sending node.
+    /// The size limit of a message in bytes, without the header entries that its sending node adds.
     max_message: u64,
+
     /// Whether lost sending nodes are reported to the receiver.
     report_lost: bool,
     /// Lost nodes that have not been reported to the receiver yet.
     lost: VecDeque<NodeId>,
     senders: done::Senders,
-    /// Lanes with taken messages whose report is [scheduled](Self::ack_soon).
+
+    /// Lanes whose acknowledgement is [scheduled](Self::ack_soon).
     pending_acks: Vec<SlotId>,
     /// [`Inbox::flush_acks`] will be called with a heartbeat.
     flush_scheduled: bool,
+
     /// Notifications to be sent once the lock is free.
     effects: Vec<Effect>,
     /// A thread is sending notifications. Other threads leave theirs to it, so that they keep their order.
     running_effects: bool,
-    /// Wakes the receiver, which waits as it has found nothing.
-    waiting: Option<Waker>,
-    /// To be called once the lock is free.
-    woken: Option<Waker>,
+    /// The waker of the receiver, while that waits because it has found nothing.
+    waker: Option<Waker>,
+    /// The waker of the receiver, if it must be woken once the lock is free.
+    due_waker: Option<Waker>,
+
     /// The receiver is a worker: see [`work`].
     is_worker: bool,
-    /// The number of jobs that the worker held in excess of its slots when they were last distributed.
-    excess: u64,
+    /// The number of jobs that the worker held in excess of its slots when credit was last distributed.
+    last_excess: u64,
     /// Broadcasts do not wait for this receiver.
     may_miss: bool,
     /// The worker is draining: it finishes its current jobs, and takes no new ones.
@@ -76,8 +84,8 @@ pub(crate) struct Core {
     stopping_jobs: u64,
     uncounted: work::Uncounted,
     activity: activity::Activity,
-    /// Remembers the outcomes of jobs that queues keep.
-    memory: Option<work::Memory>,
+    /// Remembers the outcomes of jobs that durable queues store. `None` for plain receivers and node services.
+    history: Option<work::OutcomeHistory>,
 }
 
 /// The receiving end of a lane.
@@ -86,8 +94,8 @@ struct InLane {
     inbound: Inbound,
     /// No more messages arrive: the sending node has sent `Fin`, or is lost.
     ended: bool,
-    /// The sending node may ask how the lane ended.
-    wants_end: bool,
+    /// The sending node may ask how the lane ended, so it gets `Closed` when the lane is removed.
+    expects_closed: bool,
     work: work::Work,
     types: AnnouncedTypes,
 }
@@ -96,16 +104,23 @@ struct InLane {
 struct CurrentBatch {
     slot: SlotId,
     /// The messages of the batch that are settled.
-    accounted: Volume,
+    settled: Volume,
     /// All messages of the batch.
-    all: Volume,
+    total: Volume,
+}
+
+impl CurrentBatch {
+    /// Whether the receiver is still in the middle of the batch.
+    fn has_unsettled(&self) -> bool {
+        self.settled.messages < self.total.messages
+    }
 }
 
 /// Whether messages may arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Open,
-    /// No new lanes and messages. Those that were sent before still arrive.
+    /// No new lanes are accepted, and the senders were asked to stop. Messages that were sent before still arrive.
     Closing,
     /// Nothing more arrives, and nothing is left.
     Closed,
@@ -116,6 +131,7 @@ pub(crate) enum State {
 /// The next item for the receiver.
 pub(crate) enum Next {
     Batch(Batch),
+    /// This sending node is gone without having finished its lanes.
     Lost(NodeId),
     Empty,
     Closed,
@@ -138,8 +154,13 @@ pub(crate) enum Effect {
     Settled(Arc<dyn LocalSender>, Ledger),
     Report(Arc<dyn Upstream>, Epoch, Report),
     NotFound(Arc<dyn Upstream>, Epoch, LaneId),
-    /// Its sender gets the value back if the job was not finished.
-    Job(Arc<dyn LocalSender>, u64, Option<NackReason>, Option<Body>),
+    JobSettled {
+        sender: Arc<dyn LocalSender>,
+        number: u64,
+        nack: Option<NackReason>,
+        /// The message, which its sender gets back if the job was not finished.
+        value: Option<Body>,
+    },
 }
 
 impl Effect {
@@ -160,7 +181,9 @@ impl Effect {
             Self::Settled(sender, ledger) => sender.settled(ledger),
             Self::Report(upstream, epoch, report) => upstream.report(epoch, report),
             Self::NotFound(upstream, epoch, lane) => upstream.not_found(epoch, lane),
-            Self::Job(sender, number, nack, value) => sender.job_settled(number, nack, value),
+            Self::JobSettled { sender, number, nack, value } => {
+                sender.job_settled(number, nack, value);
+            }
         }
     }
 }
@@ -187,7 +210,7 @@ impl Core {
             queue: VecDeque::new(),
             spare: None,
             current: None,
-            counted: None,
+            settled_at_hand_back: None,
             state: State::Open,
             max_message,
             report_lost,
@@ -197,17 +220,17 @@ impl Core {
             flush_scheduled: false,
             effects: Vec::new(),
             running_effects: false,
-            waiting: None,
-            woken: None,
+            waker: None,
+            due_waker: None,
             is_worker: false,
-            excess: 0,
+            last_excess: 0,
             may_miss: false,
             takes_no_jobs: false,
             answers_calls: false,
             stopping_jobs: 0,
             uncounted: work::Uncounted::default(),
             activity: activity::Activity::default(),
-            memory: None,
+            history: None,
         }
     }
 
@@ -221,7 +244,7 @@ impl Core {
     pub(crate) fn work(&mut self, capacity: Volume) {
         let largest = with_node_entries(self.max_message);
         self.window = Window::new(capacity).largest(largest).lends_places();
-        self.activity.note_times(capacity.messages);
+        self.activity.track_start_times(capacity.messages);
         self.is_worker = true;
     }
 
@@ -244,65 +267,75 @@ impl Core {
         }
     }
 
-    /// Announces the kind of receiver to the sending node of a lane, if that node supports it. The lane must be
-    /// attached to connection `epoch`.
+    /// Announces the kind of receiver to the sending node of a lane, if that node supports it. Does nothing unless
+    /// the lane is attached to connection `epoch`.
     pub(crate) fn tell_kind(&mut self, slot: SlotId, epoch: Epoch) {
-        if let Some(InLane { source: Source::Remote { lane, upstream, .. }, inbound, .. }) =
-            self.lanes.get(&slot)
-            && inbound.is_attached(epoch)
+        if let Some(lane) = self.lanes.get(&slot)
+            && let Source::Remote { lane: id, upstream, .. } = &lane.source
+            && lane.inbound.is_attached(epoch)
         {
-            self.effects.push(Effect::Kind(upstream.clone(), epoch, *lane, self.kind()));
+            self.effects.push(Effect::Kind(upstream.clone(), epoch, *id, self.kind()));
         }
     }
 
     /// Whether a sender must be notified or the receiver woken.
     #[inline]
     pub(crate) fn has_effects(&self) -> bool {
-        !self.effects.is_empty() || self.woken.is_some()
+        !self.effects.is_empty() || self.due_waker.is_some()
     }
 
-    /// Returns the notifications that the caller must send, after which it calls this with `again`, until there are
-    /// none. Empty if another thread is sending them.
-    pub(crate) fn take_effects(&mut self, again: bool) -> Vec<Effect> {
-        if self.running_effects && !again {
+    /// Removes the effects that the caller must run. Returns none if another thread is running effects, because that
+    /// thread will run these too.
+    ///
+    /// A caller that gets effects is the running thread from then on. It must call this again with `is_running_thread`,
+    /// until it gets none.
+    pub(crate) fn take_effects(&mut self, is_running_thread: bool) -> Vec<Effect> {
+        if self.running_effects && !is_running_thread {
             return Vec::new();
         }
+
         self.running_effects = !self.effects.is_empty();
         std::mem::take(&mut self.effects)
     }
 
-    /// Registers the waker of the receiver. Returns the one that it replaces, to be dropped without the lock.
+    /// Registers the waker of the receiver. Returns the waker that it replaces, to be dropped without the lock.
     #[must_use]
-    pub(crate) fn wait(&mut self, waker: &Waker) -> Option<Waker> {
-        match &self.waiting {
+    pub(crate) fn register_waker(&mut self, waker: &Waker) -> Option<Waker> {
+        match &self.waker {
             Some(known) if known.will_wake(waker) => None,
-            _ => self.waiting.replace(waker.clone()),
+            _ => self.waker.replace(waker.clone()),
         }
     }
 
-    /// Schedules the waker of the receiver: it is called once the lock is free.
+    /// Has the receiver woken once the lock is free, if it is waiting.
     #[inline]
     fn wake(&mut self) {
-        if self.waiting.is_some() {
-            self.woken = self.waiting.take();
+        if self.waker.is_some() {
+            self.due_waker = self.waker.take();
         }
     }
 
-    /// Removes the scheduled waker of the receiver, which the caller calls once the lock is free.
-    pub(crate) fn take_woken(&mut self) -> Option<Waker> {
-        self.woken.take()
+    /// Removes the waker that the caller must wake once the lock is free.
+    pub(crate) fn take_due_waker(&mut self) -> Option<Waker> {
+        self.due_waker.take()
     }
 
-    /// Whether fewer messages are here than the receiver may have.
+    /// Whether the buffered messages are below the capacity, both in number and in bytes. The current batch counts in
+    /// full.
     pub(crate) fn has_room(&self) -> bool {
         self.queued(Volume::default()).is_within(self.window.capacity())
     }
 
-    /// The messages that are not taken. `progress`: how far the receiver is in its current batch.
+    /// The messages that are not taken. `progress` says how far the receiver is in its current batch.
     pub(crate) fn queued(&self, progress: Volume) -> Volume {
-        let batches = self.queue.iter().map(|batch| Volume::new(batch.count, batch.bytes));
-        let left = self.current.as_ref().map(|current| current.all.saturating_sub(progress));
-        batches.chain(left).fold(Volume::default(), |sum, volume| sum + volume)
+        let mut queued = Volume::default();
+        for batch in &self.queue {
+            queued += Volume::new(batch.count, batch.bytes);
+        }
+        if let Some(current) = &self.current {
+            queued += current.total.saturating_sub(progress);
+        }
+        queued
     }
 
     /// Whether messages may still arrive.

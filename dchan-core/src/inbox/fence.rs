@@ -3,6 +3,9 @@
 //!
 //! A job passes the fence while it leaves its inbox, under the lock of that inbox. A new leader first raises the fence,
 //! and then looks into the inboxes. So it finds each job that has passed, and no other job of an earlier leader passes.
+//!
+//! The fence also remembers how the jobs ended, for a leader that asks later. A job is identified by its id and its
+//! *stamp*, which distinguishes one loan of the job from the others.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -20,18 +23,19 @@ use crate::{
 
 /// The number of outcomes that are remembered for the present leader, and as many for all earlier ones.
 const MAX_OUTCOMES: usize = 64 * 1024;
-/// The number of the newest of these whose reasons are kept whole.
+/// The reasons of this many of the newest outcomes are kept whole.
 const MAX_WHOLE_REASONS: usize = 4096;
 /// The number of bytes that is kept of an older reason.
 const SHORT_REASON_BYTES: usize = 64;
 
-/// The highest fence that this process has seen, and the outcomes of its fenced jobs. Locked after an inbox.
+/// The highest fence that this process has seen, and the outcomes of its fenced jobs.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
+    /// May be locked while an inbox is locked.
     state: Mutex<State>,
-    /// Locked before an inbox.
+    /// An inbox may be locked while this is locked.
     pub(crate) cancelled: watch::Sender<CancelledJobs>,
-    /// Notified when a job passes.
+    /// Notified when a job comes to the fence, and so may begin.
     pub(crate) passed: Notify,
 }
 
@@ -40,23 +44,29 @@ pub(crate) type CancelledJobs = BTreeSet<(JobId, u64)>;
 
 #[derive(Debug, Default)]
 struct State {
+    /// The highest fence that this process has seen, which is that of the present leader.
     highest: u64,
+    /// Counts the outcomes, to number them.
     next_number: u64,
+    /// The outcomes of the present leader's jobs.
     present: Outcomes,
-    /// No lane reports these any more, so the jobs of the present leader must not displace them.
+    /// The outcomes of earlier leaders' jobs. No lane reports these any more, so they are kept apart, where the jobs of
+    /// the present leader cannot displace them.
     earlier: Outcomes,
 }
 
-/// Oldest first.
+/// A bounded history of outcomes, oldest first.
 #[derive(Debug, Default)]
 struct Outcomes(VecDeque<Remembered>);
 
+/// The outcome of one loan of a job.
 #[derive(Debug)]
 struct Remembered {
     id: JobId,
     stamp: u64,
     /// Orders the outcomes of all leaders by their time.
     number: u64,
+    /// Why the job was not done. `None` if it was.
     nack: Option<Box<NackReason>>,
 }
 
@@ -78,6 +88,7 @@ impl Fence {
         if to > state.highest {
             state.highest = to;
             observe(|| Step::Fenced { fence: to });
+
             for outcome in std::mem::take(&mut state.present).0 {
                 state.earlier.push(outcome);
             }
@@ -88,12 +99,15 @@ impl Fence {
     /// Raises the fence to that of a job, and returns whether the job may begin.
     pub(crate) fn pass(&self, job: FencedJob) -> bool {
         self.passed.notify_one();
-        self.raise(job.fence.get()) == job.fence.get()
+        let highest = self.raise(job.fence.get());
+        job.fence.get() == highest
     }
 
     /// Remembers the outcome of a job: done or, with `nack`, why not.
     pub(crate) fn remember(&self, job: FencedJob, nack: Option<&NackReason>) {
-        let (FencedJob { id, stamp, fence }, nack) = (job, nack.cloned().map(Box::new));
+        let FencedJob { id, stamp, fence } = job;
+        let nack = nack.cloned().map(Box::new);
+
         let mut state = self.state.lock();
         state.next_number += 1;
         let outcome = Remembered { id, stamp, number: state.next_number, nack };
@@ -104,25 +118,24 @@ impl Fence {
         }
     }
 
-    /// Returns the outcomes of those of these jobs that have ended here.
+    /// Returns the outcomes of the asked jobs that have ended here. `asked` has their ids and stamps.
     pub(crate) fn find(&self, asked: &BTreeSet<(JobId, u64)>) -> Vec<Ended> {
         let state = self.state.lock();
         state
             .all()
-            .filter(|it| asked.contains(&(it.id, it.stamp)))
+            .filter(|outcome| asked.contains(&(outcome.id, outcome.stamp)))
             .map(Remembered::ended)
             .collect()
     }
 
-    /// Returns the newest outcomes, oldest first.
-    pub(crate) fn newest(&self, most: usize) -> Vec<Ended> {
+    /// Returns the newest `max` outcomes, oldest first.
+    pub(crate) fn newest(&self, max: usize) -> Vec<Ended> {
         let state = self.state.lock();
         let mut all: Vec<_> = state.all().collect();
         all.sort_by_key(|outcome| outcome.number);
-        all[all.len().saturating_sub(most)..]
-            .iter()
-            .map(|outcome| outcome.ended())
-            .collect()
+
+        let first = all.len().saturating_sub(max);
+        all[first..].iter().map(|outcome| outcome.ended()).collect()
     }
 }
 
@@ -133,10 +146,13 @@ impl State {
 }
 
 impl Outcomes {
+    /// Appends an outcome, and evicts the oldest one if the history is full.
     fn push(&mut self, outcome: Remembered) {
         if self.0.len() == MAX_OUTCOMES {
             self.0.pop_front();
         }
+
+        // With the new outcome, one older outcome drops out of the newest `MAX_WHOLE_REASONS`.
         if let Some(aged) = self.0.len().checked_sub(MAX_WHOLE_REASONS) {
             self.0[aged].shorten_reason();
         }
@@ -149,6 +165,7 @@ impl Remembered {
         (self.id, self.stamp, self.nack.as_deref().cloned())
     }
 
+    /// Cuts the reason to at most [`SHORT_REASON_BYTES`], at a character boundary, and frees the rest of its memory.
     fn shorten_reason(&mut self) {
         use NackReason::{Failed, Later, Refused};
         if let Some(Failed(reason) | Refused(reason) | Later(reason, _)) = self.nack.as_deref_mut()

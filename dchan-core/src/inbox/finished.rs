@@ -25,8 +25,17 @@ pub(crate) struct FinishedJobs(Mutex<Finished>);
 
 #[derive(Debug, Default)]
 struct Finished {
-    done: VecDeque<(QueueKey, StampedJob)>,
-    failed: VecDeque<((QueueKey, StampedJob), NackReason)>,
+    /// Oldest first.
+    done: VecDeque<FinishedJob>,
+    /// Oldest first, each with the reason why it was not done.
+    failed: VecDeque<(FinishedJob, NackReason)>,
+}
+
+/// Identifies a job among those of all queues.
+#[derive(Debug)]
+struct FinishedJob {
+    queue: QueueKey,
+    job: StampedJob,
 }
 
 /// The hash of the name of a queue.
@@ -64,23 +73,27 @@ impl QueueKey {
 }
 
 impl FinishedJobs {
-    /// The part of this memory for the queue with that name.
+    /// The part of this history for the queue with that name.
     pub(crate) fn of_queue(self: &Arc<Self>, queue: &Namespace) -> QueueOutcomes {
         QueueOutcomes { all: self.clone(), queue: QueueKey::of(queue) }
     }
 
-    /// Those of these jobs that were finished here, and how.
+    /// Returns the asked jobs that were finished here, each with the reason if it was not done.
     pub(crate) fn find(&self, asked: &AskedJobs) -> Vec<(JobId, Option<NackReason>)> {
-        let is_asked = |(queue, job): &(QueueKey, StampedJob)| {
-            asked.queue.is_none_or(|asked| asked == *queue) && asked.has(*job)
-        };
         let finished = self.0.lock();
-        let failed = finished.failed.iter().filter(|(job, _)| is_asked(job));
-        // A job that has failed may have been done later.
-        let mut found: Vec<_> = failed.map(|((_, job), why)| (job.id, Some(why.clone()))).collect();
-        found.extend(
-            finished.done.iter().filter(|job| is_asked(job)).map(|(_, job)| (job.id, None)),
-        );
+        let mut found = Vec::new();
+
+        // Failures come first, because a job that has failed may have been done later.
+        for (failed, why) in &finished.failed {
+            if asked.includes(failed) {
+                found.push((failed.job.id, Some(why.clone())));
+            }
+        }
+        for done in &finished.done {
+            if asked.includes(done) {
+                found.push((done.job.id, None));
+            }
+        }
         found
     }
 }
@@ -88,15 +101,17 @@ impl FinishedJobs {
 impl QueueOutcomes {
     /// Remembers the outcome of a job: done or, with `nack`, why not.
     pub(crate) fn add(&self, job: StampedJob, nack: Option<NackReason>) {
-        let (mut finished, job) = (self.all.0.lock(), (self.queue, job));
+        let job = FinishedJob { queue: self.queue, job };
+        let mut finished = self.all.0.lock();
         match nack {
-            None => push(&mut finished.done, job, MAX_DONE_JOBS),
-            Some(why) => push(&mut finished.failed, (job, why), MAX_FAILED_JOBS),
+            None => push_bounded(&mut finished.done, job, MAX_DONE_JOBS),
+            Some(why) => push_bounded(&mut finished.failed, (job, why), MAX_FAILED_JOBS),
         }
     }
 }
 
 impl AskedJobs {
+    /// Asks for the jobs with these ids and stamps in `queue` or, without one, in any queue.
     pub(crate) fn new(queue: Option<&Namespace>, stamps: BTreeMap<JobId, Option<u64>>) -> Self {
         Self { queue: queue.map(QueueKey::of), stamps }
     }
@@ -106,16 +121,28 @@ impl AskedJobs {
         self.queue.is_none_or(|queue| queue == QueueKey::of(channel))
     }
 
-    /// Whether a job of the right queue is among them. A missing stamp matches any.
+    /// Whether `job` is asked for, provided that it is of the right queue. A missing stamp matches any stamp.
     pub(crate) fn has(&self, job: StampedJob) -> bool {
-        let stamp = self.stamps.get(&job.id);
-        stamp.is_some_and(|stamp| stamp.zip(job.stamp).is_none_or(|(asked, has)| asked == has))
+        let Some(&asked_stamp) = self.stamps.get(&job.id) else {
+            return false;
+        };
+
+        match (asked_stamp, job.stamp) {
+            (Some(asked), Some(found)) => asked == found,
+            _ => true,
+        }
+    }
+
+    /// Whether a finished job of any queue is asked for.
+    fn includes(&self, finished: &FinishedJob) -> bool {
+        self.queue.is_none_or(|queue| queue == finished.queue) && self.has(finished.job)
     }
 }
 
-fn push<T>(queue: &mut VecDeque<T>, new: T, most: usize) {
-    if queue.len() == most {
-        queue.pop_front();
+/// Appends an entry to a history of at most `max` entries, and evicts the oldest one if that is full.
+fn push_bounded<T>(history: &mut VecDeque<T>, entry: T, max: usize) {
+    if history.len() == max {
+        history.pop_front();
     }
-    queue.push_back(new);
+    history.push_back(entry);
 }

@@ -19,7 +19,8 @@ const TINY_FRAME_BYTES: usize = 1024;
 /// although frames that were read together share one.
 const MAX_FRAMES_IN_PLACE: usize = 128;
 
-/// Counts the medium-sized frames of a node that stay in their read buffers.
+/// Counts the medium-sized frames of a node that stay in their read buffers. Each such frame holds a clone of the
+/// `Arc`, so its reference count is the counter.
 #[derive(Debug, Default)]
 pub(crate) struct InPlace(Arc<()>);
 
@@ -28,19 +29,20 @@ impl InPlace {
     /// medium-sized frame stays in place if the inbox is empty (`caught_up`) and few others already do, because each
     /// keeps its whole read buffer alive.
     pub(super) fn keep_or_copy(&self, Records(bytes): Records, caught_up: bool) -> Records {
-        Records(match bytes.len() {
+        let kept = match bytes.len() {
             LARGE_FRAME_BYTES.. => bytes,
             // Two threads may exceed the limit by one, which does no harm.
             TINY_FRAME_BYTES.. if caught_up && self.count() < MAX_FRAMES_IN_PLACE => {
                 Bytes::from_owner(Counted { bytes, _count: self.0.clone() })
             }
             _ => Bytes::copy_from_slice(&bytes),
-        })
+        };
+        Records(kept)
     }
 
     /// Returns a chunk of a large message for storage. It stays in place if it is large, which usually holds for all
     /// chunks but the last, and is copied otherwise. Copying all chunks would not speed up large messages.
-    pub(super) fn put_piece(piece: Bytes) -> Bytes {
+    pub(super) fn keep_or_copy_chunk(piece: Bytes) -> Bytes {
         if piece.len() < LARGE_FRAME_BYTES {
             Bytes::copy_from_slice(&piece)
         } else {
@@ -54,7 +56,7 @@ impl InPlace {
     }
 }
 
-/// Bytes of a frame, which is counted until all of them are dropped.
+/// Owns the bytes of a frame that stays in place. The frame counts in [`InPlace`] until its last slice is dropped.
 struct Counted {
     bytes: Bytes,
     _count: Arc<()>,

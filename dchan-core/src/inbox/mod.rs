@@ -1,7 +1,14 @@
 //! The receive buffer of one receiver: the messages that have arrived but have not been taken yet.
 //!
-//! One lock guards the receiver's credit, its lanes and its messages. The receiver removes whole batches, and consumes
-//! them without the lock.
+//! One lock guards the receiver's credit, its lanes and its messages: see [`Core`]. The receiver removes a whole
+//! [`Batch`] at a time, and consumes it without the lock. It publishes its [`Progress`] in atomics, so that any thread
+//! can settle the messages that it has taken so far.
+//!
+//! - To *settle* a message is to count it in its lane as taken or as undecodable, which frees its buffer capacity. An
+//!   *acknowledgement* tells the sending node which messages are settled.
+//! - A *local* sender is one in this process. It keeps no copy of a message, so it must get back those that are not
+//!   taken. A sending node keeps its messages until they are acknowledged.
+//! - A `slot` of the type [`SlotId`] identifies a lane. It is unrelated to the slots of a worker, which hold jobs.
 
 mod announced_type;
 mod core;
@@ -52,14 +59,14 @@ pub(crate) struct Inbox {
     pub(crate) id: ReceiverId,
     pub(crate) namespace: Namespace,
     core: Mutex<Core>,
-    /// How far the receiver is in its current batch. Only the receiver writes it, and any thread may read it.
+    /// How far the receiver is in its current batch. Any thread may read it.
     progress: Progress,
-    /// A worker must return the jobs that have not begun, as its node shuts down.
+    /// The node is shutting down, so the worker must return the jobs that have not begun.
     returns_jobs: AtomicBool,
     /// Shared by all receivers of the channel in this process.
     pub(crate) undecodable: Arc<UndecodableMessages>,
     pub(crate) missed: MissedNotices,
-    /// The calls that a server has handled. Unset for all others.
+    /// The calls that a server has handled. Unset unless the inbox belongs to a server.
     pub(crate) calls: OnceLock<Arc<CallTimes>>,
     /// Notified after each change, for tasks that wait for some state.
     changed: Changes,
@@ -71,9 +78,9 @@ pub(crate) struct Progress {
     /// Messages that were taken.
     messages: AtomicU64,
     bytes: AtomicU64,
-    /// Messages that were returned to the application.
+    /// Messages that were returned to the application, or are about to be: see [`Inbox::begin_delivery`].
     returned: AtomicU64,
-    /// The inbox has handed all other messages back: the receiver must not return them.
+    /// The node has stopped, and the inbox hands the messages beyond `returned` back to their senders.
     stopped: AtomicBool,
 }
 
@@ -183,20 +190,25 @@ impl Inbox {
         change(&mut self.core.lock())
     }
 
-    /// Notifies senders without the lock, as they have locks of their own, and wakes the receiver. One thread at a time
-    /// does this, also for what other threads add meanwhile: so a sender learns what was settled before it gets
-    /// returned messages.
+    /// Releases the lock, notifies the senders and wakes the receiver. Senders have locks of their own, which must not
+    /// be taken under that of the inbox.
+    ///
+    /// Only one thread at a time notifies senders. This keeps the order of the effects, so that a sender learns which
+    /// messages were settled before it gets the others back.
     fn run_effects(&self, mut core: MutexGuard<'_, Core>) {
-        let woken = core.take_woken();
+        let receiver = core.take_due_waker();
         let mut effects = core.take_effects(false);
         drop(core);
+
         while !effects.is_empty() {
             for effect in effects {
                 effect.run();
             }
+            // Other threads have left their effects to this one in the meantime.
             effects = self.core.lock().take_effects(true);
         }
-        if let Some(receiver) = woken {
+
+        if let Some(receiver) = receiver {
             receiver.wake();
         }
         self.changed.on_change();
@@ -204,15 +216,17 @@ impl Inbox {
 
     // ---- work ----
 
-    /// Moves the next jobs to `into`, which has at most `most` afterwards. If there are none, `waker` is called when
-    /// some arrive or the inbox closes.
+    /// Moves the next jobs to `ready`, until that has `max` of them. If there are none, `waker` is woken when some
+    /// arrive or the inbox closes.
     pub(crate) fn next_jobs(
         &self,
-        most: usize,
-        into: &mut VecDeque<Arrived>,
+        max: usize,
+        ready: &mut VecDeque<Arrived>,
         waker: &Waker,
     ) -> NextJob {
-        let (next, _before) = self.with(|core| core.next_jobs(most, into, waker));
+        let (next, replaced_waker) = self.with(|core| core.next_jobs(max, ready, waker));
+        // A waker may own a whole task, so it is not dropped under the lock.
+        drop(replaced_waker);
         next
     }
 
@@ -229,15 +243,17 @@ impl Inbox {
         self.returns_jobs.load(Ordering::Relaxed)
     }
 
-    /// Waits until the sending node has confirmed the outcome of a job, which is in the report `report`, or cannot
-    /// confirm it any more. Returns whether the outcome counts: another worker may have finished the job before.
-    pub(crate) async fn has_counted(&self, job: InboxJobId, report: u64) -> bool {
+    /// Waits until the sending node has confirmed the outcome of a job, or cannot confirm it any more. `report` is the
+    /// number of the report with that outcome. Returns whether the outcome counts: another worker may have finished the
+    /// job first.
+    pub(crate) async fn wait_for_verdict(&self, job: InboxJobId, report: u64) -> bool {
         let mut verdict = None;
         self.wait_until(|core| {
-            verdict = core.has_counted(job, report);
+            verdict = core.verdict(job, report);
             verdict.is_some()
         })
         .await;
+
         match verdict {
             Some(Verdict::Late(upstream, lane)) => upstream.counts_late(lane, job.number).await,
             Some(Verdict::Known(counts)) => counts,
@@ -250,8 +266,8 @@ impl Inbox {
         self.wait_until(|core| core.has_finished_jobs()).await;
     }
 
-    /// Waits until all jobs that have arrived are settled, and no sending node must still confirm an outcome. One that
-    /// is lost need not. Also returns when the node has stopped.
+    /// Waits until all jobs that have arrived are settled, and their sending nodes have confirmed the outcomes or are
+    /// lost. Also returns when this node has stopped.
     pub(crate) async fn work_is_over(&self) {
         self.wait_until(|core| core.is_work_over()).await;
     }
@@ -262,9 +278,9 @@ impl Inbox {
             .await;
     }
 
-    /// Waits until `is` returns `true`. It is called under the lock, after each change.
-    async fn wait_until(&self, mut is: impl FnMut(&Core) -> bool) {
-        self.changed.wait_until(|| is(&self.core.lock())).await;
+    /// Waits until `condition` holds. It is checked under the lock, after each change.
+    async fn wait_until(&self, mut condition: impl FnMut(&Core) -> bool) {
+        self.changed.wait_until(|| condition(&self.core.lock())).await;
     }
 
     /// Whether the receiver has not begun to close. While it closes, messages that were sent before still arrive.
@@ -283,16 +299,20 @@ impl Inbox {
         self.core.lock().queued(self.progress.get())
     }
 
-    /// Returns all messages to their senders that the application did not get, as the node stops. The receiver may be
-    /// working through a batch at the same time.
+    /// Hands all messages that the application did not get back to their senders, because the node stops. The receiver
+    /// may be working through a batch on another thread.
     pub(crate) fn hand_back_all(&self) {
-        // Either the receiver sees this flag, or this thread sees how many messages the receiver has returned.
+        // This thread sets `stopped` and then reads `returned`, and `begin_delivery` does the reverse. So the receiver
+        // sees the flag, or this thread counts the message that the receiver is about to return.
         self.progress.stopped.store(true, Ordering::SeqCst);
+
         self.with(|core| {
             if core.state() == State::Stopped {
-                // The receiver may not have noticed the first call yet, and hold values that only it can return.
+                // This is a second call. The receiver may not have noticed the first one yet, and may hold values of a
+                // local sender. Their lane must stay until the receiver hands them back.
                 return;
             }
+
             let returned = self.progress.returned.load(Ordering::SeqCst);
             let bytes = self.progress.bytes.load(Ordering::Acquire);
             core.record_taken(Volume::new(returned, bytes), AckUrgency::None);
@@ -300,18 +320,19 @@ impl Inbox {
         });
     }
 
-    /// Called by the receiver before it returns a message, the `consumed`th of its batch, to the application. `false`:
-    /// it must not, as the message was handed back to its sender.
+    /// Announces that the receiver is about to return a message to the application. `position` is that of the message
+    /// in its batch, from 1 on. Returns `false` if the receiver must not, because the message was handed back to its
+    /// sender.
     #[inline]
-    pub(crate) fn begin_delivery(&self, consumed: u64) -> bool {
-        self.progress.returned.store(consumed, Ordering::SeqCst);
-        !self.progress.stopped.load(Ordering::SeqCst) || self.may_return(consumed)
+    pub(crate) fn begin_delivery(&self, position: u64) -> bool {
+        self.progress.returned.store(position, Ordering::SeqCst);
+        !self.progress.stopped.load(Ordering::SeqCst) || self.may_return(position)
     }
 
-    /// Whether the receiver may return the `consumed`th message of its batch after the inbox has handed messages back.
+    /// Whether the receiver may return the message at `position` in its batch, although the node has stopped.
     #[cold]
-    fn may_return(&self, consumed: u64) -> bool {
-        self.core.lock().may_return(consumed)
+    fn may_return(&self, position: u64) -> bool {
+        self.core.lock().may_return(position)
     }
 
     // ---- the receiver's side ----
@@ -323,8 +344,8 @@ impl Inbox {
         self.progress.set(consumed);
     }
 
-    /// Settles the messages that the receiver has taken since the last call. `urgency`: how soon their sending node
-    /// must learn it.
+    /// Settles the messages that the receiver has taken since the last call. `urgency` says how soon they must be
+    /// acknowledged.
     pub(crate) fn record_taken(&self, urgency: AckUrgency) {
         self.with(|core| core.record_taken(self.progress.get(), urgency));
     }
@@ -335,12 +356,13 @@ impl Inbox {
             core.record_taken(self.progress.get(), AckUrgency::None);
             core.skip(bytes);
         });
-        let Volume { messages, bytes: before } = self.progress.get();
-        self.progress.set(Volume::new(messages + 1, before + bytes));
+
+        let before = self.progress.get();
+        self.progress.set(Volume::new(before.messages + 1, before.bytes + bytes));
     }
 
-    /// Settles the rest of the batch, which the receiver has worked through, and returns the next one. `urgency`: that
-    /// of the last message. `spare`: the empty queue of a batch of values, for reuse.
+    /// Settles the rest of the batch, which the receiver has worked through, and returns the next batch. `urgency` says
+    /// how soon the messages must be acknowledged. `spare` is the emptied queue of a batch of values, for reuse.
     pub(crate) fn end_batch(
         &self,
         urgency: AckUrgency,
@@ -350,39 +372,42 @@ impl Inbox {
             core.keep_spare(spare);
             let batch = core.end_batch(self.progress.get(), urgency);
             if batch.is_some() {
-                self.begin();
+                self.reset_progress();
             }
             batch
         })
     }
 
     /// Settles what the receiver has taken of its batch, and returns the next batch or event. If there is none, `waker`
-    /// is called when there is one; without `waker`, an earlier one stays registered.
+    /// is woken when there is one. Without `waker`, an earlier waker stays registered.
     pub(crate) fn next(&self, waker: Option<&Waker>) -> Next {
-        let mut before = None;
+        let mut replaced_waker = None;
         let next = self.with(|core| {
             core.record_taken(self.progress.get(), AckUrgency::None);
+
             let next = core.next();
-            match next {
-                Next::Batch(_) => self.begin(),
-                Next::Empty => before = waker.and_then(|waker| core.wait(waker)),
-                Next::Lost(_) | Next::Closed | Next::Stopped => {}
+            match (&next, waker) {
+                (Next::Batch(_), _) => self.reset_progress(),
+                (Next::Empty, Some(waker)) => replaced_waker = core.register_waker(waker),
+                (Next::Empty, None) | (Next::Lost(_) | Next::Closed | Next::Stopped, _) => {}
             }
             next
         });
-        // Not under the lock, as a waker may own a whole task.
-        drop(before);
+
+        // A waker may own a whole task, so it is not dropped under the lock.
+        drop(replaced_waker);
         next
     }
 
-    /// Resets the progress for a new batch.
-    fn begin(&self) {
+    /// Resets the progress for a new batch. The caller holds the lock, so that no other thread applies the progress of
+    /// the previous batch to the new one.
+    fn reset_progress(&self) {
         self.progress.set(Volume::default());
         self.progress.returned.store(0, Ordering::SeqCst);
     }
 
-    /// Settles what the receiver has taken of its batch, and reports taken messages to all sending nodes. Called with a
-    /// heartbeat.
+    /// Settles what the receiver has taken of its batch, and acknowledges the taken messages of all lanes. Called with
+    /// a heartbeat.
     pub(crate) fn flush_acks(&self) {
         self.with(|core| {
             core.record_taken(self.progress.get(), AckUrgency::None);

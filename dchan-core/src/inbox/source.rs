@@ -85,13 +85,13 @@ impl From<Flags> for AckUrgency {
 /// The sending side of a lane within this process, as the inbox sees it: no network and no encoding. Unless noted
 /// otherwise, it is called without the lock of the inbox.
 pub(crate) trait LocalSender: Send + Sync {
-    /// The credit of the lane has changed.
+    /// Tells the sender that the credit of its lane has changed.
     fn granted(&self);
-    /// How many messages of credit permits hold. Called with the lock of the inbox.
+    /// Returns how much credit, in messages, the sender's permits hold. Called with the lock of the inbox.
     fn reserved(&self) -> u64;
     /// Whether messages wait for credit. Called with the lock of the inbox.
     fn is_waiting(&self) -> bool;
-    /// The lane accepts no more messages.
+    /// Tells the sender that the lane accepts no more messages.
     fn stop(&self);
     /// The receiver has closed the lane, and returns the messages that it has not taken, oldest first.
     fn returned(&self, batches: Vec<Batch>);

@@ -10,7 +10,7 @@ use crate::{LogLimit, NodeId, log::ErrorChain};
 /// Why a message cannot be decoded as the type of its receiver.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
-    /// The sender has another type. Says how it differs, with names that a peer may have chosen.
+    /// The sender has another type. The text says how it differs, and has names that a peer may have chosen.
     #[error("{0}")]
     Type(String),
     #[error(
@@ -30,7 +30,7 @@ pub(crate) struct UndecodableMessages {
 }
 
 impl UndecodableMessages {
-    /// The number of these messages.
+    /// The number of undecodable messages so far.
     pub(crate) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
@@ -46,13 +46,19 @@ impl Inbox {
     /// caller settles the message.
     pub(crate) fn on_undecodable(&self, peer: NodeId, why: &DecodeError) {
         self.undecodable.count.fetch_add(1, Ordering::Relaxed);
+
         let Some(held) = self.undecodable.log.pass("undecodable") else {
             return;
         };
-        let (namespace, suppressed) = (&self.namespace, held.lines());
+        let suppressed = held.lines();
+
+        // The cluster overview shows the last reason that was logged.
         self.core.lock().on_unreadable(why.to_string().into());
+
+        let is_worker = self.core.lock().is_worker();
+        let namespace = &self.namespace;
         let text = match why {
-            _ if self.core.lock().is_worker() => "a job does not fit the type of this worker",
+            _ if is_worker => "a job does not fit the type of this worker",
             DecodeError::Type(_) => "messages dropped: sender and receiver have different types",
             DecodeError::Value | DecodeError::Panicked => "message dropped: it cannot be decoded",
         };

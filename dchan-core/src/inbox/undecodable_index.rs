@@ -8,6 +8,9 @@ use std::{
 use super::UndecodableMessages;
 use crate::Namespace;
 
+/// How many channels can be added between two purges, at least.
+const MIN_PURGE_DISTANCE: usize = 16;
+
 /// Finds the [`UndecodableMessages`] that the receivers of a channel share, without a search through all inboxes.
 #[derive(Debug, Default)]
 pub(crate) struct UndecodableIndex {
@@ -21,14 +24,19 @@ impl UndecodableIndex {
     /// The counter for a new receiver of this channel, which is a new one if the channel has no receiver.
     pub(crate) fn of(&mut self, channel: &Namespace) -> Arc<UndecodableMessages> {
         if self.channels.len() >= self.purge_at {
-            self.channels.retain(|_, shared| shared.strong_count() > 0);
-            self.purge_at = 2 * self.channels.len() + 16;
+            self.channels.retain(|_, counter| counter.strong_count() > 0);
+            self.purge_at = 2 * self.channels.len() + MIN_PURGE_DISTANCE;
         }
-        let key = (!channel.is_unlisted()).then(|| channel.clone());
-        let known = self.channels.entry(key).or_default();
-        let shared = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&shared);
-        shared
+
+        let key = if channel.is_unlisted() {
+            None
+        } else {
+            Some(channel.clone())
+        };
+        let entry = self.channels.entry(key).or_default();
+        let counter = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&counter);
+        counter
     }
 }
 

@@ -53,7 +53,7 @@ fn a_type_whose_number_is_out_of_turn_is_refused() {
 
 #[test]
 fn a_type_whose_trace_had_no_room_is_refused() {
-    let traced = TracedType { of: 0, trace: Mutex::new(None), compared: OnceLock::new() };
+    let traced = TracedType { number: 0, trace: Mutex::new(None), compared: OnceLock::new() };
     let announced = AnnouncedType::described_by(&channel(), NodeId(1), DescribedBy::Trace(traced));
     announced
         .decode(&mut None::<u32>, 0, &seven().1, &FieldMatching::new(false))

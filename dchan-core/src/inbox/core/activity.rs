@@ -22,9 +22,9 @@ pub(crate) struct Activity {
     pub(crate) failed_in_row: u64,
     /// The last failed attempts, oldest first.
     pub(crate) recent_failures: VecDeque<FailedAttempt>,
-    /// Why a job has not fitted the type of the worker: the last reason that was logged.
+    /// The last logged reason why a job did not fit the type of the worker.
     pub(crate) unreadable: Option<Arc<str>>,
-    /// The jobs that the application has, in any order. `None` if their times are not noted.
+    /// The jobs that the application has, in any order. `None` if start times are not recorded.
     begun: Option<Vec<Begun>>,
     /// How long the completed and failed attempts took. It is allocated on first use, because every plain receiver has
     /// this struct too.
@@ -45,19 +45,23 @@ pub struct FailedAttempt {
 /// A job that the application has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Begun {
-    place: InboxJobId,
+    inbox_id: InboxJobId,
     pub(crate) id: crate::JobId,
     pub(crate) at: Instant,
 }
 
 impl Activity {
     /// Starts recording the start times of jobs, unless the worker has many slots.
-    pub(super) fn note_times(&mut self, places: u64) {
-        self.begun = (places <= MAX_TIMED_SLOTS).then(Vec::new);
+    pub(super) fn track_start_times(&mut self, slots: u64) {
+        self.begun = if slots <= MAX_TIMED_SLOTS {
+            Some(Vec::new())
+        } else {
+            None
+        };
     }
 
-    /// Does not note when jobs begin.
-    pub(super) fn ignore_times(&mut self) {
+    /// Stops recording the start times of jobs.
+    pub(super) fn ignore_start_times(&mut self) {
         self.begun = None;
     }
 
@@ -66,21 +70,23 @@ impl Activity {
         let Some(begun) = &mut self.begun else {
             return;
         };
+
         let id = job.body.meta().and_then(|meta| meta.job).unwrap_or(job.first_id);
-        begun.push(Begun { place: job.id, id, at: Instant::now() });
+        begun.push(Begun { inbox_id: job.id, id, at: Instant::now() });
     }
 
-    /// Records the outcome of a job. `nack`: why it was not finished.
+    /// Records the outcome of a job. `nack` says why it was not finished.
     pub(super) fn on_settled(&mut self, job: InboxJobId, nack: Option<&NackReason>) {
-        let begun = self.begun.as_mut().and_then(|begun| {
-            let at = begun.iter().position(|begun| begun.place == job)?;
-            Some(begun.swap_remove(at))
-        });
+        let begun = self.remove_begun(job);
+
         match nack {
+            // The job has used no attempt here, so it is neither counted nor timed.
+            Some(NackReason::Returned | NackReason::Undecodable) => return,
             None => {
                 self.done += 1;
                 self.failed_in_row = 0;
             }
+            // A snoozed job has run, but is neither done nor failed.
             Some(NackReason::Later(reason, _)) if reason == SNOOZED => {}
             Some(
                 NackReason::Failed(reason)
@@ -98,13 +104,18 @@ impl Activity {
                     is_deliberate: !matches!(nack, Some(NackReason::Failed(_))),
                 });
             }
-            Some(NackReason::Returned | NackReason::Undecodable) => {}
         }
-        if let Some(begun) = begun
-            && !matches!(nack, Some(NackReason::Returned | NackReason::Undecodable))
-        {
+
+        if let Some(begun) = begun {
             self.runs.get_or_insert_default().record(begun.at.elapsed());
         }
+    }
+
+    /// Removes the record of a job's start. `None` if the job has not begun, or if start times are not recorded.
+    fn remove_begun(&mut self, job: InboxJobId) -> Option<Begun> {
+        let begun = self.begun.as_mut()?;
+        let index = begun.iter().position(|begun| begun.inbox_id == job)?;
+        Some(begun.swap_remove(index))
     }
 
     /// Returns how long the completed and failed attempts took, or `None` if jobs are not timed.
@@ -131,8 +142,7 @@ impl Core {
 
     /// Returns the number of jobs that the application is running. Buffered jobs are not included.
     pub(crate) fn begun_jobs(&self) -> u64 {
-        let waiting: u64 = self.queue.iter().map(|batch| batch.count).sum();
-        self.jobs_in_hand().saturating_sub(waiting)
+        self.unsettled_jobs().saturating_sub(self.buffered_jobs())
     }
 
     /// How many messages the receiver has taken through the lanes that it has now.

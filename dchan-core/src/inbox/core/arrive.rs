@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Core, InLane, with_node_entries};
+use super::{Core, with_node_entries};
 use crate::{
     inbox::{AnnouncedType, Batch, Body, InPlace},
     lane::{Arrival, ArrivalBody, Epoch, ErasedQueue, LaneFault, SlotId, Volume},
@@ -23,12 +23,15 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return Ok(());
         };
-        let records = in_place.keep_or_copy(records, self.queue.is_empty());
+
+        let has_caught_up = self.queue.is_empty();
+        let records = in_place.keep_or_copy(records, has_caught_up);
         let admit = |volume| self.window.on_received(slot, volume);
         let Some((arrival, bytes)) = lane.inbound.on_data(epoch, header, records, admit)? else {
             return Ok(());
         };
-        self.deliver(slot, arrival, bytes)
+
+        self.enqueue(slot, arrival, bytes)
     }
 
     /// As [`on_data`](Self::on_data), for a part of a large message, which is queued for the receiver after its last
@@ -43,41 +46,51 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return Ok(());
         };
-        let (total, has_headers) = (chunk.total, chunk.flags.has(Flags::HEADERS));
-        let max = self.max_message;
-        let max = if has_headers { with_node_entries(max) } else { max };
-        let chunk = Chunk { body: InPlace::put_piece(chunk.body), ..chunk };
+
+        // The entries that the sending node adds to the headers do not count against the size limit.
+        let max = if chunk.flags.has(Flags::HEADERS) {
+            with_node_entries(self.max_message)
+        } else {
+            self.max_message
+        };
+        let total = chunk.total;
+        let chunk = Chunk { body: InPlace::keep_or_copy_chunk(chunk.body), ..chunk };
+
         let admit = |volume| self.window.on_received(slot, volume);
         match lane.inbound.on_chunk(epoch, header, chunk, max, admit)? {
-            Some(Some(arrival)) => self.deliver(slot, arrival, total),
+            Some(Some(arrival)) => self.enqueue(slot, arrival, total),
             Some(None) | None => Ok(()),
         }
     }
 
     /// Queues messages for the receiver, or returns them if it is a worker that takes no new jobs. An error means that
     /// no correct node would have sent them now; the messages are handled regardless.
-    fn deliver(&mut self, slot: SlotId, arrival: Arrival, bytes: u64) -> Result<(), LaneFault> {
+    fn enqueue(&mut self, slot: SlotId, arrival: Arrival, bytes: u64) -> Result<(), LaneFault> {
         let Some(lane) = self.lanes.get(&slot) else {
             return Ok(());
         };
-        let unconfirmed = lane.inbound.check_unconfirmed(self.window.max_unconfirmed());
+        let acks_confirmed = lane.inbound.check_unconfirmed(self.window.max_unconfirmed());
+
         let from = lane.source.node();
         let body = match arrival.body {
             ArrivalBody::Records(records) => Body::Records(records),
             ArrivalBody::Large { flags, pieces } => Body::Single { flags, pieces, meta: None },
         };
         let count = u64::from(arrival.count);
+        // The lane has counted these messages already.
         let first = lane.inbound.received() - count;
         let announced_type = lane.types.unverified();
         self.queue
             .push_back(Batch { slot, from, first, count, bytes, body, announced_type });
-        let reports = self.on_jobs(slot, count);
+
+        let reports_confirmed = self.on_jobs(slot, count);
         if self.takes_no_jobs {
-            // They were on their way when the worker closed, and it may be gone by now.
+            // The jobs were in transit when the worker closed, and the worker may be gone by now.
             self.return_unbegun();
         }
         self.wake();
-        unconfirmed.and(reports)
+
+        acks_confirmed.and(reports_confirmed)
     }
 
     /// Whether the lane of a sender in this process still accepts messages: neither has the sender finished, nor has
@@ -87,9 +100,11 @@ impl Core {
     }
 
     /// Stores a message of a sender in this process. The caller has checked that there is credit, and that the lane
-    /// [accepts](Self::takes_local) the message. `announced_type`: that of an encoded message, if it
-    /// must be compared with the receiver's. `put` gets the last batch if that is of the same lane, and an empty
-    /// queue for reuse, if there is one. It appends the message to the batch, or returns the body of a new one.
+    /// [accepts](Self::takes_local) the message. `announced_type` is the type of an encoded message, if it must be
+    /// compared with the receiver's.
+    ///
+    /// `put` gets the body of the last batch, if that is of the same lane, and the spare queue of values. It either
+    /// appends the message to that body and returns `None`, or returns the body of a new batch.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn put_local(
         &mut self,
@@ -101,10 +116,12 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
+
         let first = lane.inbound.received();
         lane.inbound.receive_local(1);
         let from = lane.source.node();
         self.window.on_received_local(slot, Volume::new(1, bytes));
+
         let mut last = self.queue.back_mut().filter(|batch| batch.slot == slot);
         let body = put(last.as_mut().map(|batch| &mut batch.body), &mut self.spare);
         if let Some(body) = body {
@@ -121,20 +138,26 @@ impl Core {
             batch.count += 1;
             batch.bytes += bytes;
         }
+
         if self.is_worker {
-            let _local = self.on_jobs(slot, 1);
+            // This fails only for unconfirmed reports, and a local sender gets no reports.
+            let _cannot_fail = self.on_jobs(slot, 1);
         }
         if self.window.excess() > 0 {
-            // Other lanes may have unused slots.
+            // A job was admitted without a slot. Other lanes may have unused slots, which can be reclaimed for it.
             self.balance(None);
         }
         self.wake();
     }
 
-    /// The type of the next message of a sender in this process, whose trace this is, and of others after it.
+    /// Creates the type of a local sender's next message from the trace of that message. Later messages of the same
+    /// type can share it.
     pub(crate) fn describe_local(&self, slot: SlotId, trace: &[u8]) -> Option<Arc<AnnouncedType>> {
-        let (inbox, lane) = (self.inbox.upgrade()?, self.lanes.get(&slot)?);
-        let (from, next) = (lane.source.node(), lane.inbound.received());
+        let inbox = self.inbox.upgrade()?;
+        let lane = self.lanes.get(&slot)?;
+
+        let from = lane.source.node();
+        let next = lane.inbound.received();
         Some(Arc::new(AnnouncedType::new(&inbox.namespace, from, next, trace)))
     }
 
@@ -149,8 +172,12 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
-        if let Some(inbox) = self.inbox.upgrade().filter(|_| lane.inbound.is_attached(epoch)) {
-            let (from, next) = (lane.source.node(), lane.inbound.received());
+
+        if let Some(inbox) = self.inbox.upgrade()
+            && lane.inbound.is_attached(epoch)
+        {
+            let from = lane.source.node();
+            let next = lane.inbound.received();
             lane.types.on_announced(message_type, |trace| {
                 AnnouncedType::new(&inbox.namespace, from, next, trace)
             });
@@ -162,7 +189,10 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
-        if let Some(inbox) = self.inbox.upgrade().filter(|_| lane.inbound.is_attached(epoch)) {
+
+        if let Some(inbox) = self.inbox.upgrade()
+            && lane.inbound.is_attached(epoch)
+        {
             let from = lane.source.node();
             lane.types.on_schema(schema, |has_schema| {
                 AnnouncedType::with_schema(&inbox.namespace, from, has_schema)
@@ -170,7 +200,7 @@ impl Core {
         }
     }
 
-    /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early report of taken messages.
+    /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early acknowledgement.
     /// Returns an error if no correct node can have sent it.
     pub(crate) fn on_want(
         &mut self,
@@ -178,11 +208,14 @@ impl Core {
         epoch: Epoch,
         want: &Want,
     ) -> Result<(), LaneFault> {
+        let Some(lane) = self.lanes.get(&slot) else {
+            return Ok(());
+        };
         // A lane that has ended has no credit to return.
-        let speaks = |lane: &InLane| lane.inbound.is_attached(epoch) && !lane.ended;
-        if !self.lanes.get(&slot).is_some_and(speaks) {
+        if !lane.inbound.is_attached(epoch) || lane.ended {
             return Ok(());
         }
+
         self.window.on_want(slot, want)?;
         self.balance(None);
         if self.window.is_ack_awaited(slot) {
@@ -196,7 +229,8 @@ impl Core {
         self.window.is_overdrawn(slot)
     }
 
-    /// Whether a sender in this process has credit for all that it had sent when `received` was the sum.
+    /// Whether a sender in this process has credit for its messages up to `received`, which is an earlier result of
+    /// [`local_received`](Self::local_received).
     pub(crate) fn covers_local(&self, slot: SlotId, received: Volume) -> bool {
         self.window.covers(slot, received)
     }

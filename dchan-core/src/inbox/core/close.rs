@@ -14,10 +14,16 @@ impl InLane {
         let Source::Remote { lane, upstream, .. } = &self.source else {
             return None;
         };
-        let (settled, skipped) = (self.inbound.settled(), self.inbound.skipped());
-        let closed = Closed { lane: *lane, settled, skipped };
-        self.wants_end
-            .then(|| Effect::Closed(upstream.clone(), self.inbound.newest(), closed))
+        if !self.expects_closed {
+            return None;
+        }
+
+        let closed = Closed {
+            lane: *lane,
+            settled: self.inbound.settled(),
+            skipped: self.inbound.skipped(),
+        };
+        Some(Effect::Closed(upstream.clone(), self.inbound.newest(), closed))
     }
 }
 
@@ -29,6 +35,7 @@ impl Core {
             return;
         }
         self.state = State::Closing;
+
         let mut local = Vec::new();
         for (&slot, lane) in self.lanes.iter() {
             match &lane.source {
@@ -42,52 +49,59 @@ impl Core {
                 }
             }
         }
+
+        // A sending node ends its lane with `Fin`. A local lane has no messages in transit, so it ends at once.
         for slot in local {
-            self.end(slot);
+            self.end_lane(slot);
         }
-        self.settle_state();
+
+        self.finish_closing();
         self.wake();
     }
 
-    /// Returns all messages to their senders that are not [settled](Self::record_taken), and removes all lanes. `rest`:
-    /// what the receiver has left of its batch. `then`: the state of the inbox from now on.
+    /// Hands all messages that are not [settled](Self::record_taken) back to their senders, removes all lanes, and
+    /// enters `new_state`. `rest` is what the receiver has left of its batch.
     ///
-    /// Without `rest`, the receiver may still hold values of a sender in this process, which exist nowhere else. Then
-    /// their lane stays, with the messages behind them, until the receiver calls this with the rest.
-    pub(crate) fn hand_back(&mut self, rest: Option<Batch>, then: State) {
+    /// Without `rest`, the receiver may still hold values of a local sender, which exist nowhere else. Their lane then
+    /// stays, with the messages behind them, until the receiver calls this with the rest.
+    pub(crate) fn hand_back(&mut self, rest: Option<Batch>, new_state: State) {
         if self.is_worker {
             self.return_unbegun();
             self.send_last_reports();
         }
+
         let held = if rest.is_none() { self.held_by_receiver() } else { None };
         if let Some(current) = self.current.take() {
-            self.counted = Some(current.accounted.messages);
+            self.settled_at_hand_back = Some(current.settled.messages);
         }
+
         let mut batches: Vec<Batch> = rest.into_iter().chain(self.queue.drain(..)).collect();
         for (slot, mut lane) in std::mem::take(&mut self.lanes) {
             match lane.source {
+                // These batches must not overtake the values that the receiver holds, so they stay in the queue.
                 Source::Local { ref sender, .. } if held == Some(slot) => {
                     self.effects.push(Effect::StopLocal(sender.clone()));
-                    let (own, others): (Vec<_>, _) =
-                        batches.into_iter().partition(|batch| batch.slot == slot);
-                    (self.queue, batches) = (own.into(), others);
+                    self.queue = remove_batches_of(slot, &mut batches).into();
                     lane.ended = true;
                     self.lanes.insert(slot, lane);
                     self.window.detach(slot);
-                    continue;
                 }
-                Source::Remote { .. } => self.effects.extend(lane.closed_effect()),
                 Source::Local { sender, .. } => {
-                    let (own, others) = batches.into_iter().partition(|batch| batch.slot == slot);
-                    batches = others;
+                    let returned = remove_batches_of(slot, &mut batches);
                     self.effects.push(Effect::StopLocal(sender.clone()));
-                    self.effects.push(Effect::Returned(sender, own));
+                    self.effects.push(Effect::Returned(sender, returned));
+                    self.window.remove(slot);
+                }
+                // A sending node still has its messages, and only needs to know how many are settled.
+                Source::Remote { .. } => {
+                    self.effects.extend(lane.closed_effect());
+                    self.window.remove(slot);
                 }
             }
-            self.window.remove(slot);
         }
+
         self.pending_acks.clear();
-        self.state = then;
+        self.state = new_state;
         self.wake();
     }
 
@@ -96,28 +110,41 @@ impl Core {
     pub(super) fn held_by_receiver(&self) -> Option<SlotId> {
         let current = self.current.as_ref()?;
         let lane = self.lanes.get(&current.slot)?;
-        let local = matches!(lane.source, Source::Local { .. });
-        (local && current.accounted.messages < current.all.messages).then_some(current.slot)
+        let is_local = matches!(lane.source, Source::Local { .. });
+        if is_local && current.has_unsettled() {
+            Some(current.slot)
+        } else {
+            None
+        }
     }
 
-    /// Whether the receiver may return the `consumed`th message of its batch to the application. `false`: the message
-    /// goes back to its sender.
-    pub(crate) fn may_return(&self, consumed: u64) -> bool {
-        self.counted.is_none_or(|counted| consumed <= counted)
+    /// Whether the receiver may return the message at `position` in its batch, from 1 on, to the application. If not,
+    /// the message goes back to its sender.
+    pub(crate) fn may_return(&self, position: u64) -> bool {
+        self.settled_at_hand_back.is_none_or(|settled| position <= settled)
     }
 
     /// Closes the inbox if it is closing, all messages are settled, and nothing more can arrive. A lane without a
     /// connection does not prevent that, unless it has unconfirmed job reports: its sending node learns how it ended
     /// when it connects again.
-    pub(super) fn settle_state(&mut self) {
+    pub(super) fn finish_closing(&mut self) {
         if self.state != State::Closing || !self.queue.is_empty() {
             return;
         }
-        let waiting = |lane: &InLane| {
+
+        let has_busy_lane = self.lanes.values().any(|lane| {
             !lane.inbound.is_drained() || lane.inbound.has_connection() || !lane.work.is_over()
-        };
-        if !self.lanes.values().any(waiting) {
+        });
+        if !has_busy_lane {
             self.hand_back(None, State::Closed);
         }
     }
+}
+
+/// Removes and returns the batches of one lane, in their order.
+fn remove_batches_of(slot: SlotId, batches: &mut Vec<Batch>) -> Vec<Batch> {
+    let (removed, others) =
+        std::mem::take(batches).into_iter().partition(|batch| batch.slot == slot);
+    *batches = others;
+    removed
 }

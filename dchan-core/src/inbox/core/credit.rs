@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Core, Effect, InLane};
+use super::{Core, Effect};
 use crate::{
     LaneId,
     inbox::{LocalSender, Source, Upstream},
@@ -14,19 +14,31 @@ use crate::{
     wire::{Control, Credit, Skipped},
 };
 
+/// Where the credit of a lane from another node is sent.
+pub(super) struct CreditRoute {
+    pub(super) upstream: Arc<dyn Upstream>,
+    pub(super) epoch: Epoch,
+    pub(super) lane: LaneId,
+}
+
 impl Core {
     /// The control messages that the sending node of a lane must get next, in this order. The caller sends them: taken
     /// messages and outcomes count as reported from now on. Empty if the lane is not in connection `epoch`.
     pub(crate) fn due(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Vec<Control> {
         let repeated = self.repeated_reports(slot, id, epoch);
         let mut due: Vec<_> = repeated.into_iter().map(Control::Report).collect();
-        if let Some(lane) = self.lanes.get_mut(&slot).filter(|lane| lane.inbound.is_attached(epoch))
+
+        if let Some(lane) = self.lanes.get_mut(&slot)
+            && lane.inbound.is_attached(epoch)
         {
-            let reclaims = lane.work.take_reclaim();
+            let must_reclaim = lane.work.take_reclaim();
             // The credit acknowledges the arrival of jobs, and new reports may name only acknowledged jobs.
             due.push(Control::Credit(self.credit_of(slot, id)));
-            due.extend(reclaims.then_some(Control::Reclaim(id)));
+            if must_reclaim {
+                due.push(Control::Reclaim(id));
+            }
         }
+
         due.extend(self.reports(slot, id, epoch).into_iter().map(Control::Report));
         due
     }
@@ -39,100 +51,114 @@ impl Core {
             Some(lane) => (lane.inbound.settled(), lane.inbound.skipped()),
             None => (0, Skipped::default()),
         };
-        let (limit_messages, limit_bytes) = (limit.messages, limit.bytes);
-        Credit { lane: id, settled, limit_messages, limit_bytes, skipped }
+        Credit {
+            lane: id,
+            settled,
+            limit_messages: limit.messages,
+            limit_bytes: limit.bytes,
+            skipped,
+        }
     }
 
     /// Reports taken messages and outcomes of jobs to the sending node of a lane at once, with its current credit. Does
     /// nothing if there are none to report, even if there is new credit, or if the sender is in this process.
     pub(super) fn send_credit(&mut self, slot: SlotId) {
-        if let Some((upstream, epoch, lane)) = self.credit_route(slot) {
+        if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(slot) {
             self.effects.push(Effect::SendCredit(upstream, epoch, lane));
         }
     }
 
-    /// The arguments of [`Upstream::send_credit`] for a lane. `None` if its sending node knows of all taken messages
-    /// and outcomes of jobs, or is in this process.
-    pub(super) fn credit_route(&self, slot: SlotId) -> Option<(Arc<dyn Upstream>, Epoch, LaneId)> {
-        let owes = |lane: &&InLane| self.window.has_unsent_ack(slot) || lane.work.has_unsent();
-        let InLane { source, inbound, .. } = self.lanes.get(&slot).filter(owes)?;
-        match source {
-            Source::Remote { lane, upstream, .. } => {
-                Some((upstream.clone(), inbound.epoch(), *lane))
-            }
-            Source::Local { .. } => None,
+    /// Returns where to send the credit of a lane. `None` if its sending node knows of all taken messages and outcomes
+    /// of jobs, or is in this process.
+    pub(super) fn credit_route(&self, slot: SlotId) -> Option<CreditRoute> {
+        let lane = self.lanes.get(&slot)?;
+        if !self.window.has_unsent_ack(slot) && !lane.work.has_unsent() {
+            return None;
         }
+
+        let Source::Remote { lane: id, upstream, .. } = &lane.source else {
+            return None;
+        };
+        Some(CreditRoute { upstream: upstream.clone(), epoch: lane.inbound.epoch(), lane: *id })
     }
 
     /// Distributes free credit among the lanes that wait for it, and notifies their senders. If there is too little,
-    /// other senders are asked to return some. `answered`: the lane whose sending node gets its credit with the answer
-    /// to `Attach`.
-    pub(super) fn balance(&mut self, answered: Option<SlotId>) {
-        // Senders in this process return credit at once, which others may be waiting for.
-        while self.balance_once(answered) {}
+    /// other senders are asked to return some.
+    ///
+    /// The lane `attaching` is not notified, because its sending node gets its credit with the answer to `Attach`.
+    pub(super) fn balance(&mut self, attaching: Option<SlotId>) {
+        // Local senders return credit at once, so another round can grant it to the lanes that still wait.
+        loop {
+            let has_reclaimed = self.balance_once(attaching);
+            if !has_reclaimed {
+                break;
+            }
+        }
+
         let excess = self.window.excess();
-        if excess < std::mem::replace(&mut self.excess, excess) {
-            // A job that had no slot has one now.
+        if excess < self.last_excess {
+            // A job that was admitted without a slot has one now, so the worker may begin it.
             self.wake();
         }
+        self.last_excess = excess;
+
         if self.window.waits_for_heartbeat() {
             self.schedule_flush();
         }
     }
 
-    /// Grants free credit to waiting lanes once, and asks other senders for unused credit. Returns whether senders in
-    /// this process have returned some. `answered`: the lane whose sending node gets its credit with the answer to
-    /// `Attach`.
-    fn balance_once(&mut self, answered: Option<SlotId>) -> bool {
+    /// One round of [`balance`](Self::balance). Returns whether local senders have returned credit.
+    fn balance_once(&mut self, attaching: Option<SlotId>) -> bool {
         let grants = self.window.balance();
+
         for slot in grants.granted {
-            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else {
+            let Some(lane) = self.lanes.get(&slot) else {
                 continue;
             };
-            match source {
-                Source::Remote { lane, upstream, .. } if answered != Some(slot) => {
-                    self.effects.push(Effect::SendCredit(upstream.clone(), inbound.epoch(), *lane));
+            match &lane.source {
+                Source::Remote { .. } if attaching == Some(slot) => {}
+                Source::Remote { lane: id, upstream, .. } => {
+                    let epoch = lane.inbound.epoch();
+                    self.effects.push(Effect::SendCredit(upstream.clone(), epoch, *id));
                 }
-                Source::Remote { .. } => {}
                 Source::Local { sender, .. } => {
                     self.effects.push(Effect::Granted(sender.clone()));
                 }
             }
         }
-        let mut given_back = false;
+
+        let mut has_reclaimed = false;
         for slot in grants.reclaim {
-            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else {
+            let Some(lane) = self.lanes.get_mut(&slot) else {
                 continue;
             };
-            match source.clone() {
-                Source::Remote { lane, upstream, .. } => {
-                    let epoch = inbound.epoch();
-                    if let Some(InLane { work, .. }) =
-                        self.lanes.get_mut(&slot).filter(|_| self.is_worker)
-                    {
-                        // A slot that was just lent must not arrive after the request to return it.
-                        work.reclaim_after_credit();
-                        self.effects.push(Effect::SendCredit(upstream, epoch, lane));
-                    } else {
-                        self.effects.push(Effect::Reclaim(upstream, epoch, lane));
-                    }
+            let epoch = lane.inbound.epoch();
+            match lane.source.clone() {
+                Source::Remote { lane: id, upstream, .. } if self.is_worker => {
+                    // A slot that was just lent must not arrive after the request to return it. So the writer sends
+                    // that request behind the credit.
+                    lane.work.reclaim_after_credit();
+                    self.effects.push(Effect::SendCredit(upstream, epoch, id));
+                }
+                Source::Remote { lane: id, upstream, .. } => {
+                    self.effects.push(Effect::Reclaim(upstream, epoch, id));
                 }
                 Source::Local { sender, .. } => {
-                    given_back |= self.reclaim_local(slot, &sender);
+                    has_reclaimed |= self.reclaim_local(slot, &sender);
                 }
             }
         }
-        given_back
+        has_reclaimed
     }
 
     /// Takes back the credit that a sender in this process has not used, nor reserved for permits. A sender that waits
     /// for credit keeps its share. Returns whether any credit was taken back.
     fn reclaim_local(&mut self, slot: SlotId, sender: &Arc<dyn LocalSender>) -> bool {
-        let given_back = self.window.return_credit(slot, sender.reserved(), sender.is_waiting());
-        if given_back {
+        let has_reclaimed = self.window.return_credit(slot, sender.reserved(), sender.is_waiting());
+        if has_reclaimed {
             self.effects.push(Effect::Granted(sender.clone()));
         }
-        given_back
+        has_reclaimed
     }
 
     /// Distributes credit again, as a sender in this process has dropped a permit, whose credit others may be waiting

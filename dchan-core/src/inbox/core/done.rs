@@ -9,14 +9,14 @@ pub(super) struct Senders {
     /// At least one sender has attached since the receiver was opened.
     pub(super) attached: bool,
     /// The receiver closes when no lane is left.
-    closes_after: bool,
+    closes_when_done: bool,
 }
 
 impl Core {
     /// Makes the receiver close when it finds no message, at least one sender has attached, and no lane is left. From
-    /// now on it reports senders that are lost: otherwise their end would look like any other.
+    /// then on it reports senders that are lost, because the application could not tell them from finished ones.
     pub(crate) fn close_when_done(&mut self) {
-        self.senders.closes_after = true;
+        self.senders.closes_when_done = true;
         self.report_lost = true;
         self.wake();
     }
@@ -36,9 +36,9 @@ impl Core {
     }
 
     /// Handles the news that `node` ends its lane because this receiver is missing from its view. A receiver that closes
-    /// after its senders must not take that for their end.
+    /// when its senders have finished must not take that for their end, so the node is reported as lost.
     pub(crate) fn on_unlisted(&mut self, node: NodeId) {
-        if self.senders.closes_after {
+        if self.senders.closes_when_done {
             self.on_passed_sender_lost(node);
         }
     }
@@ -47,7 +47,7 @@ impl Core {
     /// and no lane is left. The caller must have reported all lost senders before.
     pub(super) fn close_if_done(&mut self) {
         let is_done = self.senders.attached && self.lanes.is_empty();
-        if self.senders.closes_after && is_done && self.state == State::Open {
+        if self.senders.closes_when_done && is_done && self.state == State::Open {
             self.close();
         }
     }

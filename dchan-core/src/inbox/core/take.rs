@@ -1,24 +1,27 @@
 //! Hands batches to the receiver, and acknowledges the messages that it has taken.
 
-use super::{Core, CurrentBatch, Effect, InLane, Next, State};
+use super::{Core, CurrentBatch, Effect, Next, State, credit::CreditRoute};
 use crate::{
     inbox::{AckUrgency, Batch, Source},
     lane::{ErasedQueue, Ledger, SlotId, Volume},
 };
 
 impl Core {
-    /// Settles the messages that the receiver has taken of its batch. `consumed`: their number and bytes since the
-    /// batch began. `urgency`: how soon the sending node must learn it.
+    /// Settles the messages that the receiver has taken of its batch. `consumed` counts them from the start of the
+    /// batch. `urgency` says how soon they must be acknowledged.
     pub(crate) fn record_taken(&mut self, consumed: Volume, urgency: AckUrgency) {
         let Some(current) = &mut self.current else {
             return;
         };
-        let news = consumed.saturating_sub(current.accounted);
         let slot = current.slot;
-        if news.messages > 0 {
-            current.accounted = consumed;
-            self.take(slot, news, Ledger { taken: news.messages, ..Ledger::default() });
+
+        let newly_taken = consumed.saturating_sub(current.settled);
+        if newly_taken.messages > 0 {
+            current.settled = consumed;
+            let outcomes = Ledger { taken: newly_taken.messages, ..Ledger::default() };
+            self.settle_messages(slot, newly_taken, outcomes);
         }
+
         match urgency {
             AckUrgency::None => {}
             AckUrgency::Soon => self.ack_soon(slot),
@@ -27,9 +30,10 @@ impl Core {
     }
 
     /// Settles what the receiver has taken of its batch, which is finished, and returns the next one. If there is none,
-    /// the scheduled reports go with the next frame to each sending node.
+    /// the scheduled acknowledgements go with the next frame to each sending node.
     pub(crate) fn end_batch(&mut self, consumed: Volume, urgency: AckUrgency) -> Option<Batch> {
         self.record_taken(consumed, urgency);
+
         let next = self.next_batch();
         if next.is_none() {
             self.piggyback_pending_acks();
@@ -37,9 +41,11 @@ impl Core {
         next
     }
 
-    /// Keeps an empty queue of values for reuse.
+    /// Keeps an empty queue of values for reuse, unless the inbox has one already.
     pub(crate) fn keep_spare(&mut self, spare: Option<Box<dyn ErasedQueue>>) {
-        self.spare = self.spare.take().or(spare);
+        if self.spare.is_none() {
+            self.spare = spare;
+        }
     }
 
     /// Whether an empty queue is kept for the next message of a sender in this process.
@@ -48,25 +54,25 @@ impl Core {
         self.spare.is_some()
     }
 
-    /// Schedules a report of the messages that were taken from a lane. It is sent with the next heartbeat or, unless
-    /// the messages are requests, as soon as the receiver finds no other message.
+    /// Schedules an acknowledgement of the messages that were taken from a lane. It is sent with the next heartbeat or,
+    /// unless the messages are requests, as soon as the receiver finds no other message.
     pub(super) fn ack_soon(&mut self, slot: SlotId) {
         if !self.pending_acks.contains(&slot) {
             self.pending_acks.push(slot);
         }
     }
 
-    /// Adds the scheduled reports to the next frame for each sending node, which is an answer in general. If the
-    /// application asks for more before that, they are sent at once.
+    /// Adds the scheduled acknowledgements to the next frame for each sending node, which is usually the application's
+    /// reply. They stay scheduled, so they are sent at once if the application asks for more messages before that.
     fn piggyback_pending_acks(&mut self) {
-        for at in 0..self.pending_acks.len() {
-            if let Some((upstream, epoch, lane)) = self.credit_route(self.pending_acks[at]) {
+        for &slot in &self.pending_acks {
+            if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(slot) {
                 self.effects.push(Effect::PiggybackCredit(upstream, epoch, lane));
             }
         }
     }
 
-    /// Sends the scheduled reports now.
+    /// Sends the scheduled acknowledgements now.
     pub(super) fn send_pending_acks(&mut self) {
         for slot in std::mem::take(&mut self.pending_acks) {
             self.send_credit(slot);
@@ -79,35 +85,43 @@ impl Core {
         let Some(current) = &mut self.current else {
             return;
         };
-        current.accounted += Volume::new(1, bytes);
+        let volume = Volume::new(1, bytes);
+        current.settled += volume;
         let slot = current.slot;
-        if let Some(InLane { source: Source::Remote { .. }, inbound, .. }) =
-            self.lanes.get_mut(&slot)
+
+        // A sending node finds the message in the lane's list of skipped messages, and a local sender in `outcomes`.
+        if let Some(lane) = self.lanes.get_mut(&slot)
+            && matches!(lane.source, Source::Remote { .. })
         {
-            inbound.record_skipped();
+            lane.inbound.record_skipped();
         }
-        let mut ledger = Ledger::default();
-        ledger.dropped.decode = 1;
-        self.take(slot, Volume::new(1, bytes), ledger);
+        let mut outcomes = Ledger::default();
+        outcomes.dropped.decode = 1;
+
+        self.settle_messages(slot, volume, outcomes);
         self.send_credit(slot);
     }
 
-    /// Settles messages of a lane and frees their buffer capacity. `settled` holds their outcomes, for a local sender.
-    pub(super) fn take(&mut self, slot: SlotId, volume: Volume, settled: Ledger) {
+    /// Settles the next messages of a lane, and frees their buffer capacity. Only a local sender needs their
+    /// `outcomes`.
+    fn settle_messages(&mut self, slot: SlotId, volume: Volume, outcomes: Ledger) {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
         lane.inbound.take(volume.messages);
         self.window.on_taken(slot, volume);
+
+        // A local sender is told at once. A sending node is told at once only if it waits (protocol rule 17).
         if let Source::Local { sender, .. } = &lane.source {
-            self.effects.push(Effect::Settled(sender.clone(), settled));
+            self.effects.push(Effect::Settled(sender.clone(), outcomes));
         } else if self.window.is_ack_awaited(slot) {
             self.send_credit(slot);
         } else if self.window.has_full_ack_batch(slot) {
             self.ack_soon(slot);
         }
+
         self.balance(None);
-        self.end_if_drained(slot);
+        self.remove_if_drained(slot);
     }
 
     /// Removes the next batch from the queue, and makes it the current one. `None` if the queue is empty, or the node
@@ -117,26 +131,34 @@ impl Core {
         if self.state == State::Stopped {
             return None;
         }
+
         let batch = self.queue.pop_front()?;
-        let (slot, all) = (batch.slot, Volume::new(batch.count, batch.bytes));
-        self.current = Some(CurrentBatch { slot, accounted: Volume::default(), all });
+        self.current = Some(CurrentBatch {
+            slot: batch.slot,
+            settled: Volume::default(),
+            total: Volume::new(batch.count, batch.bytes),
+        });
         self.schedule_flush();
         Some(batch)
     }
 
     /// Ends the current batch, whose taken messages the caller has [settled](Self::record_taken), and returns the next
-    /// one or an event for the receiver. If there is no batch, scheduled reports are sent now.
+    /// one or an event for the receiver. If there is no batch, scheduled acknowledgements are sent now.
     pub(crate) fn next(&mut self) -> Next {
         self.current = None;
         if let Some(batch) = self.next_batch() {
             return Next::Batch(batch);
         }
+
         self.send_pending_acks();
+
+        // A loss is reported after the messages that the lost node has delivered, and before the receiver closes.
         if let Some(node) = self.lost.pop_front() {
             return Next::Lost(node);
         }
+
         self.close_if_done();
-        self.settle_state();
+        self.finish_closing();
         match self.state {
             State::Closed => Next::Closed,
             State::Stopped => Next::Stopped,
@@ -146,38 +168,49 @@ impl Core {
 
     /// Whether a worker has reports for the next heartbeat, or unused credit can be reclaimed only after it.
     fn waits_for_heartbeat(&self) -> bool {
-        self.is_worker && !self.pending_acks.is_empty() || self.window.waits_for_heartbeat()
+        let has_reports = self.is_worker && !self.pending_acks.is_empty();
+        has_reports || self.window.waits_for_heartbeat()
     }
 
-    /// Schedules [`flush_acks`](Self::flush_acks) for the next heartbeat, if the receiver works through a batch of
-    /// another process, or otherwise needs it.
+    /// Schedules [`flush_acks`](Self::flush_acks) for the next heartbeat, if the receiver is in the middle of a batch
+    /// from another node, or [waits](Self::waits_for_heartbeat) for a heartbeat otherwise.
     pub(super) fn schedule_flush(&mut self) {
         if self.flush_scheduled {
             return;
         }
-        let midst = |current: &&CurrentBatch| current.accounted.messages < current.all.messages;
-        let at = self.current.as_ref().filter(midst).map(|at| at.slot);
-        let lane = match at {
-            Some(slot) => self.lanes.get(&slot),
-            None if self.waits_for_heartbeat() => {
+
+        // Choose the lane whose connection provides the heartbeat.
+        let lane = match &self.current {
+            // The receiver takes messages without the lock, and may not come back before the end of its batch. Until
+            // then, only a flush finds the messages that it has taken.
+            Some(current) if current.has_unsettled() => self.lanes.get(&current.slot),
+            // A flush serves all lanes, so any connection will do.
+            _ if self.waits_for_heartbeat() => {
                 self.lanes.values().find(|lane| lane.inbound.has_connection())
             }
-            None => None,
+            _ => None,
         };
-        if let Some(Source::Remote { upstream, .. }) = lane.map(|lane| &lane.source) {
-            // Set under the lock: if two threads schedule a flush and one fails, the other must not rely on it.
+
+        if let Some(lane) = lane
+            && let Source::Remote { upstream, .. } = &lane.source
+        {
+            // Unlike an `Effect`, this call is made under the lock, because it can fail. Otherwise another thread could
+            // see the flag, and rely on a flush that is never scheduled.
             self.flush_scheduled = upstream.flush_at_heartbeat(&self.inbox);
         }
     }
 
-    /// Reports taken messages to all sending nodes, and distributes free credit among the lanes that lack some. Called
+    /// Acknowledges the taken messages of all lanes, and distributes free credit among the lanes that lack some. Called
     /// with a heartbeat.
     pub(crate) fn flush_acks(&mut self) {
         self.flush_scheduled = false;
         self.window.on_heartbeat();
         self.balance(None);
+
         self.pending_acks = self.lanes.keys().copied().collect();
         self.send_pending_acks();
+
+        // The next heartbeat may be needed too, for example if the receiver is still in its batch.
         self.schedule_flush();
     }
 }

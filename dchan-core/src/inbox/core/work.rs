@@ -2,8 +2,11 @@
 //! rules 26 to 32).
 //!
 //! When a job arrives, its lane counts it as taken, and the sending node keeps it until the worker reports its outcome.
-//! A node of the first release does not support such reports, and has only one job here at a time. That job counts as
-//! taken when it starts or, if it is at-least-once, when it is finished.
+//! A *report* lists outcomes by the numbers of their jobs, and is repeated until the sending node *confirms* it. A
+//! *nack* is the reason why a job was not finished.
+//!
+//! An *old sender* is a node of release 0.1. It does not support reports, and has only one job here at a time. That job
+//! counts as taken when it begins or, if it is at-least-once, when it is finished.
 
 mod body;
 mod counted;
@@ -13,9 +16,10 @@ use std::{collections::VecDeque, sync::Arc, task::Waker};
 
 use rangemap::RangeSet;
 
+use self::body::PoppedJob;
 pub(crate) use self::{body::JobBody, counted::Verdict};
-pub(super) use self::{counted::Uncounted, queued::Memory};
-use super::{Core, Effect, InLane, State};
+pub(super) use self::{counted::Uncounted, queued::OutcomeHistory};
+use super::{Core, Effect, State};
 use crate::{
     LaneId, NodeId,
     id::JobOrigin,
@@ -30,8 +34,9 @@ enum Settling {
     /// There was no connection yet, or the sender is in this process.
     #[default]
     Unknown,
+    /// Each job is settled by a report with its number.
     ByNumber,
-    /// As the messages of a plain receiver: the node is of the first release.
+    /// Jobs are settled like the messages of a plain receiver, because the node is an old sender.
     InOrder,
 }
 
@@ -41,24 +46,25 @@ pub(super) struct Work {
     settling: Settling,
     /// The sending node has announced in this connection that it settles by number.
     may_report: bool,
-    /// Unconfirmed reports must be repeated in this connection. A later one must not overtake them: its confirmation
-    /// covers all before it.
+    /// Unconfirmed reports must be repeated in this connection. A later report must not overtake them, because its
+    /// confirmation covers all reports before it.
     must_repeat: bool,
     /// Unused slots must be reclaimed from the sending node, after its next credit.
     must_reclaim: bool,
     /// The sending node wanted credit in its `Attach`.
-    wants: bool,
+    wants_credit: bool,
     /// How many jobs have arrived and are not settled.
-    open: u64,
+    unsettled: u64,
     reports: Reports,
-    /// The connection will fetch the next report.
+    /// The connection's writer was asked to fetch the next report, so further outcomes need not ask again.
     report_queued: bool,
     /// The lane was given up, by this node or by the sending one: finished jobs are [late](Upstream::done_late).
     lost: bool,
     /// Jobs that were finished while the lane was given up.
     late: RangeSet<u64>,
+    /// What the ids of the jobs are derived from.
     origin: JobOrigin,
-    queued: queued::QueuedJobs,
+    stored: queued::StoredJobs,
 }
 
 /// Identifies a job within an inbox, by its lane and its number in that lane. Applications see a
@@ -77,8 +83,8 @@ pub(crate) struct Arrived {
     pub(crate) from: NodeId,
     pub(crate) flags: Flags,
     pub(crate) body: JobBody,
-    /// The sender is in this process, and has kept no copy.
-    pub(crate) is_here: bool,
+    /// The sender is in this process, and has kept no copy of the message.
+    pub(crate) is_local: bool,
     /// The job counts as taken already, so it must begin at once.
     pub(crate) is_taken: bool,
     /// The type that the sending node has announced. `None` if it is known to fit, or was not announced.
@@ -98,7 +104,7 @@ pub(crate) enum NextJob {
 impl Work {
     /// Whether no job of the lane is left, and its sending node knows all outcomes or needs none.
     pub(super) fn is_over(&self) -> bool {
-        self.open == 0 && self.is_confirmed()
+        self.unsettled == 0 && self.is_confirmed()
     }
 
     /// Whether the sending node knows all outcomes that there are, or needs none.
@@ -111,7 +117,7 @@ impl Work {
         self.settling == Settling::ByNumber && !self.is_over()
     }
 
-    /// Sets what the ids of the jobs are calculated from.
+    /// Sets what the ids of the jobs are derived from.
     pub(super) fn set_origin(&mut self, origin: JobOrigin) {
         self.origin = origin;
     }
@@ -133,51 +139,66 @@ impl Work {
 }
 
 impl Core {
-    /// Moves the next jobs to `into`, which has at most `most` afterwards. If there are none, `waker` is registered.
-    /// Also returns the waker that this replaces, to be dropped without the lock.
+    /// Moves the next jobs to `ready`, until that has `max` of them. If there are none, `waker` is registered. Also
+    /// returns the waker that this replaces, to be dropped without the lock.
     pub(crate) fn next_jobs(
         &mut self,
-        most: usize,
-        into: &mut VecDeque<Arrived>,
+        max: usize,
+        ready: &mut VecDeque<Arrived>,
         waker: &Waker,
     ) -> (NextJob, Option<Waker>) {
         if self.state == State::Stopped {
             return (self.end_of_jobs(), None);
         }
-        while into.len() < most
-            && self.may_begin()
-            && (into.is_empty() || !self.is_next_taken_at_once())
-            && let Some(job) = self.take_out_job()
-        {
-            if self.is_fenced_off(job.id, &job.body) {
-                self.return_job(job);
+
+        while ready.len() < max && self.next_job_has_slot() {
+            // A job that must begin at once cannot wait in `ready` behind others.
+            if !ready.is_empty() && self.is_next_taken_at_once() {
+                break;
+            }
+            let Some(job) = self.pop_job() else {
+                break;
+            };
+
+            let may_begin = self.pass_fence(job.id, &job.body);
+            if may_begin {
+                let job = self.begin_job(job);
+                ready.push_back(job);
             } else {
-                into.push_back(self.begin_job(job));
+                self.return_job(job);
             }
         }
-        if !into.is_empty() {
+
+        if !ready.is_empty() {
+            // The jobs have freed their bytes of buffer capacity, which lanes may be waiting for.
             if self.window.has_credit_waiters() {
                 self.balance(None);
             }
             return (NextJob::Jobs, None);
         }
+
+        // The worker has found no job, so its delayed reports are due. Those of a server wait for the heartbeat,
+        // because the callers have their answers.
         if !self.answers_calls {
             self.send_pending_acks();
         }
-        self.settle_state();
+
+        self.finish_closing();
         match self.state {
             State::Closed => (NextJob::Closed, None),
             State::Stopped => (self.end_of_jobs(), None),
-            // Jobs that the application has not finished prevent this: it may wait for the end of all of them.
-            State::Closing if self.jobs_in_hand() == 0 => (NextJob::Closed, None),
-            State::Open | State::Closing => (NextJob::Empty, self.wait(waker)),
+            // The application may rely on `recv` to wait until all of its jobs are settled. Their reports need not be
+            // confirmed yet.
+            State::Closing if self.unsettled_jobs() == 0 => (NextJob::Closed, None),
+            State::Open | State::Closing => (NextJob::Empty, self.register_waker(waker)),
         }
     }
 
-    /// Whether the next job has a slot. A job from a local sender may have been admitted without one.
-    fn may_begin(&self) -> bool {
+    /// Whether the next job has a slot. Jobs from a local sender may have been admitted without one. For each job in
+    /// excess of the slots, one job must stay in the inbox.
+    fn next_job_has_slot(&self) -> bool {
         let excess = self.window.excess();
-        excess == 0 || self.queue.iter().map(|batch| batch.count).sum::<u64>() > excess
+        excess == 0 || self.buffered_jobs() > excess
     }
 
     /// Returns the result for a worker whose node has stopped. It is an error only if the worker was not allowed to
@@ -190,18 +211,23 @@ impl Core {
         }
     }
 
-    /// Whether the next job is from a node that does not settle by number, and alone in its batch. Such a job may count
-    /// as taken when it leaves the inbox: then it must begin at once.
+    /// Whether the next job is from an old sender, and alone in its batch. Such a job may count as taken when it leaves
+    /// the inbox, and must then begin at once.
     fn is_next_taken_at_once(&self) -> bool {
-        self.queue.front().filter(|batch| batch.count == 1).is_some_and(|batch| {
-            self.lanes
-                .get(&batch.slot)
-                .is_some_and(|lane| lane.work.settling == Settling::InOrder)
-        })
+        self.queue
+            .front()
+            .is_some_and(|batch| batch.count == 1 && self.has_old_sender(batch.slot))
     }
 
-    /// Records that a job is about to begin. If its sending node does not settle by number, the job counts as taken now,
-    /// unless it may be delivered twice.
+    /// Whether the sending node of a lane is known to settle jobs in order, and not by number.
+    fn has_old_sender(&self, slot: SlotId) -> bool {
+        self.lanes
+            .get(&slot)
+            .is_some_and(|lane| lane.work.settling == Settling::InOrder)
+    }
+
+    /// Records that a job is about to begin. The job of an old sender counts as taken from here on, unless it may be
+    /// delivered twice.
     fn begin_job(&mut self, mut job: Arrived) -> Arrived {
         let slot = job.id.slot;
         if let Some(lane) = self.lanes.get_mut(&slot)
@@ -212,33 +238,39 @@ impl Core {
             job.is_taken = true;
             self.send_credit(slot);
         }
+
         self.activity.on_begun(&job);
         job
     }
 
     /// Removes the next job, and frees its bytes of buffer capacity.
-    fn take_out_job(&mut self) -> Option<Arrived> {
+    fn pop_job(&mut self) -> Option<Arrived> {
         let batch = self.queue.front_mut()?;
-        let (id, from) = (InboxJobId { slot: batch.slot, number: batch.first }, batch.from);
-        let announced_type = batch
-            .announced_type
-            .as_ref()
-            .filter(|announced_type| !announced_type.fits())
-            .cloned();
-        let (flags, bytes, body) = batch.pop()?;
+        let id = InboxJobId { slot: batch.slot, number: batch.first };
+        let from = batch.from;
+        let announced_type = match &batch.announced_type {
+            Some(announced) if !announced.fits() => Some(announced.clone()),
+            _ => None,
+        };
+
+        let PoppedJob { flags, bytes, body } = batch.pop()?;
         if batch.count == 0 {
             self.queue.pop_front();
         }
+        // Only the bytes are freed here. The job keeps its slot until it is settled (protocol rule 28).
         self.window.on_taken(id.slot, Volume::new(0, bytes));
+
         let lane = self.lanes.get(&id.slot);
-        let is_here = lane.is_some_and(|lane| matches!(lane.source, Source::Local { .. }));
-        let first_id = lane.map(|lane| lane.work.origin).unwrap_or_default().job(id.number);
-        self.on_begun(id, &body);
-        Some(Arrived { id, first_id, from, flags, body, is_here, is_taken: false, announced_type })
+        let is_local = lane.is_some_and(|lane| matches!(lane.source, Source::Local { .. }));
+        let origin = lane.map(|lane| lane.work.origin).unwrap_or_default();
+        let first_id = origin.job(id.number);
+
+        self.track_if_stored(id, &body);
+        Some(Arrived { id, first_id, from, flags, body, is_local, is_taken: false, announced_type })
     }
 
-    /// Counts jobs that have arrived. Their lane counts them as taken, unless its sending node does not settle by
-    /// number. Returns an error if that node has left too many reports unconfirmed. Does nothing for a plain receiver.
+    /// Counts jobs that have arrived. Their lane counts them as taken, unless it is that of an old sender. Returns an
+    /// error if the sending node has left too many reports unconfirmed. Does nothing for a plain receiver.
     pub(super) fn on_jobs(&mut self, slot: SlotId, count: u64) -> Result<(), LaneFault> {
         if !self.is_worker {
             return Ok(());
@@ -246,35 +278,47 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return Ok(());
         };
-        lane.work.open += count;
+
+        lane.work.unsettled += count;
         if lane.work.settling != Settling::InOrder {
             lane.inbound.take(count);
         }
-        let checked = lane.work.reports.check_unconfirmed();
+        let reports_confirmed = lane.work.reports.check_unconfirmed();
+
         // The jobs may have used slots that other lanes are waiting for.
         self.balance(None);
-        checked
+        reports_confirmed
     }
 
     /// Settles a job. `nack` says why it was not finished, and `value` returns it to a sender in this process. Returns
-    /// the number of the report with the outcome, which [`has_counted`](Self::has_counted) needs, or `None` if no sending
-    /// node waits for the outcome.
+    /// the number of the report with the outcome, which [`verdict`](Self::verdict) needs, or `None` if no sending node
+    /// waits for the outcome.
     pub(crate) fn settle_job(
         &mut self,
-        InboxJobId { slot, number }: InboxJobId,
+        job: InboxJobId,
         flags: Flags,
         nack: Option<NackReason>,
         value: Option<Body>,
     ) -> Option<u64> {
-        self.activity.on_settled(InboxJobId { slot, number }, nack.as_ref());
+        let InboxJobId { slot, number } = job;
+        self.activity.on_settled(job, nack.as_ref());
+
         let lane = self.lanes.get_mut(&slot)?;
-        lane.work.open = lane.work.open.saturating_sub(1);
-        lane.work.remember(number, nack.as_ref(), self.memory.as_ref());
-        let report = lane.work.report_of_next();
+        lane.work.unsettled = lane.work.unsettled.saturating_sub(1);
+        lane.work.remember_outcome(number, nack.as_ref(), self.history.as_ref());
+
+        // The number is read before the outcome is added, which may complete that report.
+        let report = lane.work.next_report_number();
+        // The sender has to find another worker for an unfinished job, and a task waits for a tracked one.
         let is_urgent = nack.is_some() || flags.has(Flags::TRACKED);
         match &lane.source {
             Source::Local { sender, .. } => {
-                self.effects.push(Effect::Job(sender.clone(), number, nack, value));
+                self.effects.push(Effect::JobSettled {
+                    sender: sender.clone(),
+                    number,
+                    nack,
+                    value,
+                });
             }
             Source::Remote { .. } if lane.work.settling == Settling::InOrder => {
                 self.settle_for_old_sender(slot, flags, nack);
@@ -289,12 +333,16 @@ impl Core {
                 Some(why) => lane.work.reports.add_nacked(number, why),
             },
         }
+
+        // The job's slot is free again. Its bytes were freed when it left the inbox.
         self.window.on_taken(slot, Volume::new(1, 0));
         self.report_outcome(slot, is_urgent);
         self.balance(None);
-        self.end_if_drained(slot);
-        self.settle_state();
-        if self.state == State::Closing && self.jobs_in_hand() == 0 {
+
+        // The end of the lane, or of a closing worker, may have waited only for this job.
+        self.remove_if_drained(slot);
+        self.finish_closing();
+        if self.state == State::Closing && self.unsettled_jobs() == 0 {
             self.wake();
         }
         report
@@ -303,19 +351,25 @@ impl Core {
     /// Reports the outcomes of a lane's jobs to the sending node: at once if `is_urgent`, otherwise possibly later,
     /// together with other outcomes or with the next heartbeat.
     fn report_outcome(&mut self, slot: SlotId, is_urgent: bool) {
-        let window = &self.window;
-        let is_much = window.has_full_ack_batch(slot) || window.is_ack_awaited(slot);
-        let Some(lane) = self.lanes.get_mut(&slot).filter(|lane| !lane.work.report_queued) else {
+        let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
-        let more_follows = if self.answers_calls {
+        if lane.work.report_queued {
+            // The report that the writer is about to fetch will have this outcome too.
+            return;
+        }
+
+        let is_due = self.window.has_full_ack_batch(slot) || self.window.is_ack_awaited(slot);
+        let may_delay = if self.answers_calls {
             // The caller has its answer: the report goes with many others, or with the next heartbeat.
             self.state == State::Open && !lane.ended
         } else {
+            // The outcomes of the buffered jobs can share the report.
             !self.queue.is_empty()
         };
-        if is_urgent || is_much || !more_follows {
-            // The report will have all outcomes so far. Nodes that settle in order get none.
+
+        if is_urgent || is_due || !may_delay {
+            // An old sender gets only credit, and no report.
             lane.work.report_queued = lane.work.settling == Settling::ByNumber;
             self.send_credit(slot);
         } else {
@@ -324,39 +378,46 @@ impl Core {
         }
     }
 
-    /// Settles a job of a node that does not settle by number (protocol rule 31). If the job may be delivered twice, it
-    /// counts as taken once it is finished or could not be decoded; otherwise its lane is given up. Any other job has
-    /// counted as taken since it began.
+    /// Settles a job of an old sender (protocol rule 31).
     fn settle_for_old_sender(&mut self, slot: SlotId, flags: Flags, nack: Option<NackReason>) {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
+        if !flags.has(Flags::AT_LEAST_ONCE) {
+            // The job has counted as taken since it began.
+            return;
+        }
+
         match nack {
-            Some(NackReason::Undecodable) if flags.has(Flags::AT_LEAST_ONCE) => {
+            None => lane.inbound.take(1),
+            Some(NackReason::Undecodable) => {
                 lane.inbound.record_skipped();
                 lane.inbound.take(1);
             }
-            None if flags.has(Flags::AT_LEAST_ONCE) => lane.inbound.take(1),
-            Some(_) if flags.has(Flags::AT_LEAST_ONCE) => {
+            // An old sender cannot be told that one job has failed. It redelivers the job if the whole lane is lost, so
+            // the lane is given up.
+            Some(_) => {
                 let Source::Remote { lane: id, upstream, .. } = &lane.source else {
                     return;
                 };
-                self.effects
-                    .push(Effect::NotFound(upstream.clone(), lane.inbound.newest(), *id));
-                (lane.ended, lane.wants_end, lane.work.lost) = (true, false, true);
+                let epoch = lane.inbound.newest();
+                self.effects.push(Effect::NotFound(upstream.clone(), epoch, *id));
+
+                lane.ended = true;
+                lane.expects_closed = false;
+                lane.work.lost = true;
                 lane.inbound.abandon();
+                // This drains the lane, so that it can be removed.
                 lane.inbound.take(1);
                 self.window.detach(slot);
             }
-            // The job has counted as taken since it began.
-            _ => {}
         }
     }
 
     /// Records that the jobs are requests: their senders wait for answers, so reports of outcomes may be sent later.
     pub(crate) fn answer_calls(&mut self) {
         self.answers_calls = true;
-        self.activity.ignore_times();
+        self.activity.ignore_start_times();
     }
 
     /// How many jobs the worker holds at most.
@@ -364,41 +425,51 @@ impl Core {
         self.window.capacity().messages
     }
 
-    /// How many jobs wait for the application, or are processed by it.
-    pub(crate) fn jobs_in_hand(&self) -> u64 {
-        self.lanes.values().map(|lane| lane.work.open).sum()
+    /// How many jobs wait for the application, or are being processed by it.
+    pub(crate) fn unsettled_jobs(&self) -> u64 {
+        self.lanes.values().map(|lane| lane.work.unsettled).sum()
     }
 
-    /// Closes the inbox of a worker, and returns the jobs in it to their senders, for other workers. Those that the
-    /// worker has removed from it can be finished, or [returned](Self::return_ready).
+    /// How many jobs are still in the inbox.
+    pub(super) fn buffered_jobs(&self) -> u64 {
+        self.queue.iter().map(|batch| batch.count).sum()
+    }
+
+    /// Closes the inbox of a worker, and returns the jobs in it to their senders, for other workers. Jobs that the
+    /// worker has removed from the inbox can still be finished, or [returned](Self::return_ready).
     pub(crate) fn return_jobs(&mut self) {
         self.takes_no_jobs = true;
         self.close();
+
+        // A closing worker does not delay the outcomes that it has.
         let slots: Vec<SlotId> = self.lanes.keys().copied().collect();
-        slots.into_iter().for_each(|slot| self.send_credit(slot));
+        for slot in slots {
+            self.send_credit(slot);
+        }
+
         self.return_unbegun();
-        self.settle_state();
+        self.finish_closing();
     }
 
-    /// Returns jobs to their senders, for other workers, that the worker has removed from the inbox and not begun.
+    /// Returns jobs that the worker has removed from the inbox, and has not begun, to their senders.
     pub(crate) fn return_ready(&mut self, jobs: VecDeque<Arrived>) {
-        jobs.into_iter().for_each(|job| self.return_job(job));
+        for job in jobs {
+            self.return_job(job);
+        }
     }
 
-    fn return_job(&mut self, Arrived { id, flags, body, .. }: Arrived) {
-        self.settle_job(id, flags, Some(NackReason::Returned), body.into_value(flags));
+    /// Returns a job that has not begun to its sender, for another worker. This uses no attempt.
+    fn return_job(&mut self, job: Arrived) {
+        let value = job.body.into_value(job.flags);
+        self.settle_job(job.id, job.flags, Some(NackReason::Returned), value);
     }
 
     /// Returns all jobs in the inbox to their senders, for other workers.
     pub(super) fn return_unbegun(&mut self) {
-        while let Some(job) = self.take_out_job() {
+        while let Some(job) = self.pop_job() {
             let slot = job.id.slot;
-            if self
-                .lanes
-                .get(&slot)
-                .is_some_and(|lane| lane.work.settling == Settling::InOrder)
-            {
-                // The lane has no other job. When it closes, its sending node gives the job to another receiver.
+            if self.has_old_sender(slot) {
+                // An old sender has only one job here, so closing its lane affects no other job.
                 self.give_back_to_old_sender(slot);
             } else {
                 self.return_job(job);
@@ -406,7 +477,7 @@ impl Core {
         }
     }
 
-    /// Closes the lane of a node that does not settle by number, which then gives its job to another receiver.
+    /// Closes the lane of an old sender, which then gives its job to another receiver.
     fn give_back_to_old_sender(&mut self, slot: SlotId) {
         if let Some(lane) = self.lanes.remove(&slot) {
             self.effects.extend(lane.closed_effect());
@@ -430,17 +501,25 @@ impl Core {
     // ---- reports, which are sent again on a new connection ----
 
     /// Prepares a lane of a worker for connection `epoch`, and [handles](Self::on_features) the features of its sending
-    /// node if these have arrived there. Does nothing for a plain receiver. `wants`: that node wants credit.
-    pub(super) fn attach_worker(&mut self, slot: SlotId, epoch: Epoch, wants: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot).filter(|_| self.is_worker) else {
+    /// node if that has announced them in this connection. Does nothing for a plain receiver.
+    pub(super) fn attach_worker(&mut self, slot: SlotId, epoch: Epoch, wants_credit: bool) {
+        if !self.is_worker {
+            return;
+        }
+        let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
         let Source::Remote { upstream, .. } = &lane.source else {
             return;
         };
-        (lane.work.wants, lane.work.report_queued) = (wants, false);
-        (lane.work.may_report, lane.work.must_repeat, lane.work.must_reclaim) =
-            (false, false, false);
+
+        // Each of these flags holds for one connection only.
+        lane.work.wants_credit = wants_credit;
+        lane.work.report_queued = false;
+        lane.work.may_report = false;
+        lane.work.must_repeat = false;
+        lane.work.must_reclaim = false;
+
         if let Some(by_number) = upstream.settles_by_number(epoch) {
             self.on_features(slot, epoch, by_number);
         }
@@ -456,22 +535,26 @@ impl Core {
         if !self.is_worker || !lane.inbound.is_attached(epoch) {
             return;
         }
-        // A node that settles by number learns from the first report that this is a worker, and requests a slot if a
-        // message is waiting.
-        let (wants, is_open) = (lane.work.wants && !by_number, !lane.ended);
+
         lane.work.settling = if by_number {
             Settling::ByNumber
         } else {
             Settling::InOrder
         };
-        (lane.work.may_report, lane.work.must_repeat) = (by_number, by_number);
+        lane.work.may_report = by_number;
+        lane.work.must_repeat = by_number;
         if !by_number {
             self.window.limit_to_one_place(slot);
         }
-        if self.state == State::Open && is_open {
-            self.window.want_places(slot, wants);
+
+        if self.state == State::Open && !lane.ended {
+            // Only the request in an old sender's `Attach` counts. A node that settles by number learns from the first
+            // report that this is a worker, and then requests a slot if a message is waiting.
+            let wants_slot = lane.work.wants_credit && !by_number;
+            self.window.want_places(slot, wants_slot);
             self.balance(None);
         }
+
         self.send_credit(slot);
     }
 
@@ -486,11 +569,14 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot) else {
             return Vec::new();
         };
-        if !lane.inbound.is_attached(epoch) || !std::mem::take(&mut lane.work.must_repeat) {
+        if !lane.inbound.is_attached(epoch) || !lane.work.must_repeat {
             return Vec::new();
         }
-        let first = Report { lane: id, number: 0, done: Vec::new(), nacked: Vec::new() };
-        std::iter::once(first).chain(lane.work.reports.unacked().cloned()).collect()
+        lane.work.must_repeat = false;
+
+        // The empty report identifies the receiver as a worker.
+        let empty = Report { lane: id, number: 0, done: Vec::new(), nacked: Vec::new() };
+        std::iter::once(empty).chain(lane.work.reports.unacked().cloned()).collect()
     }
 
     /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`, or if its
@@ -503,44 +589,56 @@ impl Core {
         if !lane.inbound.is_attached(epoch) || !lane.work.may_report {
             return Vec::new();
         }
+
         std::iter::from_fn(|| lane.work.reports.next_report(id)).collect()
     }
 
-    /// Reports all outcomes that are known, as all lanes are about to be removed.
+    /// Reports all outcomes that are known, because all lanes are about to be removed. The connection's writer will not
+    /// find the lanes, so the effects carry the reports.
     pub(super) fn send_last_reports(&mut self) {
         let slots: Vec<SlotId> = self.lanes.keys().copied().collect();
         for slot in slots {
-            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else {
+            let Some(lane) = self.lanes.get(&slot) else {
                 continue;
             };
-            let Source::Remote { lane, upstream, .. } = source.clone() else {
+            let Source::Remote { lane: id, upstream, .. } = lane.source.clone() else {
                 continue;
             };
-            let epoch = inbound.epoch();
-            let effect = |report| Effect::Report(upstream.clone(), epoch, report);
-            let repeated = self.repeated_reports(slot, lane, epoch);
-            self.effects.extend(repeated.into_iter().map(effect));
-            let reports = self.reports(slot, lane, epoch);
+            let epoch = lane.inbound.epoch();
+
+            for report in self.repeated_reports(slot, id, epoch) {
+                self.effects.push(Effect::Report(upstream.clone(), epoch, report));
+            }
+
+            let reports = self.reports(slot, id, epoch);
             if !reports.is_empty() {
-                // Credit first: it says which jobs have arrived, and reports may only name those.
-                let credit = self.credit_of(slot, lane);
+                // The credit goes first: it says which jobs have arrived, and reports may only name those.
+                let credit = self.credit_of(slot, id);
                 self.effects.push(Effect::Credit(upstream.clone(), epoch, credit));
             }
-            self.effects.extend(reports.into_iter().map(effect));
+            for report in reports {
+                self.effects.push(Effect::Report(upstream.clone(), epoch, report));
+            }
+
             self.note_uncounted(slot);
         }
     }
 
-    /// Records that the sending node has confirmed a report and those before it. If the outcomes do not count there,
-    /// later ones of the lane do not either. Removes the lane and closes the inbox if they waited only for this.
-    pub(crate) fn on_report_ack(&mut self, slot: SlotId, heard: &ReportAck) {
-        let Some(InLane { work, .. }) = self.lanes.get_mut(&slot) else {
+    /// Records that the sending node has confirmed a report and those before it. Removes the lane and closes the inbox
+    /// if they waited only for this.
+    pub(crate) fn on_report_ack(&mut self, slot: SlotId, ack: &ReportAck) {
+        let Some(lane) = self.lanes.get_mut(&slot) else {
             return;
         };
-        work.reports.on_report_ack(heard.number, heard.counted);
-        work.lost |= !heard.counted;
-        self.end_if_drained(slot);
-        self.settle_state();
+
+        lane.work.reports.on_report_ack(ack.number, ack.counted);
+        if !ack.counted {
+            // The sending node has given the lane up, so later reports would not count either.
+            lane.work.lost = true;
+        }
+
+        self.remove_if_drained(slot);
+        self.finish_closing();
     }
 
     // ---- graceful shutdown ----
@@ -553,11 +651,11 @@ impl Core {
 
     /// Whether all jobs are settled but those that [wait for the node to stop](Self::stop_within_job).
     pub(crate) fn has_finished_jobs(&self) -> bool {
-        self.jobs_in_hand() <= self.stopping_jobs
+        self.unsettled_jobs() <= self.stopping_jobs
     }
 
-    /// Whether all jobs are [finished](Self::has_finished_jobs), and no sending node must still confirm an outcome. One
-    /// that is lost need not.
+    /// Whether all jobs are [finished](Self::has_finished_jobs), and their sending nodes have confirmed the outcomes or
+    /// are lost.
     pub(crate) fn is_work_over(&self) -> bool {
         self.has_finished_jobs() && self.lanes.values().all(|lane| lane.work.is_confirmed())
     }

@@ -10,11 +10,20 @@ use crate::{
 
 /// The payload of a job.
 pub(crate) enum JobBody {
+    /// A small message from another node.
     Record(Bytes, Option<Box<Meta>>),
     /// A message in pieces: see [`Body::Single`].
     Pieces(Vec<Bytes>, Option<Box<Meta>>),
     /// A queue with just this value, of a sender in this process.
     Value(Box<dyn ErasedQueue>),
+}
+
+/// A job that was removed from its batch.
+pub(super) struct PoppedJob {
+    pub(super) flags: Flags,
+    /// The buffer capacity that the job has used.
+    pub(super) bytes: u64,
+    pub(super) body: JobBody,
 }
 
 impl JobBody {
@@ -38,29 +47,32 @@ impl JobBody {
 }
 
 impl Batch {
-    /// Removes the first message. Returns its flags, its size and its content.
-    pub(super) fn pop(&mut self) -> Option<(Flags, u64, JobBody)> {
-        let (flags, bytes, body) = match &mut self.body {
+    /// Removes the first message.
+    pub(super) fn pop(&mut self) -> Option<PoppedJob> {
+        let job = match &mut self.body {
             Body::Records(records) => {
                 let Record { mut flags, mut body } = records.next()?;
+                // The size includes the metadata, so it is read before that is detached.
                 let bytes = body.len() as u64;
                 let meta = Meta::detach(&mut flags, &mut body);
-                (flags, bytes, JobBody::Record(body, meta))
+                PoppedJob { flags, bytes, body: JobBody::Record(body, meta) }
             }
             Body::Single { flags, pieces, meta } => {
-                // It is the only message. Its metadata is in the first piece if it comes from another node.
+                // The batch has only this message. Its metadata is in the first piece if it comes from another node.
                 let detached = pieces.first_mut().and_then(|first| Meta::detach(flags, first));
                 let meta = detached.or(meta.take());
-                (*flags, self.bytes, JobBody::Pieces(std::mem::take(pieces), meta))
+                let body = JobBody::Pieces(std::mem::take(pieces), meta);
+                PoppedJob { flags: *flags, bytes: self.bytes, body }
             }
             Body::Values(queue) => {
                 let (flags, value) = queue.pop()?;
-                (flags, value.bytes(), JobBody::Value(value))
+                PoppedJob { flags, bytes: value.bytes(), body: JobBody::Value(value) }
             }
         };
+
         self.first += 1;
         self.count = self.count.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(bytes);
-        Some((flags, bytes, body))
+        self.bytes = self.bytes.saturating_sub(job.bytes);
+        Some(job)
     }
 }

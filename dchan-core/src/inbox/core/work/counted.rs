@@ -1,5 +1,8 @@
 //! Tracks whether the sending node has counted a local worker's completion of a job. After a redelivery, only the first
 //! completion counts.
+//!
+//! A job is *late* if it is done, but its lane was given up before the sending node confirmed that. The peer then
+//! reports the job outside the lane, and gets the sending node's *verdict* on it (protocol rule 26).
 
 use std::{
     collections::VecDeque,
@@ -11,10 +14,7 @@ use rangemap::RangeSet;
 use super::{Settling, Work};
 use crate::{
     LaneId,
-    inbox::{
-        InboxJobId, Source, Upstream,
-        core::{Core, InLane},
-    },
+    inbox::{InboxJobId, Source, Upstream, core::Core},
     lane::SlotId,
     wire::NackReason,
 };
@@ -48,14 +48,16 @@ pub(crate) enum Verdict {
 }
 
 impl Work {
-    /// Records that this node or the sending node has abandoned the lane. Returns the finished jobs whose report was
-    /// not acknowledged. They are late, like all jobs that finish from now on.
+    /// Records that this node or the sending node has given the lane up. Returns the finished jobs whose report was not
+    /// confirmed. They are late, like all jobs that finish from now on.
     #[must_use]
-    pub(in crate::inbox::core) fn lose(&mut self) -> RangeSet<u64> {
-        let is_first = !std::mem::replace(&mut self.lost, true);
-        if !is_first || self.settling != Settling::ByNumber {
+    pub(in crate::inbox::core) fn give_up(&mut self) -> RangeSet<u64> {
+        let was_lost = self.lost;
+        self.lost = true;
+        if was_lost || self.settling != Settling::ByNumber {
             return RangeSet::new();
         }
+
         let done = self.reports.give_up();
         self.late.extend(done.iter().cloned());
         done
@@ -85,13 +87,18 @@ impl Work {
         }
     }
 
-    /// The number of the report that will have the next finished job. In a lane that was given up, where there is none,
-    /// that of the last one, or `None` if the sending node does not settle by number.
-    pub(super) fn report_of_next(&self) -> Option<u64> {
+    /// The number of the report that will have the next finished job.
+    ///
+    /// A lane that was given up reports no more finished jobs. The result is then the number of its last report, or
+    /// `None` if the sending node does not settle by number.
+    pub(super) fn next_report_number(&self) -> Option<u64> {
+        if !self.lost {
+            return Some(self.reports.next_number());
+        }
+
         match self.settling {
-            _ if !self.lost => Some(self.reports.next_number()),
             Settling::ByNumber => Some(self.reports.last_number()),
-            _ => None,
+            Settling::Unknown | Settling::InOrder => None,
         }
     }
 }
@@ -102,44 +109,58 @@ impl Core {
         self.lanes.get(&slot).is_some_and(|lane| lane.work.must_report())
     }
 
-    /// Whether the outcome of a job, which is in the report `report`, counts for the sending node. `None` if that has
-    /// not confirmed it yet. A node that does not settle by number confirms nothing: its jobs always count.
-    pub(crate) fn has_counted(&self, job: InboxJobId, report: u64) -> Option<Verdict> {
+    /// Returns whether the outcome of a job counts for the sending node, or `None` if that node has yet to confirm it.
+    /// `report` is the number of the report with the outcome.
+    pub(crate) fn verdict(&self, job: InboxJobId, report: u64) -> Option<Verdict> {
         if self.uncounted.jobs.contains(&job) {
             return Some(Verdict::Known(false));
         }
         let Some(lane) = self.lanes.get(&job.slot) else {
             return Some(self.uncounted.verdict(job, report));
         };
+
+        // Local and old senders confirm nothing, so their jobs always count.
         let Source::Remote { lane: id, upstream, .. } = &lane.source else {
             return Some(Verdict::Known(true));
         };
         if lane.work.settling == Settling::InOrder {
             return Some(Verdict::Known(true));
         }
+
         if !lane.work.late.is_empty() && upstream.is_late(*id, job.number) {
             return Some(Verdict::Late(upstream.clone(), *id));
         }
-        let counted = lane.work.reports.has_counted(report);
-        counted.or(lane.work.lost.then_some(false)).map(Verdict::Known)
+
+        match lane.work.reports.has_counted(report) {
+            Some(counts) => Some(Verdict::Known(counts)),
+            // No confirmation is expected in a lane that was given up.
+            None if lane.work.lost => Some(Verdict::Known(false)),
+            None => None,
+        }
     }
 
     /// Remembers a lane that is about to be removed, if some outcomes of its jobs do not count for its sending node, as
     /// far as is known.
     pub(in crate::inbox::core) fn note_uncounted(&mut self, slot: SlotId) {
-        let lane = self.lanes.get(&slot).filter(|lane| lane.work.settling == Settling::ByNumber);
-        if let Some(InLane { source: Source::Remote { lane, upstream, .. }, work, .. }) = lane
-            && let Some(last_counted) = work.reports.last_counted()
-        {
-            let upstream = Arc::downgrade(upstream);
-            self.uncounted.lanes.truncate(MAX_UNCOUNTED - 1);
-            self.uncounted.lanes.push_front(RemovedLane {
-                slot,
-                last_counted,
-                id: *lane,
-                upstream,
-            });
+        let Some(lane) = self.lanes.get(&slot) else {
+            return;
+        };
+        let Source::Remote { lane: id, upstream, .. } = &lane.source else {
+            return;
+        };
+        if lane.work.settling != Settling::ByNumber {
+            return;
         }
+        let Some(last_counted) = lane.work.reports.last_counted() else {
+            // All outcomes count, which is also the verdict for a lane that is not remembered.
+            return;
+        };
+
+        let upstream = Arc::downgrade(upstream);
+        self.uncounted.lanes.truncate(MAX_UNCOUNTED - 1);
+        self.uncounted
+            .lanes
+            .push_front(RemovedLane { slot, last_counted, id: *id, upstream });
     }
 
     /// Records that another worker had finished these jobs before, so that they do not count here.
@@ -152,15 +173,20 @@ impl Core {
 }
 
 impl Uncounted {
-    /// Whether the outcome of a job counts whose lane was removed.
+    /// Returns whether the outcome of a job counts, after its lane was removed.
     fn verdict(&self, job: InboxJobId, report: u64) -> Verdict {
-        let lane = self.lanes.iter().find(|lane| lane.slot == job.slot);
-        let Some(lane) = lane.filter(|lane| report > lane.last_counted) else {
+        let Some(lane) = self.lanes.iter().find(|lane| lane.slot == job.slot) else {
             return Verdict::Known(true);
         };
-        match lane.upstream.upgrade().filter(|upstream| upstream.is_late(lane.id, job.number)) {
-            Some(upstream) => Verdict::Late(upstream, lane.id),
-            None => Verdict::Known(false),
+        if report <= lane.last_counted {
+            return Verdict::Known(true);
+        }
+
+        match lane.upstream.upgrade() {
+            Some(upstream) if upstream.is_late(lane.id, job.number) => {
+                Verdict::Late(upstream, lane.id)
+            }
+            _ => Verdict::Known(false),
         }
     }
 }

@@ -1,7 +1,11 @@
 //! Tracks a worker's jobs that are stored in a durable queue, whose next process or next leader asks for them.
+//!
+//! Such a *stored* job is a node's *own* if it comes from a queue on the sending node's disk. It is *fenced* if the
+//! leader of the replicated queues has lent it (protocol rule 59).
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{Core, InboxJobId, JobBody, Work};
@@ -11,11 +15,11 @@ use crate::{
         Batch, Body, Fence, FencedJob, QueueOutcomes, Source, StampedJob, fence::CancelledJobs,
     },
     lane::Meta,
-    wire::NackReason,
+    wire::{Flags, NackReason},
 };
 
-/// The jobs of queues that have left the inbox and are not settled, by their numbers in the lane.
-pub(super) type QueuedJobs = BTreeMap<u64, StoredJob>;
+/// The stored jobs that have left the inbox and are not settled, by their numbers in the lane.
+pub(super) type StoredJobs = BTreeMap<u64, StoredJob>;
 
 /// A job of a durable queue. A node's own queue and a replicated one may have the same name, ids and stamps, so neither
 /// must find the jobs of the other.
@@ -26,15 +30,15 @@ pub(super) enum StoredJob {
 }
 
 /// Where a worker records the outcomes of stored jobs.
-pub(in crate::inbox::core) struct Memory {
+pub(in crate::inbox::core) struct OutcomeHistory {
     own: QueueOutcomes,
     fence: Arc<Fence>,
 }
 
 impl Core {
-    /// Sets where the outcomes of these jobs are recorded. Call this before any lane is opened.
+    /// Sets where the outcomes of stored jobs are recorded. Call this before any lane is opened.
     pub(crate) fn remember_in(&mut self, own: QueueOutcomes, fence: Arc<Fence>) {
-        self.memory = Some(Memory { own, fence });
+        self.history = Some(OutcomeHistory { own, fence });
     }
 
     /// The jobs of nodes' own queues that wait here or are being processed.
@@ -45,109 +49,139 @@ impl Core {
             .collect()
     }
 
-    /// The fenced jobs that are being processed or wait here, each with whether it waits in vain, as it cannot pass `fence`.
+    /// The fenced jobs that are being processed or wait here. Each comes with a flag that is set if the job will never
+    /// begin, because it waits in the inbox and its own fence is below `fence`.
     pub(crate) fn fenced_jobs(&self, fence: u64) -> Vec<(FencedJob, bool)> {
-        if self.memory.is_none() {
+        if self.history.is_none() {
             return Vec::new();
         }
-        let begun = self.begun_stored().filter_map(StoredJob::fenced).map(|job| (job, false));
-        let waiting = self.waiting_stored().filter_map(StoredJob::fenced);
-        begun.chain(waiting.map(|job| (job, job.fence.get() < fence))).collect()
+
+        let mut jobs = Vec::new();
+        for job in self.begun_stored().filter_map(StoredJob::fenced) {
+            jobs.push((job, false));
+        }
+        for job in self.waiting_stored().filter_map(StoredJob::fenced) {
+            let is_fenced_off = job.fence.get() < fence;
+            jobs.push((job, is_fenced_off));
+        }
+        jobs
     }
 
-    /// The fenced jobs that are being processed, each with whether its leader may have given it up.
+    /// The fenced jobs that are being processed. Each comes with a flag that is set if the job is an orphan: its lane
+    /// has ended or has no connection, so its leader may have given it up (protocol rule 82).
     pub(crate) fn begun_fenced_jobs(&self) -> Vec<(FencedJob, bool)> {
-        let of_lanes = self.lanes.values().flat_map(|lane| {
+        let mut jobs = Vec::new();
+        for lane in self.lanes.values() {
             let is_detached =
                 matches!(lane.source, Source::Remote { .. }) && !lane.inbound.has_connection();
             let is_orphan = lane.ended || lane.work.lost || is_detached;
-            lane.work
-                .queued
-                .values()
-                .filter_map(move |job| Some((job.fenced()?, is_orphan)))
-        });
-        of_lanes.collect()
+
+            for job in lane.work.stored.values().copied().filter_map(StoredJob::fenced) {
+                jobs.push((job, is_orphan));
+            }
+        }
+        jobs
     }
 
     /// Follows the fenced jobs of this process that are cancelled. `None` unless this is the inbox of a worker.
     pub(crate) fn cancelled_jobs(&self) -> Option<watch::Receiver<CancelledJobs>> {
-        Some(self.memory.as_ref()?.fence.cancelled.subscribe())
+        let history = self.history.as_ref()?;
+        Some(history.fence.cancelled.subscribe())
     }
 
-    /// Records that a job has left the inbox.
-    pub(super) fn on_begun(&mut self, job: InboxJobId, body: &JobBody) {
+    /// Keeps track of a job that leaves the inbox until it is settled, if its queue may ask for it.
+    pub(super) fn track_if_stored(&mut self, job: InboxJobId, body: &JobBody) {
         let Some(stored) = body.meta().and_then(StoredJob::of) else {
             return;
         };
-        // A node's own queue ends together with its workers in the same process, but a leader does not.
-        if let Some(lane) = self.lanes.get_mut(&job.slot)
-            && (matches!(lane.source, Source::Remote { .. }) || stored.fenced().is_some())
-        {
-            lane.work.queued.insert(job.number, stored);
-        }
-    }
-
-    /// Whether a job that leaves the inbox must not begin, because a later leader is known, or because its lane has
-    /// ended and so its leader may have lent it to another worker.
-    #[inline]
-    pub(super) fn is_fenced_off(&self, job: InboxJobId, body: &JobBody) -> bool {
-        let fenced = body.meta().and_then(StoredJob::of).and_then(StoredJob::fenced);
-        let (Some(fenced), Some(memory)) = (fenced, &self.memory) else {
-            return false;
+        let Some(lane) = self.lanes.get_mut(&job.slot) else {
+            return;
         };
-        let is_off = !memory.fence.pass(fenced)
-            || self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost);
-        if !is_off {
-            observe(|| Step::Began { fence: fenced.fence.get() });
+
+        // An own queue in this process ends together with the worker, so its next process cannot ask here. A leader in
+        // this process can be replaced while the worker goes on.
+        let is_remote = matches!(lane.source, Source::Remote { .. });
+        if is_remote || stored.fenced().is_some() {
+            lane.work.stored.insert(job.number, stored);
         }
-        is_off
     }
 
+    /// Checks a job that leaves the inbox against the fence of this process, and raises that fence if the job's is
+    /// higher. Returns whether the job may begin. A job without a fence always may.
+    #[inline]
+    pub(super) fn pass_fence(&self, job: InboxJobId, body: &JobBody) -> bool {
+        let Some(StoredJob::Fenced(fenced)) = body.meta().and_then(StoredJob::of) else {
+            return true;
+        };
+        let Some(history) = &self.history else {
+            return true;
+        };
+
+        let is_of_latest_leader = history.fence.pass(fenced);
+        if !is_of_latest_leader {
+            return false;
+        }
+        // If the lane has ended, the leader may have lent the job to another worker.
+        if self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost) {
+            return false;
+        }
+
+        observe(|| Step::Began { fence: fenced.fence.get() });
+        true
+    }
+
+    /// The stored jobs that have left the inbox and are not settled.
     fn begun_stored(&self) -> impl Iterator<Item = StoredJob> {
-        self.lanes.values().flat_map(|lane| lane.work.queued.values().copied())
+        self.lanes.values().flat_map(|lane| lane.work.stored.values().copied())
     }
 
+    /// The stored jobs that are still in the inbox.
     fn waiting_stored(&self) -> impl Iterator<Item = StoredJob> {
         self.queue.iter().flat_map(Batch::stored_jobs)
     }
 }
 
 impl Work {
-    /// Remembers the outcome of a job, if it is one of a queue.
-    pub(super) fn remember(
+    /// Stops tracking a job that is settled, and adds its outcome to `history`. Does nothing unless the job is
+    /// [tracked](Core::track_if_stored).
+    pub(super) fn remember_outcome(
         &mut self,
         number: u64,
         nack: Option<&NackReason>,
-        memory: Option<&Memory>,
+        history: Option<&OutcomeHistory>,
     ) {
-        let Some((job, memory)) = self.queued.remove(&number).zip(memory) else {
+        let Some(job) = self.stored.remove(&number) else {
             return;
         };
+        let Some(history) = history else {
+            return;
+        };
+
         match (job, nack) {
             // The job goes on to another worker under the same stamp, so this is not its outcome.
             (_, Some(NackReason::Undecodable)) => {}
-            // A node's own queue keeps the stamp for all attempts.
+            // A node's own queue keeps one stamp for all attempts, so a return is not the job's outcome either.
             (StoredJob::Own(_), Some(NackReason::Returned)) => {}
-            (StoredJob::Own(job), _) => memory.own.add(job, nack.cloned()),
-            (StoredJob::Fenced(job), _) => memory.fence.remember(job, nack),
+            (StoredJob::Own(job), _) => history.own.add(job, nack.cloned()),
+            (StoredJob::Fenced(job), _) => history.fence.remember(job, nack),
         }
     }
 }
 
 impl Batch {
-    /// Its jobs that a queue keeps.
+    /// The stored jobs in this batch.
     fn stored_jobs(&self) -> Vec<StoredJob> {
-        let read = |mut flags, mut body| StoredJob::of(&*Meta::detach(&mut flags, &mut body)?);
         match &self.body {
-            Body::Records(records) => {
-                records.clone().filter_map(|record| read(record.flags, record.body)).collect()
-            }
-            Body::Single { meta: Some(meta), .. } => StoredJob::of(meta).into_iter().collect(),
-            Body::Single { flags, pieces, meta: None } => pieces
-                .first()
-                .and_then(|first| read(*flags, first.clone()))
-                .into_iter()
+            Body::Records(records) => records
+                .clone()
+                .filter_map(|record| StoredJob::of_encoded(record.flags, record.body))
                 .collect(),
+            Body::Single { meta: Some(meta), .. } => Vec::from_iter(StoredJob::of(meta)),
+            Body::Single { flags, pieces, meta: None } => {
+                let job =
+                    pieces.first().and_then(|first| StoredJob::of_encoded(*flags, first.clone()));
+                Vec::from_iter(job)
+            }
             // Queues send their jobs encoded, also within a process.
             Body::Values(_) => Vec::new(),
         }
@@ -155,12 +189,21 @@ impl Batch {
 }
 
 impl StoredJob {
+    /// Identifies a job by its metadata. `None` unless a durable queue stores the job.
     fn of(meta: &Meta) -> Option<Self> {
-        let (id, stamp) = (meta.job?, meta.queued?);
-        Some(match stamp.zip(meta.fence) {
-            Some((stamp, fence)) => Self::Fenced(FencedJob { id, stamp, fence }),
-            None => Self::Own(StampedJob { id, stamp }),
-        })
+        let id = meta.job?;
+        let stamp = meta.queued?;
+
+        match (stamp, meta.fence) {
+            (Some(stamp), Some(fence)) => Some(Self::Fenced(FencedJob { id, stamp, fence })),
+            _ => Some(Self::Own(StampedJob { id, stamp })),
+        }
+    }
+
+    /// Like [`of`](Self::of), for a job whose metadata is still encoded at the start of `message`.
+    fn of_encoded(mut flags: Flags, mut message: Bytes) -> Option<Self> {
+        let meta = Meta::detach(&mut flags, &mut message)?;
+        Self::of(&meta)
     }
 
     fn own(self) -> Option<StampedJob> {
