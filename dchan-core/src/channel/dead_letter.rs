@@ -1,3 +1,5 @@
+//! The message that takes the place of a job which has failed for good.
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Namespace, NodeId};

@@ -1,4 +1,7 @@
-//! Decodes the messages of a batch.
+//! Decodes the messages of a batch, one at a time.
+//!
+//! A *record* is a small, encoded message from another node. A *value* comes from a sender in this process, and is not
+//! encoded. Here, a `slot` is the variable that a message is decoded into.
 
 use std::{
     any::{Any, TypeId},
@@ -15,7 +18,7 @@ use crate::{
     codec::schema::DecodeSlot,
     headers::HeaderBlock,
     inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
-    lane::{Encodable, ErasedQueue, Meta},
+    lane::{Encodable, ErasedQueue, Meta, SlotId},
     router::{LocalItem, Values},
     wire::{Flags, Record, RecordCursor, Records},
 };
@@ -25,7 +28,7 @@ const MAX_SPARE_QUEUE_BYTES: usize = 16 * 1024;
 
 /// The batch that a receiver is processing.
 pub(super) struct DecodedBatch {
-    pub(super) slot: u64,
+    pub(super) lane: SlotId,
     pub(super) from: NodeId,
     /// The number of the first message in its lane.
     first: u64,
@@ -38,7 +41,9 @@ pub(super) struct DecodedBatch {
     error: Option<DecodeError>,
 }
 
+/// The messages that are left in a batch.
 enum Items {
+    /// Records that postcard alone can decode.
     Records(RecordCursor),
     /// Records whose type may be incompatible.
     Unverified(Records),
@@ -61,11 +66,12 @@ struct ForeignValues {
     queue: Box<dyn ErasedQueue>,
     namespace: Namespace,
     /// Whether a message may go back to its sender after it was returned to the application.
-    keeps_last: bool,
-    /// The message that was returned last, in a queue of its own.
+    keeps_original: bool,
+    /// With `keeps_original`, the original of the message that was returned last, in a queue of its own.
     last: Option<Box<dyn ErasedQueue>>,
 }
 
+/// The only message of its batch, in pieces: a large message, or a rerouted one.
 struct Single {
     flags: Flags,
     /// The pieces of the message, without its headers.
@@ -73,13 +79,16 @@ struct Single {
     /// The size with headers, if they were among the pieces.
     bytes: u64,
     meta: Option<Box<Meta>>,
-    returned: bool,
+    /// The receiver has decoded the message. The pieces stay, so that it can be [put back](DecodedBatch::put_back).
+    is_removed: bool,
 }
 
 /// The variable that a receiver puts the next message into. It is the only part of receiving that depends on the type.
 pub(super) trait ValueSlot: DecodeSlot {
     /// Moves the first value of a queue of the same type into the variable, and returns the rest of its item.
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>>;
+
+    /// Empties the variable.
     fn clear(&mut self);
 }
 
@@ -109,6 +118,12 @@ pub(super) struct Item {
     pub(super) meta: Option<Box<Meta>>,
 }
 
+/// What is left of a message whose decoding has panicked.
+pub(super) struct LostMessage {
+    pub(super) bytes: u64,
+    pub(super) meta: Option<Box<Meta>>,
+}
+
 impl DecodedBatch {
     /// Prepares a batch from the inbox. This decodes nothing yet, and only decides whether the type of each message
     /// must be checked first. With `settles_on_next`, messages that were returned to the application may still go back
@@ -120,20 +135,25 @@ impl DecodedBatch {
         own_values: TypeId,
     ) -> Self {
         let Batch { slot, from, first, bytes, body, announced_type, .. } = batch;
+
         let announced_type = match announced_type {
-            Some(announced_type) => Some(announced_type).filter(|announced| !announced.fits()),
+            Some(announced) if announced.fits() => None,
+            Some(announced) => Some(announced),
             // Each copy for a tap carries its schema. Nodes of version 0.3 do not always announce this.
-            None => namespace
-                .tapped()
-                .map(|_| AnnouncedType::with_schema(namespace, from, false).into()),
+            None if namespace.tapped().is_some() => {
+                Some(Arc::new(AnnouncedType::with_schema(namespace, from, false)))
+            }
+            None => None,
         };
+
         let items = match body {
             Body::Records(records) if announced_type.is_some() => Items::Unverified(records),
             Body::Records(records) => Items::Records(RecordCursor::new(records)),
             Body::Single { mut flags, mut pieces, meta } => {
+                // The metadata is in the first piece if the message comes from another node.
                 let detached = pieces.first_mut().and_then(|first| Meta::detach(&mut flags, first));
                 let meta = detached.or(meta);
-                Items::Single(Single { flags, pieces, bytes, meta, returned: false })
+                Items::Single(Single { flags, pieces, bytes, meta, is_removed: false })
             }
             Body::Values(queue) if (&*queue as &dyn Any).type_id() == own_values => {
                 Items::Values(queue)
@@ -141,14 +161,16 @@ impl DecodedBatch {
             Body::Values(queue) => Items::Foreign(ForeignValues {
                 queue,
                 namespace: namespace.clone(),
-                keeps_last: settles_on_next,
+                keeps_original: settles_on_next,
                 last: None,
             }),
         };
-        Self { slot, from, first, bytes, items, announced_type, error: None }
+
+        Self { lane: slot, from, first, bytes, items, announced_type, error: None }
     }
 
-    /// Whether at most one message may be returned to the application before it is settled.
+    /// Whether at most one message may be returned to the application before it is settled. That holds for values of
+    /// another type, because only the last of their originals is kept.
     #[inline]
     pub(super) fn is_one_by_one(&self) -> bool {
         matches!(self.items, Items::Foreign(..))
@@ -160,7 +182,7 @@ impl DecodedBatch {
         match &self.items {
             Items::Records(records) => records.is_empty(),
             Items::Unverified(records) => records.0.is_empty(),
-            Items::Single(single) => single.returned,
+            Items::Single(single) => single.is_removed,
             Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => queue.len() == 0,
         }
     }
@@ -173,8 +195,12 @@ impl DecodedBatch {
             return None;
         };
         let (flags, len) = records.peek()?;
-        let may_have_mark = flags.has(Flags::HEADERS) && flags.is_copy();
-        (!may_have_mark).then_some(NextRecord { records, flags, len })
+
+        // The metadata of a copy may have its mark, which `NextRecord::decode` would skip.
+        if flags.has(Flags::HEADERS) && flags.is_copy() {
+            return None;
+        }
+        Some(NextRecord { records, flags, len })
     }
 
     /// Decodes the next message of any batch. Messages in pieces are joined in `reassembly`.
@@ -200,35 +226,51 @@ impl DecodedBatch {
         reassembly: &mut ReassemblyBuffer,
         host: &Arc<dyn HostNode>,
     ) -> Option<Item> {
-        let (announced_type, first) = (self.announced_type.as_deref(), self.first);
+        let announced_type = self.announced_type.as_deref();
+        let first = self.first;
+
         match &mut self.items {
             Items::Records(records) => {
                 let Record { mut flags, mut body } = records.rest().next()?;
                 let bytes = body.len() as u64;
                 let meta = Meta::detach(&mut flags, &mut body);
-                Some(Item { is_decoded: super::decode(slot, &body, host), flags, bytes, meta })
+
+                let is_decoded = super::decode(slot, &body, host);
+                Some(Item { is_decoded, flags, bytes, meta })
             }
             Items::Unverified(records) => {
+                // An earlier message may have shown that the type fits. The rest of the batch then takes the fast path.
                 if announced_type.is_none_or(AnnouncedType::fits) {
                     self.items = Items::Records(RecordCursor::new(std::mem::take(records)));
                     return self.decode_next(slot, reassembly, host);
                 }
+
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
                 let meta = Meta::detach(&mut flags, &mut body);
+
                 let decoded = decode_as(slot, announced_type, first, flags, &body, host);
-                let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
+                let is_decoded = decoded.is_ok();
+                if let Err(why) = decoded {
+                    self.error = Some(why);
+                }
                 Some(Item { is_decoded, flags, bytes, meta })
             }
-            Items::Single(Single { returned: true, .. }) => None,
-            Items::Single(Single { flags, pieces, bytes, meta, returned }) => {
-                *returned = true;
-                let (flags, bytes, meta) = (*flags, *bytes, meta.clone());
-                let decode =
-                    |body: &[u8]| decode_as(slot, announced_type, first, flags, body, host);
-                let decoded = reassembly.join(pieces, decode);
-                let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
-                Some(Item { is_decoded, flags, bytes, meta })
+            Items::Single(Single { is_removed: true, .. }) => None,
+            Items::Single(single) => {
+                single.is_removed = true;
+                let flags = single.flags;
+                // The batch keeps the metadata, in case decoding panics or the message is put back.
+                let meta = single.meta.clone();
+
+                let decoded = reassembly.join(&single.pieces, |body| {
+                    decode_as(slot, announced_type, first, flags, body, host)
+                });
+                let is_decoded = decoded.is_ok();
+                if let Err(why) = decoded {
+                    self.error = Some(why);
+                }
+                Some(Item { is_decoded, flags, bytes: single.bytes, meta })
             }
             // `next` has handled these.
             Items::Values(_) => None,
@@ -241,10 +283,10 @@ impl DecodedBatch {
         self.error.clone().unwrap_or(DecodeError::Value)
     }
 
-    /// Returns the size, the metadata and the sending node of a message that was lost because its decoding panicked.
-    /// `before` is the total size of the earlier messages in the batch.
-    pub(super) fn lost(&mut self, before: u64) -> (u64, Option<Box<Meta>>, NodeId) {
-        let (behind, meta) = match &mut self.items {
+    /// Removes what is left of a message that was lost because its decoding panicked. `bytes_before` is the total size
+    /// of the earlier messages in the batch.
+    pub(super) fn take_lost(&mut self, bytes_before: u64) -> LostMessage {
+        let (bytes_after, meta) = match &mut self.items {
             Items::Records(records) => (size_of_bodies(records.rest()), None),
             Items::Unverified(records) => (size_of_bodies(records), None),
             Items::Single(single) => (0, single.meta.take()),
@@ -255,23 +297,33 @@ impl DecodedBatch {
                 (queue.bytes(), lost.and_then(|(_, lost)| meta_of(&*lost)))
             }
         };
-        (self.bytes.saturating_sub(before + behind), meta, self.from)
+
+        // The size of the message was lost with it, but it is what the other messages leave of the batch's size.
+        let bytes = self.bytes.saturating_sub(bytes_before + bytes_after);
+        LostMessage { bytes, meta }
     }
 
     /// Puts the most recently removed messages back. Messages from another process stay in `messages`, because the
     /// sending node still has them.
     pub(super) fn put_back<T: 'static>(&mut self, messages: &mut Vec<LocalItem<T>>) {
         match &mut self.items {
-            Items::Single(single) => single.returned &= messages.is_empty(),
+            Items::Single(single) => {
+                if !messages.is_empty() {
+                    single.is_removed = false;
+                }
+            }
             Items::Values(queue) => {
                 if let Some(Values(values)) = Values::<T>::of_mut(&mut **queue) {
-                    messages.drain(..).rev().for_each(|message| values.push_front(message));
+                    for message in messages.drain(..).rev() {
+                        values.push_front(message);
+                    }
                 }
             }
             Items::Foreign(ForeignValues { queue, last, .. }) => {
-                if messages.drain(..).next().is_some()
-                    && let Some(last) = last.take()
-                {
+                // The sender needs a value of its own type, so it gets the original instead of the converted message.
+                let has_message = !messages.is_empty();
+                messages.clear();
+                if has_message && let Some(last) = last.take() {
                     queue.push_front(last);
                 }
             }
@@ -296,11 +348,10 @@ impl DecodedBatch {
     /// Returns the messages that were not removed, so that they can go back to their sender. Their number and size are
     /// not set.
     pub(super) fn into_rest(self) -> Batch {
-        let (slot, from) = (self.slot, self.from);
         let body = match self.items {
             Items::Records(mut records) => Body::Records(std::mem::take(records.rest())),
             Items::Unverified(records) => Body::Records(records),
-            Items::Single(Single { returned: false, flags, pieces, meta, .. }) => {
+            Items::Single(Single { is_removed: false, flags, pieces, meta, .. }) => {
                 Body::Single { flags, pieces, meta }
             }
             Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => {
@@ -308,7 +359,16 @@ impl DecodedBatch {
             }
             Items::Single(_) => Body::Records(Records::default()),
         };
-        Batch { slot, from, first: 0, count: 0, bytes: 0, body, announced_type: None }
+
+        Batch {
+            slot: self.lane,
+            from: self.from,
+            first: 0,
+            count: 0,
+            bytes: 0,
+            body,
+            announced_type: None,
+        }
     }
 }
 
@@ -328,12 +388,15 @@ impl NextRecord<'_> {
         } else {
             body
         };
-        Item { is_decoded: super::decode(slot, value, host), flags, bytes: len as u64, meta: None }
+
+        let is_decoded = super::decode(slot, value, host);
+        Item { is_decoded, flags, bytes: len as u64, meta: None }
     }
 }
 
 impl ForeignValues {
-    /// Decodes the next message as the receiver's type. The item has no value if the message is incompatible.
+    /// Decodes the next message as the receiver's type. If the message is incompatible, the item has no value, and
+    /// `error` gets the reason.
     fn next(
         &mut self,
         slot: &mut dyn ValueSlot,
@@ -343,9 +406,16 @@ impl ForeignValues {
         // The message stays in the queue during the conversion, because user code may panic.
         let converted = convert(slot, self.queue.first()?, &self.namespace, host);
         let (flags, sent) = self.queue.pop()?;
-        let is_decoded = converted.map_err(|why| *error = Some(why)).is_ok();
+
+        let is_decoded = converted.is_ok();
+        if let Err(why) = converted {
+            *error = Some(why);
+        }
+
         let item = Item { is_decoded, flags, bytes: sent.bytes(), meta: meta_of(&*sent) };
-        self.last = Some(sent).filter(|_| self.keeps_last);
+        if self.keeps_original {
+            self.last = Some(sent);
+        }
         Some(item)
     }
 }
@@ -364,29 +434,35 @@ impl ReassemblyBuffer {
         if let [piece] = pieces {
             return read(piece);
         }
+
         self.0.clear();
         self.0.reserve_exact(pieces.iter().map(Bytes::len).sum());
-        pieces.iter().for_each(|piece| self.0.extend_from_slice(piece));
-        let read = read(&self.0);
+        for piece in pieces {
+            self.0.extend_from_slice(piece);
+        }
+        let result = read(&self.0);
+
         if self.0.capacity() > Self::MAX_KEPT_BYTES {
             self.0 = Vec::new();
         }
-        read
+        result
     }
 }
 
-/// Returns the value behind the block of a message. Stores the block's headers if `headers` is `Some`.
+/// Returns the encoded value behind the header block of a message. Stores the block's headers if `headers` is `Some`.
 #[inline]
 fn skip_block<'a>(message: &'a [u8], headers: &mut Option<Headers>) -> &'a [u8] {
     let Some((block, value)) = HeaderBlock::split_checked(message) else {
         return message;
     };
     if let Some(headers) = headers {
-        (*headers, _) = block.entries();
+        let (of_application, _of_node) = block.entries();
+        *headers = of_application;
     }
     value
 }
 
+/// Returns the total size of the messages in `records`, in bytes.
 fn size_of_bodies(records: &Records) -> u64 {
     records.clone().map(|record| record.body.len() as u64).sum()
 }
@@ -410,7 +486,10 @@ pub(super) fn decode_as(
         Some(announced_type) => announced_type.decode(slot, number, message, host.field_matching()),
         // The lane must announce such a message. Plain postcard would mistake its schema for the value.
         None if flags.has(Flags::DESCRIBED) => Err(DecodeError::Value),
-        None => slot.decode_plain(message).then_some(()).ok_or(DecodeError::Value),
+        None => {
+            let is_decoded = slot.decode_plain(message);
+            if is_decoded { Ok(()) } else { Err(DecodeError::Value) }
+        }
     })
 }
 
@@ -425,7 +504,9 @@ pub(super) fn convert(
     let described = value.describe().ok_or(DecodeError::Value)?;
     let matching = host.field_matching();
     let renamed = super::passed::decode_by(host, || described.decode(slot, matching.allowed()))?;
-    report_renamed(renamed, namespace, host.process().0, matching);
+
+    let (this_node, _) = host.process();
+    report_renamed(renamed, namespace, this_node, matching);
     Ok(())
 }
 
@@ -436,8 +517,11 @@ pub(crate) fn convert_answer<T: DeserializeOwned>(
     host: &Arc<dyn HostNode>,
 ) -> Option<T> {
     let mut converted = None;
-    if let Err(error @ DecodeError::Type(_)) = &convert(&mut converted, answer, namespace, host) {
-        log_difference(namespace, host.process().0, error);
+    let result = convert(&mut converted, answer, namespace, host);
+
+    if let Err(error @ DecodeError::Type(_)) = &result {
+        let (this_node, _) = host.process();
+        log_difference(namespace, this_node, error);
     }
     converted
 }

@@ -16,7 +16,8 @@ use super::{FailureKind, Job, RecvError, Worker};
 use crate::{base::environment, spans::handling_job};
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
-    /// Runs up to `at_once` handlers, each in a task. Returns once the worker is closed and all of them have ended.
+    /// Runs up to `at_once` handlers, each in a task and for at most the time `limit`. Returns once the worker is
+    /// closed and all handlers have ended.
     pub(crate) async fn run<F, Fut, E>(
         mut self,
         handler: F,
@@ -32,25 +33,30 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
         let ended = loop {
             tokio::select! {
                 biased;
-                // A task catches the panics of its handler.
+                // A task catches the panics of its handler, so its result says nothing.
                 Some(_ended) = tasks.join_next() => {}
-                // A handler may go on after it has settled its job.
+                // The worker's slots do not limit the tasks, because a handler may go on after it has settled its job.
                 job = self.recv(), if tasks.len() < at_once => match job {
                     Ok(Some(job)) => {
                         // The future is large, and spawning would copy it several times.
-                        tasks.spawn(environment::task(Box::pin(attempt(job, handler.clone(), limit))));
+                        let attempt = Box::pin(run_attempt(job, handler.clone(), limit));
+                        tasks.spawn(environment::task(attempt));
                     }
-                    ended => break ended.map(drop),
+                    Ok(None) => break Ok(()),
+                    Err(error) => break Err(error),
                 },
             }
         };
+
+        // Dropping the set would abort the handlers that are still running.
         while tasks.join_next().await.is_some() {}
         ended
     }
 }
 
-/// Runs the handler for one job. The job keeps its slot until the handler has let go of it.
-async fn attempt<T, Fut, E>(
+/// Runs the handler for one job, and settles the job by the result. The job keeps its slot until the handler has
+/// dropped it.
+async fn run_attempt<T, Fut, E>(
     mut job: Job<T>,
     handler: impl FnOnce(Job<T>) -> Fut,
     limit: Option<Duration>,
@@ -63,16 +69,23 @@ async fn attempt<T, Fut, E>(
     let cancelled = job.cancelled();
     let worker = job.worker().clone();
     let span = handling_job(job.span(), &worker.inbox.namespace, job.id(), job.attempt());
+
+    // The handler owns the job. If the handler drops it, the job comes back through this channel. If the handler
+    // settles it, the channel closes with an error instead.
     let mut returned = pin!(maybe_done(job.return_when_dropped()));
+
     let interrupted = async {
         let reason = tokio::select! {
             biased;
             () = cancelled => "it was cancelled",
             () = worker.node.closing().cancelled() => "its node has stopped",
         };
-        // What a handler does after it has settled its job is not part of the job.
-        let is_over = returned.as_mut().now_or_never().is_some();
-        if is_over && returned.as_mut().output_mut().is_some_and(|job| job.is_err()) {
+
+        // What a handler does after it has settled its job is not part of the job, and so is not interrupted.
+        let is_released = returned.as_mut().now_or_never().is_some();
+        let is_settled =
+            is_released && returned.as_mut().output_mut().is_some_and(|job| job.is_err());
+        if is_settled {
             pending::<()>().await;
         }
         reason
@@ -80,6 +93,7 @@ async fn attempt<T, Fut, E>(
     let handling = async move {
         handler(job).await.map_err(|error| (FailureKind::Error, format!("{error:#}")))
     };
+
     let result = tokio::select! {
         biased;
         reason = interrupted => Err((FailureKind::Error, reason.into())),
@@ -88,6 +102,9 @@ async fn attempt<T, Fut, E>(
         }
         limit = elapsed(deadline) => Err((FailureKind::TimeLimit, format!("it took longer than {limit:?}"))),
     };
+
+    // The handler's future is dropped by now. The job has come back with that, unless the handler has passed it on, for
+    // example to another task.
     returned.as_mut().await;
     match (returned.take_output(), result) {
         (Some(Ok(job)), Ok(())) => drop(job.done()),
@@ -97,7 +114,7 @@ async fn attempt<T, Fut, E>(
     }
 }
 
-/// Returns the limit once it has passed, and never without one.
+/// Waits until the time limit has passed, and returns that limit. Without a limit, waits forever.
 async fn elapsed(deadline: Option<(Duration, Sleep)>) -> Duration {
     let Some((limit, timer)) = deadline else {
         return pending().await;

@@ -1,3 +1,5 @@
+//! The interface through which channel handles reach their node, which is in a higher layer.
+
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -41,8 +43,8 @@ pub(crate) trait HostNode: Send + Sync {
     /// Keeps a sender of a private channel alive while another sender of that channel is in transit in a message.
     /// `receiver` is the channel's receiver and its node.
     ///
-    /// Returns the number with which the other process reports the arrival, and the object that must be notified of the
-    /// message's outcome.
+    /// Returns the number with which the receiving process reports the sender's arrival, and the object that must be
+    /// notified of the message's outcome.
     fn keep_sender(
         &self,
         receiver: (ReceiverId, NodeId),

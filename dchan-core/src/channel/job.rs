@@ -1,3 +1,8 @@
+//! A job that a worker has received: how it is decoded, and how its outcome is reported.
+//!
+//! Each job is settled exactly once, as done or with a *nack*: the reason why it was not finished. A sender in this
+//! process has kept no copy of the message, so a nack returns the message to it.
+
 use std::{
     fmt,
     future::{Future, IntoFuture, pending},
@@ -48,7 +53,8 @@ pub struct Job<T: Send + 'static> {
     id: crate::JobId,
     meta: Option<Box<Meta>>,
     guard: JobGuard,
-    /// Takes the job when it is dropped, if the result of a handler decides its outcome.
+    /// Set if the result of a handler decides the outcome. Dropping the job then sends it to the task that runs the
+    /// handler.
     runner: Option<oneshot::Sender<Self>>,
 }
 
@@ -68,8 +74,9 @@ struct JobGuard {
 enum ReturnParts {
     /// The sending node still has the message.
     Nothing,
-    /// The job was sent in this process: the queue that held the value, and its size.
-    Value(Box<dyn ErasedQueue>, u32),
+    /// The job was sent in this process. `queue` is the emptied queue that held the value, and `bytes` the value's
+    /// size.
+    Value { queue: Box<dyn ErasedQueue>, bytes: u32 },
     /// The message as it was sent. The worker has only a decoded copy.
     Whole(Body),
 }
@@ -116,9 +123,16 @@ impl<T: Send + 'static> Job<T> {
     /// Await the returned [`Done`] to learn whether the sending node accepted the acknowledgement. You can also drop
     /// it.
     pub fn done(mut self) -> Done {
-        // Only a job from this process has a receipt. Other senders tell the inbox if another worker was first.
+        // A job from this process may have a receipt, which shows whether another worker has finished it first. For a
+        // job from another node, that node tells the inbox.
         let is_first = !self.meta.as_ref().is_some_and(|meta| meta.is_taken());
-        let report = self.guard.settle_job(None, None).filter(|_| is_first);
+        let mut report = self.guard.settle_job(None, None);
+        if !is_first {
+            // Without a report to wait for, `Done` resolves to `false`.
+            report = None;
+        }
+
+        // Without its value, the job does not fail when it is dropped.
         self.value = None;
         Done { id: self.guard.id, report }
     }
@@ -156,6 +170,7 @@ impl<T: Send + 'static> Job<T> {
         self.fail_as(FailureKind::Error, &reason);
     }
 
+    /// Like [`fail`](Self::fail). `kind` is what the hook `on_failure` sees.
     pub(super) fn fail_as(mut self, kind: FailureKind, reason: &dyn fmt::Display) {
         self.nack_as(kind, NackReason::Failed(truncate_reason(reason)));
     }
@@ -192,16 +207,25 @@ impl<T: Send + 'static> Job<T> {
     ///
     /// This method is cancel safe.
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<T> {
-        let loan = self.meta.as_ref().and_then(|meta| meta.fence.and(meta.queued?));
-        let watched = loan.and_then(|stamp| {
+        // Only the jobs of replicated queues have a fence. A cancellation names their loan, by its id and its stamp.
+        let stamp = match &self.meta {
+            Some(meta) if meta.fence.is_some() => meta.queued.flatten(),
+            _ => None,
+        };
+        let watched = stamp.and_then(|stamp| {
+            let loan = (self.id, stamp);
             let cancelled = self.worker().inbox.read(|core| core.cancelled_jobs())?;
-            Some(((self.id, stamp), cancelled))
+            Some((loan, cancelled))
         });
+
         async move {
             let Some((loan, mut cancelled)) = watched else {
                 return pending().await;
             };
-            if cancelled.wait_for(|jobs| jobs.contains(&loan)).await.is_err() {
+
+            // The wait fails only once the node is gone, and no cancellation can arrive then.
+            let is_cancelled = cancelled.wait_for(|jobs| jobs.contains(&loan)).await.is_ok();
+            if !is_cancelled {
                 pending().await
             }
         }
@@ -220,6 +244,7 @@ impl<T: Send + 'static> Job<T> {
         job.envelope().info()
     }
 
+    /// Returns all that is known of the job besides its message.
     fn envelope(&self) -> Envelope<'_> {
         Envelope {
             channel: self.channel(),
@@ -288,6 +313,7 @@ impl<T: Send + 'static> Job<T> {
         &self.worker().inbox.namespace
     }
 
+    /// Returns the state of the job's worker. Panics if the job is settled.
     pub(super) fn worker(&self) -> &Arc<WorkerShared> {
         self.guard.shared.as_ref().expect("a job has its worker until it is settled")
     }
@@ -300,7 +326,7 @@ impl<T: Send + 'static> Job<T> {
     }
 
     /// Moves the job into a new value, and leaves a settled one behind.
-    fn take(&mut self) -> Self {
+    fn move_out(&mut self) -> Self {
         let JobGuard { shared, id, flags, return_parts, span } = &mut self.guard;
         let guard = JobGuard {
             shared: shared.take(),
@@ -309,7 +335,9 @@ impl<T: Send + 'static> Job<T> {
             return_parts: std::mem::replace(return_parts, Mutex::new(ReturnParts::Nothing)),
             span: std::mem::take(span),
         };
-        let (value, meta) = (self.value.take(), self.meta.take());
+
+        let value = self.value.take();
+        let meta = self.meta.take();
         Self { value, from: self.from, id: self.id, meta, guard, runner: None }
     }
 
@@ -335,42 +363,42 @@ impl<T: Send + 'static> Job<T> {
     /// Settles the job with a negative acknowledgement. A sender in this process gets the message back, because it has
     /// not kept a copy.
     fn nack(&mut self, why: NackReason) {
-        self.nack_as(
-            if thread::panicking() {
-                FailureKind::Panic
-            } else {
-                FailureKind::Error
-            },
-            why,
-        );
+        let kind = if thread::panicking() {
+            FailureKind::Panic
+        } else {
+            FailureKind::Error
+        };
+        self.nack_as(kind, why);
     }
 
+    /// Like [`nack`](Self::nack). `kind` is what the hook `on_failure` sees.
     fn nack_as(&mut self, kind: FailureKind, why: NackReason) {
-        // An attempt that was told to stop says nothing about the job or its worker.
-        let why = if self.cancelled().now_or_never().is_some() {
-            NackReason::Returned
-        } else {
-            why
-        };
+        // An attempt that was told to stop says nothing about the job or its worker, so it does not count as failed.
+        let is_cancelled = self.cancelled().now_or_never().is_some();
+        let why = if is_cancelled { NackReason::Returned } else { why };
+
         let Some(value) = self.value.take() else {
             return;
         };
         if let Some(hook) = &self.worker().on_failure {
             hook.report(self.envelope(), &why, kind);
         }
+
+        // A sender in this process gets the message back in the form in which it has sent it.
         let return_parts =
             std::mem::replace(self.guard.return_parts.get_mut(), ReturnParts::Nothing);
         let flags = self.guard.flags;
         let body = match return_parts {
             ReturnParts::Nothing => None,
             ReturnParts::Whole(body) => Some(body),
-            ReturnParts::Value(mut queue, bytes) => {
+            ReturnParts::Value { mut queue, bytes } => {
                 if let Some(Values(values)) = Values::<T>::of_mut(&mut *queue) {
                     values.push_front(LocalItem { value, bytes, flags, meta: self.meta.take() });
                 }
                 Some(Body::Values(queue))
             }
         };
+
         self.guard.settle_job(Some(why), body);
     }
 }
@@ -385,62 +413,87 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
     ) -> Option<Self> {
         let Arrived { id, first_id, from, flags, body, is_local, announced_type, .. } = arrived;
         let announced_type = announced_type.as_deref();
+        let channel = &shared.inbox.namespace;
+
+        // Each kind of body puts its message into `value`, and keeps what a sender in this process would need back.
         let mut value = None;
         let mut decode = |body: &[u8]| {
             decode_as(&mut value, announced_type, id.number, flags, body, &shared.node)
         };
         let (decoded, meta, return_parts) = match body {
-            JobBody::Record(body, meta) => (catch(|| decode(&body)), meta, ReturnParts::Nothing),
+            JobBody::Record(body, meta) => {
+                let decoded = catch_panic(|| decode(&body));
+                (decoded, meta, ReturnParts::Nothing)
+            }
             JobBody::Pieces(pieces, meta) => {
-                let decoded = catch(|| reassembly.join(&pieces, decode));
-                let whole =
-                    || ReturnParts::Whole(Body::Single { flags, pieces, meta: meta.clone() });
-                let return_parts = if is_local { whole() } else { ReturnParts::Nothing };
+                let decoded = catch_panic(|| reassembly.join(&pieces, decode));
+                let return_parts = if is_local {
+                    ReturnParts::Whole(Body::Single { flags, pieces, meta: meta.clone() })
+                } else {
+                    ReturnParts::Nothing
+                };
                 (decoded, meta, return_parts)
             }
             JobBody::Value(mut queue) => {
-                match Values::<T>::of_mut(&mut *queue).and_then(|values| values.0.pop_front()) {
-                    Some(LocalItem { value: sent, bytes, meta, .. }) => {
-                        value = Some(sent);
-                        (Ok(()), meta, ReturnParts::Value(queue, bytes))
-                    }
+                let item = Values::<T>::of_mut(&mut *queue).and_then(|values| values.0.pop_front());
+                if let Some(LocalItem { value: sent, bytes, meta, .. }) = item {
+                    value = Some(sent);
+                    (Ok(()), meta, ReturnParts::Value { queue, bytes })
+                } else {
                     // The sender uses a different Rust type, which may still have a compatible encoding.
-                    None => {
-                        let (sent, namespace) = (queue.first(), &shared.inbox.namespace);
-                        let convert =
-                            |sent| catch(|| convert(&mut value, sent, namespace, &shared.node));
-                        let converted = sent.map_or(Err(DecodeError::Value), convert);
-                        let meta = queue.meta().cloned().map(Box::new);
-                        (converted, meta, ReturnParts::Whole(Body::Values(queue)))
-                    }
+                    let converted = match queue.first() {
+                        Some(sent) => {
+                            catch_panic(|| convert(&mut value, sent, channel, &shared.node))
+                        }
+                        None => Err(DecodeError::Value),
+                    };
+                    let meta = queue.meta().cloned().map(Box::new);
+                    (converted, meta, ReturnParts::Whole(Body::Values(queue)))
                 }
             }
         };
+
         let job_id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
         let value = match decoded.and(value.ok_or(DecodeError::Value)) {
             Ok(value) => value,
             Err(why) => {
-                shared.inbox.on_undecodable(from, &why);
-                let nack = why.into();
-                if let Some(hook) = &shared.on_failure {
-                    let job = Envelope {
-                        channel: &shared.inbox.namespace,
-                        id: job_id,
-                        flags,
-                        meta: meta.as_deref(),
-                    };
-                    hook.report(job, &nack, FailureKind::Panic);
-                }
-                shared
-                    .inbox
-                    .with(|core| core.settle_job(id, flags, Some(nack), return_parts.into_body()));
+                let job = Envelope { channel, id: job_id, flags, meta: meta.as_deref() };
+                settle_undecodable(shared, id, job, from, why, return_parts);
                 return None;
             }
         };
-        let (shared, return_parts) = (Some(shared.clone()), Mutex::new(return_parts));
-        let guard = JobGuard { shared, id, flags, return_parts, span: Mutex::default() };
+
+        let guard = JobGuard {
+            shared: Some(shared.clone()),
+            id,
+            flags,
+            return_parts: Mutex::new(return_parts),
+            span: Mutex::default(),
+        };
         Some(Self { value: Some(value), from, id: job_id, meta, guard, runner: None })
     }
+}
+
+/// Counts, logs and settles a job from the node `from` that could not be decoded.
+fn settle_undecodable(
+    shared: &WorkerShared,
+    id: InboxJobId,
+    job: Envelope<'_>,
+    from: NodeId,
+    why: DecodeError,
+    return_parts: ReturnParts,
+) {
+    shared.inbox.on_undecodable(from, &why);
+
+    let nack = NackReason::from(why);
+    if let Some(hook) = &shared.on_failure {
+        // The hook is not called for a job of another type, so the only kind that it sees here is a panic.
+        hook.report(job, &nack, FailureKind::Panic);
+    }
+
+    shared
+        .inbox
+        .with(|core| core.settle_job(id, job.flags, Some(nack), return_parts.into_body()));
 }
 
 impl ReturnParts {
@@ -448,7 +501,7 @@ impl ReturnParts {
     fn into_body(self) -> Option<Body> {
         match self {
             Self::Whole(body) => Some(body),
-            Self::Nothing | Self::Value(..) => None,
+            Self::Nothing | Self::Value { .. } => None,
         }
     }
 }
@@ -466,7 +519,7 @@ impl From<DecodeError> for NackReason {
 }
 
 /// Calls `decode`, which runs application code, and converts a panic into an error.
-fn catch<T>(decode: impl FnOnce() -> Result<T, DecodeError>) -> Result<T, DecodeError> {
+fn catch_panic<T>(decode: impl FnOnce() -> Result<T, DecodeError>) -> Result<T, DecodeError> {
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or(Err(DecodeError::Panicked))
 }
 
@@ -479,7 +532,10 @@ impl JobGuard {
         value: Option<Body>,
     ) -> Option<(u64, Arc<WorkerShared>)> {
         let shared = self.shared.take()?;
-        std::mem::take(self.span.get_mut()).end(nack.as_ref().and_then(error_type));
+
+        let span = std::mem::take(self.span.get_mut());
+        span.end(nack.as_ref().and_then(error_type));
+
         let report = shared.inbox.with(|core| core.settle_job(self.id, self.flags, nack, value))?;
         Some((report, shared))
     }
@@ -525,12 +581,17 @@ impl<T: fmt::Debug + Send + 'static> fmt::Debug for Job<T> {
 impl<T: Send + 'static> Drop for Job<T> {
     fn drop(&mut self) {
         if self.value.is_none() {
+            // The job is settled, or its message was moved out. In the second case, its guard fails it.
             return;
         }
+
         if let Some(runner) = self.runner.take() {
-            // If the runner is gone, the job comes back, and fails as it is dropped.
-            return drop(runner.send(self.take()));
+            // If the runner is gone, `send` returns the job. That job has no runner, so dropping it fails it.
+            let sent = runner.send(self.move_out());
+            drop(sent);
+            return;
         }
+
         let reason = if thread::panicking() {
             "its worker panicked"
         } else {

@@ -73,11 +73,16 @@ pub(super) struct Envelope<'a> {
 }
 
 impl Envelope<'_> {
+    /// Returns the number of this attempt, starting at 1.
     pub(super) fn attempt(self) -> u32 {
-        let told = self.meta.and_then(|meta| meta.attempt.as_ref());
-        told.map_or(u32::from(self.flags.attempts()) + 1, |attempt| attempt.number)
+        // The leader of a replicated queue sends the number. For other jobs, the flags count the earlier attempts.
+        match self.meta.and_then(|meta| meta.attempt.as_ref()) {
+            Some(attempt) => attempt.number,
+            None => u32::from(self.flags.attempts()) + 1,
+        }
     }
 
+    /// See [`Job::info`](crate::Job::info).
     pub(super) fn info(self) -> Option<JobInfo> {
         let attempt = self.meta?.attempt.as_ref()?;
         Some(JobInfo {
@@ -99,12 +104,16 @@ impl FailureHook {
             | NackReason::Later(reason, _)
             | NackReason::Refused(reason) => reason.clone(),
         };
+
         let info = job.info();
         let is_last =
-            kind == FailureKind::Refusal || info.as_ref().is_some_and(|it| it.is_last_attempt);
+            kind == FailureKind::Refusal || info.as_ref().is_some_and(|info| info.is_last_attempt);
         let failure =
             FailedAttempt { id: job.id, attempt: job.attempt(), kind, reason, is_last, info };
-        if catch_unwind(AssertUnwindSafe(|| self.0(failure))).is_err() {
+
+        // The caller has yet to settle the job, so a panic of the hook must not unwind into it.
+        let has_panicked = catch_unwind(AssertUnwindSafe(|| self.0(failure))).is_err();
+        if has_panicked {
             error!(channel = %job.channel, job = %job.id, "the hook `on_failure` has panicked");
         }
     }

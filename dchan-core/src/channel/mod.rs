@@ -1,4 +1,7 @@
 //! The handles that applications use: senders, receivers and workers.
+//!
+//! A sender passes its messages to the channel's router. A receiver or a worker takes messages from its inbox, and
+//! decodes them. The application compiles each generic function here once for each of its message types.
 
 mod dead_letter;
 mod decode;

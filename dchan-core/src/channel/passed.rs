@@ -33,9 +33,12 @@ pub(crate) struct PassedSender {
 pub(crate) struct Keeper {
     pub(crate) node: NodeId,
     pub(crate) process: Boot,
-    /// The number of the kept sender, or 0 if none is kept.
+    /// The number of the kept sender, or [`NONE_KEPT`].
     pub(crate) number: u64,
 }
+
+/// The [`Keeper::number`] of a sender for which no other one is kept alive.
+const NONE_KEPT: u64 = 0;
 
 thread_local! {
     /// The node that opens senders while this thread decodes a message.
@@ -56,7 +59,7 @@ pub(crate) fn decode(slot: &mut dyn DecodeSlot, bytes: &[u8], host: &Arc<dyn Hos
 /// returns `false`.
 #[cold]
 fn decode_with_senders(slot: &mut dyn DecodeSlot, bytes: &[u8], host: &Arc<dyn HostNode>) -> bool {
-    again_with(host, || slot.decode_plain(bytes)) == Some(true)
+    retry_with_host(host, || slot.decode_plain(bytes)) == Some(true)
 }
 
 /// Like [`decode`], with a custom function that decodes the message.
@@ -64,16 +67,18 @@ pub(crate) fn decode_by<T, E>(
     host: &Arc<dyn HostNode>,
     mut decode: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
-    decode().or_else(|why| again_with(host, decode).unwrap_or(Err(why)))
+    decode().or_else(|why| retry_with_host(host, decode).unwrap_or(Err(why)))
 }
 
 /// Calls `decode` with `host`, if decoding has just failed because the message has senders.
-fn again_with<R>(host: &Arc<dyn HostNode>, decode: impl FnOnce() -> R) -> Option<R> {
-    if !LACKS_HOST.take() {
+fn retry_with_host<R>(host: &Arc<dyn HostNode>, decode: impl FnOnce() -> R) -> Option<R> {
+    let has_lacked_host = LACKS_HOST.take();
+    if !has_lacked_host {
         return None;
     }
-    let before = HOST.replace(Some(host.clone()));
-    let _restored = HostGuard(before);
+
+    let previous = HOST.replace(Some(host.clone()));
+    let _restore_on_drop = HostGuard(previous);
     Some(decode())
 }
 
@@ -93,18 +98,24 @@ impl<T> Serialize for Sender<T> {
         if !router::is_encoding() {
             return Err(ser::Error::custom("a Sender can only be sent in a message of dchan"));
         }
-        let (router, node) = (self.router(), self.host());
+
+        let router = self.router();
+        let host = self.host();
         let receiver = router.only_receiver();
-        if receiver.is_some() {
-            router::on_private_sender();
-        }
+
         // Only a private channel closes when it has no senders, so other channels need no kept sender.
-        let number = receiver.filter(|_| router::is_sending()).map_or(0, |receiver| {
-            let (number, passed) = node.keep_sender(receiver, self.keep());
-            router::pass(passed);
-            number
-        });
-        let (node, process) = node.process();
+        let mut number = NONE_KEPT;
+        if let Some(receiver) = receiver {
+            router::on_private_sender();
+            // A value is also encoded to measure or describe it. No sender is in transit then.
+            if router::is_sending() {
+                let (kept, passed) = host.keep_sender(receiver, self.keep_open());
+                router::pass(passed);
+                number = kept;
+            }
+        }
+
+        let (node, process) = host.process();
         let keeper = Keeper { node, process, number };
         let at_least_once = self.is_at_least_once();
         let channel = router.namespace.clone();
@@ -118,9 +129,11 @@ impl<'de, T> Deserialize<'de> for Sender<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let passed = PassedSender::deserialize(deserializer)?;
         let Some(host) = HOST.with_borrow(Clone::clone) else {
+            // If this is a dchan message, `retry_with_host` sees the flag and decodes it again.
             LACKS_HOST.set(true);
             return Err(de::Error::custom("a Sender can only come in a message of dchan"));
         };
+
         let router = host
             .open_passed(&passed)
             .ok_or_else(|| de::Error::custom("the node has stopped"))?;

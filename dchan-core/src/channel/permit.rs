@@ -1,3 +1,5 @@
+//! Permits, which reserve the credit for one message before that message exists.
+
 use std::{fmt, ops::Deref, sync::Arc};
 
 use serde::Serialize;
@@ -49,6 +51,8 @@ impl<R: Deref<Target = Router>> CreditReservation<R> {
             let reason = error.to_string();
             return Err(TrySendError::Never(SendError::Encode { value, reason }));
         }
+
+        // The router uses up or releases the credit from here on, so `drop` must not release it again.
         match self.reserved.take() {
             Some(reserved) => sender.send_reserved(&reserved, headers, value),
             None => Err(TrySendError::Full(value)),

@@ -1,3 +1,5 @@
+//! Waiting for the outcome of one message.
+
 use std::{future::poll_fn, sync::Arc, time::Duration};
 
 use super::ReceiptError;
@@ -32,7 +34,7 @@ impl Receipt {
     #[doc(alias = "ack")]
     #[doc(alias = "acknowledged")]
     pub async fn taken(&mut self) -> Result<(), ReceiptError> {
-        poll_fn(|cx| self.cell.poll(cx.waker()).map(result)).await
+        poll_fn(|cx| self.cell.poll(cx.waker()).map(to_result)).await
     }
 
     /// Waits until the message is acknowledged, like [`taken`](Self::taken), but for at most `time`.
@@ -54,12 +56,12 @@ impl Receipt {
 
     /// Returns the outcome of the message without waiting, or `None` if the message has no outcome yet.
     pub fn outcome(&self) -> Option<Result<(), ReceiptError>> {
-        self.cell.outcome().map(result)
+        self.cell.outcome().map(to_result)
     }
 }
 
 /// Converts the outcome of a message to the result of its [`Receipt`]. Every outcome except `Taken` is an error.
-fn result(outcome: Outcome) -> Result<(), ReceiptError> {
+fn to_result(outcome: Outcome) -> Result<(), ReceiptError> {
     match outcome {
         Outcome::Taken => Ok(()),
         Outcome::Unknown => Err(ReceiptError::Unknown),

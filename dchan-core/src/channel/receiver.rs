@@ -1,3 +1,9 @@
+//! The receiving half of a channel: its public methods, and its state.
+//!
+//! A receiver removes one batch at a time from its inbox, and `deliver` passes the messages of that batch to the
+//! application. A message is *returned* when a receive call gives it to the application. It is *settled* in the same
+//! step or, with `settle_on_next`, at the next call.
+
 mod copies;
 mod deliver;
 mod done;
@@ -58,10 +64,12 @@ pub(crate) struct RawReceiver {
     settings: Settings,
     /// Identifies [`Values`] of the message type.
     own_values: TypeId,
+
     batch: Option<DecodedBatch>,
     /// The messages of `batch` that are settled.
     consumed: Volume,
-    /// How many messages of `batch` were returned to the application.
+    /// How many messages of `batch` were returned to the application. A message counts from just before it is decoded,
+    /// so this exceeds `consumed` and `unacked` together if decoding has panicked.
     returned: u64,
     /// Messages of `batch` that were returned to the application and that the next call acknowledges, oldest first.
     unacked: Vec<Unacked>,
@@ -69,13 +77,14 @@ pub(crate) struct RawReceiver {
     undecodable: Option<Item>,
     /// Whether the next poll must consume one unit of tokio's task budget. This is done once per batch, because single
     /// messages are too cheap to count.
-    yield_due: bool,
+    must_charge_budget: bool,
     /// How soon the messages of `batch` must be acknowledged.
     urgency: AckUrgency,
     /// The receiver has taken all messages of a sender in this process, which may be about to send more.
     caught_up: bool,
+
     /// The stream has returned [`RecvError::NodeStopped`], which ends it.
-    has_told_stop: bool,
+    has_stream_ended: bool,
     reassembly: ReassemblyBuffer,
     /// Gets the headers of the next message. It is `Some` only while `recv_delivery` is polled, so that other calls do
     /// not pay for headers.
@@ -139,7 +148,7 @@ impl<T: Send + 'static> fmt::Debug for Receiver<T> {
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Gives a receiver its message type. It must have been created with [`values_type`](Self::values_type).
+    /// Gives `raw` its message type. It must have been created with the same type's [`values_type`](Self::values_type).
     pub(crate) fn new(raw: RawReceiver) -> Self {
         Self { raw, message: PhantomData }
     }
@@ -248,18 +257,26 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         if self.raw.take_yield() {
             yield_now().await;
         }
+
         let mut value = None;
         let next = poll_fn(|cx| {
+            // Headers are requested for one poll at a time, so that a dropped future leaves no request behind.
             self.raw.headers = Some(Headers::default());
-            let next = self.raw.poll_with_budget(cx, &mut value);
+            let polled = self.raw.poll_with_budget(cx, &mut value);
             let headers = self.raw.headers.take().unwrap_or_default();
-            next.map_ok(|next| next.zip(Some(headers)))
+            polled.map_ok(|metadata| (metadata, headers))
         });
-        Ok(next.await?.zip(value).map(|((metadata, headers), value)| Delivery {
-            missed: self.raw.take_missed_before(),
-            channel: trace_context::is_used().then(|| self.namespace().clone()),
-            ..Delivery::new(value, metadata, headers)
-        }))
+        let (metadata, headers) = next.await?;
+        let (Some(metadata), Some(value)) = (metadata, value) else {
+            return Ok(None);
+        };
+
+        let mut delivery = Delivery::new(value, metadata, headers);
+        delivery.missed = self.raw.take_missed_before();
+        if trace_context::is_used() {
+            delivery.channel = Some(self.namespace().clone());
+        }
+        Ok(Some(delivery))
     }
 
     /// Receives a batch of up to `limit` messages, appends them to `buffer`, and returns their number.
@@ -286,17 +303,20 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         if limit == 0 {
             return Ok(0);
         }
+
         let Some(first) = self.recv().await? else {
             return Ok(0);
         };
+        let before = buffer.len();
         buffer.push(first);
-        let before = buffer.len() - 1;
+
         if self.raw.skips_unreadable() {
             // If decoding panics here, the next call skips the message.
             let _rest = self.raw.catch_decoding(|receiver| receiver.take_rest(buffer, limit - 1));
         } else {
             self.raw.take_rest(buffer, limit - 1);
         }
+
         Ok(buffer.len() - before)
     }
 
@@ -308,11 +328,13 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     /// [`recv`](Self::recv) fails.
     pub fn try_recv(&mut self) -> Result<T, TryRecvError> {
         self.raw.settle_unacked();
+
         let mut value = None;
         let next = match self.raw.options {
             None => self.raw.poll_with(None, &mut value),
             Some(_) => self.raw.try_with_options(&mut value),
         };
+
         match next {
             Poll::Pending => Err(TryRecvError::Empty),
             Poll::Ready(Ok(_)) => value.ok_or(TryRecvError::Closed),
@@ -333,6 +355,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         block_on(self.recv())
     }
 
+    /// Polls for the next message. Returns `None` once the receiver is closed and all of its messages are taken.
     #[inline]
     fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, RecvError>> {
         let mut value = None;
@@ -348,7 +371,8 @@ impl<T> Delivery<T> {
     /// Combines a message with its origin. The flags show whether it was first sent to another receiver.
     #[inline]
     fn new(value: T, Metadata { flags, from }: Metadata, headers: Headers) -> Self {
-        let (rerouted, redelivered) = (flags.has(Flags::REROUTED), flags.has(Flags::REDELIVERED));
+        let rerouted = flags.has(Flags::REROUTED);
+        let redelivered = flags.has(Flags::REDELIVERED);
         Self { value, from, rerouted, redelivered, missed: 0, headers, channel: None }
     }
 
@@ -362,8 +386,10 @@ impl<T> Delivery<T> {
 
     /// Creates a tracing span for processing this message, as [`Job::span`](crate::Job::span) does for a job.
     pub fn span(&self) -> Span {
-        let channel = self.channel.as_ref();
-        channel.map_or_else(Span::none, |channel| processing(channel, &self.headers))
+        match &self.channel {
+            Some(channel) => processing(channel, &self.headers),
+            None => Span::none(),
+        }
     }
 }
 
@@ -375,11 +401,12 @@ impl<T: DeserializeOwned + Send + 'static> Stream for Receiver<T> {
     /// Yields the results of `recv`. The stream ends after it has yielded [`RecvError::NodeStopped`].
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.raw.has_told_stop {
+        if this.raw.has_stream_ended {
             return Poll::Ready(None);
         }
+
         let next = ready!(this.poll_recv(cx));
-        this.raw.has_told_stop = matches!(next, Err(RecvError::NodeStopped));
+        this.raw.has_stream_ended = matches!(next, Err(RecvError::NodeStopped));
         Poll::Ready(next.transpose())
     }
 }
@@ -403,10 +430,10 @@ impl RawReceiver {
             returned: 0,
             unacked: Vec::new(),
             undecodable: None,
-            yield_due: true,
+            must_charge_budget: true,
             urgency: AckUrgency::None,
             caught_up: false,
-            has_told_stop: false,
+            has_stream_ended: false,
             reassembly: ReassemblyBuffer::default(),
             headers: None,
             options: None,

@@ -1,3 +1,9 @@
+//! The sending half of a channel, which passes each message to the channel's [`Router`].
+//!
+//! A message is *accepted* once the router has *assigned* it to a lane. A message that no lane can ever take, because
+//! it cannot be encoded or is too large, has a *fault*. A *tap* observes the channel, and gets a copy of each accepted
+//! message (protocol rule 44).
+
 mod broadcast;
 mod failures;
 
@@ -102,6 +108,7 @@ impl<T> Sender<T> {
         let failures = FailureCursor::of(&router.ledger());
         let guard =
             Arc::new(SenderGuard { router: router.clone(), node, failures: failures.clone() });
+
         Self {
             router,
             guard,
@@ -140,7 +147,7 @@ impl<T> Sender<T> {
     }
 
     /// Returns a guard that counts as a sender of the channel until it is dropped.
-    pub(super) fn keep(&self) -> Arc<dyn Send + Sync> {
+    pub(super) fn keep_open(&self) -> Arc<dyn Send + Sync> {
         self.guard.clone()
     }
 
@@ -232,10 +239,13 @@ impl<T> Sender<T> {
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.router().flush().await;
         let ledger = self.ledger();
+
+        // Clones that are created from here on must not report these failures again.
         self.guard.failures.take_new(&ledger);
+
         match self.failures.take_new(&ledger) {
-            (0, 0) => Ok(()),
-            (unknown, dropped) => Err(FlushError { unknown, dropped }),
+            None => Ok(()),
+            Some(failures) => Err(failures),
         }
     }
 
@@ -342,14 +352,16 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     pub fn try_send(&self, value: T) -> Result<(), TrySendError<T>> {
         let mut message = Outgoing::new(value, self.flags, None);
         let span = message.begin_span("send", self.name());
-        let copy = self.router.copy_for_taps(&message);
+        let tap_copy = self.router.copy_for_taps(&message);
+
         let sent = match self.assign_now(&mut message) {
             Ok(()) => {
-                self.router.send_to_taps(copy);
+                self.router.send_to_taps(tap_copy);
                 Ok(())
             }
             Err(why) => self.try_send_result(message, why),
         };
+
         span.end(sent.as_ref().err().map(TrySendError::kind));
         sent
     }
@@ -368,15 +380,23 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         if must_yield() {
             yield_now().await;
         }
+
         let mut message = Outgoing::new(value, self.flags, None);
-        self.find_key(&mut message);
-        // A permit would not do: it holds no slot of a worker, so a later broadcast could overtake its message.
-        let routed = async { timeout(time, route(self.router(), &mut message, None)).await };
-        let routed = in_runtime(self.host().runtime(), pin!(routed)).await;
-        match routed {
+        self.compute_key(&mut message);
+
+        // Waiting for a permit would not do: it holds no slot of a worker, so a later broadcast could overtake its
+        // message. The timer is created inside the future, where it finds a runtime even if the caller is in none.
+        let routing = async { timeout(time, route(self.router(), &mut message, None)).await };
+        let is_accepted = in_runtime(self.host().runtime(), pin!(routing)).await;
+
+        match is_accepted {
             Ok(true) => Ok(()),
             Ok(false) => self.send_result(message).map_err(SendTimeoutError::Never),
-            Err(_) => message.value.map_or(Ok(()), |value| Err(SendTimeoutError::Timeout(value))),
+            Err(_elapsed) => match message.value {
+                Some(value) => Err(SendTimeoutError::Timeout(value)),
+                // Only a lane in this process takes the value, so the message was accepted.
+                None => Ok(()),
+            },
         }
     }
 
@@ -407,7 +427,8 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// If the future is dropped, nothing is reserved, and the caller loses its position in the queue of waiting
     /// senders.
     pub async fn reserve(&self) -> Result<Permit<'_, T>, PermitError> {
-        let reservation = CreditReservation::new(self.router(), self.reserve_credit().await?);
+        let reserved = self.reserve_credit().await?;
+        let reservation = CreditReservation::new(self.router(), reserved);
         Ok(Permit::new(self, reservation))
     }
 
@@ -424,7 +445,8 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// If the future is dropped, nothing is reserved, and the caller loses its position in the queue of waiting
     /// senders.
     pub async fn reserve_owned(self) -> Result<OwnedPermit<T>, PermitError> {
-        let reservation = CreditReservation::new(self.router.clone(), self.reserve_credit().await?);
+        let reserved = self.reserve_credit().await?;
+        let reservation = CreditReservation::new(self.router.clone(), reserved);
         Ok(OwnedPermit::new(self, reservation))
     }
 
@@ -435,13 +457,16 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         if must_yield() {
             yield_now().await;
         }
+
         if self.key_of.is_some() {
             // The receiver depends on the key of the message, which is not known yet.
             let free = self.router().wait_for_keyed().await;
             return free.map(|()| Reserved::Nothing).ok_or(PermitError::Closed);
         }
+
         match self.router().reserve() {
             Ok(reserved) => Ok(reserved),
+            // There is no message yet, so the only possible fault is a call from within `Serialize`.
             Err(Unassigned::Faulty) => Err(PermitError::Encoding),
             Err(Unassigned::Closed) => Err(PermitError::Closed),
             Err(Unassigned::Full) => {
@@ -460,18 +485,19 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     ) -> Result<(), TrySendError<T>> {
         let mut message = Outgoing::new(value, self.flags, Meta::with_headers(headers));
         let span = message.begin_span("send", self.name());
-        let copy = self.router.copy_for_taps(&message);
-        self.find_key(&mut message);
-        let keyed = if message.fault.is_some() {
+        let tap_copy = self.router.copy_for_taps(&message);
+        self.compute_key(&mut message);
+
+        let assigned = if message.fault.is_some() {
             Err(Unassigned::Faulty)
         } else {
-            Ok(())
+            self.router().send_reserved(reserved, &mut message)
         };
-        let sent = keyed.and_then(|()| self.router().send_reserved(reserved, &mut message));
-        if sent.is_ok() {
-            self.router.send_to_taps(copy);
+        if assigned.is_ok() {
+            self.router.send_to_taps(tap_copy);
         }
-        let sent = sent.or_else(|why| self.try_send_result(message, why));
+
+        let sent = assigned.or_else(|why| self.try_send_result(message, why));
         span.end(sent.as_ref().err().map(TrySendError::kind));
         sent
     }
@@ -491,33 +517,39 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             if let Err(error) = attach(&mut message.meta) {
                 return invalid_headers(message.value, &error);
             }
-            // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
+
+            // Yield only once, and not after each wait for credit. The budget belongs to the thread, so other tasks
+            // could use it up again each time.
             if must_yield() {
                 yield_now().await;
             }
+
             let router = self.router();
-            let mut tried = None;
-            self.find_key(&mut message);
+            self.compute_key(&mut message);
+
+            // The fast path is for a message that needs neither a span nor a copy for taps.
+            let mut refusal = None;
             if message.fault.is_none() && !trace_context::is_used() && !router.is_tapped() {
-                let Err(why) = router.assign_inlined(&mut message) else {
-                    return Ok(());
-                };
-                tried = Some(why);
+                match router.assign_inlined(&mut message) {
+                    Ok(()) => return Ok(()),
+                    Err(why) => refusal = Some(why),
+                }
             }
-            if route(router, &mut message, tried).await {
-                Ok(())
-            } else {
-                self.send_result(message)
-            }
+
+            let is_accepted = route(router, &mut message, refusal).await;
+            if is_accepted { Ok(()) } else { self.send_result(message) }
         }
     }
 
     /// Puts a message into a lane that has credit for it, and requests the credit that lanes lack. A keyed message may
     /// instead be held until the receiver of its key may have it.
     fn assign_now(&self, message: &mut Outgoing<Option<T>>) -> Result<(), Unassigned> {
-        self.find_key(message);
+        self.compute_key(message);
+        if message.fault.is_some() {
+            return Err(Unassigned::Faulty);
+        }
+
         match message.key {
-            _ if message.fault.is_some() => Err(Unassigned::Faulty),
             Some(key) => self.router().assign_by_key(key, message),
             None => self.router().assign_now(message),
         }
@@ -525,7 +557,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
 
     /// Computes the key of a message, if the sender has a key function. If that fails, the message has a fault.
     #[inline]
-    fn find_key(&self, message: &mut Outgoing<Option<T>>) {
+    fn compute_key(&self, message: &mut Outgoing<Option<T>>) {
         if let (Some(key_of), Some(value)) = (&self.key_of, &message.value) {
             match key_of(value) {
                 Ok(key) => message.key = Some(key),
@@ -554,6 +586,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         if why != Unassigned::Full || self.is_closed() {
             return self.send_result(message).map_err(TrySendError::Never);
         }
+
         match message.value {
             None => Ok(()),
             Some(value) if self.router().has_receivers() => Err(TrySendError::Full(value)),
@@ -562,35 +595,51 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     }
 }
 
-/// Routes a message that has a span or a tap, or for which the first attempt has failed with `tried`. Returns
-/// whether a lane has accepted it. If not, the message has a fault or the router is closed.
+/// The slow path of sending: puts a message into a lane, and waits for credit if necessary. `refusal` is the reason why
+/// the fast path has failed, if that was tried.
+///
+/// Returns whether a lane has accepted the message. If not, the message has a fault or the router is closed.
 #[inline]
-async fn route(router: &Router, message: &mut Outgoing, tried: Option<Unassigned>) -> bool {
+async fn route(router: &Router, message: &mut Outgoing, refusal: Option<Unassigned>) -> bool {
     let span = message.begin_span("send", &router.namespace);
-    let copy = router.copy_for_taps(message);
-    let mut assigned = match (tried, message.key) {
-        (Some(why), _) => Err(why),
-        _ if message.fault.is_some() => Err(Unassigned::Faulty),
-        (None, Some(key)) => router.assign_by_key(key, message),
-        (None, None) => router.assign(message),
+    // The copy is made first, because a lane in this process takes the value.
+    let tap_copy = router.copy_for_taps(message);
+
+    let mut assigned = if let Some(why) = refusal {
+        Err(why)
+    } else if message.fault.is_some() {
+        Err(Unassigned::Faulty)
+    } else if let Some(key) = message.key {
+        router.assign_by_key(key, message)
+    } else {
+        router.assign(message)
     };
+
     if assigned == Err(Unassigned::Full) {
         assigned = match message.key {
             Some(key) => router.assign_by_key_in_turn(key, message).await,
             None => router.assign_in_line(message).await,
         };
     }
+
     if assigned.is_err() {
-        span.end(Some(error_for((), message.fault.clone()).kind()));
+        // The span needs only the kind of the error. The caller builds the error with the value.
+        let kind = error_for((), message.fault.clone()).kind();
+        span.end(Some(kind));
         return false;
     }
-    router.send_to_taps(copy);
+
+    router.send_to_taps(tap_copy);
     true
 }
 
+/// Builds the error that returns a value to the application because its headers are invalid.
 #[cold]
 fn invalid_headers<T>(value: Option<T>, error: &HeadersError) -> Result<(), SendError<T>> {
-    value.map_or(Ok(()), |value| Err(SendError::Encode { value, reason: error.to_string() }))
+    match value {
+        Some(value) => Err(SendError::Encode { value, reason: error.to_string() }),
+        None => Ok(()),
+    }
 }
 
 /// Builds the error that returns a value to the application. Without a fault, the router is closed.

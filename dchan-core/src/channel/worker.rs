@@ -1,3 +1,5 @@
+//! The receiver of jobs: takes them from its inbox, and decodes them for the application.
+
 use std::{
     collections::VecDeque,
     fmt,
@@ -40,7 +42,8 @@ pub struct Worker<T: Send + 'static> {
     shared: Arc<WorkerShared>,
     /// Jobs already removed from the inbox. Only a worker with many slots has more than one here.
     ready: VecDeque<Arrived>,
-    most_ready: usize,
+    /// How many jobs are removed from the inbox at a time.
+    max_ready: usize,
     reassembly: ReassemblyBuffer,
     message: PhantomData<fn() -> T>,
 }
@@ -58,14 +61,14 @@ const BATCHING_THRESHOLD: usize = 64;
 
 impl<T: Send + 'static> Worker<T> {
     /// Creates a worker for the jobs in `inbox`. The caller must have [limited](crate::inbox::Core::work) the inbox to
-    /// `places` jobs, and registers the worker in the membership view afterwards.
+    /// `slots` jobs, and registers the worker in the membership view afterwards.
     pub(crate) fn new(
         inbox: Arc<Inbox>,
         node: Arc<dyn HostNode>,
-        places: u64,
+        slots: u64,
         on_failure: Option<FailureHook>,
     ) -> Self {
-        let most_ready = if places > BATCHING_THRESHOLD as u64 {
+        let max_ready = if slots > BATCHING_THRESHOLD as u64 {
             BATCHING_THRESHOLD / 2
         } else {
             1
@@ -73,7 +76,7 @@ impl<T: Send + 'static> Worker<T> {
         Self {
             shared: Arc::new(WorkerShared { inbox, node, on_failure }),
             ready: VecDeque::new(),
-            most_ready,
+            max_ready,
             reassembly: ReassemblyBuffer::default(),
             message: PhantomData,
         }
@@ -148,26 +151,34 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Removes the next job from the inbox. The caller must start it immediately. Returns `None` under the same
     /// conditions as [`poll_recv`](Self::poll_recv).
     fn poll_arrived(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Arrived>, RecvError>> {
+        // A graceful shutdown cannot reach the jobs in `ready`, so the worker returns them itself.
         if !self.ready.is_empty() && self.shared.inbox.returns_jobs() {
             let ready = std::mem::take(&mut self.ready);
             self.shared.inbox.with(|core| core.return_ready(ready));
         }
+
         if let Some(job) = self.ready.pop_front() {
             return Poll::Ready(Ok(Some(job)));
         }
-        let turn = ready!(tokio::task::coop::poll_proceed(cx));
-        let next = self.shared.inbox.next_jobs(self.most_ready, &mut self.ready, cx.waker());
+
+        // Tokio's task budget is charged only if the inbox has something to return.
+        let budget = ready!(tokio::task::coop::poll_proceed(cx));
+        let next = self.shared.inbox.next_jobs(self.max_ready, &mut self.ready, cx.waker());
         if next == NextJob::Empty {
             return Poll::Pending;
         }
-        turn.made_progress();
+        budget.made_progress();
         on_delivery();
-        if self.most_ready == 1 && self.ready.front().is_some_and(|job| !job.is_taken) {
+
+        // A job that counts as taken already must begin at once.
+        let may_wait = self.ready.front().is_some_and(|job| !job.is_taken);
+        if self.max_ready == 1 && may_wait {
             // The job may block this thread, so first yield to the tasks that were woken here, such as the writer of a
             // connection. Other threads cannot steal the most recently woken task from tokio's LIFO slot.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         match self.ready.pop_front() {
             Some(job) => Poll::Ready(Ok(Some(job))),
             None if next == NextJob::Stopped => Poll::Ready(Err(RecvError::NodeStopped)),

@@ -1,4 +1,8 @@
 //! Detects missed and duplicate broadcasts from their sequence numbers (protocol rule 40).
+//!
+//! A *copy* is the message that a broadcast puts into one lane. A *stream* is the sequence of broadcasts of one node on
+//! one channel. Some copies have a *mark* with their stream and their number. Any other copy follows the previous one
+//! in its lane.
 
 use std::collections::BTreeMap;
 
@@ -26,17 +30,23 @@ pub(super) struct BroadcastTracker {
 impl BroadcastTracker {
     /// Counts a copy that follows the last one of its lane.
     fn on_next(&mut self, lane: SlotId) {
-        if let Some(next) = self.lanes.get(&lane).and_then(|stream| self.next.get_mut(stream)) {
+        if let Some(stream) = self.lanes.get(&lane)
+            && let Some(next) = self.next.get_mut(stream)
+        {
             *next += 1;
         }
     }
 
     /// Advances a stream to the number `next`, and counts the broadcasts in the gap as missed.
     fn skip_to(&mut self, stream: Stream, next: u64) {
-        if let Some(known) = self.next.get_mut(&stream) {
-            self.missed = self.missed.saturating_add(next.saturating_sub(*known));
-            *known = next.max(*known);
-        }
+        // Broadcasts before the first one that the receiver gets do not count as missed.
+        let Some(expected) = self.next.get_mut(&stream) else {
+            return;
+        };
+
+        let gap = next.saturating_sub(*expected);
+        self.missed = self.missed.saturating_add(gap);
+        *expected = next.max(*expected);
     }
 
     /// Counts a copy that has a mark, and returns whether to deliver it. A retained broadcast for new receivers is not
@@ -44,28 +54,44 @@ impl BroadcastTracker {
     fn on_marked(&mut self, lane: SlotId, from: NodeId, mark: CopyMark) -> bool {
         let CopyMark { stream, number, time, is_late } = mark;
         let stream = (from, stream);
-        if let Some(before) = self.lanes.insert(lane, stream).filter(|before| *before != stream) {
-            // A well-behaved peer never changes the stream of a lane.
-            self.next.remove(&before);
+
+        // A well-behaved peer never changes the stream of a lane. One that does must not make `next` grow.
+        let previous = self.lanes.insert(lane, stream);
+        if let Some(previous) = previous
+            && previous != stream
+        {
+            self.next.remove(&previous);
         }
-        let is_known = self.next.get(&stream).is_some_and(|next| number < *next);
-        let is_needed = !is_late || !is_known && time.is_none_or(|time| time > self.newest);
+
+        // Only a late copy, which repeats a retained broadcast, can be a duplicate or out of date.
+        let is_duplicate = self.next.get(&stream).is_some_and(|next| number < *next);
+        let is_outdated = time.is_some_and(|time| time <= self.newest);
+        let is_stale = is_late && (is_duplicate || is_outdated);
+
         let next = number.saturating_add(1);
-        if is_needed {
+        if is_stale {
+            self.skip_to(stream, next);
+            self.next.entry(stream).or_insert(next);
+        } else {
             self.skip_to(stream, number);
             self.next.insert(stream, next);
             self.newest = self.newest.max(time.unwrap_or_default());
-        } else {
-            self.skip_to(stream, next);
-            self.next.entry(stream).or_insert(next);
         }
-        if self.lanes.len() > MAX_STREAMS
-            && let Some((_, oldest)) = self.lanes.pop_first()
-            && !self.lanes.values().any(|stream| *stream == oldest)
-        {
-            self.next.remove(&oldest);
+
+        if self.lanes.len() > MAX_STREAMS {
+            self.forget_oldest_lane();
         }
-        is_needed
+        !is_stale
+    }
+
+    /// Forgets the oldest lane, and also its stream unless another lane has that.
+    fn forget_oldest_lane(&mut self) {
+        let Some((_, stream)) = self.lanes.pop_first() else {
+            return;
+        };
+        if !self.lanes.values().any(|other| *other == stream) {
+            self.next.remove(&stream);
+        }
     }
 }
 
@@ -76,51 +102,60 @@ impl<T: Send + 'static> Receiver<T> {
     /// Broadcasts missed after the last received message are included once the sending node learns that this receiver
     /// has taken all of its messages. That takes one round trip plus up to one heartbeat (250 ms).
     pub fn take_missed(&mut self) -> u64 {
-        if let Some(copies) = &mut self.raw.copies {
-            self.raw
-                .inbox
-                .missed
-                .take()
-                .into_iter()
-                .for_each(|(stream, next)| copies.skip_to(stream, next));
-        }
-        self.raw.take_missed_before()
+        self.raw.take_missed()
     }
 }
 
 impl RawReceiver {
+    /// See [`Receiver::take_missed`].
+    fn take_missed(&mut self) -> u64 {
+        // No copy reveals a gap after the last one, so the sending node sends a notice for that.
+        if let Some(copies) = &mut self.copies {
+            for (stream, next) in self.inbox.missed.take() {
+                copies.skip_to(stream, next);
+            }
+        }
+
+        self.take_missed_before()
+    }
+
     /// Like [`take_missed`](Receiver::take_missed), but excludes broadcasts missed after the last received message.
     pub(super) fn take_missed_before(&mut self) -> u64 {
-        self.copies.as_mut().map_or(0, |copies| std::mem::take(&mut copies.missed))
+        match &mut self.copies {
+            Some(copies) => std::mem::take(&mut copies.missed),
+            None => 0,
+        }
     }
 
     /// Counts a copy without metadata, which follows the last one of its lane.
     #[cold]
     pub(super) fn count_copy(&mut self) {
         if let (Some(copies), Some(batch)) = (&mut self.copies, &self.batch) {
-            copies.on_next(batch.slot);
+            copies.on_next(batch.lane);
         }
     }
 
     /// Counts a message if it is a copy with metadata. Returns whether to deliver the message to the application.
     #[inline]
-    pub(super) fn needs(&mut self, item: &Item) -> bool {
-        let Some(meta) = item.meta.as_deref().filter(|_| item.flags.is_copy()) else {
-            return true;
-        };
-        self.needs_copy(meta.copy)
+    pub(super) fn admit(&mut self, item: &Item) -> bool {
+        match &item.meta {
+            Some(meta) if item.flags.is_copy() => self.admit_copy(meta.copy),
+            _ => true,
+        }
     }
 
+    /// The part of [`admit`](Self::admit) for a copy with metadata, which may have a `mark`.
     #[cold]
-    fn needs_copy(&mut self, mark: Option<CopyMark>) -> bool {
-        let Some((lane, from)) = self.batch.as_ref().map(|batch| (batch.slot, batch.from)) else {
+    fn admit_copy(&mut self, mark: Option<CopyMark>) -> bool {
+        let Some(batch) = &self.batch else {
             return true;
         };
+
         let copies = self.copies.get_or_insert_default();
         match mark {
-            Some(mark) => copies.on_marked(lane, from, mark),
+            Some(mark) => copies.on_marked(batch.lane, batch.from, mark),
             None => {
-                copies.on_next(lane);
+                copies.on_next(batch.lane);
                 true
             }
         }

@@ -1,4 +1,8 @@
 //! Passes messages from the inbox to the application, and acknowledges them.
+//!
+//! [`RawReceiver::poll_with`] is the path of a message. The receiver works through its batch without the inbox's lock,
+//! while a stopping node may hand that batch back on another thread. So the receiver announces each message with
+//! [`Inbox::begin_delivery`](crate::inbox::Inbox::begin_delivery) before it removes the message from the batch.
 
 use std::task::{Context, Poll, Waker, ready};
 
@@ -17,12 +21,21 @@ use crate::{
 /// If a batch from a sender in this process has fewer messages than this, the receiver is outpacing the sender.
 const SMALL_BATCH_LEN: u64 = 32;
 
+/// The result of asking the inbox for another batch.
+enum NextBatch {
+    /// The receiver has a new current batch.
+    Begun,
+    /// The receiver is closed, so there will be no more batches.
+    Closed,
+}
+
 impl RawReceiver {
     /// Settles the messages that `recv` has returned, hands all other messages back to their senders, and closes the
     /// receiver.
     pub(super) fn hand_back_rest(&mut self) {
         self.settle_unacked();
         self.inbox.record_taken(AckUrgency::None);
+
         let rest = self.batch.take().map(DecodedBatch::into_rest);
         self.inbox.with(|core| core.hand_back(rest, State::Closed));
         self.node.unregister_receiver(&self.inbox);
@@ -34,30 +47,39 @@ impl RawReceiver {
     /// Returns the messages of `untaken` that are already taken. If that is all of them, the receiver may still be
     /// open, and the caller must close it.
     pub(super) fn hand_back_untaken<T: 'static>(&mut self, mut untaken: Vec<T>) -> Vec<T> {
-        let opened = self.unacked.split_off(self.unacked.len().saturating_sub(untaken.len()));
-        let last = untaken.split_off(untaken.len() - opened.len());
-        if last.is_empty() {
+        // Only messages that are not settled yet can go back. They are the last ones of both `untaken` and `unacked`.
+        let count = untaken.len().min(self.unacked.len());
+        let unacked = self.unacked.split_off(self.unacked.len() - count);
+        let values = untaken.split_off(untaken.len() - count);
+        if values.is_empty() {
             return untaken;
         }
+
+        // The messages before them count as taken, and are the only ones that count as returned.
         self.account_for_unacked();
         self.inbox.record_taken(AckUrgency::None);
-        // Messages that follow the untaken ones go back, too.
         self.returned = self.consumed.messages;
-        let mut items: Vec<_> = last.into_iter().zip(opened).map(Unacked::into_item).collect();
+
+        // The untaken messages return to the front of the batch, and go back to their sender with the rest of it.
+        let mut items: Vec<_> = values.into_iter().zip(unacked).map(Unacked::into_item).collect();
         let mut batch = self.batch.take();
-        let is_late = self.inbox.with(|core| {
-            let is_late = core.state() == State::Stopped;
-            if let Some(batch) = batch.as_mut().filter(|_| !is_late) {
+        let has_stopped = self.inbox.with(|core| {
+            let has_stopped = core.state() == State::Stopped;
+            if !has_stopped && let Some(batch) = &mut batch {
                 batch.put_back(&mut items);
             }
             core.hand_back(batch.map(DecodedBatch::into_rest), State::Closed);
-            is_late
+            has_stopped
         });
-        if is_late {
-            untaken.extend(items.into_iter().map(|item| {
-                item.meta.inspect(|meta| meta.settle(Outcome::Taken));
-                item.value
-            }));
+
+        // When the node stopped, the inbox counted all returned messages as taken. The application has to keep them.
+        if has_stopped {
+            for item in items {
+                if let Some(meta) = item.meta {
+                    meta.settle(Outcome::Taken);
+                }
+                untaken.push(item.value);
+            }
         }
         untaken
     }
@@ -75,6 +97,7 @@ impl RawReceiver {
     /// [`settle_unacked`](Self::settle_unacked), which first checks that there are any.
     fn settle_unacked_now(&mut self) {
         let urgency = self.account_for_unacked();
+        // A message that still counts as returned has never reached the application.
         if self.returned != self.consumed.messages {
             self.skip_panicked();
         }
@@ -91,8 +114,10 @@ impl RawReceiver {
             .map(|unacked| unacked.flags.into())
             .max()
             .unwrap_or_default();
+
         self.consumed += Volume::new(self.unacked.len() as u64, bytes);
         self.inbox.advance(self.consumed);
+
         for meta in self.unacked.drain(..).filter_map(|unacked| unacked.meta) {
             meta.settle(Outcome::Taken);
         }
@@ -104,9 +129,9 @@ impl RawReceiver {
     #[cold]
     fn skip_panicked(&mut self) {
         if let Some(batch) = &mut self.batch {
-            let (bytes, meta, from) = batch.lost(self.consumed.bytes);
-            self.inbox.on_undecodable(from, &DecodeError::Panicked);
-            self.skip(bytes, meta);
+            let lost = batch.take_lost(self.consumed.bytes);
+            self.inbox.on_undecodable(batch.from, &DecodeError::Panicked);
+            self.skip(lost.bytes, lost.meta);
         }
     }
 
@@ -138,6 +163,7 @@ impl RawReceiver {
         } else if urgency == AckUrgency::Now {
             self.inbox.record_taken(urgency);
         } else if urgency == AckUrgency::Soon {
+            // The end of the batch is soon enough, and takes the lock anyway.
             self.urgency = urgency;
         }
     }
@@ -148,53 +174,65 @@ impl RawReceiver {
     fn end_batch(&mut self, urgency: AckUrgency) {
         let urgency = urgency.max(std::mem::take(&mut self.urgency));
         let ended = self.batch.take();
-        let local = ended.as_ref().is_some_and(DecodedBatch::is_local);
+        let was_local = ended.as_ref().is_some_and(DecodedBatch::is_local);
+        let ended_len = self.returned;
         let spare = ended.and_then(DecodedBatch::into_spare);
-        let (had, next) = (self.returned, self.inbox.end_batch(urgency, spare));
-        let has = next.as_ref().map_or(0, |batch| batch.count);
+
+        let next = self.inbox.end_batch(urgency, spare);
+        let next_len = next.as_ref().map_or(0, |batch| batch.count);
         if let Some(batch) = next {
-            self.begin(batch);
+            self.begin_batch(batch);
         }
+
         // A single message does not indicate that more will follow soon.
-        self.caught_up = local && had + has > 1 && has < SMALL_BATCH_LEN;
+        let is_streaming = ended_len + next_len > 1;
+        self.caught_up = was_local && is_streaming && next_len < SMALL_BATCH_LEN;
     }
 
     /// Makes `batch` the current one, whose messages the application gets next.
-    fn begin(&mut self, batch: Batch) {
+    fn begin_batch(&mut self, batch: Batch) {
         on_delivery();
+
         let settles_on_next = self.settings.settle_on_next;
         self.batch =
             Some(DecodedBatch::new(batch, &self.inbox.namespace, settles_on_next, self.own_values));
-        (self.consumed, self.returned) = (Volume::default(), 0);
-        self.yield_due = true;
+        self.consumed = Volume::default();
+        self.returned = 0;
+        self.must_charge_budget = true;
     }
 
-    /// Whether to yield before the next message, so that a sender in this process can build up a batch. Sender and
-    /// receiver are many times slower if both lock the inbox for each message.
+    /// Returns `true` once after the receiver has caught up with a sender in this process. The caller then yields, so
+    /// that the sender can build up a batch. Sender and receiver are many times slower if both lock the inbox for each
+    /// message.
     #[inline]
     pub(super) fn take_yield(&mut self) -> bool {
-        self.caught_up && std::mem::take(&mut self.caught_up)
+        if !self.caught_up {
+            return false;
+        }
+        self.caught_up = false;
+        true
     }
 }
 
 impl Unacked {
     /// Restores a message as it was in the batch.
     fn into_item<T>((value, Self { bytes, flags, meta }): (T, Self)) -> LocalItem<T> {
-        // The size was a `u32` before.
+        // Only a local value goes back as an item, and its size has come from the same `u32` field.
         LocalItem { value, bytes: bytes as u32, flags, meta }
     }
 }
 
 impl RawReceiver {
-    /// Appends up to `most` further messages that have already arrived to `buffer`. Stops at the end of the batch,
+    /// Appends up to `max` further messages that have already arrived to `buffer`. Stops at the end of the batch,
     /// because fast senders could otherwise keep this running indefinitely.
     pub(super) fn take_rest<T: DeserializeOwned + 'static>(
         &mut self,
         buffer: &mut Vec<T>,
-        most: usize,
+        max: usize,
     ) {
-        for _ in 0..most {
+        for _ in 0..max {
             let mut next = None;
+            // The count is 0 again if the last message has ended its batch, and the next batch has begun.
             if self.returned > 0 {
                 self.next_of_batch(&mut next);
             }
@@ -212,34 +250,43 @@ impl RawReceiver {
     /// undecodable message, whose error the next call of [`poll_with`](Self::poll_with) returns.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn next_of_batch(&mut self, slot: &mut dyn ValueSlot) {
-        let Some(batch) = self.batch.as_mut().filter(|batch| !batch.is_one_by_one()) else {
+        let Some(batch) = &mut self.batch else {
             return;
         };
-        if batch.is_empty() {
+        if batch.is_one_by_one() || batch.is_empty() {
             return;
         }
+
         // Check this before removing the message: if everything was handed back to the senders in the meantime, a local
         // value must still be in the batch.
         self.returned += 1;
         if !self.inbox.begin_delivery(self.returned) {
-            return self.discard_batch();
+            self.discard_batch();
+            return;
         }
+
         let item = match batch.next_record() {
             Some(record) => Some(record.decode(slot, &mut self.headers, &self.node)),
             None => batch.next(slot, &mut self.reassembly, &self.node),
         };
-        let (Some(item), from) = (item, batch.from) else {
+        let Some(item) = item else {
             return;
         };
-        if !self.needs(&item) {
-            return self.leave_out(item, from, slot);
+        let from = batch.from;
+
+        if !self.admit(&item) {
+            self.drop_stale_copy(item, from, slot);
+            return;
         }
         if !item.is_decoded {
+            // This call has messages to return already, so the error waits for the next call. Until then, the message
+            // does not count as returned.
             self.returned -= 1;
             self.inbox.begin_delivery(self.returned);
             self.undecodable = Some(item);
             return;
         }
+
         let _only_fails_if_undecodable = self.deliver(item, from);
     }
 
@@ -252,10 +299,12 @@ impl RawReceiver {
         slot: &mut dyn ValueSlot,
     ) -> Poll<Result<Option<Metadata>, RecvError>> {
         self.settle_unacked();
-        if self.yield_due {
+
+        if self.must_charge_budget {
             ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
-            self.yield_due = false;
+            self.must_charge_budget = false;
         }
+
         if self.options.is_some() {
             return self.poll_with_options(cx, slot);
         }
@@ -274,46 +323,57 @@ impl RawReceiver {
         slot: &mut dyn ValueSlot,
     ) -> Poll<Result<Option<Metadata>, RecvError>> {
         loop {
-            let undecodable = self.undecodable.is_some();
-            // The most common case needs none of the checks below.
-            if !undecodable
-                && let Some(batch) = &mut self.batch
-                && let (from, Some(record)) = (batch.from, batch.next_record())
-            {
-                self.returned += 1;
-                if !self.inbox.begin_delivery(self.returned) {
-                    self.discard_batch();
-                    continue;
-                }
-                let item = record.decode(slot, &mut self.headers, &self.node);
-                return Poll::Ready(self.deliver(item, from).map(Some));
-            }
-            if let Some(batch) =
-                self.batch.as_mut().filter(|batch| undecodable || !batch.is_empty())
-            {
-                self.returned += 1;
-                if !self.inbox.begin_delivery(self.returned) {
-                    self.discard_batch();
-                    continue;
-                }
+            // An earlier `recv_many` may have left an undecodable message, which comes before the rest of the batch.
+            let has_undecodable = self.undecodable.is_some();
+
+            // The most common case is an encoded message of a type that fits. It needs none of the checks further down.
+            if !has_undecodable && let Some(batch) = &mut self.batch {
                 let from = batch.from;
-                let item = if undecodable {
+                if let Some(record) = batch.next_record() {
+                    self.returned += 1;
+                    if !self.inbox.begin_delivery(self.returned) {
+                        self.discard_batch();
+                        continue;
+                    }
+
+                    let item = record.decode(slot, &mut self.headers, &self.node);
+                    return Poll::Ready(self.deliver(item, from).map(Some));
+                }
+            }
+
+            // Any other message: a local value, a large message, a copy with metadata, or one whose type must be
+            // checked.
+            if let Some(batch) = &mut self.batch
+                && (has_undecodable || !batch.is_empty())
+            {
+                self.returned += 1;
+                if !self.inbox.begin_delivery(self.returned) {
+                    self.discard_batch();
+                    continue;
+                }
+
+                let from = batch.from;
+                let item = if has_undecodable {
                     self.undecodable.take()
                 } else {
                     batch.next(slot, &mut self.reassembly, &self.node)
                 };
+
                 if let Some(item) = item {
-                    if !undecodable && !self.needs(&item) {
-                        self.leave_out(item, from, slot);
+                    // A message that was left behind has been admitted already, and must not be counted twice.
+                    let is_admitted = has_undecodable || self.admit(&item);
+                    if !is_admitted {
+                        self.drop_stale_copy(item, from, slot);
                         self.settle_unacked();
                         continue;
                     }
                     return Poll::Ready(self.deliver(item, from).map(Some));
                 }
             }
+
             match self.next_batch(waker) {
-                Poll::Ready(Ok(true)) => {}
-                Poll::Ready(Ok(false)) => return Poll::Ready(Ok(None)),
+                Poll::Ready(Ok(NextBatch::Begun)) => {}
+                Poll::Ready(Ok(NextBatch::Closed)) => return Poll::Ready(Ok(None)),
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => return Poll::Pending,
             }
@@ -322,7 +382,7 @@ impl RawReceiver {
 
     /// Drops a duplicate or stale broadcast. It counts as taken: the application already received it or a newer one.
     #[cold]
-    fn leave_out(&mut self, item: Item, from: NodeId, slot: &mut dyn ValueSlot) {
+    fn drop_stale_copy(&mut self, item: Item, from: NodeId, slot: &mut dyn ValueSlot) {
         let _need_not_be_decodable = self.deliver(item, from);
         slot.clear();
         self.forget_headers();
@@ -339,30 +399,32 @@ impl RawReceiver {
     /// only the receiver still has, go back now.
     #[cold]
     fn discard_batch(&mut self) {
-        // Local values exist only here, so they must go back to their sender.
         self.undecodable = None;
         let rest = self.batch.take().map(DecodedBatch::into_rest);
         self.inbox.with(|core| core.hand_back(rest, core.state()));
     }
 
-    /// Replaces the current batch, which is finished, by the next one. Returns `false` if there will be none.
-    fn next_batch(&mut self, waker: Option<&Waker>) -> Poll<Result<bool, RecvError>> {
-        (self.batch, self.undecodable) = (None, None);
-        (self.consumed, self.returned) = (Volume::default(), 0);
-        Poll::Ready(match self.inbox.next(waker) {
-            Next::Empty => return Poll::Pending,
+    /// Replaces the current batch, which is finished, by the next one.
+    fn next_batch(&mut self, waker: Option<&Waker>) -> Poll<Result<NextBatch, RecvError>> {
+        self.batch = None;
+        self.undecodable = None;
+        self.consumed = Volume::default();
+        self.returned = 0;
+
+        match self.inbox.next(waker) {
+            Next::Empty => Poll::Pending,
             Next::Batch(batch) => {
-                self.begin(batch);
-                Ok(true)
+                self.begin_batch(batch);
+                Poll::Ready(Ok(NextBatch::Begun))
             }
-            Next::Lost(from) => Err(RecvError::SenderLost { from }),
+            Next::Lost(from) => Poll::Ready(Err(RecvError::SenderLost { from })),
             Next::Closed => {
                 // The receiver may have closed by itself, and still be in the membership view.
                 self.node.unregister_receiver(&self.inbox);
-                Ok(false)
+                Poll::Ready(Ok(NextBatch::Closed))
             }
-            Next::Stopped => Err(RecvError::NodeStopped),
-        })
+            Next::Stopped => Poll::Ready(Err(RecvError::NodeStopped)),
+        }
     }
 
     /// Accounts for a decoded message. The message is taken now or, with `settle_on_next`, at the next call. An item without
@@ -370,15 +432,18 @@ impl RawReceiver {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn deliver(&mut self, item: Item, from: NodeId) -> Result<Metadata, RecvError> {
         let Item { is_decoded, flags, bytes, meta } = item;
+        // `admit` has counted a copy with metadata.
         if flags.is_copy() && meta.is_none() {
             self.count_copy();
         }
         if !is_decoded {
             return Err(self.reject(bytes, meta, from));
         }
+
         if let (Some(meta), Some(headers)) = (&meta, &mut self.headers) {
             headers.clone_from(&meta.headers);
         }
+
         if self.settings.settle_on_next {
             self.unacked.push(Unacked { bytes, flags, meta });
         } else {

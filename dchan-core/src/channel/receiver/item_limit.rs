@@ -31,12 +31,19 @@ impl ItemLimit {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), RecvError> {
         let within = self.within;
         let timer = self.timer.get_or_insert_with(|| {
-            let _entered = Handle::try_current().is_err().then(|| self.runtime.enter());
+            let is_outside_runtime = Handle::try_current().is_err();
+            let _entered = if is_outside_runtime {
+                Some(self.runtime.enter())
+            } else {
+                None
+            };
             Box::pin(sleep(within))
         });
         if timer.as_mut().poll(cx).is_pending() {
             return Ok(());
         }
+
+        // The next call starts a new timeout.
         self.timer = None;
         Err(RecvError::TimedOut { within })
     }

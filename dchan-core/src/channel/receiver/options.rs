@@ -34,6 +34,7 @@ impl<T: Send + 'static> Receiver<T> {
 }
 
 impl RawReceiver {
+    /// See [`Receiver::skip_unreadable`].
     pub(crate) fn skip_unreadable(&mut self) {
         self.options.get_or_insert_default().skips_unreadable = true;
     }
@@ -66,18 +67,25 @@ impl RawReceiver {
         slot: &mut dyn ValueSlot,
     ) -> Poll<Result<Option<Metadata>, RecvError>> {
         loop {
-            let next = self.poll_readable(Some(cx.waker()), slot);
+            let polled = self.poll_readable(Some(cx.waker()), slot);
+            let has_skipped = polled.is_none();
             let limit = self.options.as_mut().and_then(|options| options.item_limit.as_mut());
-            if let Some(Poll::Ready(next)) = next {
-                limit.into_iter().for_each(ItemLimit::on_item);
+
+            if let Some(Poll::Ready(next)) = polled {
+                if let Some(limit) = limit {
+                    limit.on_item();
+                }
                 return Poll::Ready(next);
             }
-            if let Some(Err(error)) = limit.map(|limit| limit.poll(cx)) {
-                return Poll::Ready(Err(error));
+
+            // The application gets nothing from a skipped message, so the timeout keeps running.
+            if let Some(limit) = limit {
+                limit.poll(cx)?;
             }
-            if next.is_some() {
+            if !has_skipped {
                 return Poll::Pending;
             }
+
             // There may be many messages to skip, so let other tasks run.
             ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
         }
@@ -88,12 +96,19 @@ impl RawReceiver {
         &mut self,
         slot: &mut dyn ValueSlot,
     ) -> Poll<Result<Option<Metadata>, RecvError>> {
-        let mut next = |receiver: &mut Self| receiver.poll_readable(None, slot);
-        next(self).unwrap_or_else(|| {
-            // Look only at the messages that have arrived so far. A fast sender could otherwise keep this loop running.
-            let arrived = self.inbox.queued().messages;
-            (0..=arrived).find_map(|_| next(self)).unwrap_or(Poll::Pending)
-        })
+        if let Some(polled) = self.poll_readable(None, slot) {
+            return polled;
+        }
+
+        // A message was skipped. Look only at the messages that have arrived so far, because a fast sender could
+        // otherwise keep this loop running.
+        let arrived = self.inbox.queued().messages;
+        for _ in 0..=arrived {
+            if let Some(polled) = self.poll_readable(None, slot) {
+                return polled;
+            }
+        }
+        Poll::Pending
     }
 
     /// Like [`poll_with`](Self::poll_with), but returns `None` if the receiver skipped a message. The next call
@@ -107,8 +122,9 @@ impl RawReceiver {
             Some(Poll::Ready(Err(RecvError::Undecodable { .. }))) if self.skips_unreadable() => {
                 None
             }
-            Some(next) => Some(next),
+            Some(polled) => Some(polled),
             None => {
+                // Decoding has panicked. This settles its message as undecodable.
                 self.settle_unacked();
                 None
             }

@@ -1,3 +1,5 @@
+//! Publishing a message to all receivers of a channel (protocol rule 39).
+
 use serde::Serialize;
 use tokio::task::yield_now;
 
@@ -81,16 +83,19 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
         if must_yield() {
             yield_now().await;
         }
+
         let mut message = Outgoing::new(value, Flags::COPY, Meta::with_headers(headers));
         let span = message.begin_span("broadcast", self.name());
-        let tapped = self.router.copy_for_taps(&message);
+        let tap_copy = self.router.copy_for_taps(&message);
+
         let sent = match self.router().broadcast(&mut message, self.keeps_last).await {
             Ok(copies) => {
-                self.router.send_to_taps(tapped);
+                self.router.send_to_taps(tap_copy);
                 Ok(copies)
             }
             Err(_) => self.send_result(message).map(|()| 0),
         };
+
         span.end(sent.as_ref().err().map(SendError::kind));
         sent
     }

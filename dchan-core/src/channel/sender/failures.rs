@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::lane::Ledger;
+use crate::{channel::FlushError, lane::Ledger};
 
 /// The counts of unknown and dropped messages at the time of the last report.
 pub(super) struct FailureCursor {
@@ -16,17 +16,29 @@ impl FailureCursor {
         Self { unknown: ledger.unknown.into(), dropped: ledger.dropped.for_senders().into() }
     }
 
-    /// Returns by how much the counts of unknown and dropped messages have grown since the last report, and marks these
-    /// failures as reported.
-    pub(super) fn take_new(&self, ledger: &Ledger) -> (u64, u64) {
-        let more = |seen: &AtomicU64, now| now - seen.fetch_max(now, Ordering::Relaxed).min(now);
-        (more(&self.unknown, ledger.unknown), more(&self.dropped, ledger.dropped.for_senders()))
+    /// Returns the failures since the last report, if there are any, and marks them as reported.
+    pub(super) fn take_new(&self, ledger: &Ledger) -> Option<FlushError> {
+        let unknown = advance(&self.unknown, ledger.unknown);
+        let dropped = advance(&self.dropped, ledger.dropped.for_senders());
+
+        if unknown == 0 && dropped == 0 {
+            return None;
+        }
+        Some(FlushError { unknown, dropped })
     }
+}
+
+/// Raises `reported` to `count`, and returns by how much. A concurrent flush may have raised it further already.
+fn advance(reported: &AtomicU64, count: u64) -> u64 {
+    let before = reported.fetch_max(count, Ordering::Relaxed);
+    count.saturating_sub(before)
 }
 
 impl Clone for FailureCursor {
     fn clone(&self) -> Self {
-        let copy = |count: &AtomicU64| count.load(Ordering::Relaxed).into();
-        Self { unknown: copy(&self.unknown), dropped: copy(&self.dropped) }
+        Self {
+            unknown: self.unknown.load(Ordering::Relaxed).into(),
+            dropped: self.dropped.load(Ordering::Relaxed).into(),
+        }
     }
 }
