@@ -1,6 +1,6 @@
 //! The messages of the control lane, and their encoding.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -8,22 +8,30 @@ use super::{
 };
 use crate::{Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId};
 
+/// The most characters of a text from a peer that are shown.
+const MAX_SHOWN_CHARS: usize = 64;
+/// The most names of a certificate that are shown from a peer's refusal.
+const MAX_SHOWN_NAMES: usize = 8;
+/// The index of the variant [`Control::Hello`], with which a hello of any version begins.
+const HELLO_VARIANT: u32 = 0;
+
 /// A control message, about a connection or about the lanes that arrive on it. A frame of the control lane holds one or
 /// more.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Control {
     /// The first frame of the dialling node.
     Hello(Hello),
-    /// The listening node accepts the connection. It sends more only after the next frame of the dialling node: frames
-    /// of other lanes could overtake this one.
+    /// The listening node accepts the connection. It sends more only after the next frame of the dialling node, because
+    /// frames of other lanes could overtake the `Welcome`.
     Welcome(Hello),
-    /// The listening node refuses the connection, or the dialling node does so after the `Welcome`. Says why, and which
-    /// node it is.
+    /// The listening node refuses the connection, or the dialling node does so after the `Welcome`. The `Hello`
+    /// identifies the node that refuses.
     Refuse(Refusal, Box<Hello>),
     Heartbeat(Heartbeat),
     /// The total bytes of data lanes that were received through this connection. Sent whenever another 16 KiB have
     /// arrived, as the peer limits what is in flight.
     Received(u64),
+    /// Acknowledges messages of a lane, and grants credit for more.
     Credit(Credit),
     /// Answers [`Attach`](super::Attach).
     Resumed(Resumed),
@@ -31,6 +39,7 @@ pub(crate) enum Control {
     Reclaim(LaneId),
     /// Tells the sending node to send no more messages on this lane: its receiver is closing.
     Stop(LaneId),
+    /// Tells the sending node that a lane has ended, and which of its messages are settled.
     Closed(Closed),
     /// The receiving node does not know the lane of an `Attach`, or has reached its limit of lanes. The outcome of
     /// messages that were sent on the lane is unknown.
@@ -126,7 +135,7 @@ impl Refusal {
                 Self::Transport { ours: shown(&theirs), theirs: shown(&ours) }
             }
             Self::Name { names, host } => {
-                let names = names.iter().take(8).map(|name| shown(name)).collect();
+                let names = names.iter().take(MAX_SHOWN_NAMES).map(|name| shown(name)).collect();
                 Self::Name { names, host: shown(&host) }
             }
             Self::Outdated { ours, theirs } => Self::Outdated { ours: theirs, theirs: ours },
@@ -192,17 +201,20 @@ fn describe_names(names: &[String], host: &str) -> String {
     format!("the certificate is for {}, and its node advertises {host}", names.join(", "))
 }
 
-/// Makes text from a peer safe for a log line: at most 64 characters, none of them control characters.
+/// Makes text from a peer safe for a log line: at most [`MAX_SHOWN_CHARS`] characters, none of them control characters.
 pub(crate) fn shown(text: &str) -> String {
-    let plain = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
-    text.chars().take(64).map(plain).collect()
+    text.chars()
+        .take(MAX_SHOWN_CHARS)
+        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
+        .collect()
 }
 
 impl Hello {
     /// Reads the protocol version out of a hello of any version. `None` if the payload is no hello.
     pub(crate) fn version_of(payload: &[u8]) -> Option<u16> {
+        // The version is the first field, so it can be read even if the other fields cannot.
         match postcard::take_from_bytes::<(u32, u16)>(payload) {
-            Ok(((0, version), _)) => Some(version),
+            Ok(((HELLO_VARIANT, version), _)) => Some(version),
             _ => None,
         }
     }
@@ -217,7 +229,8 @@ pub(crate) struct Credit {
     pub(crate) settled: u64,
     /// The total number of messages that the sending node may send, less the credit returned in [`Want`](super::Want).
     pub(crate) limit_messages: u64,
-    /// The same in bytes. Messages that are not sent in parts may exceed this by one [`CHUNK`](super::CHUNK) in all.
+    /// The total number of bytes that the sending node may send, less the credit that it has returned. Messages that
+    /// are not sent in chunks may exceed this by one [`CHUNK`](super::CHUNK) in all.
     pub(crate) limit_bytes: u64,
     /// Messages that could not be decoded, as far as the sending node has not confirmed them.
     pub(crate) skipped: Skipped,
@@ -266,7 +279,7 @@ impl Control {
             Self::Closed(closed) => closed.skipped.held(),
             Self::Report(report) => report.held(),
             Self::LateDone(LateDone { jobs, .. }) | Self::Counted(Counted { jobs, .. }) => {
-                8 * jobs.len()
+                size_of_val(jobs.as_slice())
             }
             _ => 0,
         }
@@ -282,10 +295,11 @@ impl Control {
         if payload.is_empty() {
             return Ok(None);
         }
+
         let (control, rest) = postcard::take_from_bytes(payload)
             .map_err(|_| WireError::Undecodable { what: "control message", len: payload.len() })?;
-        let read = payload.len() - rest.len();
-        let _ = payload.split_to(read);
+        let control_len = payload.len() - rest.len();
+        payload.advance(control_len);
         Ok(Some(control))
     }
 }

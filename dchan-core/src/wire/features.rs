@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::BitOr};
 
-/// A set of optional protocol features, one bit each.
+/// A set of optional protocol features, one bit each. Each constant says what a node with that feature does.
 ///
 /// Nodes announce their features in each heartbeat, and those in the first heartbeat apply to the whole connection. A
 /// node uses a feature only after the peer has announced it on the same connection, because an older node would treat
@@ -12,37 +12,38 @@ pub(crate) struct Features(u16);
 
 impl Features {
     /// Reports the outcome of each job by its number: [`Report`](super::Report).
-    pub(crate) const WORK: Self = Self(1);
+    pub(crate) const WORK: Self = Self(1 << 0);
 
     /// Dials a node on request, and forwards such requests to other nodes.
-    pub(crate) const CALL_BACK: Self = Self(2);
+    pub(crate) const CALL_BACK: Self = Self(1 << 1);
 
     /// Accepts [`MessageType`](super::MessageType) frames, and compares the types of sender and receiver.
-    pub(crate) const TYPES: Self = Self(4);
+    pub(crate) const TYPES: Self = Self(1 << 2);
 
     /// Understands [`NackReason::Later`](super::NackReason::Later).
-    pub(crate) const DELAYS: Self = Self(8);
+    pub(crate) const DELAYS: Self = Self(1 << 3);
 
     /// Counts jobs that are done after their lane was given up: [`LateDone`](super::LateDone).
-    pub(crate) const LATE_OUTCOMES: Self = Self(16);
+    pub(crate) const LATE_OUTCOMES: Self = Self(1 << 4);
 
     /// Understands [`Flags::HEADERS`](super::Flags::HEADERS).
-    pub(crate) const HEADERS: Self = Self(32);
-    /// Understands announcements of a receiver's [kind](super::ReceiverKind).
-    pub(crate) const KINDS: Self = Self(64);
+    pub(crate) const HEADERS: Self = Self(1 << 5);
 
-    /// Accepts [`TypeSchema`](super::TypeSchema) frames, and reads messages whose type differs from its own. Has
-    /// [`TYPES`](Self::TYPES), too.
-    pub(crate) const SCHEMAS: Self = Self(128);
+    /// Understands announcements of a receiver's [kind](super::ReceiverKind).
+    pub(crate) const KINDS: Self = Self(1 << 6);
+
+    /// Accepts [`TypeSchema`](super::TypeSchema) frames, and reads messages whose type differs from its own. Such a
+    /// node also has [`TYPES`](Self::TYPES).
+    pub(crate) const SCHEMAS: Self = Self(1 << 7);
 
     /// Relays frames between two nodes that cannot dial each other, and accepts relayed frames.
-    pub(crate) const RELAY: Self = Self(256);
+    pub(crate) const RELAY: Self = Self(1 << 8);
 
     /// Accepts [`Notice`](super::Notice) frames.
-    pub(crate) const NOTICES: Self = Self(512);
+    pub(crate) const NOTICES: Self = Self(1 << 9);
 
     /// Follows and relays streams of broadcasts: see [`TreeNote`](super::TreeNote).
-    pub(crate) const TREE: Self = Self(1024);
+    pub(crate) const TREE: Self = Self(1 << 10);
 
     /// No channel uses this connection. Unlike the other bits, this one can change with each heartbeat. While both
     /// nodes set it, heartbeats are less frequent.

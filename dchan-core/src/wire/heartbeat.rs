@@ -26,15 +26,16 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Creates a heartbeat. `now`: this node's clock in microseconds. `echo`: `sent` of the peer's last heartbeat, and
-    /// how many microseconds ago it arrived. `version`: that of this node's membership view.
+    /// Creates a heartbeat at the time `now`, which is this node's clock in microseconds. `echo` and `version` become
+    /// the fields of those names.
     pub(crate) fn new(
         now: u64,
         features: Features,
         echo: Option<(u64, u64)>,
         version: Version,
     ) -> Self {
-        Self { sent: now & CLOCK_MASK | u64::from(features.bits()) << CLOCK_BITS, echo, version }
+        let feature_bits = u64::from(features.bits()) << CLOCK_BITS;
+        Self { sent: feature_bits | (now & CLOCK_MASK), echo, version }
     }
 
     /// The features of the sending node.
@@ -45,9 +46,10 @@ impl Heartbeat {
     /// The network round trip that this heartbeat completes, without the time that the peer held the echo. `now` is
     /// this node's clock in microseconds. `None` if it echoes nothing.
     pub(crate) fn round_trip(&self, now: u64) -> Option<Duration> {
-        let (sent, held) = self.echo?;
-        let micros = (now & CLOCK_MASK).saturating_sub(sent & CLOCK_MASK).saturating_sub(held);
-        Some(Duration::from_micros(micros))
+        let (sent, held_by_peer) = self.echo?;
+        // The echo still has this node's features in its upper bits.
+        let elapsed = (now & CLOCK_MASK).saturating_sub(sent & CLOCK_MASK);
+        Some(Duration::from_micros(elapsed.saturating_sub(held_by_peer)))
     }
 }
 

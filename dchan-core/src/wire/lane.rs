@@ -1,6 +1,6 @@
 //! The frames of data lanes, and their encoding.
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::{Flags, Records, Reference, WireError, encode};
@@ -11,10 +11,17 @@ use crate::{
 
 /// The length of a data frame's header, in bytes. Records follow it.
 pub(crate) const HEADER: usize = 1 + DATA_FIELDS;
+/// The length of the fields of a [`DataHeader`], which follow the kind of the frame.
 const DATA_FIELDS: usize = 8 + 8 + 4 + 8;
 /// The length of the additional header of a chunk: first or last, flags, and the length of the whole message.
 const CHUNK_FIELDS: usize = 1 + 1 + 8;
 
+// The bits in the first byte of a chunk's own header.
+const FIRST_CHUNK: u8 = 1;
+const LAST_CHUNK: u8 = 2;
+const HAS_HEADERS: u8 = 4;
+
+// The kinds of frames. Each frame begins with its kind.
 const ATTACH: u8 = 1;
 const DATA: u8 = 2;
 const CHUNK_KIND: u8 = 3;
@@ -33,7 +40,7 @@ pub(crate) enum LaneFrame {
     Attach(Attach),
     /// Complete messages.
     Data(DataHeader, Records),
-    /// A part of a large message.
+    /// A chunk of a large message.
     Chunk(DataHeader, Chunk),
     /// Requests and returns credit.
     Want(Want),
@@ -138,31 +145,33 @@ pub(crate) struct Chunk {
     pub(crate) first: bool,
     pub(crate) last: bool,
     pub(crate) flags: Flags,
+    /// The length of the whole message, in bytes.
     pub(crate) total: u64,
     pub(crate) body: Bytes,
 }
 
 impl DataHeader {
-    /// Writes the header into the first [`HEADER`] bytes of a frame. `chunk`: the frame holds a chunk instead of
-    /// records.
-    pub(crate) fn put(&self, at: &mut [u8], chunk: bool) {
-        at[0] = if chunk { CHUNK_KIND } else { DATA };
-        at[1..9].copy_from_slice(&self.frame_no.to_le_bytes());
-        at[9..17].copy_from_slice(&self.first_seq.to_le_bytes());
-        at[17..21].copy_from_slice(&self.count.to_le_bytes());
-        at[21..29].copy_from_slice(&self.settled.to_le_bytes());
+    /// Writes the header into the first [`HEADER`] bytes of a frame, which holds either a chunk or records.
+    pub(crate) fn put(&self, mut out: &mut [u8], is_chunk: bool) {
+        out.put_u8(if is_chunk { CHUNK_KIND } else { DATA });
+        out.put_u64_le(self.frame_no);
+        out.put_u64_le(self.first_seq);
+        out.put_u32_le(self.count);
+        out.put_u64_le(self.settled);
     }
 
     /// Removes the header from a data frame. The first byte, which has the kind of the frame, must have been removed
     /// before.
     fn take(from: &mut Bytes) -> Result<Self, WireError> {
-        let short = WireError::Short { expected: HEADER, found: from.len() + 1 };
-        let (Some(frame_no), Some(first_seq), Some(count), Some(settled)) =
-            (u64_at(from, 0), u64_at(from, 8), u32_at(from, 16), u64_at(from, 20))
-        else {
-            return Err(short);
-        };
-        let _ = from.split_to(DATA_FIELDS);
+        if from.len() < DATA_FIELDS {
+            // The error counts the kind, as a part of the frame.
+            return Err(WireError::Short { expected: HEADER, found: from.len() + 1 });
+        }
+
+        let frame_no = from.get_u64_le();
+        let first_seq = from.get_u64_le();
+        let count = from.get_u32_le();
+        let settled = from.get_u64_le();
         Ok(Self { frame_no, first_seq, count, settled })
     }
 }
@@ -171,32 +180,48 @@ impl Chunk {
     /// The length of the chunk's own header, which follows the frame's.
     pub(crate) const FIELDS: usize = CHUNK_FIELDS;
 
-    /// Writes the chunk's own header to the start of `at`. `total`: the length of the whole message, in bytes.
-    pub(crate) fn put(at: &mut [u8], first: bool, last: bool, flags: Flags, total: u64) {
-        at[0] =
-            u8::from(first) | (u8::from(last) << 1) | (u8::from(flags.has(Flags::HEADERS)) << 2);
-        at[1] = flags.byte();
-        at[2..10].copy_from_slice(&total.to_le_bytes());
+    /// Writes the chunk's own header to the start of `out`. `total` is the length of the whole message, in bytes.
+    pub(crate) fn put(mut out: &mut [u8], first: bool, last: bool, flags: Flags, total: u64) {
+        let mut bits = 0;
+        if first {
+            bits |= FIRST_CHUNK;
+        }
+        if last {
+            bits |= LAST_CHUNK;
+        }
+        // A message has nine flags, so this one does not fit into the byte with the others.
+        if flags.has(Flags::HEADERS) {
+            bits |= HAS_HEADERS;
+        }
+
+        out.put_u8(bits);
+        out.put_u8(flags.byte());
+        out.put_u64_le(total);
     }
 
-    /// Parses the part of a large message that follows the [`DataHeader`].
+    /// Parses the chunk that follows the [`DataHeader`] of its frame.
     fn take(mut from: Bytes) -> Result<Self, WireError> {
-        let (Some(&part), Some(&flags), Some(total)) =
-            (from.first(), from.get(1), u64_at(&from, 2))
-        else {
+        if from.len() < CHUNK_FIELDS {
             return Err(WireError::Short {
                 expected: HEADER + CHUNK_FIELDS,
                 found: HEADER + from.len(),
             });
-        };
-        let body = from.split_off(CHUNK_FIELDS);
-        let (first, last) = (part & 1 != 0, part & 2 != 0);
-        let headers = if part & 4 != 0 {
-            Flags::HEADERS
-        } else {
-            Flags::default()
-        };
-        Ok(Self { first, last, flags: Flags::of_byte(flags).with(headers), total, body })
+        }
+
+        let bits = from.get_u8();
+        let mut flags = Flags::of_byte(from.get_u8());
+        if bits & HAS_HEADERS != 0 {
+            flags = flags.with(Flags::HEADERS);
+        }
+        let total = from.get_u64_le();
+
+        Ok(Self {
+            first: bits & FIRST_CHUNK != 0,
+            last: bits & LAST_CHUNK != 0,
+            flags,
+            total,
+            body: from,
+        })
     }
 }
 
@@ -214,28 +239,25 @@ impl Reference {
         let Some((&REFERENCE, rest)) = payload.split_first() else {
             return Ok((None, payload));
         };
+
         let damaged = WireError::Undecodable { what: "reference", len: payload.len() };
-        let (reference, rest) = postcard::take_from_bytes::<Self>(rest).or(Err(damaged.clone()))?;
-        let is_bare = match rest.first() {
-            Some(&DATA) => rest.len() == HEADER,
-            Some(&CHUNK_KIND) => rest.len() == HEADER + CHUNK_FIELDS,
+        let Ok((reference, headers)) = postcard::take_from_bytes::<Self>(rest) else {
+            return Err(damaged);
+        };
+
+        // The headers of a data frame or a chunk must follow, and no body. With its body, that frame must be one that
+        // could have been sent directly.
+        let has_only_headers = match headers.first() {
+            Some(&DATA) => headers.len() == HEADER,
+            Some(&CHUNK_KIND) => headers.len() == HEADER + CHUNK_FIELDS,
             _ => false,
         };
-        if !is_bare || rest.len() + reference.len as usize > Frame::MAX {
+        if !has_only_headers || headers.len() + reference.len as usize > Frame::MAX {
             return Err(damaged);
         }
-        Ok((Some(reference), payload.slice_ref(rest)))
+
+        Ok((Some(reference), payload.slice_ref(headers)))
     }
-}
-
-/// Reads a little-endian number at position `at`. `None` if the bytes end before.
-fn u64_at(from: &[u8], at: usize) -> Option<u64> {
-    from.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
-}
-
-/// Reads a little-endian number at position `at`. `None` if the bytes end before.
-fn u32_at(from: &[u8], at: usize) -> Option<u32> {
-    from.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes)
 }
 
 impl LaneFrame {
@@ -255,8 +277,10 @@ impl LaneFrame {
 
     /// Gives its body to the data frame or chunk that came with a [`Reference`].
     pub(crate) fn fill(&mut self, body: Bytes) {
-        if let Self::Data(_, Records(empty)) | Self::Chunk(_, Chunk { body: empty, .. }) = self {
-            *empty = body;
+        match self {
+            Self::Data(_, records) => *records = Records(body),
+            Self::Chunk(_, chunk) => chunk.body = body,
+            _ => {}
         }
     }
 
@@ -284,7 +308,8 @@ impl LaneFrame {
         let Some(&kind) = payload.first() else {
             return Err(WireError::Short { expected: 1, found: 0 });
         };
-        let _ = payload.split_to(1);
+        payload.advance(1);
+
         match kind {
             ATTACH => Ok(Self::Attach(decode_all("attach", &payload)?)),
             DATA => {
@@ -312,19 +337,25 @@ impl LaneFrame {
     }
 }
 
-/// Splits the number of a type from its description, which may have `most` bytes.
-fn take_type(payload: &Bytes, most: usize) -> Result<(u8, Bytes), WireError> {
-    let short = WireError::Short { expected: 2, found: 1 };
-    let number = *payload.first().ok_or(short)?;
+/// Splits the number of a type from its description, which may have `max_len` bytes. `payload` is a frame without its
+/// kind.
+fn take_type(payload: &Bytes, max_len: usize) -> Result<(u8, Bytes), WireError> {
+    let Some(&number) = payload.first() else {
+        // The error counts the kind, as a part of the frame.
+        return Err(WireError::Short { expected: 2, found: 1 });
+    };
+
     let description = payload.slice(1..);
-    let (expected, found) = (most as u64, description.len() as u64);
-    if found > expected {
-        return Err(WireError::TooLarge { expected, found });
+    if description.len() > max_len {
+        return Err(WireError::TooLarge {
+            expected: max_len as u64,
+            found: description.len() as u64,
+        });
     }
     Ok((number, description))
 }
 
-/// Decodes a value. Fails if bytes are left after it. `what`: the name of the value, for the error.
+/// Decodes a value. Fails if bytes are left after it. `what` names the value in the error.
 fn decode_all<'a, T: Deserialize<'a>>(what: &'static str, from: &'a [u8]) -> Result<T, WireError> {
     match postcard::take_from_bytes(from) {
         Ok((value, [])) => Ok(value),

@@ -64,26 +64,32 @@ impl WireError {
     }
 }
 
-/// Appends the encoding of a value to `out`, and returns that. `out` may have the start of the frame: its kind, or
-/// earlier control messages.
+/// Appends the encoding of a value to `out`, and returns `out`. It may already hold the start of the frame: its kind,
+/// or earlier control messages.
 fn encode<T: serde::Serialize>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
-    struct Append<'a>(&'a mut Vec<u8>);
-    impl postcard::ser_flavors::Flavor for Append<'_> {
-        type Output = ();
-        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-            self.0.push(byte);
-            Ok(())
-        }
-        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-            self.0.extend_from_slice(bytes);
-            Ok(())
-        }
-        fn finalize(self) -> postcard::Result<()> {
-            Ok(())
-        }
-    }
     // These types cannot fail to encode: they have no sequences of unknown length.
     let encoded = postcard::serialize_with_flavor(value, Append(&mut out));
     debug_assert!(encoded.is_ok());
     out
+}
+
+/// Makes postcard write to the end of a vector.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Append<'_> {
+    type Output = ();
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
 }

@@ -9,8 +9,13 @@ use crate::headers::HeaderBlock;
 pub(crate) const RECORD_HEADER: usize = 4;
 /// The number of header bits that hold the length.
 const LENGTH_BITS: u32 = 23;
+const LENGTH_MASK: u32 = (1 << LENGTH_BITS) - 1;
 
 /// The flags of a message, sent in the 9 highest bits of its record header.
+///
+/// The lowest bit is [`HEADERS`](Self::HEADERS). The other eight are the last byte of the record header: four single
+/// flags, and four bits that count earlier attempts. Only a message that is [`AT_LEAST_ONCE`](Self::AT_LEAST_ONCE) has
+/// attempts, so other messages use those four bits to mark a copy or a withdrawn request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Flags(u16);
 
@@ -27,8 +32,8 @@ impl Flags {
     /// At-least-once delivery: the message may be redelivered even if its first receiver may have taken it.
     pub(crate) const AT_LEAST_ONCE: Flags = Flags::of_byte(8);
 
-    /// The message begins with its schema: see `codec::schema`. Only within this process, as it is no part of the
-    /// header: lanes to other nodes announce such messages.
+    /// The message begins with its schema: see `codec::schema`. This flag does not fit into the record header, and is
+    /// used only within this process. Lanes to other nodes announce such messages instead.
     pub(crate) const DESCRIBED: Flags = Flags(1 << 9);
 
     /// The sender of a request does not wait for the answer any more, and the server settles the request without
@@ -45,12 +50,12 @@ impl Flags {
     /// The highest number of attempts that can be counted.
     pub(crate) const MAX_ATTEMPTS: u8 = 15;
 
-    /// The flags in one byte, which are all but [`HEADERS`](Self::HEADERS).
+    /// The flags whose [byte](Self::byte) this is. They do not have [`HEADERS`](Self::HEADERS).
     pub(crate) const fn of_byte(byte: u8) -> Self {
         Self((byte as u16) << 1)
     }
 
-    /// All flags but [`HEADERS`](Self::HEADERS).
+    /// All flags of the record header but [`HEADERS`](Self::HEADERS), as one byte.
     pub(super) fn byte(self) -> u8 {
         (self.0 >> 1) as u8
     }
@@ -65,8 +70,9 @@ impl Flags {
     #[must_use]
     pub(crate) fn after_attempt(self) -> Flags {
         let attempts = (self.attempts() + 1).min(Self::MAX_ATTEMPTS);
-        let others = self.0 & !(u16::from(Self::MAX_ATTEMPTS) << Self::ATTEMPTS_SHIFT);
-        Flags(others | (u16::from(attempts) << Self::ATTEMPTS_SHIFT))
+        let attempts_mask = u16::from(Self::MAX_ATTEMPTS) << Self::ATTEMPTS_SHIFT;
+        let other_flags = self.0 & !attempts_mask;
+        Flags(other_flags | (u16::from(attempts) << Self::ATTEMPTS_SHIFT))
     }
 
     /// These flags for a request that its sender withdraws before it is sent: the server settles it without running it.
@@ -108,12 +114,15 @@ impl Flags {
 pub(crate) fn withdraw_record(records: &mut [u8], nth: u64) {
     let mut at = 0;
     for _ in 0..nth {
-        at += RECORD_HEADER + record_header(&records[at..]).map_or(0, |(_, len)| len);
+        let len = record_header(&records[at..]).map_or(0, |(_, len)| len);
+        at += RECORD_HEADER + len;
     }
+
+    // The header is little-endian, so its last byte has the flags.
     records[at + RECORD_HEADER - 1] |= Flags::WITHDRAWN.byte();
 }
 
-/// Writes the header of a record to the start of `at`. `len`: the length of the body, at most [`CHUNK`].
+/// Writes the header of a record to the start of `at`. `len` is the length of the body, and at most [`CHUNK`].
 #[inline]
 pub(crate) fn put_record_header(at: &mut [u8], len: usize, flags: Flags) {
     debug_assert!(len <= CHUNK);
@@ -125,21 +134,25 @@ pub(crate) fn put_record_header(at: &mut [u8], len: usize, flags: Flags) {
 #[inline]
 fn record_header(records: &[u8]) -> Option<(Flags, usize)> {
     let word = u32::from_le_bytes(*records.first_chunk()?);
-    Some((Flags((word >> LENGTH_BITS) as u16), (word & ((1 << LENGTH_BITS) - 1)) as usize))
+    let flags = Flags((word >> LENGTH_BITS) as u16);
+    let len = (word & LENGTH_MASK) as usize;
+    Some((flags, len))
 }
 
 /// Validates the header block in front of a message, so that decoding it later cannot fail.
 #[inline]
 pub(crate) fn check_headers(message: &[u8]) -> Result<(), WireError> {
-    let damaged = WireError::Undecodable { what: "message with headers", len: message.len() };
-    HeaderBlock::split(message).map(|_| ()).ok_or(damaged)
+    match HeaderBlock::split(message) {
+        Some(_) => Ok(()),
+        None => Err(WireError::Undecodable { what: "message with headers", len: message.len() }),
+    }
 }
 
 /// A message in a data frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) flags: Flags,
-    /// With [`Flags::HEADERS`], it begins with them.
+    /// The encoded message. With [`Flags::HEADERS`], its block of headers comes first.
     pub(crate) body: Bytes,
 }
 
@@ -151,21 +164,28 @@ impl Records {
     /// Checks that there are `expected` records, and at least one, that no body is longer than [`CHUNK`], that they
     /// fill the frame exactly, and that their headers can be decoded. Returns the total size of their bodies.
     pub(crate) fn check(&self, expected: u32) -> Result<u64, WireError> {
-        let (mut at, mut found, all) = (0, 0u32, &self.0[..]);
-        while let Some((flags, len)) = all.get(at..).and_then(record_header) {
+        let records = &self.0[..];
+        let mut at = 0;
+        let mut found = 0u32;
+        while let Some((flags, len)) = records.get(at..).and_then(record_header) {
             if len > CHUNK {
                 return Err(WireError::TooLarge { expected: CHUNK as u64, found: len as u64 });
             }
+
             at += RECORD_HEADER + len;
             if flags.has(Flags::HEADERS) {
-                check_headers(all.get(at - len..at).unwrap_or_default())?;
+                // A body that the frame cuts off counts as empty, which is no valid block.
+                let body = records.get(at - len..at).unwrap_or_default();
+                check_headers(body)?;
             }
             found += 1;
         }
-        if at != all.len() || found != expected || found == 0 {
-            return Err(WireError::RecordCount { expected, found, bytes: all.len() });
+
+        // `at` is beyond the end if the last body is cut off, and before it if the last header is.
+        if at != records.len() || found != expected || found == 0 {
+            return Err(WireError::RecordCount { expected, found, bytes: records.len() });
         }
-        Ok((all.len() - RECORD_HEADER * found as usize) as u64)
+        Ok((records.len() - RECORD_HEADER * found as usize) as u64)
     }
 }
 
@@ -203,7 +223,9 @@ impl RecordCursor {
 
     /// Returns the records that have not been read.
     pub(crate) fn rest(&mut self) -> &mut Records {
-        self.records.0.advance(std::mem::take(&mut self.at).min(self.records.0.len()));
+        let read = self.at.min(self.records.0.len());
+        self.records.0.advance(read);
+        self.at = 0;
         &mut self.records
     }
 }
@@ -215,6 +237,7 @@ impl Iterator for Records {
     fn next(&mut self) -> Option<Record> {
         let (flags, len) = record_header(&self.0)?;
         self.0.advance(RECORD_HEADER);
-        Some(Record { flags, body: self.0.split_to(len.min(self.0.len())) })
+        let body = self.0.split_to(len.min(self.0.len()));
+        Some(Record { flags, body })
     }
 }

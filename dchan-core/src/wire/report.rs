@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Features;
 use crate::LaneId;
 
+/// The size in memory that is counted for a run of finished jobs, and for a nacked job without its reason.
+const OUTCOME_BYTES: usize = 16;
+
 /// The outcomes of jobs of one lane, by message number. It is sent only to peers that have announced
-/// [`Features::WORK`](super::Features::WORK).
+/// [`Features::WORK`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) lane: LaneId,
@@ -30,7 +34,7 @@ pub(crate) enum NackReason {
     /// The message cannot be decoded.
     Undecodable,
     /// As `Failed`, with the time in milliseconds after which the next attempt may begin. Sent only to peers that have
-    /// announced [`Features::DELAYS`](super::Features::DELAYS).
+    /// announced [`Features::DELAYS`].
     Later(String, u64),
 }
 
@@ -46,7 +50,7 @@ pub(crate) struct ReportAck {
 }
 
 /// Jobs that a worker has finished after their lane was given up. Sent only to peers that have announced
-/// [`Features::LATE_OUTCOMES`](super::Features::LATE_OUTCOMES).
+/// [`Features::LATE_OUTCOMES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LateDone {
     pub(crate) lane: LaneId,
@@ -56,11 +60,13 @@ pub(crate) struct LateDone {
 
 /// Tells a worker whether its completion of certain jobs was counted. It answers [`LateDone`], and precedes the
 /// acknowledgement of a [`Report`] with jobs that another worker had finished first. It is sent only to peers that have
-/// announced [`Features::LATE_OUTCOMES`](super::Features::LATE_OUTCOMES).
+/// announced [`Features::LATE_OUTCOMES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counted {
     pub(crate) lane: LaneId,
+    /// The numbers of the jobs in their lane.
     pub(crate) jobs: Vec<u64>,
+    /// Whether the completion of these jobs by this worker counts.
     pub(crate) counts: bool,
 }
 
@@ -69,12 +75,14 @@ impl Report {
     pub(crate) const MAX_REASON_BYTES: usize = 1000;
 
     /// Downgrades the report for a peer that has announced `features`. An older peer retries delayed jobs at once.
-    pub(crate) fn for_peer(mut self, features: super::Features) -> Self {
-        if !features.has(super::Features::DELAYS) {
-            for (_, why) in &mut self.nacked {
-                if let NackReason::Later(reason, _) = why {
-                    *why = NackReason::Failed(std::mem::take(reason));
-                }
+    pub(crate) fn for_peer(mut self, features: Features) -> Self {
+        if features.has(Features::DELAYS) {
+            return self;
+        }
+
+        for (_, why) in &mut self.nacked {
+            if let NackReason::Later(reason, _) = why {
+                *why = NackReason::Failed(std::mem::take(reason));
             }
         }
         self
@@ -87,15 +95,24 @@ impl Report {
         done.chain(nacked).max().unwrap_or(0)
     }
 
+    /// Whether the report lists the job `number` as done.
+    pub(crate) fn lists_as_done(&self, number: u64) -> bool {
+        self.done.iter().any(|&(first, count)| (first..first + count).contains(&number))
+    }
+
     /// The size in memory of the outcomes.
     pub(crate) fn held(&self) -> usize {
-        let reason = |nacked: &NackReason| match nacked {
-            NackReason::Failed(reason)
-            | NackReason::Refused(reason)
-            | NackReason::Later(reason, _) => reason.len(),
-            NackReason::Returned | NackReason::Undecodable => 0,
-        };
-        let nacked: usize = self.nacked.iter().map(|(_, why)| 16 + reason(why)).sum();
-        nacked + 16 * self.done.len()
+        let reasons: usize = self.nacked.iter().map(|(_, why)| why.text_len()).sum();
+        OUTCOME_BYTES * (self.done.len() + self.nacked.len()) + reasons
+    }
+}
+
+impl NackReason {
+    /// The length of the text that describes the failure, or 0 if there is none.
+    fn text_len(&self) -> usize {
+        match self {
+            Self::Failed(text) | Self::Refused(text) | Self::Later(text, _) => text.len(),
+            Self::Returned | Self::Undecodable => 0,
+        }
     }
 }

@@ -28,6 +28,8 @@ impl Skipped {
         while self.0.front().is_some_and(|run| run.end <= seq) {
             self.0.pop_front();
         }
+
+        // The first remaining run may begin below `seq`.
         if let Some(run) = self.0.front_mut() {
             run.start = run.start.max(seq);
         }
@@ -48,9 +50,11 @@ impl Skipped {
         self.0.back().map(|run| run.end - 1)
     }
 
+    /// Whether the message `seq` is in the set.
     pub(crate) fn contains(&self, seq: u64) -> bool {
-        let at = self.0.partition_point(|run| run.end <= seq);
-        self.0.get(at).is_some_and(|run| run.start <= seq)
+        // Only the first run that ends behind `seq` can contain it.
+        let index = self.0.partition_point(|run| run.end <= seq);
+        self.0.get(index).is_some_and(|run| run.start <= seq)
     }
 
     /// The number of skipped messages from `seq` on.
@@ -61,29 +65,37 @@ impl Skipped {
 
 impl From<Skipped> for Vec<(u64, u64)> {
     fn from(Skipped(runs): Skipped) -> Self {
-        let mut end = 0;
-        let gap = |run: Range<u64>| {
-            (run.start - std::mem::replace(&mut end, run.end), run.end - run.start)
-        };
-        runs.into_iter().map(gap).collect()
+        let mut encoded = Vec::with_capacity(runs.len());
+        let mut previous_end = 0;
+        for run in runs {
+            let gap = run.start - previous_end;
+            encoded.push((gap, run.end - run.start));
+            previous_end = run.end;
+        }
+        encoded
     }
 }
 
 impl TryFrom<Vec<(u64, u64)>> for Skipped {
     type Error = &'static str;
 
-    fn try_from(gaps: Vec<(u64, u64)>) -> Result<Self, Self::Error> {
-        let mut runs = VecDeque::with_capacity(gaps.len());
-        let mut end = 0u64;
-        for (gap, len) in gaps {
-            if len == 0 || gap == 0 && !runs.is_empty() {
+    fn try_from(encoded: Vec<(u64, u64)>) -> Result<Self, Self::Error> {
+        const OVERFLOW: &str = "a run of messages beyond the last number";
+
+        let mut runs = VecDeque::with_capacity(encoded.len());
+        let mut previous_end = 0u64;
+        for (gap, len) in encoded {
+            // A correct node sends no empty run, and merges a run into the previous one if there is no gap between
+            // them.
+            let touches_previous = gap == 0 && !runs.is_empty();
+            if len == 0 || touches_previous {
                 return Err("a run of messages that is none");
             }
-            let start = end.checked_add(gap);
-            let run = start.and_then(|start| Some(start..start.checked_add(len)?));
-            let run = run.ok_or("a run of messages beyond the last number")?;
-            end = run.end;
-            runs.push_back(run);
+
+            let start = previous_end.checked_add(gap).ok_or(OVERFLOW)?;
+            let end = start.checked_add(len).ok_or(OVERFLOW)?;
+            runs.push_back(start..end);
+            previous_end = end;
         }
         Ok(Self(runs))
     }

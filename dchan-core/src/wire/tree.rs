@@ -1,6 +1,10 @@
 //! The messages with which broadcasts reach each node once, from the sending node or through a tree of relays.
+//!
+//! The sending node is the *origin* of a stream of broadcasts. A *follower* gets that stream in *parts* from its
+//! *parent*, and keeps them. The origin's lanes to the follower then carry *references* to the stream in place of the
+//! bytes. The references between two `Trim` orders are a *round*.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::WireError;
@@ -47,9 +51,9 @@ pub(crate) enum Order {
     Parent(NodeId),
     /// Confirm at once when `bytes` are unconfirmed, and otherwise at most once in `micros` microseconds.
     Pace { bytes: u32, micros: u32 },
-    /// Drop the parts below this offset once so many references of the round that ends here have arrived.
+    /// Drop the parts below this offset once this many references of the round that ends here have arrived.
     Trim { below: u64, references: u64 },
-    /// Stop following, and drop all parts once so many references have arrived in all rounds together.
+    /// Stop following, and drop all parts once this many references have arrived in all rounds together.
     Leave { references: u64 },
 }
 
@@ -89,38 +93,42 @@ pub(crate) struct Part {
 impl Part {
     /// The maximum size of the body. A relay passes on only whole parts, so each hop adds the time of one.
     pub(crate) const MAX: usize = 16 * 1024;
+    /// The length of the header: the origin, the number of the stream and the offset, in 8 bytes each.
     const HEADER: usize = 3 * 8;
 
     /// Creates a part with a copy of `body`, which has 1 to [`MAX`](Self::MAX) bytes.
     pub(crate) fn new(stream: StreamId, offset: u64, body: &[u8]) -> Self {
         let mut payload = BytesMut::with_capacity(Self::HEADER + body.len());
-        [stream.origin.0, stream.number, offset]
-            .into_iter()
-            .for_each(|it| payload.put_u64_le(it));
+        payload.put_u64_le(stream.origin.0);
+        payload.put_u64_le(stream.number);
+        payload.put_u64_le(offset);
         payload.extend_from_slice(body);
         Self { stream, offset, payload: payload.freeze() }
     }
 
     /// Decodes a frame into a part that does not keep the transport's buffer alive.
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, WireError> {
-        let short = WireError::Short { expected: Self::HEADER + 1, found: payload.len() };
-        let Some((header, body @ [_, ..])) = payload.split_at_checked(Self::HEADER) else {
-            return Err(short);
-        };
-        let (&[origin, number, offset], _) = header.as_chunks() else {
-            return Err(short);
-        };
-        let [origin, number, offset] = [origin, number, offset].map(u64::from_le_bytes);
+        // The body has at least one byte.
+        if payload.len() <= Self::HEADER {
+            return Err(WireError::Short { expected: Self::HEADER + 1, found: payload.len() });
+        }
+        let (mut header, body) = payload.split_at(Self::HEADER);
+        let origin = NodeId(header.get_u64_le());
+        let number = header.get_u64_le();
+        let offset = header.get_u64_le();
+
         if body.len() > Self::MAX {
             return Err(WireError::TooLarge {
                 expected: Self::MAX as u64,
                 found: body.len() as u64,
             });
         }
+        // The end of the part must not overflow.
         if offset.checked_add(body.len() as u64).is_none() {
             return Err(WireError::Undecodable { what: "part of a stream", len: payload.len() });
         }
-        Ok(Self::new(StreamId { origin: NodeId(origin), number }, offset, body))
+
+        Ok(Self::new(StreamId { origin, number }, offset, body))
     }
 
     /// The whole frame.
