@@ -1,4 +1,9 @@
 //! The send buffer of a lane. Messages are encoded directly into the frames that will carry them.
+//!
+//! A small message is appended to the *open frame*. That frame is *closed* when it is full, when the type of the
+//! messages changes, or when a connection asks for it, and then waits as an [`UnsentFrame`]. Each frame begins with
+//! space for its header, which is written when the frame becomes a [`SentFrame`]. A large message has frames of its
+//! own, one for each chunk.
 
 mod arena;
 mod record_writer;
@@ -20,28 +25,39 @@ use crate::{
     wire::{Chunk, DataHeader, Flags, HEADER, RECORD_HEADER, Records, withdraw_record},
 };
 
-/// The body of a frame whose header is not written yet: some messages, or one part of a large message.
+/// The body of a frame whose header is not written yet: some messages, or one chunk of a large message.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct UnsentFrame {
+    /// Space for the header, followed by the body.
     buf: BytesMut,
     /// The body, if other lanes share it. `buf` is empty then.
     shared: Option<Slice>,
+    /// How many messages end in the frame. A large message ends in its last chunk.
     pub(super) count: u32,
+    /// The bytes of messages in the frame, without the headers of the frame and of its records.
     pub(super) bytes: u64,
     pub(super) chunk: Option<ChunkHeader>,
     /// Announces the type of the messages from this frame on. Sent right before it.
     pub(super) type_frame: Option<Bytes>,
 }
 
-/// Which part of a large message a frame has.
+/// Which chunk of a large message a frame has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(Hash))]
 pub(crate) struct ChunkHeader {
     pub(super) first: bool,
     pub(super) last: bool,
     pub(super) flags: Flags,
+    /// The size of the whole message, in bytes.
     pub(super) total: u64,
+}
+
+impl ChunkHeader {
+    /// Writes this header into a frame, behind the space for the frame's own header.
+    fn put(&self, frame: &mut [u8]) {
+        Chunk::put(&mut frame[HEADER..], self.first, self.last, self.flags, self.total);
+    }
 }
 
 impl UnsentFrame {
@@ -51,6 +67,7 @@ impl UnsentFrame {
             self.make_headers();
         }
         header.put(&mut self.buf, self.chunk.is_some());
+
         SentFrame {
             payload: self.buf.freeze(),
             shared: self.shared.into_iter().collect(),
@@ -73,26 +90,34 @@ impl UnsentFrame {
     }
 
     /// Splits off the first messages, as many as `at_most` allows. `None` if not even one fits. The frame must not fit
-    /// as a whole, nor be a part of a large message.
+    /// as a whole, nor be a chunk of a large message.
     pub(super) fn split(&mut self, at_most: Volume) -> Option<UnsentFrame> {
-        let (mut at, mut count, mut bytes) = (HEADER, 0, 0);
+        // Measure the messages that are split off. `body_len` includes the headers of their records, and `bytes` does
+        // not.
+        let mut count: u32 = 0;
+        let mut bytes = 0;
+        let mut body_len = 0;
         for record in self.records() {
             let len = record.body.len() as u64;
             if u64::from(count) == at_most.messages || bytes + len > at_most.bytes {
                 break;
             }
-            (at, count, bytes) = (at + RECORD_HEADER + record.body.len(), count + 1, bytes + len);
+            count += 1;
+            bytes += len;
+            body_len += RECORD_HEADER + record.body.len();
         }
         if count == 0 {
             return None;
         }
-        let shared = self.shared.as_mut().map(|slice| slice.split_to(at - HEADER));
-        let buf = if shared.is_some() {
-            BytesMut::new()
-        } else {
-            self.split_buffer(at)
+
+        let (buf, shared) = match &mut self.shared {
+            Some(slice) => (BytesMut::new(), Some(slice.split_to(body_len))),
+            None => (self.split_buffer(HEADER + body_len), None),
         };
-        (self.count, self.bytes) = (self.count - count, self.bytes - bytes);
+        self.count -= count;
+        self.bytes -= bytes;
+
+        // The announcement of the type must precede the first message, so it goes with that message.
         let type_frame = self.type_frame.take();
         Some(UnsentFrame { buf, shared, count, bytes, chunk: None, type_frame })
     }
@@ -102,14 +127,17 @@ impl UnsentFrame {
         let mut tail = BytesMut::with_capacity(HEADER + self.buf.len() - at);
         tail.extend_from_slice(&[0; HEADER]);
         tail.extend_from_slice(&self.buf[at..]);
+
         self.buf.truncate(at);
         std::mem::replace(&mut self.buf, tail)
     }
 
-    /// The messages in the frame, which must not be a part of a large one.
+    /// The messages in the frame, which must not be a chunk of a large one.
     fn records(&self) -> Records {
-        let own = || Bytes::copy_from_slice(&self.buf[HEADER..]);
-        Records(self.shared.as_ref().map_or_else(own, Slice::bytes))
+        match &self.shared {
+            Some(slice) => Records(slice.bytes()),
+            None => Records(Bytes::copy_from_slice(&self.buf[HEADER..])),
+        }
     }
 }
 
@@ -119,7 +147,9 @@ impl UnsentFrame {
 pub(super) struct SentFrame {
     /// The whole frame, or only its headers if the body is `shared`.
     pub(super) payload: Bytes,
+    /// The body, if other lanes share it. Several unsent frames may have been merged into this one.
     shared: Vec<Slice>,
+    /// The number of the first message. The fields that follow are those of the [`UnsentFrame`].
     pub(super) first_seq: u64,
     pub(super) count: u32,
     pub(super) bytes: u64,
@@ -128,7 +158,7 @@ pub(super) struct SentFrame {
 }
 
 impl SentFrame {
-    /// Whether all messages of the frame are settled if all below the number `seq` are.
+    /// Whether the frame has only messages below the number `seq`, so that settling those settles the whole frame.
     pub(super) fn is_settled_by(&self, seq: u64) -> bool {
         match self.chunk {
             Some(_) => self.first_seq < seq,
@@ -136,7 +166,7 @@ impl SentFrame {
         }
     }
 
-    /// The numbers of the messages that are in the frame, or of which a part is.
+    /// The numbers of the messages that are in the frame, or of which a chunk is.
     pub(super) fn numbers(&self) -> std::ops::Range<u64> {
         let count = if self.chunk.is_some() { 1 } else { u64::from(self.count) };
         self.first_seq..self.first_seq + count
@@ -147,12 +177,12 @@ impl SentFrame {
         Volume::new(u64::from(self.count), self.bytes)
     }
 
-    /// The messages in the frame, which must not be a part of a large one.
+    /// The messages in the frame, which must not be a chunk of a large one.
     pub(super) fn records(&self) -> Records {
         Records(self.body())
     }
 
-    /// The part of a large message that the frame has.
+    /// The chunk of a large message that the frame has.
     pub(super) fn chunk_body(&self) -> Bytes {
         self.body()
     }
@@ -165,6 +195,7 @@ impl SentFrame {
         } else {
             self.assemble()
         };
+
         let SentFrame { count, bytes, chunk, type_frame, .. } = self;
         UnsentFrame { buf, shared: None, count, bytes, chunk, type_frame }
     }
@@ -178,7 +209,7 @@ impl SentFrame {
 pub(super) struct SendBuffer {
     // The fields used for every message come first, so that they share cache lines: see `OutLane`.
     /// Where the open frame ends in the arena. 0 if it has no message.
-    filled: usize,
+    open_end: usize,
     /// The messages in the open frame.
     open: Volume,
     arena: Arena,
@@ -236,6 +267,9 @@ impl SendBuffer {
             },
             Err(why) => EncodeFault::Encode(why),
         };
+
+        // A small message needs no cleaning up: it lies behind the end of the open frame, where the next one overwrites
+        // it.
         self.discard_spilled();
         Err(fault)
     }
@@ -246,27 +280,35 @@ impl SendBuffer {
         self.spilled = Vec::new();
     }
 
-    /// Closes the open frame, so that the next message begins another one. `type_frame` is sent right before that.
+    /// Closes the open frame, so that the next message begins a new frame. `type_frame` is sent right before that
+    /// frame.
     pub(super) fn announce_type(&mut self, type_frame: Bytes) {
         self.close_frame();
         self.type_frame = Some(Box::new(type_frame));
     }
 
-    /// Adds `news` to what is announced before the frame with the last message. `begin`: how such an announcement begins,
-    /// if there is none.
-    pub(super) fn extend_announcement(&mut self, begin: &[u8], news: &[u8]) {
-        let extend = |known: Option<&Bytes>| {
-            let known = known.map_or(begin, |known| &known[..]);
-            Bytes::from([known, news].concat())
+    /// Adds `news` to the announcement that precedes the frame with the last message. If that frame has none, it gets
+    /// `empty`, an announcement of its type without news, to which the news are added.
+    pub(super) fn extend_announcement(&mut self, empty: &[u8], news: &[u8]) {
+        let extended = |announcement: Option<&Bytes>| {
+            let start = announcement.map_or(empty, |announcement| &announcement[..]);
+            Bytes::from([start, news].concat())
         };
+
         if self.open.messages > 0 {
-            let extended = extend(self.type_frame.as_deref());
-            self.type_frame = Some(Box::new(extended));
+            let announcement = extended(self.type_frame.as_deref());
+            self.type_frame = Some(Box::new(announcement));
             return;
         }
-        let begins = |frame: &&mut UnsentFrame| frame.chunk.is_none_or(|chunk| chunk.first);
-        if let Some(frame) = self.frames.iter_mut().rev().find(begins) {
-            frame.type_frame = Some(extend(frame.type_frame.as_ref()));
+
+        // The last message is in a closed frame. If it is large, the announcement must precede its first chunk.
+        let first_of_last_message = self
+            .frames
+            .iter_mut()
+            .rev()
+            .find(|frame| frame.chunk.is_none_or(|chunk| chunk.first));
+        if let Some(frame) = first_of_last_message {
+            frame.type_frame = Some(extended(frame.type_frame.as_ref()));
         }
     }
 
@@ -280,17 +322,25 @@ impl SendBuffer {
 
     /// Removes the oldest frame.
     pub(super) fn pop_front(&mut self) -> Option<UnsentFrame> {
+        // This closes the open frame if it is the oldest.
         self.front()?;
         self.frames.pop_front()
     }
 
+    /// Removes the oldest frame, whose body must not be shared, and writes its header. Returns the payload to send, and
+    /// the frame to retain.
+    pub(super) fn send_unshared(&mut self, header: &DataHeader) -> Option<(Bytes, SentFrame)> {
+        let frame = self.pop_front()?.into_sent(header);
+        Some((frame.payload.clone(), frame))
+    }
+
     /// Removes the first messages of the oldest frame, as many as `at_most` allows. `None` if not even one fits. The
-    /// frame must not fit as a whole, nor be a part of a large message.
+    /// frame must not fit as a whole, nor be a chunk of a large message.
     pub(super) fn split_front(&mut self, at_most: Volume) -> Option<UnsentFrame> {
         self.front()?.split(at_most)
     }
 
-    /// Whether the oldest frame continues a large message whose first part was sent.
+    /// Whether the oldest frame continues a large message whose first chunk was sent.
     pub(super) fn is_mid_large_message(&self) -> bool {
         self.frames
             .front()
@@ -325,7 +375,7 @@ impl SendBuffer {
     /// Frees the memory of the buffer, if it is empty and holds more than an idle lane needs.
     pub(super) fn release_memory(&mut self) {
         if self.has_spare_memory() {
-            // After a panic in the application's `Serialize`, these are left over.
+            // A panic in the application's `Serialize` leaves the frames of its large message behind.
             self.discard_spilled();
             self.arena.release_memory();
         }
@@ -341,56 +391,69 @@ impl SendBuffer {
         if self.open.messages == 0 {
             return;
         }
-        let (open, end) = (std::mem::take(&mut self.open), std::mem::take(&mut self.filled));
-        let buf = self.arena.take_front(end);
-        let (count, bytes) = (open.messages as u32, open.bytes);
-        let type_frame = self.type_frame.take().map(|type_frame| *type_frame);
-        self.frames.push_back(UnsentFrame {
-            buf,
+
+        let frame = UnsentFrame {
+            buf: self.arena.take_front(self.open_end),
             shared: None,
-            count,
-            bytes,
+            count: self.open.messages as u32,
+            bytes: self.open.bytes,
             chunk: None,
-            type_frame,
-        });
+            type_frame: self.take_type_frame(),
+        };
+        self.frames.push_back(frame);
+
+        self.open = Volume::default();
+        self.open_end = 0;
+    }
+
+    /// Removes the pending announcement of a type, for the frame that is added next.
+    fn take_type_frame(&mut self) -> Option<Bytes> {
+        self.type_frame.take().map(|type_frame| *type_frame)
     }
 
     /// Marks the `nth` message of this buffer, from 0 on, as withdrawn. It must be a request: the lane still sends it,
     /// but its server does not run it. Returns `false` if a part of it has been sent.
     pub(super) fn withdraw(&mut self, mut nth: u64) -> bool {
-        for at in 0..self.frames.len() {
-            let frame = &mut self.frames[at];
+        for index in 0..self.frames.len() {
+            let frame = &mut self.frames[index];
             let count = u64::from(frame.count);
             if nth >= count {
                 nth -= count;
-            } else if frame.chunk.is_some() {
-                return self.withdraw_large(at);
-            } else {
-                withdraw_record(&mut frame.buf[HEADER..], nth);
-                return true;
+                continue;
             }
+
+            // A large message counts in its last chunk, so that is the frame which was found.
+            if frame.chunk.is_some() {
+                return self.withdraw_large(index);
+            }
+            withdraw_record(&mut frame.buf[HEADER..], nth);
+            return true;
         }
-        let is_here = nth < self.open.messages;
-        if is_here {
-            withdraw_record(&mut self.arena.writable()[HEADER..], nth);
+
+        if nth >= self.open.messages {
+            return false;
         }
-        is_here
+        withdraw_record(&mut self.arena.writable()[HEADER..], nth);
+        true
     }
 
     /// Marks the large request that ends in the frame at `last` as withdrawn. It is still sent, but the server does not
     /// run it. Returns `false` if a part of it was sent before.
     fn withdraw_large(&mut self, last: usize) -> bool {
-        let begins = |at: &usize| self.frames[*at].chunk.is_some_and(|chunk| chunk.first);
-        let Some(first) = (0..=last).rev().find(begins) else {
+        let first = (0..=last)
+            .rev()
+            .find(|index| self.frames[*index].chunk.is_some_and(|chunk| chunk.first));
+        let Some(first) = first else {
             return false;
         };
+
+        // Each chunk has the flags twice: in its encoded header, and beside it.
         for frame in self.frames.range_mut(first..=last) {
             let Some(chunk) = &mut frame.chunk else {
                 continue;
             };
             chunk.flags = chunk.flags.withdrawn();
-            let at = &mut frame.buf[HEADER..];
-            Chunk::put(at, chunk.first, chunk.last, chunk.flags, chunk.total);
+            chunk.put(&mut frame.buf);
         }
         true
     }
@@ -401,7 +464,7 @@ impl SendBuffer {
 impl std::hash::Hash for SendBuffer {
     /// Hashes the messages only, and not the memory that is kept for later ones.
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        (&self.frames, self.arena.open(self.filled), self.open).hash(state);
+        (&self.frames, self.arena.open(self.open_end), self.open).hash(state);
     }
 }
 

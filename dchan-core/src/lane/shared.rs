@@ -1,7 +1,8 @@
 //! Broadcasts that are encoded once, and that all lanes of a channel share.
 //!
 //! A lane holds [slices](Slice) of [pieces](Piece) in place of the bytes. When it sends them, its [`Carrier`] decides
-//! whether the frame has the bytes or only a reference to them.
+//! whether the frame has the bytes or only a reference to them. A reference points into the channel's *stream*, through
+//! which the pieces reach the nodes that *follow* it (protocol rule 70).
 
 use std::{
     ops::Range,
@@ -17,41 +18,43 @@ use crate::wire::{Part, RECORD_HEADER, Reference};
 /// The records of consecutive small broadcasts, the record of a medium one, or one chunk of a large one.
 #[derive(Debug)]
 pub(crate) struct Piece {
-    /// Counts the pieces of a channel.
+    /// The number of the piece among those of its channel.
     pub(crate) number: u64,
     /// The position in the stream, once the piece is on its way to the followers.
     pub(crate) offset: OnceLock<u64>,
-    content: Mutex<Content>,
+    content: Mutex<PieceContent>,
 }
 
 #[derive(Debug)]
-enum Content {
+enum PieceContent {
     /// Nobody has read the piece, so further records can be appended.
     Open(Vec<u8>),
+    /// The bytes never change, so lanes can share them.
     Sealed(Bytes),
 }
 
 impl Piece {
     /// Creates a piece to which records can be appended.
     pub(crate) fn open(number: u64, record: &[u8]) -> Arc<Self> {
-        Self::new(number, Content::Open(record.to_vec()))
+        Self::new(number, PieceContent::Open(record.to_vec()))
     }
 
     /// Creates a piece that is complete.
     pub(crate) fn sealed(number: u64, bytes: Bytes) -> Arc<Self> {
-        Self::new(number, Content::Sealed(bytes))
+        Self::new(number, PieceContent::Sealed(bytes))
     }
 
-    fn new(number: u64, content: Content) -> Arc<Self> {
+    fn new(number: u64, content: PieceContent) -> Arc<Self> {
         Arc::new(Self { number, offset: OnceLock::new(), content: Mutex::new(content) })
     }
 
     /// Appends a record. `None` if the piece is sealed, or would no longer fit into one [`Part`].
     pub(crate) fn append(self: Arc<Self>, record: &[u8]) -> Option<Slice> {
         let range = match &mut *self.content.lock() {
-            Content::Open(records) if records.len() + record.len() <= Part::MAX => {
+            PieceContent::Open(records) if records.len() + record.len() <= Part::MAX => {
+                let start = records.len();
                 records.extend_from_slice(record);
-                records.len() - record.len()..records.len()
+                start..records.len()
             }
             _ => return None,
         };
@@ -62,10 +65,10 @@ impl Piece {
     pub(crate) fn bytes(&self) -> Bytes {
         let mut content = self.content.lock();
         let bytes = match &mut *content {
-            Content::Sealed(bytes) => return bytes.clone(),
-            Content::Open(records) => Bytes::from(std::mem::take(records)),
+            PieceContent::Sealed(bytes) => return bytes.clone(),
+            PieceContent::Open(records) => Bytes::from(std::mem::take(records)),
         };
-        *content = Content::Sealed(bytes.clone());
+        *content = PieceContent::Sealed(bytes.clone());
         bytes
     }
 }
@@ -93,17 +96,19 @@ impl Slice {
         Some(offset + u64::from(self.start)..offset + u64::from(self.end))
     }
 
+    /// Returns the bytes of the slice, and seals its piece.
     pub(super) fn bytes(&self) -> Bytes {
         self.piece.bytes().slice(self.start as usize..self.end as usize)
     }
 
-    /// Adds `next` if it directly follows this slice in the same piece. Returns whether it does.
-    pub(super) fn extend(&mut self, next: &Self) -> bool {
-        let follows = Arc::ptr_eq(&self.piece, &next.piece) && self.end == next.start;
-        if follows {
-            self.end = next.end;
-        }
-        follows
+    /// Whether `next` directly follows this slice in the same piece.
+    pub(super) fn is_followed_by(&self, next: &Self) -> bool {
+        Arc::ptr_eq(&self.piece, &next.piece) && self.end == next.start
+    }
+
+    /// Extends this slice to the end of `next`, which must [follow](Self::is_followed_by) it.
+    pub(super) fn extend_over(&mut self, next: &Self) {
+        self.end = next.end;
     }
 
     /// Removes and returns the first `len` bytes.
@@ -125,7 +130,9 @@ impl std::hash::Hash for Slice {
 /// An encoded broadcast, which any lane to a receiver that supports schemas and headers can accept.
 #[derive(Debug)]
 pub(crate) enum SharedMessage {
+    /// A message of at most a chunk, with its record header.
     Record(Slice),
+    /// A large message.
     Chunks(Vec<(ChunkHeader, Slice)>),
 }
 
@@ -141,17 +148,17 @@ impl SharedMessage {
 
 /// Decides how the shared broadcasts of a lane reach the receiving node.
 pub(crate) trait Carrier {
-    /// Chooses the way for the next frame. `slices` are the one or more that the frame could have, oldest first. The
-    /// lane must send the frame as decided.
+    /// Decides how the next frame is sent. `slices` are those that the frame could have, oldest first, and there is at
+    /// least one. The lane must send the frame as decided.
     fn carry(&mut self, slices: &mut dyn Iterator<Item = &Slice>) -> Carriage;
 }
 
 /// The decision of a [`Carrier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Carriage {
-    /// The frame has the bytes of so many slices.
+    /// The frame has the bytes of this many slices.
     Direct(usize),
-    /// The frame refers to so many slices, which the receiving node has.
+    /// The frame refers to this many slices, which the receiving node has.
     Referred(usize, Reference),
     /// The first slice is on its way to the receiving node. The carrier wakes the lane.
     Wait,

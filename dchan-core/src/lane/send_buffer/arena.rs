@@ -1,4 +1,8 @@
 //! An arena allocator with a buffer pool, for the frames of one lane.
+//!
+//! Frames are cut off the front of the current buffer, and go on sharing its allocation. When the buffer is used up,
+//! its unused end is *retired*: kept as a handle to that allocation. Once all frames in the allocation are dropped, the
+//! handle can reclaim all of it, and the buffer is *free* for new frames.
 
 use std::collections::VecDeque;
 
@@ -32,7 +36,7 @@ pub(super) struct Arena {
     /// The capacity of `buf` before the first frame was cut off.
     buf_size: usize,
     /// The size of new buffers. 0 before the first one.
-    size: usize,
+    new_buffer_size: usize,
     /// The unused ends of earlier buffers, whose frames are not all settled. Oldest first.
     retired: VecDeque<BytesMut>,
     /// Buffers whose frames are all settled.
@@ -62,7 +66,8 @@ impl Arena {
         self.extend_writable_to(needed + keep.min(MAX_EXTEND_BYTES));
     }
 
-    /// Writes `bytes` after the first `keep` bytes, where too few are writable. `next`: how many more are needed soon.
+    /// Writes `bytes` behind the first `keep` bytes, when they do not fit into the writable area. `next` is the number
+    /// of bytes behind them that will be needed soon.
     pub(super) fn put(&mut self, keep: usize, bytes: &[u8], next: usize) {
         let needed = keep + bytes.len();
         if bytes.len() < MAX_EXTEND_BYTES {
@@ -78,11 +83,11 @@ impl Arena {
         }
     }
 
-    /// Makes the bytes before `end` writable, as far as the buffer has them: messages are encoded there.
+    /// Makes the bytes before `end` writable, as far as the capacity of the buffer goes.
     fn extend_writable_to(&mut self, end: usize) {
-        let ready = end.min(self.buf.capacity());
-        if self.buf.len() < ready {
-            self.buf.resize(ready, 0);
+        let len = end.min(self.buf.capacity());
+        if self.buf.len() < len {
+            self.buf.resize(len, 0);
         }
     }
 
@@ -96,10 +101,10 @@ impl Arena {
         frame
     }
 
-    /// A separate buffer for a frame of any size: the open frame stays where it is. It must be passed to
-    /// [`take_filled`](Self::take_filled).
+    /// Returns a separate buffer that can hold a frame of any size. The open frame stays where it is. The filled buffer
+    /// must be passed to [`take_filled`](Self::take_filled).
     pub(super) fn largest_buffer(&mut self) -> BytesMut {
-        while self.size < MAX_BUFFER_BYTES {
+        while self.new_buffer_size < MAX_BUFFER_BYTES {
             self.enlarge();
         }
         self.new_buffer(MAX_BUFFER_BYTES)
@@ -112,10 +117,11 @@ impl Arena {
         frame
     }
 
-    /// Makes earlier buffers free again whose frames are all settled, and which no connection holds.
+    /// Frees the retired buffers whose frames are all settled, and are no longer held by a connection.
     pub(super) fn reclaim_buffers(&mut self) {
         while let Some(mut oldest) = self.retired.pop_front() {
-            if !oldest.try_reclaim(self.size) {
+            if !oldest.try_reclaim(self.new_buffer_size) {
+                // Frames are usually settled in order, so the newer buffers are in use too.
                 self.retired.push_front(oldest);
                 return;
             }
@@ -125,7 +131,9 @@ impl Arena {
 
     /// Whether the arena holds more memory than an idle lane needs.
     pub(super) fn is_large(&self) -> bool {
-        self.size > FIRST_BUFFER_BYTES || !self.retired.is_empty() || !self.free.is_empty()
+        self.new_buffer_size > FIRST_BUFFER_BYTES
+            || !self.retired.is_empty()
+            || !self.free.is_empty()
     }
 
     /// Frees all memory. There must be no open frame.
@@ -140,27 +148,33 @@ impl Arena {
             return;
         }
         self.buf.truncate(keep);
-        self.size = self.size.max(FIRST_BUFFER_BYTES);
+
+        self.new_buffer_size = self.new_buffer_size.max(FIRST_BUFFER_BYTES);
         // A frame that began near the end of a buffer does not show that buffers are too small, nor does a frame of one
         // message.
-        if keep > self.size / 2 && needed > self.size {
+        if keep > self.new_buffer_size / 2 && needed > self.new_buffer_size {
             self.enlarge();
         }
-        let size = self.size.max(needed);
+
+        // If all earlier frames of the current buffer are dropped, the open frame can move to its start.
+        let size = self.new_buffer_size.max(needed);
         if self.buf.try_reclaim(size - keep) {
             return;
         }
+
         let mut next = self.new_buffer(size);
         next.extend_from_slice(&self.buf);
         self.replace_buffer(next);
     }
 
-    /// Continues in the buffer `next`, and keeps the rest of the last one, unless new buffers are larger than that was.
+    /// Makes `next` the current buffer, and retires the old one.
     fn replace_buffer(&mut self, next: BytesMut) {
-        let buf_size = std::mem::replace(&mut self.buf_size, next.capacity());
-        let end = std::mem::replace(&mut self.buf, next);
-        if buf_size >= self.size {
-            self.retire(end);
+        let old_size = std::mem::replace(&mut self.buf_size, next.capacity());
+        let old_end = std::mem::replace(&mut self.buf, next);
+
+        // A buffer that frames have outgrown is not worth reusing.
+        if old_size >= self.new_buffer_size {
+            self.retire(old_end);
         }
     }
 
@@ -169,6 +183,7 @@ impl Arena {
         if let Some(free) = self.free.pop_if(|buf| buf.capacity() >= size) {
             return free;
         }
+
         #[cfg(test)]
         {
             self.made += 1;
@@ -188,7 +203,8 @@ impl Arena {
     /// At least doubles the size of new buffers, as frames have outgrown it, and discards the smaller ones.
     #[cold]
     fn enlarge(&mut self) {
-        self.size = (self.size * 2).clamp(SECOND_BUFFER_BYTES, MAX_BUFFER_BYTES);
+        self.new_buffer_size =
+            (self.new_buffer_size * 2).clamp(SECOND_BUFFER_BYTES, MAX_BUFFER_BYTES);
         self.retired.clear();
         self.free.clear();
     }

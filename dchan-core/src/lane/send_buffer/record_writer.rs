@@ -1,4 +1,7 @@
 //! Encodes a message into the open frame of a lane.
+//!
+//! The size of a message is not known in advance, so each message begins as a record in the open frame. If it grows
+//! beyond a chunk, it is large, and *spills*: its bytes move to frames of their own, one for each chunk.
 
 use super::{Arena, ChunkHeader, SendBuffer, UnsentFrame};
 use crate::{
@@ -20,14 +23,15 @@ pub(crate) struct RecordWriter<'a> {
     start: usize,
     /// Where the next byte goes in the arena.
     at: usize,
-    /// Where the writable bytes of the arena end. 0 for a large message.
+    /// How far [`write`](Self::write) may write into the arena. It is 0 for a large message, so that all further bytes
+    /// take the slow path.
     end: usize,
-    /// How many bytes were written since the message became a large one.
-    beyond: u64,
+    /// How many bytes were written since the message became large. It is 0 for as long as the message is small.
+    large_len: u64,
     /// The size limit of the message, in bytes.
     max: u64,
     /// How many bytes of the message count towards no limit.
-    unlimited: u64,
+    exempt_len: u64,
 }
 
 /// Why a message could not be encoded.
@@ -42,23 +46,26 @@ pub(crate) enum EncodeFault {
 }
 
 impl<'a> RecordWriter<'a> {
-    /// Begins a message behind those in the open frame. `max`: the most bytes that it may have, if the receiver
-    /// accepts as many.
+    /// Begins a message behind those in the open frame. It may have at most `max` bytes, and no more than the receiver
+    /// accepts.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn begin(buffer: &'a mut SendBuffer, max: u64) -> Self {
-        let start = if buffer.filled == 0 { HEADER } else { buffer.filled };
+        // The first message of a frame leaves space for the frame's header.
+        let start = if buffer.open_end == 0 { HEADER } else { buffer.open_end };
         let at = start + RECORD_HEADER;
         if buffer.arena.writable_len() < at + MIN_WRITABLE_BYTES {
-            buffer.arena.extend_writable(at + MIN_WRITABLE_BYTES, buffer.filled);
+            buffer.arena.extend_writable(at + MIN_WRITABLE_BYTES, buffer.open_end);
         }
+
+        // A message that passes the size of a chunk must take the slow path, where it spills.
         let end = buffer.arena.writable_len().min(at + CHUNK);
-        Self { buffer, start, at, end, beyond: 0, max, unlimited: 0 }
+        Self { buffer, start, at, end, large_len: 0, max, exempt_len: 0 }
     }
 
     /// How many bytes of the message were written.
     #[inline]
     fn len(&self) -> u64 {
-        (self.at - self.start - RECORD_HEADER) as u64 + self.beyond
+        (self.at - self.start - RECORD_HEADER) as u64 + self.large_len
     }
 
     /// Appends bytes to the message.
@@ -66,52 +73,56 @@ impl<'a> RecordWriter<'a> {
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         let to = self.at + bytes.len();
         if to > self.end {
-            return self.write_more(bytes);
+            return self.write_slowly(bytes);
         }
         put(&mut self.buffer.arena.writable()[self.at..to], bytes);
         self.at = to;
     }
 
-    /// Raises the limit for the message by some bytes of it, which its receiver does not count either.
+    /// Exempts this many bytes of the message from its size limit. The receiver does not count them either.
     pub(crate) fn raise_limit(&mut self, bytes: u64) {
-        self.unlimited += bytes;
+        self.exempt_len += bytes;
         self.max = self.max.saturating_add(bytes);
     }
 
-    /// Appends bytes for which too few are writable: makes more writable, or the message a large one. Bytes of a large
-    /// message beyond its limit are only counted.
+    /// The slow path of [`write`](Self::write), for bytes that do not fit into the writable area. It extends that area,
+    /// or spills the message if the message is large.
     #[inline(never)]
-    fn write_more(&mut self, bytes: &[u8]) {
+    fn write_slowly(&mut self, bytes: &[u8]) {
         let len = self.len() + bytes.len() as u64;
-        if self.beyond == 0 && len <= CHUNK as u64 {
+        let stays_small = self.large_len == 0 && len <= CHUNK as u64;
+        if stays_small {
             self.buffer.arena.put(self.at, bytes, RECORD_HEADER + MIN_WRITABLE_BYTES);
             self.at += bytes.len();
             self.end = self.buffer.arena.writable_len().min(self.start + RECORD_HEADER + CHUNK);
             return;
         }
-        // Each receiver accepts messages of up to a chunk, so only a large one is compared with its limit.
+
+        // Each receiver accepts messages of up to a chunk, so only a large message is compared with the receiver's
+        // limit.
         let largest = self.buffer.largest.unwrap_or(u64::MAX);
-        self.max = self.max.min(largest.saturating_add(self.unlimited));
+        self.max = self.max.min(largest.saturating_add(self.exempt_len));
+
         // Above the limit, bytes are only counted, so that the error can name the size.
         if len <= self.max {
             self.spill(bytes);
         }
-        self.beyond += bytes.len() as u64;
+        self.large_len += bytes.len() as u64;
         self.end = 0;
     }
 
     /// Appends bytes to the frames of a large message. The first call moves what is in the arena there.
     fn spill(&mut self, bytes: &[u8]) {
         let SendBuffer { arena, spilled, .. } = self.buffer;
-        if self.beyond == 0 {
+        if self.large_len == 0 {
             let mut first = chunk_frame(arena);
-            // At most a chunk, so it fits into the first frame.
+            // The arena has at most a chunk of the message, which fits into the first frame.
             let so_far = &arena.writable()[self.start + RECORD_HEADER..self.at];
             first.buf.extend_from_slice(so_far);
             first.bytes = so_far.len() as u64;
             *spilled = vec![first];
         }
-        fill(spilled, arena, bytes);
+        append_to_chunks(spilled, arena, bytes);
     }
 
     /// Completes the message, and returns its size in bytes, or an error if it is too large. Does not take the writer
@@ -122,10 +133,12 @@ impl<'a> RecordWriter<'a> {
         if len > self.max {
             return Err(EncodeFault::TooLarge { len, max: self.max });
         }
-        if self.beyond == 0 {
+
+        if self.large_len == 0 {
             put_record_header(&mut self.buffer.arena.writable()[self.start..], len as usize, flags);
-            self.buffer.filled = self.at;
+            self.buffer.open_end = self.at;
             self.buffer.open += Volume::new(1, len);
+
             // The frame is full if it might not hold another message of a chunk.
             if self.at + RECORD_HEADER + CHUNK > Frame::MAX {
                 self.buffer.close_frame();
@@ -139,14 +152,17 @@ impl<'a> RecordWriter<'a> {
     /// Completes the frames of a large message, and adds them to the send buffer behind the open frame.
     fn finish_large(&mut self, flags: Flags, total: u64) {
         self.buffer.close_frame();
-        let parts = self.buffer.spilled.len();
-        for (at, mut frame) in std::mem::take(&mut self.buffer.spilled).into_iter().enumerate() {
-            let (first, last) = (at == 0, at + 1 == parts);
-            Chunk::put(&mut frame.buf[HEADER..], first, last, flags, total);
+
+        let frames = std::mem::take(&mut self.buffer.spilled);
+        let chunks = frames.len();
+        for (index, mut frame) in frames.into_iter().enumerate() {
+            let chunk = ChunkHeader { first: index == 0, last: index + 1 == chunks, flags, total };
+            chunk.put(&mut frame.buf);
             frame.buf = self.buffer.arena.take_filled(frame.buf);
-            frame.chunk = Some(ChunkHeader { first, last, flags, total });
-            frame.count = u32::from(last);
-            frame.type_frame = self.buffer.type_frame.take().map(|type_frame| *type_frame);
+            frame.chunk = Some(chunk);
+            frame.count = u32::from(chunk.last);
+            // Only the first chunk finds an announcement here.
+            frame.type_frame = self.buffer.take_type_frame();
             self.buffer.frames.push_back(frame);
         }
     }
@@ -170,21 +186,25 @@ pub(in crate::lane) fn put(to: &mut [u8], bytes: &[u8]) {
     }
 }
 
-/// Appends bytes to the last part of a large message, and adds parts as needed.
-fn fill(parts: &mut Vec<UnsentFrame>, arena: &mut Arena, mut bytes: &[u8]) {
-    while let (false, Some(frame)) = (bytes.is_empty(), parts.last_mut()) {
-        let room = CHUNK - frame.bytes as usize;
-        let (now, later) = bytes.split_at(room.min(bytes.len()));
-        frame.buf.extend_from_slice(now);
-        frame.bytes += now.len() as u64;
-        bytes = later;
-        if !later.is_empty() {
-            parts.push(chunk_frame(arena));
+/// Appends bytes to the last frame of a large message, and adds frames as needed. `frames` must not be empty.
+fn append_to_chunks(frames: &mut Vec<UnsentFrame>, arena: &mut Arena, mut bytes: &[u8]) {
+    while !bytes.is_empty()
+        && let Some(frame) = frames.last_mut()
+    {
+        let space = CHUNK - frame.bytes as usize;
+        let (fitting, rest) = bytes.split_at(space.min(bytes.len()));
+        frame.buf.extend_from_slice(fitting);
+        frame.bytes += fitting.len() as u64;
+
+        // A new frame begins only if there are bytes for it, so that the last chunk is never empty.
+        if !rest.is_empty() {
+            frames.push(chunk_frame(arena));
         }
+        bytes = rest;
     }
 }
 
-/// An empty frame for a part of a large message.
+/// An empty frame for a chunk of a large message, with space for both headers.
 fn chunk_frame(arena: &mut Arena) -> UnsentFrame {
     let mut buf = arena.largest_buffer();
     buf.extend_from_slice(&[0; HEADER + Chunk::FIELDS]);
