@@ -1,4 +1,12 @@
 //! The sending side of a lane: sequencing, retransmission after a reconnect, and credit-based flow control.
+//!
+//! This file has the state of [`Outbound`]. Its methods are grouped by the steps in the life of a message:
+//!
+//! 1. [`credit`] says whether the lane may accept the message.
+//! 2. [`messages`] encodes the message into a frame, and [`types`] announces its type.
+//! 3. [`transmit`] hands the frame to a connection, and retains it.
+//! 4. [`feedback`] settles the message when the receiver acknowledges it, or [`jobs`] when a worker reports it.
+//! 5. If the lane ends before that, [`close`] returns the message to the router or settles it as unknown.
 
 mod close;
 mod credit;
@@ -34,6 +42,7 @@ enum Phase {
     Detached,
     /// `Attach` was sent and is not answered: the lane has no credit.
     Attaching,
+    /// The receiver has answered `Attach`, and the lane sends as far as its credit goes.
     Attached,
     /// The lane has ended, because its receiver or the receiver's process is gone. It holds no messages.
     Ended,
@@ -51,6 +60,7 @@ pub(crate) struct Outbound {
     // The fields used for every message come first, so that they share cache lines: see `OutLane`.
     /// The messages and bytes in `unsent`, `retained` and `jobs`.
     held: Volume,
+    /// The total that the lane has accepted. Its count of messages is the number of the next message.
     accepted: Volume,
     /// The type of the message that was accepted last.
     last_type: TypeId,
@@ -58,6 +68,7 @@ pub(crate) struct Outbound {
     signals: PendingSignals,
     ledger: Ledger,
     unsent: SendBuffer,
+    /// The total that the lane has handed to connections, without the frames that were lost with one.
     sent: Volume,
     /// All messages below this number are settled or, with `jobs`, have arrived at the worker.
     settled: u64,
@@ -66,13 +77,15 @@ pub(crate) struct Outbound {
     pub(crate) id: LaneId,
     pub(crate) namespace: Namespace,
     pub(crate) receiver: ReceiverId,
+    /// The connection that the lane is in, or 0 while it is detached.
     epoch: Epoch,
     /// The newest connection in which `Attach` was sent.
     newest: Epoch,
     /// `Attach` was sent in an earlier connection, too.
     resumes: bool,
-    /// Sent frames with unsettled messages, oldest first. The number of the last one is right below `next_frame`.
+    /// Sent frames with unsettled messages, oldest first. The last of them has the number `next_frame - 1`.
     retained: VecDeque<SentFrame>,
+    /// The number that the next frame of messages gets when it is sent.
     next_frame: u64,
     meta: RetainedMeta,
     /// Messages at a worker. `None` if the receiver does not settle by number.
@@ -97,7 +110,7 @@ struct PendingSignals {
     want_due: bool,
     /// The receiver has granted credit for the whole large message at the front.
     large_granted: bool,
-    /// The lane has requested that credit.
+    /// The lane has requested the credit for the large message at the front.
     large_requested: bool,
     /// The lane accepts no more messages. `Fin` follows once it has nothing left to send.
     stopping: bool,
@@ -146,11 +159,14 @@ impl Outbound {
 
     // ---- the receiver and the connection ----
 
-    /// Sets the process that sends on the lane. Its jobs keep their ids if they need another worker, unless they are
-    /// requests.
+    /// Sets the process that sends on the lane, from which the ids of its jobs are derived. A job keeps its id if it
+    /// needs another worker. The requests to a service do not, so their lanes store no origin.
     pub(crate) fn set_sender(&mut self, process: Boot) {
-        let origin = JobOrigin::new(process, &[self.id.0]);
-        self.job_origin = Some(origin).filter(|_| !self.namespace.is_service());
+        self.job_origin = if self.namespace.is_service() {
+            None
+        } else {
+            Some(JobOrigin::new(process, &[self.id.0]))
+        };
     }
 
     /// Sets whether the receiver supports headers; older versions get messages without them. This is known before the
@@ -166,12 +182,16 @@ impl Outbound {
 
     /// Returns the kind of receiver, or `None` until it has responded.
     pub(crate) fn kind(&self) -> Option<ReceiverKind> {
-        let kind = if self.leads_to_worker() {
+        let has_answered = self.largest().is_some();
+        if !has_answered {
+            return None;
+        }
+
+        if self.leads_to_worker() {
             Some(ReceiverKind::Worker)
         } else {
             self.kind
-        };
-        kind.filter(|_| self.largest().is_some())
+        }
     }
 
     /// The largest message that the receiver accepts, in bytes. `None` if the receiver has never answered.
@@ -187,6 +207,12 @@ impl Outbound {
     /// Whether the receiver has answered `Attach` in the current connection.
     pub(crate) fn is_attached(&self) -> bool {
         self.phase == Phase::Attached
+    }
+
+    /// Whether the lane is attached, and `epoch` is its connection. Frames of any other connection do not count
+    /// (protocol rule 11).
+    fn is_attached_to(&self, epoch: Epoch) -> bool {
+        self.is_attached() && epoch == self.epoch
     }
 
     /// Whether `Attach` was ever sent, so that the receiver may know of the lane.
@@ -206,21 +232,28 @@ impl Outbound {
     /// lane was started or resumed on this connection, the receiver itself has closed it.
     pub(crate) fn may_have_live_receiver(&self, epoch: Epoch) -> bool {
         if self.newest != epoch {
-            self.newest != 0
-        } else {
-            self.resumes && self.phase == Phase::Attaching
+            // The lane has sent no `Attach` on this connection, so the report is about an earlier connection.
+            return self.was_announced();
         }
+
+        // Otherwise the receiver may exist only if the report is the answer to an attempt to resume the lane.
+        self.resumes && self.phase == Phase::Attaching
     }
 
     /// Makes the next `Want` request an immediate acknowledgement once all messages accepted so far are taken. Does
     /// nothing if all are settled, or after `Fin`.
     pub(crate) fn request_flush(&mut self) {
         let flush_below = self.accepted.messages;
+        let is_requested = flush_below <= self.signals.flush_below;
         // After `Fin` the lane sends no `Want`. Its receiver reports the end as soon as all messages are taken.
-        if self.unsettled() > 0 && flush_below > self.signals.flush_below && !self.signals.fin_sent
-        {
-            self.signals.flush_below = flush_below;
-            self.signals.want_due |= self.phase == Phase::Attached;
+        if self.unsettled() == 0 || is_requested || self.signals.fin_sent {
+            return;
+        }
+
+        self.signals.flush_below = flush_below;
+        // A lane that is not attached sends the request when it is resumed.
+        if self.phase == Phase::Attached {
+            self.signals.want_due = true;
         }
     }
 
@@ -256,9 +289,11 @@ impl Outbound {
     /// Whether [`held`](Self::held) equals the sum over all frames.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn is_held_volume_exact(&self) -> bool {
-        let lies = |sum, sent_frame: &SentFrame| sum + sent_frame.volume();
-        let at_worker = self.jobs.as_ref().map(|jobs| jobs.volume()).unwrap_or_default();
-        self.retained.iter().fold(self.unsent.volume() + at_worker, lies) == self.held
+        let mut sum = self.unsent.volume();
+        for frame in self.frames_at_worker().chain(&self.retained) {
+            sum += frame.volume();
+        }
+        sum == self.held
     }
 
     /// How many accepted messages are not settled.
@@ -268,14 +303,17 @@ impl Outbound {
 
     /// How many messages have arrived at a worker and are not settled.
     fn at_worker(&self) -> u64 {
-        self.jobs.as_ref().map_or(0, |jobs| jobs.open())
+        self.jobs.as_ref().map_or(0, |jobs| jobs.unsettled())
     }
 
-    /// Whether the last accepted message may be the only one in flight: the number of unsettled messages is within what
-    /// the receiver may leave unacknowledged.
+    /// Whether the last accepted message may be the only one in flight. Receivers delay their acknowledgements, so up
+    /// to an [`ACK_BATCH`] of the unsettled messages may have been taken long ago.
     pub(crate) fn has_few_unsettled(&self) -> bool {
-        let few = self.unsettled() <= ACK_BATCH.messages && self.held.bytes <= 2 * ACK_BATCH.bytes;
-        few || self.unsettled() <= 1
+        let unsettled = self.unsettled();
+        // The bytes allow for an unacknowledged batch, and for a last message as large as that batch.
+        let is_within_batch =
+            unsettled <= ACK_BATCH.messages && self.held.bytes <= 2 * ACK_BATCH.bytes;
+        is_within_batch || unsettled <= 1
     }
 
     /// How many messages were sent. Those that were lost with their connection count as unsent again.

@@ -1,4 +1,8 @@
 //! Closing and aborting a lane, and the outcome of the messages left in it.
+//!
+//! A lane ends in order when it is [stopped](Outbound::stop) and its receiver reports it as
+//! [closed](Outbound::on_closed). Otherwise it is [aborted](Outbound::abort). Either way, each unsettled message is
+//! returned to the router, or ends as unknown. A message counts as *begun* if its receiver may have taken it.
 
 use std::time::Duration;
 
@@ -22,16 +26,20 @@ impl Outbound {
             return Vec::new();
         }
         self.signals.stopping = true;
-        // Jobs are unordered, and one may take an hour, so the others do not wait for it.
-        let comes_first = self.sent.messages > self.settled && !self.leads_to_worker();
-        if comes_first || self.unsent.is_mid_large_message() {
+
+        // Jobs are unordered, and one may take an hour, so unsent jobs do not wait for those that were sent.
+        let must_wait_for_sent = self.sent.messages > self.settled && !self.leads_to_worker();
+        if must_wait_for_sent || self.unsent.is_mid_large_message() {
             return Vec::new();
         }
+
+        // The lane goes on as if it had never accepted the unsent messages.
         let mut messages = Vec::new();
         self.drain_unsent(self.sent.messages, &mut messages);
-        self.held = self.held.saturating_sub(self.accepted.saturating_sub(self.sent));
+        self.held = self.held.saturating_sub(self.unsent());
         self.accepted = self.sent;
-        if self.newest == 0 {
+
+        if !self.was_announced() {
             // The receiver does not know of the lane, and need not confirm its end.
             self.end();
         }
@@ -56,19 +64,21 @@ impl Outbound {
         skipped: &Skipped,
     ) -> Result<Vec<Returned>, LaneFault> {
         self.settle_below(settled, skipped)?;
-        // Jobs that the worker had begun and did not report.
+
+        // The jobs that are still at the worker were begun, and not reported. They are retried without a delay.
         let mut begun = Vec::new();
         self.drain_jobs(&mut begun);
-        let mut messages = self.return_begun(
-            begun,
-            &Failure::Failed("the worker stopped".into(), Some(Duration::ZERO)),
-        );
-        let mut rest = Vec::new();
-        self.drain_retained(&mut rest);
-        self.drain_unsent(self.sent.messages, &mut rest);
+        let failure = Failure::Failed("the worker stopped".into(), Some(Duration::ZERO));
+        let mut returned = self.return_begun(begun, &failure);
+
+        // The receiver has named all that it took, so it has certainly not begun the other messages.
+        let mut unbegun = Vec::new();
+        self.drain_retained(&mut unbegun);
+        self.drain_unsent(self.sent.messages, &mut unbegun);
         self.end();
-        messages.extend(self.return_unbegun(rest));
-        Ok(messages)
+
+        returned.extend(self.return_unbegun(unbegun));
+        Ok(returned)
     }
 
     /// Ends the lane without a response from its receiver, because the receiver does not know the lane, its process is
@@ -81,10 +91,14 @@ impl Outbound {
         self.drain_retained(&mut messages);
         self.drain_unsent(sent, &mut messages);
         self.end();
-        let rest = messages.split_off(messages.partition_point(|(seq, _)| *seq < sent));
-        let mut kept = self.return_begun(messages, &Failure::Lost);
-        kept.extend(self.return_unbegun(rest));
-        kept
+
+        // Any message that was sent may have been begun. A large message counts as sent only with its last chunk.
+        let first_unsent = messages.partition_point(|(seq, _)| *seq < sent);
+        let unbegun = messages.split_off(first_unsent);
+
+        let mut returned = self.return_begun(messages, &Failure::Lost);
+        returned.extend(self.return_unbegun(unbegun));
+        returned
     }
 
     /// Returns the at-least-once messages, marked as redelivered, and settles the others as unknown. `why` is the
@@ -93,9 +107,12 @@ impl Outbound {
         let mut returned = Vec::new();
         for (seq, message) in messages {
             if message.flags.has(Flags::AT_LEAST_ONCE) {
-                let number_at_worker = self.leads_to_worker().then_some(seq);
-                let message = Returned::new(message, Some(why.clone()));
-                returned.push(Returned { number_at_worker, ..message });
+                let mut redelivered = Returned::new(message, Some(why.clone()));
+                if self.leads_to_worker() {
+                    // The worker may still finish the job, and then reports it by this number (protocol rule 26).
+                    redelivered.number_at_worker = Some(seq);
+                }
+                returned.push(redelivered);
                 self.ledger.rerouted += 1;
             } else {
                 message.meta.settle(Outcome::Unknown);
@@ -111,7 +128,8 @@ impl Outbound {
         messages.into_iter().map(|(_, message)| Returned::new(message, None)).collect()
     }
 
-    /// Returns whether each message that is sent but unsettled is at-least-once, and may therefore be redelivered.
+    /// Yields for each message in the sent frames that the lane still holds whether it is at-least-once, and may
+    /// therefore be redelivered. A large message appears once for each of its chunks.
     pub(crate) fn redeliverable(&self) -> impl Iterator<Item = bool> {
         let frames = self.frames_at_worker().chain(&self.retained);
         let flags = frames.flat_map(|frame| match frame.chunk {
@@ -130,6 +148,7 @@ impl Outbound {
         self.settled = self.accepted.messages;
         self.meta = RetainedMeta::default();
         self.end_jobs();
+
         // Senders may hold the lane for as long as the channel exists.
         self.release_memory();
         self.retained.shrink_to_fit();
@@ -142,16 +161,19 @@ impl Outbound {
         self.unpack(sent_frames, |seq| seq >= settled, into);
     }
 
-    /// Removes all unsent messages, and appends them to `into`. `seq`: the number of the first one. If a part of it was
-    /// sent, that part must be the last one in `into`.
+    /// Removes all unsent messages, and appends them to `into`. `seq` is the number of the first of them. If some
+    /// chunks of that message were sent, they must be the last entry of `into`.
     fn drain_unsent(&mut self, mut seq: u64, into: &mut Vec<(u64, Message)>) {
-        let mut sent_frames = Vec::new();
+        // `unpack` reads the numbers of messages from sent frames. These frames never leave the lane, so the other
+        // fields of their headers do not matter.
+        let mut frames = Vec::new();
         while let Some(frame) = self.unsent.pop_front() {
             let count = frame.count;
             let header = DataHeader { frame_no: 0, first_seq: seq, count, settled: 0 };
-            sent_frames.push(frame.into_sent(&header));
+            frames.push(frame.into_sent(&header));
             seq += u64::from(count);
         }
-        self.unpack(sent_frames, |_| true, into);
+
+        self.unpack(frames, |_| true, into);
     }
 }

@@ -1,4 +1,6 @@
 //! The sender's half of credit-based flow control: how much a lane may accept, and how much its permits have reserved.
+//!
+//! A [permit](crate::Permit) holds the credit for one message that the application has not sent yet.
 
 use super::{Outbound, Phase};
 use crate::lane::{Epoch, Volume};
@@ -7,7 +9,9 @@ use crate::lane::{Epoch, Volume};
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct Limits {
+    /// All that the receiver has granted, including what the lane has returned since.
     pub(super) granted: Volume,
+    /// The unused credit that the lane has given back, because the receiver reclaimed it.
     pub(super) returned: Volume,
     /// Messages of credit that permits hold.
     pub(super) reserved: u64,
@@ -23,13 +27,16 @@ impl Limits {
 impl Outbound {
     /// How many messages may be accepted now, besides those of permits, which have reserved their credit.
     pub(crate) fn credit(&self) -> u64 {
-        let total = self.limits.total();
-        if self.phase != Phase::Attached
-            || self.signals.stopping
-            || self.accepted.bytes >= total.bytes
-        {
+        if self.phase != Phase::Attached || self.signals.stopping {
             return 0;
         }
+
+        // One byte of credit is enough: the size of a message is not known before it is encoded.
+        let total = self.limits.total();
+        if self.accepted.bytes >= total.bytes {
+            return 0;
+        }
+
         total.messages.saturating_sub(self.accepted.messages + self.limits.reserved)
     }
 
@@ -51,8 +58,8 @@ impl Outbound {
         is_beyond && !self.unsent.is_empty()
     }
 
-    /// Whether the messages below `end` were sent, or the lane has credit for them. `end`: how much the lane had accepted
-    /// with the last of them.
+    /// Whether a message and all before it were sent, or the lane has credit for them. `end` is the total that the lane
+    /// had accepted up to and including that message.
     pub(crate) fn covers(&self, end: Volume) -> bool {
         let total = self.limits.total();
         let has_credit = end.messages <= total.messages && end.bytes <= total.bytes;
@@ -60,17 +67,19 @@ impl Outbound {
     }
 
     /// Records that a message waits for credit, which the next `Attach` or `Want` requests. Returns `false` if the lane
-    /// wants some already, or accepts no more messages.
+    /// already wants credit, or accepts no more messages.
     pub(crate) fn request_credit(&mut self) -> bool {
         if !self.is_open() {
             return false;
         }
+
         // Set even if the lane already wants credit, so that credit which is reclaimed before use is still wanted.
         // Otherwise two lanes that ask at the same time would take it from each other forever.
         self.signals.active = true;
         if self.signals.wanting {
             return false;
         }
+
         self.signals.wanting = true;
         self.signals.want_due = self.phase == Phase::Attached;
         true
@@ -89,19 +98,22 @@ impl Outbound {
         self.epoch
     }
 
-    /// Releases the credit of a permit that is dropped or about to be used. `epoch`: the connection that the credit
-    /// belongs to. Returns whether the lane has a `Want` to send: credit that the receiver has asked for is returned
+    /// Releases the credit of a permit that is dropped or about to be used. `epoch` is the connection that the credit
+    /// belongs to. Returns whether the lane has a `Want` to send: credit that the receiver has reclaimed is returned
     /// after the last permit.
     pub(crate) fn unreserve(&mut self, epoch: Epoch) -> bool {
+        // Credit ends with its connection, so an older permit has nothing to release.
         if epoch != self.epoch || self.limits.reserved == 0 {
             return false;
         }
+
         self.limits.reserved -= 1;
         self.has_credit_to_return()
     }
 
-    /// Whether the receiver has asked for credit that permits held, and none holds it any more. It is returned by the
-    /// next [poll](Self::poll_with), and not before, as the message of the last permit may be about to use some of it.
+    /// Whether the receiver has reclaimed credit that permits held, and the last of those permits is gone. The credit
+    /// is returned by the next [poll](Self::poll_with), and not before, as the message of the last permit may be about
+    /// to use some of it.
     pub(super) fn has_credit_to_return(&self) -> bool {
         self.signals.credit_return_due && self.limits.reserved == 0 && !self.signals.fin_sent
     }

@@ -21,30 +21,38 @@ impl Outbound {
         if epoch != self.epoch || self.phase != Phase::Attaching {
             return Ok(());
         }
-        // A frame that is settled in part has certainly arrived.
-        let settled_in_part =
+
+        // The receiver can only lack frames that the lane retains. A frame that is settled in part has certainly
+        // arrived.
+        let oldest_frame = self.next_frame - self.retained.len() as u64;
+        let is_oldest_settled_in_part =
             self.retained.front().is_some_and(|oldest| oldest.first_seq < self.settled);
-        let first_kept = self.next_frame - self.retained.len() as u64 + u64::from(settled_in_part);
-        if resumed.next_frame > self.next_frame || resumed.next_frame < first_kept {
+        let earliest = oldest_frame + u64::from(is_oldest_settled_in_part);
+        if resumed.next_frame > self.next_frame || resumed.next_frame < earliest {
             return Err(LaneFault::Resume {
-                expected: (first_kept, self.next_frame),
+                expected: (earliest, self.next_frame),
                 found: resumed.next_frame,
             });
         }
+
         // Frames that have not arrived never will: the receiver drops frames of older connections.
         while self.next_frame > resumed.next_frame {
-            let Some(sent_frame) = self.retained.pop_back() else {
+            let Some(lost) = self.retained.pop_back() else {
                 break;
             };
             self.next_frame -= 1;
-            self.sent = self.sent.saturating_sub(sent_frame.volume());
-            self.unsent.push_front(sent_frame.into_unsent());
+            self.sent = self.sent.saturating_sub(lost.volume());
+            self.unsent.push_front(lost.into_unsent());
         }
+
         self.phase = Phase::Attached;
         self.unsent.largest = Some(resumed.largest);
         self.on_credit(epoch, &resumed.credit)?;
-        // The last connection may have lost the `Want` that had this number.
-        self.signals.want_due |= self.settled < self.signals.flush_below;
+
+        // A task still waits for a flush, and the `Want` that requested it may have been lost with the last connection.
+        if self.settled < self.signals.flush_below {
+            self.signals.want_due = true;
+        }
         Ok(())
     }
 
@@ -54,39 +62,60 @@ impl Outbound {
         epoch: Epoch,
         credit: &wire::Credit,
     ) -> Result<(), LaneFault> {
-        if epoch != self.epoch || self.phase != Phase::Attached {
+        if !self.is_attached_to(epoch) {
             return Ok(());
         }
-        self.check(credit)?;
+
+        self.check_credit(credit)?;
         self.settle_below(credit.settled, &credit.skipped)?;
+
         let limit = Volume::new(credit.limit_messages, credit.limit_bytes);
         self.limits.granted = self.limits.granted.max(limit);
+        // The next poll finds out whether the message at the front has enough credit.
         self.signals.blocked = false;
         Ok(())
     }
 
-    /// Returns an error if no correct receiver can have sent this. Limits count from the lane's beginning, and never
-    /// fall within a connection, except after `Fin`.
-    fn check(&self, credit: &wire::Credit) -> Result<(), LaneFault> {
+    /// Returns an error if no correct receiver can have sent `credit`.
+    fn check_credit(&self, credit: &wire::Credit) -> Result<(), LaneFault> {
         let Limits { granted, returned, .. } = self.limits;
         // Credit that was returned still counts as granted.
         let used = self.sent.saturating_add(returned);
-        let limits = [
-            ("messages granted", credit.limit_messages, granted.messages, used.messages),
-            ("bytes granted", credit.limit_bytes, granted.bytes, used.bytes),
-        ];
-        for (what, found, before, used) in limits {
-            let expected = used.saturating_add(MAX_CREDIT);
-            if found > expected {
-                return Err(LaneFault::Credit { what, expected, found });
-            }
-            if found < before && !self.signals.fin_sent {
-                return Err(LaneFault::Backwards { what, expected: before, found });
-            }
-        }
+        self.check_limit(
+            "messages granted",
+            credit.limit_messages,
+            granted.messages,
+            used.messages,
+        )?;
+        self.check_limit("bytes granted", credit.limit_bytes, granted.bytes, used.bytes)?;
+
         if credit.settled < self.settled {
-            let (expected, found) = (self.settled, credit.settled);
-            return Err(LaneFault::Backwards { what: "messages taken", expected, found });
+            return Err(LaneFault::Backwards {
+                what: "messages taken",
+                expected: self.settled,
+                found: credit.settled,
+            });
+        }
+        Ok(())
+    }
+
+    /// Checks a new `limit` in one of the two units against the `previous` limit, and against the credit that the lane
+    /// has `used`. All three count from the lane's beginning.
+    fn check_limit(
+        &self,
+        what: &'static str,
+        limit: u64,
+        previous: u64,
+        used: u64,
+    ) -> Result<(), LaneFault> {
+        let highest = used.saturating_add(MAX_CREDIT);
+        if limit > highest {
+            return Err(LaneFault::Credit { what, expected: highest, found: limit });
+        }
+
+        // A limit never falls within a connection, except after `Fin`, when the receiver frees the unused credit.
+        if limit < previous && !self.signals.fin_sent {
+            return Err(LaneFault::Backwards { what, expected: previous, found: limit });
         }
         Ok(())
     }
@@ -96,21 +125,25 @@ impl Outbound {
     /// sent `Fin`.
     pub(crate) fn on_reclaim(&mut self, epoch: Epoch) -> bool {
         // After `Fin` all unused credit of the lane is free at the receiver anyway.
-        if epoch != self.epoch || self.phase != Phase::Attached || self.signals.fin_sent {
+        if !self.is_attached_to(epoch) || self.signals.fin_sent {
             return false;
         }
+
         let unused = self.limits.total().saturating_sub(self.accepted);
         let given_back = unused.saturating_sub(Volume::for_permits(self.limits.reserved));
         self.limits.returned = self.limits.returned.saturating_add(given_back);
         self.signals.credit_return_due = self.limits.reserved > 0;
-        let active = std::mem::take(&mut self.signals.active);
-        self.signals.wanting = active || !self.unsent.is_empty();
+
+        // A busy lane goes on wanting credit, and gets its share again. A lane that has been idle since the last
+        // `Reclaim` does not, so that the shares of the other lanes grow.
+        self.signals.wanting = self.signals.active || !self.unsent.is_empty();
+        self.signals.active = false;
         self.signals.want_due = true;
         true
     }
 
-    /// Settles all messages below the number `settled`. Those in `skipped` could not be decoded. In a lane to a worker
-    /// the messages have only arrived.
+    /// Settles all messages below the number `settled`. The receiver has taken them, except those in `skipped`, which
+    /// it could not decode. In a lane to a worker the messages have only arrived, and stay unsettled.
     pub(super) fn settle_below(
         &mut self,
         settled: u64,
@@ -119,8 +152,10 @@ impl Outbound {
         if settled > self.sent.messages {
             return Err(LaneFault::Settled { expected: self.sent.messages, found: settled });
         }
-        if let Some(found) = skipped.last().filter(|last| *last >= settled) {
-            return Err(LaneFault::Skipped { expected: settled, found });
+        if let Some(last_skipped) = skipped.last()
+            && last_skipped >= settled
+        {
+            return Err(LaneFault::Skipped { expected: settled, found: last_skipped });
         }
         if settled <= self.settled {
             return Ok(());
@@ -128,14 +163,22 @@ impl Outbound {
         if self.leads_to_worker() {
             return self.move_to_worker(settled);
         }
-        let failed = skipped.count_from(self.settled);
-        self.ledger.dropped.decode += failed;
-        self.ledger.taken += settled - self.settled - failed;
+
+        // The receiver repeats a skipped message until the lane confirms it, so only the newly settled ones count.
+        let undecodable = skipped.count_from(self.settled);
+        self.ledger.dropped.decode += undecodable;
+        self.ledger.taken += settled - self.settled - undecodable;
+
         for (seq, receipt) in self.meta.settle(self.settled..settled) {
-            let failed = skipped.contains(seq);
-            receipt.settle(if failed { Outcome::Undecodable } else { Outcome::Taken });
+            let outcome = if skipped.contains(seq) {
+                Outcome::Undecodable
+            } else {
+                Outcome::Taken
+            };
+            receipt.settle(outcome);
         }
         self.settled = settled;
+
         while self.retained.front().is_some_and(|oldest| oldest.is_settled_by(settled)) {
             let Some(oldest) = self.retained.pop_front() else {
                 break;

@@ -26,15 +26,16 @@ use crate::{
 pub(super) struct RetainedMeta {
     receipts: ByNumber<Arc<ReceiptCell>>,
     keys: ByNumber<Key>,
-    /// The other fields, for the few messages that are restricted or whose receiver does not support headers.
+    /// The other fields, for the few messages that are [restricted](Meta::is_restricted) or whose receiver does not
+    /// support headers.
     others: ByNumber<Box<Meta>>,
 }
 
 impl Outbound {
     // ---- into the lane ----
 
-    /// Encodes a message into the send buffer, and takes its receipt out of `meta`. An error changes nothing. `max`:
-    /// the most bytes that the message may have. The caller has checked that there is credit.
+    /// Encodes a message of at most `max` bytes into the send buffer, and takes its receipt out of `meta`. An error
+    /// changes nothing. The caller has checked that there is credit.
     #[inline]
     pub(crate) fn accept(
         &mut self,
@@ -48,9 +49,9 @@ impl Outbound {
         Ok(())
     }
 
-    /// As [`accept`](Self::accept), for a message that `encode` returns the shape of. `needs` is called if the shape is
-    /// new, and returns how much of the schema the receiver must know. If the lane [has news](Self::has_news) then,
-    /// these must be [announced](Self::announce_news).
+    /// As [`accept`](Self::accept), for an `encode` that returns the [shape](super::types) of the message. If the shape
+    /// is new, `needs` is called, and returns how many bytes of the schema the receiver must know. If the lane
+    /// [has news](Self::has_news) afterwards, the caller must [announce them](Self::announce_news).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn accept_shaped(
         &mut self,
@@ -65,10 +66,10 @@ impl Outbound {
             meta,
             max,
             #[cfg_attr(not(debug_assertions), inline(always))]
-            |writer, last, types| {
+            |writer, last_shape, types| {
                 let shape = encode(writer)?;
-                if last.is_other(shape) {
-                    types.on_shape(last, shape, needs)
+                if last_shape.differs_from(shape) {
+                    types.on_shape(last_shape, shape, needs)
                 } else {
                     Ok(())
                 }
@@ -83,17 +84,20 @@ impl Outbound {
         self.sends_headers && self.types.with_schemas
     }
 
-    /// As [`accept_shaped`](Self::accept_shaped), for a broadcast that is encoded already. It has no `shape` if it
-    /// brings its schema.
+    /// As [`accept_shaped`](Self::accept_shaped), for a broadcast that is encoded already. `shape` is `None` if the
+    /// message begins with its own schema.
     pub(crate) fn accept_shared(
         &mut self,
         message: &SharedMessage,
         shape: Option<u64>,
         needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeError> {
-        if let Some(shape) = shape.filter(|shape| self.last_shape.is_other(*shape)) {
+        if let Some(shape) = shape
+            && self.last_shape.differs_from(shape)
+        {
             self.types.on_shape(&mut self.last_shape, shape, needs)?;
         }
+
         self.unsent.append_shared(message);
         self.on_appended(message.size());
         self.ledger.accepted += 1;
@@ -108,8 +112,10 @@ impl Outbound {
     /// Accepts a message of at most `max` bytes that was in the router's backlog, and takes its receipt. The caller has
     /// checked that there is credit. The ledger does not count the message as accepted again.
     pub(crate) fn adopt(&mut self, message: &mut Message, max: u64) -> Result<(), EncodeFault> {
-        let of = self.type_here(&message.content);
-        match self.adopt_as(message, max, of) {
+        let sent_as = self.type_to_send_as(&message.content);
+        match self.adopt_as(message, max, sent_as) {
+            // Only encoding shows that postcard cannot represent a value. It is then written with names, behind its
+            // schema.
             Err(EncodeFault::Encode(why)) if why.needs_names() && self.types.with_schemas => {
                 self.adopt_as(message, max, Some(Self::described_type()))
             }
@@ -117,36 +123,45 @@ impl Outbound {
         }
     }
 
-    /// Encodes a message as one of the type `of`.
+    /// Encodes a message from the backlog, and announces it as being of the type `sent_as`, if that is known.
     fn adopt_as(
         &mut self,
-        Message { flags, content, meta }: &mut Message,
+        message: &mut Message,
         max: u64,
-        of: Option<TypeId>,
+        sent_as: Option<TypeId>,
     ) -> Result<(), EncodeFault> {
-        let is_described = of == Some(Self::described_type());
-        self.begin_rerouted_type(content, of);
+        let Message { flags, content, meta } = message;
+        let begins_with_schema = sent_as == Some(Self::described_type());
+        self.begin_rerouted_type(content, sent_as);
+
         let mut passed = None;
-        self.append(*flags, Some(meta), max, |writer, last, types| match &*content {
+        self.append(*flags, Some(meta), max, |writer, last_shape, types| match &*content {
             Content::Encoded { pieces, encoding } => {
-                let prefix = is_described.then(|| encoding.prefix()).flatten();
-                prefix.iter().chain(pieces).for_each(|piece| writer.write(piece));
-                // Nothing is known of its shape, so the receiver gets the whole schema.
-                types.require_all(last);
+                if begins_with_schema && let Some(schema) = encoding.prefix() {
+                    writer.write(&schema);
+                }
+                for piece in pieces {
+                    writer.write(piece);
+                }
+                // The shape of an encoded message is not known, so the receiver gets the whole schema.
+                types.require_all(last_shape);
                 Ok(())
             }
-            Content::Value(value) if is_described => {
+            Content::Value(value) if begins_with_schema => {
                 passed = value.encode_described(writer)?;
                 Ok(())
             }
             Content::Value(value) => {
                 let encoded = value.encode(writer)?;
                 passed = encoded.passed;
-                types.on_shape(last, encoded.shape, |shape| value.needs(shape))
+                types.on_shape(last_shape, encoded.shape, |shape| value.needs(shape))
             }
         })?;
-        passed.into_iter().for_each(|passed| self.hold_passed(*passed));
-        self.on_rerouted_type_begun(content, of);
+
+        if let Some(passed) = passed {
+            self.hold_passed(*passed);
+        }
+        self.on_rerouted_type_begun(content, sent_as);
         if self.has_news() {
             self.announce_news();
         }
@@ -156,12 +171,15 @@ impl Outbound {
     /// Registers objects to be notified of the outcome of the last accepted message. They are also notified that the
     /// message may be redelivered, unless it is a request: a caller encodes a request again for each retry.
     #[cold]
-    pub(crate) fn hold_passed(&mut self, PassedObjects(passed): PassedObjects) {
+    pub(crate) fn hold_passed(&mut self, PassedObjects(objects): PassedObjects) {
         if !self.namespace.is_service() {
-            passed.iter().for_each(|passed| passed.may_come_again());
+            for object in &objects {
+                object.may_come_again();
+            }
         }
+
         let last = self.accepted.messages.saturating_sub(1);
-        self.meta.ensure_receipt(last).hold_passed(passed);
+        self.meta.ensure_receipt(last).hold_passed(objects);
     }
 
     /// Keeps the key of the message that was accepted last.
@@ -189,17 +207,18 @@ impl Outbound {
             &mut SentTypes,
         ) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeFault> {
+        // A receiver that does not support headers would read their block as a part of the message.
         let block = match meta.as_deref() {
             Some(meta) if self.sends_headers && meta.has_block() => Some(meta),
             _ => None,
         };
-        let flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
-        let flags = if block.is_some() {
-            flags.with(Flags::HEADERS)
-        } else {
-            flags
-        };
-        let (last_shape, types) = (&mut self.last_shape, &mut self.types);
+        let mut flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
+        if block.is_some() {
+            flags = flags.with(Flags::HEADERS);
+        }
+
+        let last_shape = &mut self.last_shape;
+        let types = &mut self.types;
         let bytes = self.unsent.append(
             flags,
             max,
@@ -211,6 +230,8 @@ impl Outbound {
                 encode(writer, last_shape, types)
             },
         )?;
+
+        // The receipt moves only after the encoding has succeeded, so that an error leaves `meta` as it was.
         if let Some(meta) = meta {
             self.meta.keep(self.accepted.messages, meta, flags);
         }
@@ -218,6 +239,7 @@ impl Outbound {
         Ok(())
     }
 
+    /// Counts a message of this size that was added to the send buffer.
     #[inline(always)]
     fn on_appended(&mut self, bytes: u64) {
         self.accepted += Volume::new(1, bytes);
@@ -234,6 +256,7 @@ impl Outbound {
         let Some(number) = self.meta.find(receipt, self.sent.messages) else {
             return false;
         };
+
         let is_withdrawn = self.unsent.withdraw(number - self.sent.messages);
         if is_withdrawn {
             self.meta.take(number).settle(Outcome::NoReceiver);
@@ -241,42 +264,43 @@ impl Outbound {
         is_withdrawn
     }
 
-    /// Splits frames into messages, and appends those for which `is_open` returns `true` to `into`, with their
+    /// Splits frames into messages, and appends those whose number `is_wanted` to `into`, with their numbers and
     /// metadata. The first frames may continue a large message that is the last one in `into`.
     pub(super) fn unpack(
         &mut self,
         frames: Vec<SentFrame>,
-        is_open: impl Fn(u64) -> bool,
+        is_wanted: impl Fn(u64) -> bool,
         into: &mut Vec<(u64, Message)>,
     ) {
         for frame in frames {
-            if let Some(chunk) = frame.chunk {
-                // A large message is settled as a whole, so this one is unsettled.
-                let piece = frame.chunk_body();
-                match into.last_mut() {
-                    Some((_, Message { content: Content::Encoded { pieces, .. }, .. }))
-                        if !chunk.first =>
-                    {
-                        pieces.push(piece);
-                    }
-                    _ => {
-                        let seq = frame.first_seq;
+            let Some(chunk) = frame.chunk else {
+                for (seq, record) in (frame.first_seq..).zip(frame.records()) {
+                    if is_wanted(seq) {
                         let encoding = self.encoding_of(seq, &frame);
-                        into.push((seq, self.restore(seq, chunk.flags, piece, encoding)));
+                        let message = self.restore(seq, record.flags, record.body, encoding);
+                        into.push((seq, message));
                     }
                 }
                 continue;
-            }
-            for (seq, record) in (frame.first_seq..).zip(frame.records()) {
-                if is_open(seq) {
-                    let encoding = self.encoding_of(seq, &frame);
-                    into.push((seq, self.restore(seq, record.flags, record.body, encoding)));
-                }
+            };
+
+            // A large message is always wanted: its frames are dropped as soon as it is settled.
+            let piece = frame.chunk_body();
+            if !chunk.first
+                && let Some((_, message)) = into.last_mut()
+                && let Content::Encoded { pieces, .. } = &mut message.content
+            {
+                pieces.push(piece);
+            } else {
+                let seq = frame.first_seq;
+                let encoding = self.encoding_of(seq, &frame);
+                let message = self.restore(seq, chunk.flags, piece, encoding);
+                into.push((seq, message));
             }
         }
     }
 
-    /// Restores the message `seq` with its metadata. `piece` is the message, or its first part.
+    /// Restores the message `seq` with its metadata. `piece` is the message, or its first chunk.
     fn restore(
         &mut self,
         seq: u64,
@@ -286,11 +310,14 @@ impl Outbound {
     ) -> Message {
         let mut meta = self.meta.take(seq);
         meta.read_block(&mut flags, &mut piece);
+
         if self.leads_to_worker() && seq < self.sent.messages {
-            // The worker may have seen this id, so later attempts must have the same.
+            // The worker may have derived the job's id from this lane, so later attempts must carry that id.
             meta.job = meta.job.or(self.job_origin.map(|origin| origin.job(seq)));
         }
+
         let mut message = Message::encoded(flags, vec![piece], encoding, meta);
+        // The next receiver may not support schemas.
         message.content.detach_schema();
         message
     }
@@ -300,12 +327,14 @@ impl RetainedMeta {
     /// Takes the receipt out of `meta`, and copies what else a frame with these `flags` lacks.
     #[inline(always)]
     fn keep(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
+        // A message that has only headers is complete in its frame, and costs no call.
         let is_in_frame = flags.has(Flags::HEADERS) && !meta.is_restricted();
         if !is_in_frame || meta.receipt.is_some() || meta.key.is_some() {
             self.keep_fields(number, meta, flags);
         }
     }
 
+    /// The part of [`keep`](Self::keep) that is not inlined into each sender.
     fn keep_fields(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
         if let Some(receipt) = meta.receipt.take() {
             self.receipts.push(number, receipt);
@@ -313,7 +342,10 @@ impl RetainedMeta {
         if let Some(key) = meta.key {
             self.keys.push(number, key);
         }
-        if meta.is_restricted() || (!flags.has(Flags::HEADERS) && meta.has_block()) {
+
+        // The receiver does not support headers, but the next receiver of the message may.
+        let is_block_left_out = !flags.has(Flags::HEADERS) && meta.has_block();
+        if meta.is_restricted() || is_block_left_out {
             self.others.push(number, Box::new(Meta { key: None, ..meta.clone() }));
         }
     }
@@ -326,14 +358,16 @@ impl RetainedMeta {
 
     /// Returns the receipt of the newest message, and creates it if there is none.
     fn ensure_receipt(&mut self, number: u64) -> Arc<ReceiptCell> {
-        self.receipts.get(number).cloned().unwrap_or_else(|| {
-            let receipt = Arc::new(ReceiptCell::patient());
-            self.receipts.push(number, receipt.clone());
-            receipt
-        })
+        if let Some(receipt) = self.receipts.get(number) {
+            return receipt.clone();
+        }
+
+        let receipt = Arc::new(ReceiptCell::patient());
+        self.receipts.push(number, receipt.clone());
+        receipt
     }
 
-    /// Returns the number of the message with this receipt, if it is at least `first`.
+    /// Returns the number of the message with this receipt, among the messages from the number `first` on.
     fn find(&self, receipt: &Arc<ReceiptCell>, first: u64) -> Option<u64> {
         let found = self.receipts.iter_from(first).find(|(_, other)| Arc::ptr_eq(other, receipt));
         found.map(|(number, _)| *number)
@@ -341,8 +375,11 @@ impl RetainedMeta {
 
     /// Removes the metadata of a message that leaves the lane.
     fn take(&mut self, number: u64) -> Meta {
-        let (receipt, key) = (self.receipts.take(number), self.keys.take(number));
-        Meta { receipt, key, ..Meta::from_boxed(self.others.take(number)) }
+        Meta {
+            receipt: self.receipts.take(number),
+            key: self.keys.take(number),
+            ..Meta::from_boxed(self.others.take(number))
+        }
     }
 
     /// Drops the metadata of settled messages, and returns their receipts for the caller to settle.

@@ -1,4 +1,7 @@
 //! Produces the frames that a lane sends on a connection.
+//!
+//! The writer of the connection polls the lane. On each connection, the lane sends `Attach`, and waits for the answer.
+//! Then it sends its messages as far as its credit goes, a `Want` to request or return credit, and `Fin` when it stops.
 
 use super::{Limits, Outbound, PendingSignals, Phase};
 use crate::{
@@ -8,22 +11,26 @@ use crate::{
 };
 
 impl Outbound {
-    /// Whether the lane has frames to send in connection `epoch`. In a new one, that is an `Attach` if the lane has
-    /// unsettled messages, wants credit or is stopping; an idle lane sends none.
+    /// Whether the lane has frames to send in connection `epoch`.
     pub(crate) fn has_frames_for(&self, epoch: Epoch) -> bool {
-        match self.phase {
-            Phase::Ended => false,
-            _ if epoch > self.newest => {
-                self.unsettled() > 0 || self.signals.wanting || self.signals.stopping
-            }
-            Phase::Attached if epoch == self.epoch => {
-                self.signals.want_due
-                    || self.has_credit_to_return()
-                    || (self.can_send() && !self.signals.blocked)
-                    || (self.signals.stopping && !self.signals.fin_sent && !self.can_send())
-            }
-            _ => false,
+        if self.has_ended() {
+            return false;
         }
+        if epoch > self.newest {
+            // In a new connection the only frame is `Attach`, which an idle lane does not send.
+            return self.unsettled() > 0 || self.signals.wanting || self.signals.stopping;
+        }
+        if !self.is_attached_to(epoch) {
+            return false;
+        }
+
+        if self.signals.want_due || self.has_credit_to_return() {
+            return true;
+        }
+        if self.has_messages_to_send() {
+            return !self.signals.blocked;
+        }
+        self.is_fin_due()
     }
 
     /// Appends frames for connection `epoch` to `out` until it holds `budget` bytes. Their messages count as sent. In a
@@ -36,33 +43,39 @@ impl Outbound {
         budget: usize,
         carrier: &mut dyn Carrier,
     ) -> bool {
-        match self.phase {
-            Phase::Ended => return false,
-            _ if epoch > self.newest => {
-                self.attach(epoch, out);
-                return false;
-            }
-            Phase::Attached if epoch == self.epoch => {}
-            _ => return false,
+        if self.has_ended() {
+            return false;
         }
+        if epoch > self.newest {
+            self.attach(epoch, out);
+            return false;
+        }
+        if !self.is_attached_to(epoch) {
+            return false;
+        }
+
+        // The last permit is gone, so the lane can complete its answer to an earlier `Reclaim`.
         if self.has_credit_to_return() {
             self.on_reclaim(epoch);
         }
-        while out.bytes() < budget && !self.signals.blocked {
-            self.signals.blocked = !self.send_frame(out, carrier) && self.can_send();
-            if !self.can_send() {
-                break;
-            }
+
+        while out.bytes() < budget && !self.signals.blocked && self.has_messages_to_send() {
+            let is_sent = self.send_frame(out, carrier);
+            self.signals.blocked = !is_sent;
         }
+
+        // The `Want` follows the messages, so that it can request the credit that they have just found missing.
         if self.signals.want_due {
             let want = LaneFrame::Want(self.want());
             self.push_frame(out, &want);
             self.signals.want_due = false;
         }
-        if self.can_send() {
+
+        if self.has_messages_to_send() {
             return !self.signals.blocked;
         }
-        if self.signals.stopping && !self.signals.fin_sent {
+
+        if self.is_fin_due() {
             self.push_frame(out, &LaneFrame::Fin);
             self.signals.fin_sent = true;
         }
@@ -75,24 +88,31 @@ impl Outbound {
         self.poll_with(epoch, out, budget, &mut crate::lane::shared::Direct)
     }
 
-    /// Lets the next poll ask the carrier again, which has made the lane wait.
+    /// Unblocks a lane that its [`Carrier`] has told to wait. The next poll asks the carrier again.
     pub(crate) fn on_carried(&mut self) {
         self.signals.blocked = false;
     }
 
     /// Whether there are messages to send, with or without credit for them. A lane that is stopping only completes a
-    /// large message whose first part was sent.
-    fn can_send(&self) -> bool {
+    /// large message whose first chunk was sent.
+    fn has_messages_to_send(&self) -> bool {
         !self.unsent.is_empty() && (!self.signals.stopping || self.unsent.is_mid_large_message())
+    }
+
+    /// Whether the lane must send `Fin` once it has no more messages to send.
+    fn is_fin_due(&self) -> bool {
+        self.signals.stopping && !self.signals.fin_sent
     }
 
     /// Moves the lane to connection `epoch`, and appends `Attach` to `out`. This is one step, so that nothing of an
     /// older connection counts afterwards (protocol rule 11).
     fn attach(&mut self, epoch: Epoch, out: &mut FrameBatch) {
         self.detach();
-        self.resumes = self.newest != 0;
-        (self.epoch, self.newest) = (epoch, epoch);
+        self.resumes = self.was_announced();
+        self.epoch = epoch;
+        self.newest = epoch;
         self.phase = Phase::Attaching;
+
         let attach = Attach {
             namespace: self.namespace.clone(),
             receiver: self.receiver,
@@ -111,11 +131,16 @@ impl Outbound {
             self.epoch = 0;
         }
         self.limits = Limits::default();
-        let unsettled = self.unsettled() > 0;
-        let PendingSignals { wanting, stopping, active, flush_below, .. } = self.signals;
-        let wanting = wanting || unsettled;
-        self.signals =
-            PendingSignals { wanting, stopping, active, flush_below, ..PendingSignals::default() };
+
+        // What the lane needs stays true. What it has told the receiver must be told again in the next connection.
+        self.signals = PendingSignals {
+            // Unsettled messages may have to be sent again, which takes credit.
+            wanting: self.signals.wanting || self.unsettled() > 0,
+            stopping: self.signals.stopping,
+            active: self.signals.active,
+            flush_below: self.signals.flush_below,
+            ..PendingSignals::default()
+        };
     }
 
     /// Appends a frame that is not data.
@@ -127,8 +152,8 @@ impl Outbound {
 
     /// The `Want` that tells the receiver what the lane needs and returns.
     fn want(&mut self) -> Want {
-        // This is also sent between the chunks of a large message: the receiver has granted credit beyond its capacity
-        // for that message, and must know where it ends.
+        // `need_bytes` is also set between the chunks of a large message: the receiver has granted credit beyond its
+        // capacity for that message, and must know where the message ends.
         let need_bytes = self.large_bytes_at_front().map_or(0, |left| self.sent.bytes + left);
         Want {
             returned_messages: self.limits.returned.messages,
@@ -141,90 +166,109 @@ impl Outbound {
 
     /// The unsent bytes of the large message at the front. `None` if the message there is not large.
     fn large_bytes_at_front(&mut self) -> Option<u64> {
-        self.unsent.front()?.chunk?;
+        let is_large = self.unsent.front()?.chunk.is_some();
+        if !is_large {
+            return None;
+        }
         Some(self.unsent.large_message_bytes())
     }
 
-    /// Appends the next data frame to `out`, if there is credit for it. Requests credit if that is missing. Returns
-    /// whether a frame was appended.
+    /// Appends the next data frame to `out`, or requests the credit that is missing for it. Returns whether a frame was
+    /// appended. The lane must have [messages to send](Self::has_messages_to_send).
     fn send_frame(&mut self, out: &mut FrameBatch, carrier: &mut dyn Carrier) -> bool {
-        let room = self.limits.total().saturating_sub(self.sent);
-        if !self.can_send() {
-            return false;
-        }
-        if room.messages == 0 {
+        let credit = self.limits.total().saturating_sub(self.sent);
+        if credit.messages == 0 {
             self.note_missing_credit();
             return false;
         }
-        let Some(room) = self.fit_front_into(room) else {
+        let Some(allowed) = self.fit_front_into(credit) else {
             return false;
         };
         let Some(front) = self.unsent.front() else {
             return false;
         };
+
+        // The messages get their numbers here (protocol rule 8).
         let header = DataHeader {
             frame_no: self.next_frame,
             first_seq: self.sent.messages,
             count: front.count,
             settled: self.settled,
         };
-        let sent = if front.is_shared() {
-            self.unsent.send_shared(room, header, carrier)
+        let next = if front.is_shared() {
+            self.unsent.send_shared(allowed, header, carrier)
         } else {
-            let sent_frame = self.unsent.pop_front().map(|frame| frame.into_sent(&header));
-            sent_frame.map(|frame| (frame.payload.clone(), frame))
+            self.unsent.send_unshared(&header)
         };
-        let Some((payload, sent_frame)) = sent else {
+        let Some((payload, frame)) = next else {
+            // The carrier makes the lane wait, and wakes it later.
             return false;
         };
+
         self.next_frame += 1;
-        self.sent += sent_frame.volume();
-        if sent_frame.chunk.is_some_and(|chunk| chunk.last) {
-            (self.signals.large_granted, self.signals.large_requested) = (false, false);
+        self.sent += frame.volume();
+        if frame.chunk.is_some_and(|chunk| chunk.last) {
+            // The next large message needs a grant of its own.
+            self.signals.large_granted = false;
+            self.signals.large_requested = false;
         }
-        if let Some(type_frame) =
-            sent_frame.type_frame.as_ref().filter(|_| self.types.are_announced)
+
+        if self.types.are_announced
+            && let Some(type_frame) = &frame.type_frame
         {
             out.push(Frame::new(self.id, type_frame.clone()));
         }
         out.push(Frame::new(self.id, payload));
-        self.retained.push_back(sent_frame);
+        self.retained.push_back(frame);
         true
     }
 
-    /// Splits the frame at the front if only some of its messages fit into `room`, the remaining credit. Returns how much
-    /// may be sent. If nothing fits, returns `None` and requests credit.
-    ///
-    /// A small message may exceed the byte limit by up to a chunk, because its size is unknown when its lane is chosen.
-    /// The first chunk of a large message is sent only when there is credit for all its chunks (protocol rule 16).
-    fn fit_front_into(&mut self, room: Volume) -> Option<Volume> {
-        if let Some(left) = self.large_bytes_at_front() {
-            if !self.signals.large_granted && left > room.bytes {
-                self.signals.wanting = true;
-                self.signals.want_due |=
-                    !std::mem::replace(&mut self.signals.large_requested, true);
+    /// Makes the frame at the front fit into the remaining `credit`, and splits it if only some of its messages fit.
+    /// Returns how much may be sent. If nothing fits, returns `None` and requests credit.
+    fn fit_front_into(&mut self, credit: Volume) -> Option<Volume> {
+        // The first chunk of a large message is sent only when there is credit for all its chunks (protocol rule 16).
+        if let Some(large_bytes) = self.large_bytes_at_front() {
+            if !self.signals.large_granted && large_bytes > credit.bytes {
+                self.request_large_credit();
                 return None;
             }
             self.signals.large_granted = true;
-            return Some(room);
+            return Some(credit);
         }
-        let limit = self.limits.total().bytes + CHUNK as u64;
-        let room = Volume::new(room.messages, limit.saturating_sub(self.sent.bytes));
+
+        // Small messages may exceed the byte limit by up to a chunk, because the size of a message is unknown when its
+        // lane is chosen.
+        let byte_limit = self.limits.total().bytes + CHUNK as u64;
+        let allowed = Volume::new(credit.messages, byte_limit.saturating_sub(self.sent.bytes));
         let front = self.unsent.front()?;
-        if u64::from(front.count) <= room.messages && front.bytes <= room.bytes {
-            return Some(room);
+        if u64::from(front.count) <= allowed.messages && front.bytes <= allowed.bytes {
+            return Some(allowed);
         }
-        let Some(frame) = self.unsent.split_front(room) else {
-            // Permits reserve messages and no bytes: these may be too few for the messages of all permits.
+
+        let Some(head) = self.unsent.split_front(allowed) else {
+            // Permits reserve messages but no bytes, so the bytes may not suffice for the messages of all permits.
             self.note_missing_credit();
             return None;
         };
-        self.unsent.push_front(frame);
-        Some(room)
+        self.unsent.push_front(head);
+        Some(allowed)
+    }
+
+    /// Requests credit for the whole large message at the front, once. A lane that already wants credit sends another
+    /// `Want` too, because only that tells the receiver how many bytes the message needs.
+    fn request_large_credit(&mut self) {
+        self.signals.wanting = true;
+        if !self.signals.large_requested {
+            self.signals.large_requested = true;
+            self.signals.want_due = true;
+        }
     }
 
     /// Requests credit for the message at the front, unless the lane has done so.
     fn note_missing_credit(&mut self) {
-        self.signals.want_due |= !std::mem::replace(&mut self.signals.wanting, true);
+        if !self.signals.wanting {
+            self.signals.wanting = true;
+            self.signals.want_due = true;
+        }
     }
 }

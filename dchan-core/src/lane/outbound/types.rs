@@ -9,6 +9,10 @@
 //! Other receivers get a [trace](crate::codec::trace) of the type. It is sent before the first frame that starts with a
 //! message of that type, and again whenever that frame is retransmitted. The type applies to all following messages
 //! until another one is announced. A rerouted message is announced in the same way, if its type is known.
+//!
+//! The *shape* of a message is a fingerprint of the serde calls that encode it. Only a message with a new shape can
+//! need more of the schema. The entries of the schema that the receiver lacks for it are the *news*. A *described*
+//! message is one that begins with its own schema.
 
 use std::{any::TypeId, collections::VecDeque};
 
@@ -21,14 +25,17 @@ use crate::{
     wire::{LaneFrame, MessageType, TypeSchema},
 };
 
-/// A marker that differs from the type of every message.
+/// The number of shapes that a lane remembers for its last type. It is a power of two.
+const CACHED_SHAPES: usize = 8;
+/// The shift that leaves those upper bits of a shape that are its index in the cache.
+const SHAPE_INDEX_SHIFT: u32 = u64::BITS - CACHED_SHAPES.ilog2();
+
+// These types exist only for their `TypeId`, which differs from that of every message. The functions that return the
+// ids say what each one stands for.
 struct NoType;
-
 struct UnknownType;
-
 struct DeadLetterType;
-
-struct SelfDescribingMarker;
+struct DescribedType;
 
 /// The message types that have been announced to the receiver of a lane.
 #[derive(Debug)]
@@ -43,18 +50,19 @@ pub(super) struct SentTypes {
     /// The types of the unsettled messages, run-length encoded: the number of the first message of each run, and its
     /// type.
     runs: VecDeque<(u64, TypeId)>,
-    /// Shapes of values of the last type for which the receiver knows enough, by their upper bits.
-    shapes: [u64; 8],
-    /// How much of the schema of the last type the receiver must know.
-    needs: usize,
+    /// A cache of the shapes of the last type for which the receiver knows enough of the schema.
+    known_shapes: [u64; CACHED_SHAPES],
+    /// How many bytes of the schema of the last type the receiver must know after the next announcement.
+    needed_schema_len: usize,
 }
 
+/// A type that has a number in the lane.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 struct AnnouncedType {
-    of: TypeId,
+    type_id: TypeId,
     /// How many bytes of its schema were announced.
-    schema: usize,
+    schema_len: usize,
 }
 
 /// The shape of the message that was accepted last.
@@ -68,7 +76,7 @@ pub(super) struct LastShape {
 
 impl LastShape {
     #[inline]
-    pub(super) fn is_other(&self, shape: u64) -> bool {
+    pub(super) fn differs_from(&self, shape: u64) -> bool {
         self.shape != shape
     }
 }
@@ -80,13 +88,18 @@ impl SentTypes {
     }
 
     /// Stands for the type of all dead letters, which only their receiver knows.
-    fn letter_type() -> TypeId {
+    fn dead_letter_type() -> TypeId {
         TypeId::of::<DeadLetterType>()
     }
 
-    /// The value of `last_type` after a message whose type is not known, if the receiver reads by schemas.
+    /// Stands for the type of messages that cannot be described to a receiver that supports schemas.
     fn unknown_type() -> TypeId {
         TypeId::of::<UnknownType>()
+    }
+
+    /// Whether messages of this type are announced with the number 0, which turns off the receiver's type check.
+    fn is_unchecked(type_id: TypeId) -> bool {
+        type_id == Self::dead_letter_type() || type_id == Self::unknown_type()
     }
 
     /// Nothing is announced until the receiver is known to compare types.
@@ -96,13 +109,13 @@ impl SentTypes {
             with_schemas: false,
             announced: Vec::new(),
             runs: VecDeque::new(),
-            shapes: [0; 8],
-            needs: 0,
+            known_shapes: [0; CACHED_SHAPES],
+            needed_schema_len: 0,
         }
     }
 
-    /// Handles a message whose shape differs from that of the last one. `needs` is called if it is new, and returns how
-    /// much of the schema the receiver must know.
+    /// Handles a message whose shape differs from that of the last message. If the shape is not cached, `needs` is
+    /// called, and returns how many bytes of the schema the receiver must know.
     #[cold]
     pub(super) fn on_shape(
         &mut self,
@@ -110,30 +123,32 @@ impl SentTypes {
         shape: u64,
         needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeError> {
-        let at = (shape >> 61) as usize;
-        if self.with_schemas && self.shapes[at] != shape {
-            self.needs = self.needs.max(needs(shape)?);
-            self.shapes[at] = shape;
+        let index = (shape >> SHAPE_INDEX_SHIFT) as usize;
+        if self.with_schemas && self.known_shapes[index] != shape {
+            let needed_len = needs(shape)?;
+            self.needed_schema_len = self.needed_schema_len.max(needed_len);
+            self.known_shapes[index] = shape;
             last.has_news = true;
         }
+
         last.shape = shape;
         Ok(())
     }
 
-    /// Returns the index of a type among the announced ones.
-    fn position(&self, of: TypeId) -> Option<usize> {
-        self.announced.iter().position(|announced| announced.of == of)
+    /// Returns the index of a type among the announced ones. Its number in the lane is one higher.
+    fn position(&self, type_id: TypeId) -> Option<usize> {
+        self.announced.iter().position(|announced| announced.type_id == type_id)
     }
 
-    /// Whether a type was announced, or can be.
-    fn has_number_for(&self, of: TypeId) -> bool {
-        self.announced.len() < MessageType::MAX_TYPES.into() || self.position(of).is_some()
+    /// Whether a type has a number in the lane, or a number is left for it.
+    fn has_number_for(&self, type_id: TypeId) -> bool {
+        self.announced.len() < MessageType::MAX_TYPES.into() || self.position(type_id).is_some()
     }
 
     /// Schedules the announcement of the whole schema of the last type.
     pub(super) fn require_all(&mut self, last: &mut LastShape) {
         if self.with_schemas {
-            self.needs = usize::MAX;
+            self.needed_schema_len = usize::MAX;
             last.has_news = true;
         }
     }
@@ -141,13 +156,14 @@ impl SentTypes {
 
 impl Outbound {
     /// Sets whether the receiver compares types: older ones do not.
-    pub(crate) fn announce_types(&mut self, tell: bool) {
-        self.types.are_announced = tell;
+    pub(crate) fn announce_types(&mut self, is_supported: bool) {
+        self.types.are_announced = is_supported;
     }
 
-    /// Sets whether the receiver reads other types than its own. If so, it also compares types.
-    pub(crate) fn announce_schemas(&mut self, tell: bool) {
-        self.types.with_schemas = tell;
+    /// Sets whether the receiver supports schemas, with which it reads other types than its own. Such a receiver also
+    /// compares types.
+    pub(crate) fn announce_schemas(&mut self, is_supported: bool) {
+        self.types.with_schemas = is_supported;
     }
 
     /// Whether the receiver reads messages that bring their schema.
@@ -155,39 +171,47 @@ impl Outbound {
         self.types.with_schemas
     }
 
-    /// Whether a message of the type `of` must bring its schema, as the lane has no number left for the type.
-    pub(crate) fn lacks_number_for(&self, of: TypeId) -> bool {
-        self.types.with_schemas && !self.types.has_number_for(of)
+    /// Whether a message of this type must begin with its schema, as the lane has no number left for the type.
+    pub(crate) fn lacks_number_for(&self, type_id: TypeId) -> bool {
+        self.types.with_schemas && !self.types.has_number_for(type_id)
     }
 
-    /// Whether a message of the type `of` can follow without an announcement by [`begin_type`](Self::begin_type).
+    /// Whether a message of this type can follow without an announcement by [`begin_type`](Self::begin_type).
     #[inline]
-    pub(crate) fn is_of_last_type(&self, of: TypeId) -> bool {
-        self.last_type == of
+    pub(crate) fn is_of_last_type(&self, type_id: TypeId) -> bool {
+        self.last_type == type_id
     }
 
-    /// Announces the type `of` of the next message, if the receiver compares types. `trace` is called if the receiver
-    /// does not know the type and gets traces, and returns the trace of that message. Once the message is accepted,
+    /// Announces the type of the next message, if the receiver compares types. `trace` is called if the receiver does
+    /// not know the type and gets traces, and returns the trace of that message. Once the message is accepted,
     /// [`on_type_begun`](Self::on_type_begun) must be called.
     #[cold]
-    pub(crate) fn begin_type(&mut self, of: TypeId, trace: impl FnOnce() -> Vec<u8>) {
+    pub(crate) fn begin_type(&mut self, type_id: TypeId, trace: impl FnOnce() -> Vec<u8>) {
         if !self.types.are_announced {
             return;
         }
-        (self.last_shape, self.types.shapes, self.types.needs) = Default::default();
-        let known = self.types.position(of);
-        let at = known.unwrap_or(self.types.announced.len()) as u8;
-        let frame = if of == Outbound::described_type() {
+
+        // Shapes say nothing about another type.
+        self.last_shape = LastShape::default();
+        self.types.known_shapes = [0; CACHED_SHAPES];
+        self.types.needed_schema_len = 0;
+
+        // A new type is announced with the next free number, which becomes its own once the message is accepted.
+        let position = self.types.position(type_id);
+        let number = position.unwrap_or(self.types.announced.len()) as u8 + 1;
+        let frame = if type_id == Self::described_type() {
+            // The number 0 says that each message begins with its schema.
             LaneFrame::TypeSchema(TypeSchema { number: 0, news: Bytes::new() })
-        } else if at == MessageType::MAX_TYPES {
-            LaneFrame::MessageType(MessageType { number: 0, trace: Bytes::new() })
+        } else if number > MessageType::MAX_TYPES {
+            unchecked_type_frame()
         } else if self.types.with_schemas {
             // The schema entries that the receiver needs are added once the message is encoded.
-            LaneFrame::TypeSchema(TypeSchema { number: at + 1, news: Bytes::new() })
+            LaneFrame::TypeSchema(TypeSchema { number, news: Bytes::new() })
         } else {
-            let trace = if known.is_some() { Vec::new() } else { trace() };
-            LaneFrame::MessageType(MessageType { number: at + 1, trace: trace.into() })
+            let trace = if position.is_some() { Vec::new() } else { trace() };
+            LaneFrame::MessageType(MessageType { number, trace: trace.into() })
         };
+
         // If the message is not accepted, the next one must announce its type again, with a trace of its own.
         self.last_type = SentTypes::no_type();
         self.announce_type(&frame);
@@ -202,16 +226,18 @@ impl Outbound {
 
     /// Records that the message was accepted whose type was [announced](Self::begin_type).
     #[cold]
-    pub(crate) fn on_type_begun(&mut self, of: TypeId) {
-        self.last_type = of;
-        if self.types.are_announced
-            && of != Outbound::described_type()
-            && self.types.has_number_for(of)
-            && self.types.position(of).is_none()
-        {
-            self.types.announced.push(AnnouncedType { of, schema: 0 });
+    pub(crate) fn on_type_begun(&mut self, type_id: TypeId) {
+        self.last_type = type_id;
+
+        let gets_number = self.types.are_announced
+            && type_id != Self::described_type()
+            && self.types.has_number_for(type_id)
+            && self.types.position(type_id).is_none();
+        if gets_number {
+            self.types.announced.push(AnnouncedType { type_id, schema_len: 0 });
         }
-        self.note_type(of);
+
+        self.begin_run(type_id);
     }
 
     /// Whether the receiver may need a schema extension before the last accepted message.
@@ -224,68 +250,84 @@ impl Outbound {
     #[cold]
     pub(crate) fn announce_news(&mut self) {
         self.last_shape.has_news = false;
-        let needs = std::mem::take(&mut self.types.needs);
+        let needed_len = std::mem::take(&mut self.types.needed_schema_len);
+
         // Without a number, the type is not announced at all.
-        let Some(at) = self.types.position(self.last_type) else {
+        let Some(position) = self.types.position(self.last_type) else {
             return;
         };
-        let known = &mut self.types.announced[at].schema;
-        if needs <= *known {
+        let announced = &mut self.types.announced[position];
+        if needed_len <= announced.schema_len {
             return;
         }
-        let news = SentSchema::of(self.last_type).log_from(*known);
-        *known += news.len();
-        let begin = LaneFrame::TypeSchema(TypeSchema { number: at as u8 + 1, news: Bytes::new() });
-        if let Some(begin) = begin.encode_plain().filter(|_| !news.is_empty()) {
-            self.unsent.extend_announcement(&begin, &news);
+
+        // The receiver gets all that this process has learned of the type, which may be more than the message needs.
+        let news = SentSchema::of(self.last_type).log_from(announced.schema_len);
+        if news.is_empty() {
+            return;
+        }
+        announced.schema_len += news.len();
+
+        let number = position as u8 + 1;
+        let empty = LaneFrame::TypeSchema(TypeSchema { number, news: Bytes::new() });
+        if let Some(empty) = empty.encode_plain() {
+            self.unsent.extend_announcement(&empty, &news);
         }
     }
 
     /// Records the type of the message that was accepted last, and of those that follow.
-    fn note_type(&mut self, of: TypeId) {
+    fn begin_run(&mut self, type_id: TypeId) {
+        // The oldest run is no longer needed once all messages before the second run are settled.
         let settled = self.settled();
         let runs = &mut self.types.runs;
-        while runs.get(1).is_some_and(|(next, _)| *next <= settled) {
+        while runs.get(1).is_some_and(|(first, _)| *first <= settled) {
             runs.pop_front();
         }
-        runs.push_back((self.accepted.messages.saturating_sub(1), of));
+
+        runs.push_back((self.accepted.messages.saturating_sub(1), type_id));
     }
 
     /// Returns what this lane knows about the type of the message `number`, which is in `frame`.
     pub(super) fn encoding_of(&self, number: u64, frame: &SentFrame) -> Encoding {
+        // The message belongs to the last run that begins with it or before it.
         let runs = &self.types.runs;
-        let at = runs.partition_point(|(first, _)| *first <= number).checked_sub(1);
-        match at.map_or_else(SentTypes::no_type, |at| runs[at].1) {
-            of if of == SentTypes::no_type() || of == SentTypes::unknown_type() => {
-                Encoding::Unknown
-            }
-            of if of == Self::described_type() => Encoding::SelfDescribing,
-            of if of == SentTypes::letter_type() => Encoding::Letter(None),
-            of => Encoding::Typed { of, trace: announced_trace(number, frame) },
+        let runs_begun = runs.partition_point(|(first, _)| *first <= number);
+        let Some(index) = runs_begun.checked_sub(1) else {
+            return Encoding::Unknown;
+        };
+        let (_, type_id) = runs[index];
+
+        if type_id == SentTypes::no_type() || type_id == SentTypes::unknown_type() {
+            Encoding::Unknown
+        } else if type_id == Self::described_type() {
+            Encoding::SelfDescribing
+        } else if type_id == SentTypes::dead_letter_type() {
+            Encoding::Letter(None)
+        } else {
+            Encoding::Typed { of: type_id, trace: announced_trace(number, frame) }
         }
     }
 
     /// Stands for the type of all messages that begin with their schema.
     pub(crate) fn described_type() -> TypeId {
-        TypeId::of::<SelfDescribingMarker>()
+        TypeId::of::<DescribedType>()
     }
 
     // ---- the types of rerouted messages ----
 
     /// The type as which this lane sends a message. `None` if it is not known.
-    pub(super) fn type_here(&self, content: &Content) -> Option<TypeId> {
+    pub(super) fn type_to_send_as(&self, content: &Content) -> Option<TypeId> {
         if !self.types.with_schemas {
             return type_without_schemas(content);
         }
+
         if self.must_bring_schema(content) {
-            return Some(Self::described_type());
-        }
-        // A receiver must not read it by the schema of another type.
-        let unknown = Some(SentTypes::unknown_type());
-        if self.can_describe(content) {
+            Some(Self::described_type())
+        } else if self.can_describe(content) {
             content.rust_type()
         } else {
-            unknown
+            // Without an announcement, the receiver would read the message by the schema of the type before it.
+            Some(SentTypes::unknown_type())
         }
     }
 
@@ -305,65 +347,76 @@ impl Outbound {
         if self.must_bring_schema(content) {
             return self.types.with_schemas;
         }
-        let Some(of) = content.rust_type() else {
+        let Some(type_id) = content.rust_type() else {
             return false;
         };
-        let is_known = self.types.position(of).is_some();
-        let may_tell = self.types.has_number_for(of) && content.describes_itself();
-        self.types.are_announced && (is_known || may_tell)
+
+        let is_announced = self.types.position(type_id).is_some();
+        let can_announce = self.types.has_number_for(type_id) && content.describes_itself();
+        self.types.are_announced && (is_announced || can_announce)
     }
 
-    /// Announces the type `of` of a message that had another lane before, if it is known and differs from the last one.
-    /// Otherwise removes the announcement of a message that was not accepted. Before a dead letter without a schema,
-    /// turns off the receiver's type check. Once the message is accepted,
-    /// [`on_rerouted_type_begun`](Self::on_rerouted_type_begun) must be called.
-    pub(super) fn begin_rerouted_type(&mut self, content: &Content, of: Option<TypeId>) {
-        if self.last_type == SentTypes::no_type() && self.unsent.has_filled_frame() {
-            // The announcement belongs to a message that was not accepted.
+    /// As [`begin_type`](Self::begin_type), for a message from the router's backlog, whose type may not be known. Once
+    /// the message is accepted, [`on_rerouted_type_begun`](Self::on_rerouted_type_begun) must be called.
+    pub(super) fn begin_rerouted_type(&mut self, content: &Content, sent_as: Option<TypeId>) {
+        // An announcement without a message behind it is left over from a message that was not accepted. It must not
+        // apply to this message, which may get no announcement of its own.
+        let is_open_frame_empty = self.unsent.has_filled_frame();
+        if self.last_type == SentTypes::no_type() && is_open_frame_empty {
             self.unsent.type_frame = None;
         }
-        let Some(of) = of.filter(|of| !self.is_of_last_type(*of)) else {
+
+        let Some(type_id) = sent_as else {
             return;
         };
-        if of == SentTypes::letter_type() || of == SentTypes::unknown_type() {
-            // Type 0 is never compared. Otherwise the receiver would drop the letter if the type that was announced
-            // last does not fit.
+        if self.is_of_last_type(type_id) {
+            return;
+        }
+
+        if SentTypes::is_unchecked(type_id) {
+            // The receiver would otherwise drop the message if the type that was announced last does not fit its own.
             if !self.types.announced.is_empty() {
-                let number = 0;
-                self.announce_type(&LaneFrame::MessageType(MessageType {
-                    number,
-                    trace: Bytes::new(),
-                }));
+                self.announce_type(&unchecked_type_frame());
             }
-        } else if of == Self::described_type() || self.can_describe(content) {
-            self.begin_type(of, || trace(content));
+        } else if type_id == Self::described_type() || self.can_describe(content) {
+            self.begin_type(type_id, || trace(content));
         }
     }
 
     /// Records that a message was accepted after [`begin_rerouted_type`](Self::begin_rerouted_type).
-    pub(super) fn on_rerouted_type_begun(&mut self, content: &Content, of: Option<TypeId>) {
-        match of {
-            Some(of) if self.is_of_last_type(of) => {}
-            Some(of) if of == SentTypes::letter_type() || of == SentTypes::unknown_type() => {
-                self.last_type = of;
-                self.note_type(of);
+    pub(super) fn on_rerouted_type_begun(&mut self, content: &Content, sent_as: Option<TypeId>) {
+        match sent_as {
+            Some(type_id) if self.is_of_last_type(type_id) => {}
+            Some(type_id) if SentTypes::is_unchecked(type_id) => {
+                self.last_type = type_id;
+                self.begin_run(type_id);
             }
-            Some(of) if of == Self::described_type() || self.can_describe(content) => {
-                self.on_type_begun(of);
+            Some(type_id) if type_id == Self::described_type() || self.can_describe(content) => {
+                self.on_type_begun(type_id);
             }
-            // It counts as one of the type before, and the next message must announce its own.
+            // Nothing was announced, so the receiver takes the message for one of the type before it. The next message
+            // must announce its own type.
             _ => {
                 self.last_type = SentTypes::no_type();
-                self.note_type(SentTypes::no_type());
+                self.begin_run(SentTypes::no_type());
             }
         }
     }
 }
 
+/// The announcement that turns off the receiver's type check for the messages that follow.
+fn unchecked_type_frame() -> LaneFrame {
+    LaneFrame::MessageType(MessageType { number: 0, trace: Bytes::new() })
+}
+
 /// Returns the trace that was announced for the message `number`, if it is the first in its frame.
 fn announced_trace(number: u64, frame: &SentFrame) -> Option<Bytes> {
-    let announced = frame.type_frame.clone().filter(|_| frame.first_seq == number)?;
-    match LaneFrame::decode(announced) {
+    if frame.first_seq != number {
+        return None;
+    }
+
+    let announcement = frame.type_frame.clone()?;
+    match LaneFrame::decode(announcement) {
         Ok(LaneFrame::MessageType(MessageType { trace, .. })) if !trace.is_empty() => Some(trace),
         _ => None,
     }
@@ -372,7 +425,9 @@ fn announced_trace(number: u64, frame: &SentFrame) -> Option<Bytes> {
 /// The type as which a message is sent to a receiver that does not support schemas. `None` if it is not known.
 fn type_without_schemas(content: &Content) -> Option<TypeId> {
     match content {
-        Content::Encoded { encoding: Encoding::Letter(_), .. } => Some(SentTypes::letter_type()),
+        Content::Encoded { encoding: Encoding::Letter(_), .. } => {
+            Some(SentTypes::dead_letter_type())
+        }
         _ if content.needs_schemas() => Some(Outbound::described_type()),
         _ => content.rust_type(),
     }
