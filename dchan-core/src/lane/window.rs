@@ -5,23 +5,27 @@
 //! lane is topped up to its share when it has used half of it, or at the next heartbeat. If there is not enough free
 //! credit, the window reclaims unused credit from lanes above their share, and from lanes that are idle while others
 //! are busy. Waiting lanes are served in FIFO order, so none starves.
+//!
+//! Each lane has an [`Account`]. The methods in this file record events in the accounts, and queue the lanes that are
+//! short of credit. Only [`Window::balance`] grants and reclaims credit: by the rules in [`share`] for a plain
+//! receiver, and by those in [`worker`] for a worker.
 
-mod places;
+mod account;
 mod share;
-mod slot;
+mod worker;
 
 use std::collections::VecDeque;
 
 use litemap::LiteMap;
 
-use self::slot::Slot;
+use self::account::Account;
 use super::{LaneFault, Volume};
 use crate::{
     Frame,
-    wire::{CHUNK, RECORD_HEADER, Want},
+    wire::{RECORD_HEADER, Want},
 };
 
-/// Identifies a lane in a [`Window`].
+/// Identifies a lane, and its account, in a [`Window`].
 pub(crate) type SlotId = u64;
 
 /// The flow control window of one receiver.
@@ -37,29 +41,31 @@ pub(crate) struct Window {
     used: Volume,
     /// The bytes that have arrived and are not taken.
     stored: u64,
-    /// A sorted vector, because there are usually few lanes. A B-tree would allocate eleven entries in each of ten
-    /// thousand receivers.
-    slots: LiteMap<SlotId, Slot>,
+    /// The map is a sorted vector, because there are usually few lanes. A B-tree would allocate eleven entries in each
+    /// of ten thousand receivers.
+    accounts: LiteMap<SlotId, Account>,
     /// How many lanes want credit.
     wanting: u64,
     /// The capacity is divided into at least this many shares.
     min_shares: u64,
     /// Lanes that wait for credit, in the order in which they are served.
     credit_waiters: VecDeque<SlotId>,
-    /// The lane that was granted credit for a message larger than the free capacity, until that message has arrived.
+    /// The lane that was granted credit for an *oversize* message, which is larger than the free capacity, until that
+    /// message has arrived.
     oversize: Option<SlotId>,
     /// Counts how many waiting lanes were served. Used as a clock to find idle lanes.
     tick: u64,
-    /// All lanes above their share were asked for credit. They are not asked again before something has changed.
+    /// All lanes above their share were asked to return credit. They would give the same answer, so they are not asked
+    /// again before the shares change or some credit becomes free.
     asked_all: bool,
     /// A lane that was asked for credit has kept some that it can spare. The request may have overtaken that credit, so
     /// it is repeated at the next heartbeat.
     has_kept_spare: bool,
-    next_slot: SlotId,
+    next_id: SlotId,
     /// The size of the largest message that a sending node may request credit for.
     largest: u64,
-    /// The receiver is a worker. It grants message credit only to lanes in which a message is waiting: see [`places`].
-    lends_places: bool,
+    /// The receiver is a worker. It grants message credit only to lanes in which a message is waiting: see [`worker`].
+    is_worker: bool,
 }
 
 /// The upper bound on capacities and requests, in bytes. It prevents sums from overflowing.
@@ -90,7 +96,7 @@ impl Window {
             ),
             used: Volume::default(),
             stored: 0,
-            slots: LiteMap::new(),
+            accounts: LiteMap::new(),
             wanting: 0,
             min_shares: 1,
             credit_waiters: VecDeque::new(),
@@ -98,9 +104,9 @@ impl Window {
             tick: 0,
             asked_all: false,
             has_kept_spare: false,
-            next_slot: 0,
+            next_id: 0,
             largest: MAX_CAPACITY_BYTES,
-            lends_places: false,
+            is_worker: false,
         }
     }
 
@@ -117,9 +123,9 @@ impl Window {
 
     /// Adds a lane, which gets no credit before [`attach`](Self::attach).
     pub(crate) fn add(&mut self) -> SlotId {
-        let id = self.next_slot;
-        self.next_slot += 1;
-        self.slots.insert(id, Slot::default());
+        let id = self.next_id;
+        self.next_id += 1;
+        self.accounts.insert(id, Account::default());
         id
     }
 
@@ -127,27 +133,18 @@ impl Window {
     /// lanes, and it waits for new credit if it is `wanting`.
     pub(crate) fn attach(&mut self, id: SlotId, wanting: bool) {
         self.detach(id);
-        self.change(id, |slot| slot.live = true);
+        self.change(id, |account| account.is_attached = true);
         self.set_wanting(id, wanting);
         self.enqueue_if_short(id);
     }
 
     /// Frees the unused credit of a lane that is over, or whose connection is gone. Messages that have arrived still
-    /// count, but the parts of an incomplete large message do not, as they were discarded.
+    /// count, but the chunks of an incomplete large message do not, as they were discarded.
     pub(crate) fn detach(&mut self, id: SlotId) {
         self.set_wanting(id, false);
         self.forget_oversize(id);
-        let mut discarded = 0;
-        self.change(id, |slot| {
-            discarded = std::mem::take(&mut slot.partial);
-            slot.received.bytes -= discarded;
-            // A lane that has exceeded its limit in bytes stays above it.
-            slot.granted = slot.received.min(slot.limit());
-            slot.returned = Volume::default();
-            slot.need_bytes = 0;
-            slot.reclaiming = false;
-            slot.live = false;
-        });
+
+        let discarded = self.change(id, Account::detach).unwrap_or(0);
         self.stored -= discarded;
         self.enqueue_all_short();
     }
@@ -155,13 +152,12 @@ impl Window {
     /// Removes a lane, and frees all capacity that it uses.
     pub(crate) fn remove(&mut self, id: SlotId) {
         self.detach(id);
-        let mut rest = 0;
-        self.change(id, |slot| {
-            rest = slot.received.bytes - slot.taken.bytes;
-            slot.taken = slot.received;
-        });
-        self.stored -= rest;
-        self.slots.remove(&id);
+
+        // The messages that nobody will take count as taken, which frees their credit.
+        let untaken = self.change(id, Account::take_all).unwrap_or(0);
+        self.stored -= untaken;
+
+        self.accounts.remove(&id);
         self.drop_stale_waiters();
     }
 
@@ -169,37 +165,20 @@ impl Window {
     /// nothing, if the lane had no credit for them. In bytes, a lane may exceed its credit by up to a chunk.
     pub(crate) fn on_received(&mut self, id: SlotId, volume: Volume) -> Result<(), LaneFault> {
         let tick = self.tick;
-        let mut fault = None;
-        self.change(id, |slot| {
-            let (limit, received) = (slot.limit(), slot.received + volume);
-            let most = limit.bytes + CHUNK as u64;
-            if received.messages > limit.messages {
-                let (expected, found) = (limit.messages, received.messages);
-                fault = Some(LaneFault::Credit { what: "messages", expected, found });
-            } else if received.bytes > most {
-                fault = Some(LaneFault::Credit {
-                    what: "bytes",
-                    expected: most,
-                    found: received.bytes,
-                });
-            } else {
-                slot.received = received;
-                slot.partial = if volume.messages == 0 {
-                    slot.partial + volume.bytes
-                } else {
-                    0
-                };
-                slot.active = tick;
-            }
-        });
-        if let Some(fault) = fault {
+        let counted = self.change(id, |account| account.on_received(volume, tick));
+        if let Some(Err(fault)) = counted {
             return Err(fault);
         }
         self.stored += volume.bytes;
-        if self.slots.get(&id).is_some_and(|slot| slot.received.bytes >= slot.need_bytes) {
+
+        // Once an oversize message has arrived, its bytes count like any others.
+        if let Some(account) = self.accounts.get(&id)
+            && account.received.bytes >= account.need_bytes
+        {
             self.forget_oversize(id);
         }
-        self.on_places_changed(id);
+
+        self.on_jobs_arrived(id);
         Ok(())
     }
 
@@ -207,22 +186,24 @@ impl Window {
     /// the limit in bytes, with a message that had another receiver before.
     #[inline]
     pub(crate) fn on_received_local(&mut self, id: SlotId, volume: Volume) {
-        let Some(slot) = self.slots.get_mut(&id) else {
+        let Some(account) = self.accounts.get_mut(&id) else {
             return;
         };
+
         // Within its limit, the lane only uses credit that was counted as used when it was granted.
-        self.used += (slot.received + volume).saturating_sub(slot.reach());
-        slot.received += volume;
-        slot.active = self.tick;
+        self.used += (account.received + volume).saturating_sub(account.reach());
+        account.received += volume;
+        account.last_active = self.tick;
         self.stored += volume.bytes;
-        self.on_places_changed(id);
+        self.on_jobs_arrived(id);
     }
 
     /// Frees the capacity of taken messages, and queues the lanes that are short of credit.
     pub(crate) fn on_taken(&mut self, id: SlotId, volume: Volume) {
-        self.change(id, |slot| slot.taken += volume);
+        self.change(id, |account| account.taken += volume);
         self.stored = self.stored.saturating_sub(volume.bytes);
-        if self.slots.get(&id).is_some_and(|slot| slot.wanting) {
+
+        if self.accounts.get(&id).is_some_and(|account| account.wanting) {
             self.enqueue_if_short(id);
         } else {
             // The lane does not want this credit again, so other lanes may get it.
@@ -233,48 +214,31 @@ impl Window {
     /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early report of taken messages.
     /// Returns an error if no correct node can have sent it.
     pub(crate) fn on_want(&mut self, id: SlotId, want: &Want) -> Result<(), LaneFault> {
-        let largest = self.largest;
-        let (mut fault, mut given) = (None, Volume::default());
-        let was_asked = self.slots.get(&id).is_some_and(|slot| slot.reclaiming);
-        self.change(id, |slot| {
-            let returned = Volume::new(want.returned_messages, want.returned_bytes);
-            let most = slot.granted.saturating_sub(slot.received);
-            if returned.messages > most.messages.max(slot.returned.messages) {
-                fault = Some(LaneFault::Credit {
-                    what: "messages given back",
-                    expected: most.messages,
-                    found: returned.messages,
-                });
-                return;
-            }
-            let most = slot.granted.bytes;
-            if returned.bytes > most {
-                let (what, found) = ("bytes given back", returned.bytes);
-                fault = Some(LaneFault::Credit { what, expected: most, found });
-                return;
-            }
-            // All data that was sent before this `Want` has arrived, so the large message begins at `whole`.
-            let most = slot.whole() + largest;
-            if want.need_bytes > most {
-                let (what, found) = ("bytes needed", want.need_bytes);
-                fault = Some(LaneFault::Credit { what, expected: most, found });
-                return;
-            }
-            given = returned.saturating_sub(slot.returned);
-            slot.returned = slot.returned.max(returned);
-            slot.reclaiming = false;
-            slot.need_bytes = want.need_bytes;
-            slot.flush_below = slot.flush_below.max(want.flush_below);
-        });
-        if let Some(fault) = fault {
-            return Err(fault);
-        }
+        let Some(account) = self.accounts.get(&id) else {
+            return Ok(());
+        };
+        account.check_want(want, self.largest)?;
+
+        // A `Want` has the total that the lane has returned in this connection.
+        let returned = Volume::new(want.returned_messages, want.returned_bytes);
+        let newly_returned = returned.saturating_sub(account.returned);
+        let was_asked = account.reclaiming;
         // A lane that keeps the slots it was asked to return is about to use them, and must not be asked again at once.
-        let keeps = self.lends_places && was_asked && given.messages == 0;
-        self.change(id, |slot| slot.keeps = keeps && slot.unused().messages > 0);
+        let returns_no_slot = self.is_worker && was_asked && newly_returned.messages == 0;
+
+        self.change(id, |account| {
+            account.returned = account.returned.max(returned);
+            account.reclaiming = false;
+            account.keeps_slots = returns_no_slot && account.unused().messages > 0;
+            account.need_bytes = want.need_bytes;
+            account.flush_below = account.flush_below.max(want.flush_below);
+        });
         self.set_wanting(id, want.wanting);
-        self.has_kept_spare |= was_asked && !self.lends_places && self.has_spare(id);
-        self.enqueue_for_returned(given);
+        if was_asked && !self.is_worker && self.has_spare(id) {
+            self.has_kept_spare = true;
+        }
+
+        self.enqueue_for_returned(newly_returned);
         self.enqueue_if_short(id);
         Ok(())
     }
@@ -282,28 +246,37 @@ impl Window {
     /// Takes back the credit that a sender in this process has not used, except the `reserved` messages that permits
     /// hold. If the sender waits for credit (`wanting`), it keeps its share. Returns whether any credit was returned.
     pub(crate) fn return_credit(&mut self, id: SlotId, reserved: u64, wanting: bool) -> bool {
-        let (share, lends_places, mut given) = (self.share(), self.lends_places, Volume::default());
-        self.change(id, |slot| {
-            let free = slot.unused().saturating_sub(Volume::for_permits(reserved));
-            given = if wanting { free.min(slot.to_spare(share)) } else { free };
-            if lends_places && wanting {
-                // A waiting job is about to use one slot and its bytes. If two lanes gave these up, the worker would
-                // move them from one to the other without end.
-                let spare = given.messages.min(slot.unused().messages.saturating_sub(1));
-                given = if spare > 0 {
-                    Volume::new(spare, given.bytes)
-                } else {
-                    Volume::default()
-                };
+        let share = self.share();
+        let is_worker = self.is_worker;
+        let returned = self.change(id, |account| {
+            let mut returned = account.unused().saturating_sub(Volume::for_permits(reserved));
+            if wanting {
+                returned = returned.min(account.to_spare(share));
             }
-            slot.returned += given;
-            slot.reclaiming = false;
+
+            // A waiting job is about to use one slot and its bytes. If two lanes gave these up, the worker would move
+            // them from one to the other without end.
+            if wanting && is_worker {
+                let other_slots = account.unused().messages.saturating_sub(1);
+                returned.messages = returned.messages.min(other_slots);
+                if returned.messages == 0 {
+                    returned.bytes = 0;
+                }
+            }
+
+            account.returned += returned;
+            account.reclaiming = false;
+            returned
         });
+        let Some(returned) = returned else {
+            return false;
+        };
+
         // If nothing was returned, `asked_all` stays set: otherwise the lane would be asked again at once.
         self.set_wanting(id, wanting);
-        self.enqueue_for_returned(given);
+        self.enqueue_for_returned(returned);
         self.enqueue_if_short(id);
-        given != Volume::default()
+        returned != Volume::default()
     }
 
     /// Called when a sender in this process has dropped a permit: queues the lanes that are short of messages, so that
@@ -313,12 +286,13 @@ impl Window {
         self.enqueue_for_returned(Volume::for_permits(1));
     }
 
-    /// Records that a sender in this process waits for credit. Its lane is queued for the rest of its share if it uses
-    /// at most half of that, or if none of its messages are stored: permits hold its credit then, and no taken message
-    /// would bring more.
+    /// Records that a sender in this process waits for credit, and queues its lane if that is short of credit.
     pub(crate) fn request_credit(&mut self, id: SlotId) {
         self.set_wanting(id, true);
-        if self.slots.get(&id).is_some_and(Slot::is_drained) {
+
+        // If none of the lane's messages are stored, permits hold all its credit, and no taken message would bring
+        // more. So the lane is queued for the rest of its share, even if it uses more than half of that.
+        if self.accounts.get(&id).is_some_and(Account::is_drained) {
             self.enqueue(id);
         }
         self.enqueue_if_short(id);
@@ -326,7 +300,7 @@ impl Window {
 
     /// Whether a lane wants no credit.
     pub(crate) fn wants_no_credit(&self, id: SlotId) -> bool {
-        self.slots.get(&id).is_some_and(|slot| !slot.wanting)
+        self.accounts.get(&id).is_some_and(|account| !account.wanting)
     }
 
     /// Queues all lanes that want credit and are short of it. At a plain receiver, a lane is short if it is even one
@@ -339,32 +313,38 @@ impl Window {
     /// How many messages a sender in this process may still send, including those that permits have reserved. 0 if its
     /// credit in bytes is used up.
     pub(crate) fn unused(&self, id: SlotId) -> u64 {
-        let unused = self.slots.get(&id).filter(|slot| slot.live).map(Slot::unused);
-        unused.filter(|unused| unused.bytes > 0).map_or(0, |unused| unused.messages)
+        let Some(account) = self.accounts.get(&id) else {
+            return 0;
+        };
+
+        let unused = account.unused();
+        if account.is_attached && unused.bytes > 0 {
+            unused.messages
+        } else {
+            0
+        }
     }
 
     /// Whether a local sender has sent a message ahead of its lane's credit, and no grant has covered it yet. A worker
     /// has at most one such lane.
     pub(crate) fn is_overdrawn(&self, id: SlotId) -> bool {
-        let is_beyond = |slot: &Slot| slot.reach() != slot.limit();
-        if self.lends_places {
-            self.excess() > 0
-        } else {
-            self.slots.get(&id).is_some_and(is_beyond)
+        if self.is_worker {
+            return self.excess() > 0;
         }
+        self.accounts.get(&id).is_some_and(|account| account.reach() != account.limit())
     }
 
     /// Whether the lane of a local sender has credit for everything that it sent up to the total `received`.
     pub(crate) fn covers(&self, id: SlotId, received: Volume) -> bool {
-        self.slots.get(&id).is_some_and(|slot| {
-            let limit = slot.limit();
+        self.accounts.get(&id).is_some_and(|account| {
+            let limit = account.limit();
             received.messages <= limit.messages && received.bytes <= limit.bytes
         })
     }
 
     /// How much has arrived through a lane since its beginning.
     pub(crate) fn received(&self, id: SlotId) -> Volume {
-        self.slots.get(&id).map_or_else(Volume::default, |slot| slot.received)
+        self.accounts.get(&id).map_or_else(Volume::default, |account| account.received)
     }
 
     /// Returns the number of jobs that a worker holds in excess of its slots. These jobs must wait.
@@ -374,19 +354,23 @@ impl Window {
 
     /// Records whether a lane wants credit, which changes the shares of all lanes.
     fn set_wanting(&mut self, id: SlotId, wanting: bool) {
-        let tick = self.tick;
-        let Some(slot) = self.slots.get_mut(&id) else {
+        let Some(account) = self.accounts.get_mut(&id) else {
             return;
         };
-        if slot.wanting != wanting {
-            slot.wanting = wanting;
-            slot.active = tick;
-            self.asked_all = false;
-            self.wanting = if wanting { self.wanting + 1 } else { self.wanting - 1 };
-            if !wanting {
-                // The shares of the others have grown.
-                self.enqueue_all_short();
-            }
+        if account.wanting == wanting {
+            return;
+        }
+
+        account.wanting = wanting;
+        account.last_active = self.tick;
+        self.asked_all = false;
+
+        if wanting {
+            self.wanting += 1;
+        } else {
+            self.wanting -= 1;
+            // The shares of the other lanes have grown.
+            self.enqueue_all_short();
         }
     }
 
@@ -398,26 +382,28 @@ impl Window {
         }
     }
 
-    /// Changes a slot, and updates the sum of what all lanes use. If that falls, lanes may be asked for credit again.
-    fn change(&mut self, id: SlotId, change: impl FnOnce(&mut Slot)) {
-        let Some(slot) = self.slots.get_mut(&id) else {
-            return;
-        };
-        let before = slot.used();
-        change(slot);
-        let after = slot.used();
+    /// Changes the account of a lane, and keeps the sum of what all lanes use up to date. Returns the result of
+    /// `change`, or `None` if the lane does not exist.
+    fn change<T>(&mut self, id: SlotId, change: impl FnOnce(&mut Account) -> T) -> Option<T> {
+        let account = self.accounts.get_mut(&id)?;
+        let before = account.used();
+        let result = change(account);
+        let after = account.used();
+
         self.used = (self.used + after).saturating_sub(before);
+        // Some credit has become free, so it is worth asking the lanes again.
         if after.messages < before.messages || after.bytes < before.bytes {
             self.asked_all = false;
         }
+        Some(result)
     }
 
     /// Removes lanes that no longer exist from the queue for credit. Lanes above their share may be asked for credit
     /// again from now on.
     fn drop_stale_waiters(&mut self) {
         self.asked_all = false;
-        let slots = &self.slots;
-        self.credit_waiters.retain(|id| slots.contains_key(id));
+        let accounts = &self.accounts;
+        self.credit_waiters.retain(|id| accounts.contains_key(id));
     }
 
     /// Returns the credit in use by all lanes together.
@@ -428,32 +414,33 @@ impl Window {
 
     // ---- delayed acknowledgements ----
 
-    /// The credit that a lane was granted, counted from its beginning and with what it has returned in this connection.
-    /// The caller sends it together with a report of the messages that were taken, which count as reported from now on.
+    /// Returns the credit that a lane was granted since its beginning, including what it has returned in this
+    /// connection. The caller must send it together with an acknowledgement of the taken messages, because these count
+    /// as acknowledged from now on.
     pub(crate) fn announce_limit(&mut self, id: SlotId) -> Volume {
-        let Some(slot) = self.slots.get_mut(&id) else {
+        let Some(account) = self.accounts.get_mut(&id) else {
             return Volume::default();
         };
-        slot.acked = slot.taken;
-        slot.granted
+        account.acked = account.taken;
+        account.granted
     }
 
     /// Whether some taken messages have not been acknowledged to the sending node.
     pub(crate) fn has_unsent_ack(&self, id: SlotId) -> bool {
-        self.slots.get(&id).is_some_and(Slot::has_unsent_ack)
+        self.accounts.get(&id).is_some_and(Account::has_unsent_ack)
     }
 
     /// Whether at least [`ACK_BATCH`](crate::lane::ACK_BATCH) messages or bytes were taken and not reported, so that
     /// the report does not wait for a heartbeat.
     pub(crate) fn has_full_ack_batch(&self, id: SlotId) -> bool {
-        self.slots.get(&id).is_some_and(Slot::has_full_ack_batch)
+        self.accounts.get(&id).is_some_and(Account::has_full_ack_batch)
     }
 
     /// Whether the sending node waits for a report of messages that were taken.
     pub(crate) fn is_ack_awaited(&self, id: SlotId) -> bool {
-        self.slots
-            .get(&id)
-            .is_some_and(|slot| slot.has_unsent_ack() && slot.acked.messages < slot.flush_below)
+        self.accounts.get(&id).is_some_and(|account| {
+            account.has_unsent_ack() && account.acked.messages < account.flush_below
+        })
     }
 
     /// Returns the maximum number of messages that a correct sending node can send before it confirms an earlier
@@ -472,10 +459,12 @@ impl std::hash::Hash for Window {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         (self.used, self.stored, self.wanting, self.oversize, self.asked_all).hash(state);
         (self.has_kept_spare, &self.credit_waiters).hash(state);
-        for (id, slot) in self.slots.iter() {
-            (id, slot.live, slot.granted, slot.returned, slot.received, slot.taken).hash(state);
-            (slot.partial, slot.wanting, slot.is_waiting, slot.reclaiming, slot.keeps).hash(state);
-            (slot.need_bytes, slot.acked, slot.flush_below).hash(state);
+        for (id, account) in self.accounts.iter() {
+            (id, account.is_attached, account.granted, account.returned).hash(state);
+            (account.received, account.taken, account.partial_bytes).hash(state);
+            (account.wanting, account.is_queued, account.reclaiming).hash(state);
+            (account.keeps_slots, account.need_bytes, account.acked).hash(state);
+            account.flush_below.hash(state);
         }
     }
 }

@@ -62,9 +62,9 @@ fn a_message_that_just_fits_waits_for_nothing() {
     let id = lanes(&mut window, 1)[0];
     window.balance();
     window.on_want(id, &want(NONE, true, 400)).unwrap();
-    assert!(!window.slots[&id].is_short_of_bytes());
+    assert!(!window.accounts[&id].is_short_of_bytes());
     window.on_want(id, &want(NONE, true, 401)).unwrap();
-    assert!(window.slots[&id].is_short_of_bytes());
+    assert!(window.accounts[&id].is_short_of_bytes());
 }
 
 #[test]
@@ -75,11 +75,11 @@ fn a_message_beyond_the_capacity_holds_up_the_others_only_once_it_is_there() {
     window.balance();
     assert_eq!(window.announce_limit(large).bytes, 5_000);
     let goes_on = |window: &mut Window| {
-        let all = Volume::new(1, window.slots[&small].unused().bytes);
+        let all = Volume::new(1, window.accounts[&small].unused().bytes);
         window.on_received(small, all).unwrap();
         window.on_taken(small, all);
         window.balance();
-        window.slots[&small].unused().bytes > 0
+        window.accounts[&small].unused().bytes > 0
     };
     for _ in 0..4 {
         window.on_received(large, Volume::new(0, 1_000)).unwrap();
@@ -100,7 +100,7 @@ fn a_large_message_that_waits_for_another_one_holds_up_no_small_ones() {
     window.on_want(second, &want(NONE, true, 3_000)).unwrap();
     for _ in 0..9 {
         window.balance();
-        let all = window.slots[&small].unused();
+        let all = window.accounts[&small].unused();
         assert!(all.messages > 0 && all.bytes > 0);
         window.on_received(small, all).unwrap();
         window.on_taken(small, all);

@@ -1,4 +1,5 @@
 use super::*;
+use crate::wire::CHUNK;
 
 #[path = "window_large_tests.rs"]
 mod large;
@@ -171,7 +172,7 @@ fn lies_about_credit_are_faults() {
     assert!(window.on_want(id, &want(NONE, true, most)).is_ok());
     assert!(window.on_want(id, &want(Volume::new(3, 390), true, 0)).is_ok());
     assert!(window.on_want(id, &want(Volume::new(2, 0), true, 0)).is_ok(), "old news");
-    assert_eq!(window.slots[&id].returned, Volume::new(3, 390));
+    assert_eq!(window.accounts[&id].returned, Volume::new(3, 390));
 }
 
 #[test]
@@ -325,15 +326,15 @@ fn lanes_that_rest_give_back_so_that_others_can_have_more() {
         let grants = window.balance();
         for id in grants.reclaim {
             assert_ne!(id, ids[0], "it works");
-            let unused = window.slots[&id].unused();
+            let unused = window.accounts[&id].unused();
             window.on_want(id, &want(unused, false, 0)).unwrap();
             reclaimed.push(id);
         }
     }
     reclaimed.sort_unstable();
     assert_eq!(reclaimed, ids[1..]);
-    assert_eq!(window.used(), window.slots[&ids[0]].used());
-    assert!(window.slots[&ids[0]].used().messages > 4, "{:?}", window.slots[&ids[0]]);
+    assert_eq!(window.used(), window.accounts[&ids[0]].used());
+    assert!(window.accounts[&ids[0]].used().messages > 4, "{:?}", window.accounts[&ids[0]]);
 }
 
 #[test]
@@ -371,9 +372,9 @@ fn a_lane_that_was_asked_waits_for_its_own_answer() {
     assert_eq!(window.balance().reclaim, [first]);
     window.on_received(first, Volume::new(3, 300)).unwrap();
     window.on_taken(first, Volume::new(3, 300));
-    assert!(!window.slots[&first].is_waiting);
+    assert!(!window.accounts[&first].is_queued);
     window.on_want(first, &want(NONE, true, 0)).unwrap();
-    assert!(window.slots[&first].is_waiting);
+    assert!(window.accounts[&first].is_queued);
 }
 
 #[test]

@@ -115,7 +115,7 @@ impl World {
             self.window.request_credit(id);
         } else if self.free(at) == 0 {
             self.window
-                .on_want(id, &want(self.window.slots[&id].returned, true, 0))
+                .on_want(id, &want(self.window.accounts[&id].returned, true, 0))
                 .unwrap();
         }
     }
@@ -123,7 +123,7 @@ impl World {
     /// A sender in another process returns the credit that permits do not hold.
     fn answer(&mut self, at: usize) {
         let Sender { id, is_waiting, reserved, .. } = self.senders[at];
-        let slot = &self.window.slots[&id];
+        let slot = &self.window.accounts[&id];
         let given = slot.unused().saturating_sub(Volume::for_permits(reserved));
         let want = want(slot.returned + given, is_waiting, 0);
         self.window.on_want(id, &want).unwrap();
@@ -219,9 +219,9 @@ proptest! {
             world.apply(at.index(places.len()), step);
         }
         world.rest();
-        let (room, share) = (world.window.room(), world.window.share());
+        let (room, share) = (world.window.free_credit(), world.window.share());
         for (at, sender) in world.senders.iter().enumerate() {
-            let lacking = share.saturating_sub(world.window.slots[&sender.id].used()).messages;
+            let lacking = share.saturating_sub(world.window.accounts[&sender.id].used()).messages;
             // The first lane in the queue may wait for bytes that permits hold.
             let more = lacking.min(room.messages).min(room.bytes);
             let has_all = !sender.is_waiting || world.free(at) > 0 || more == 0;

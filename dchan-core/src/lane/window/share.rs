@@ -1,12 +1,29 @@
 //! Fair sharing of a receiver's credit: granting it to waiting lanes, and reclaiming it from others.
+//!
+//! A lane that is short of credit joins a queue. [`Window::balance`] *tops up* the lanes in that queue to their
+//! *share*, which is the capacity divided by the number of lanes that want credit. If too little is free, it *reclaims*
+//! credit: it asks other lanes to return what they have not used.
 
-use super::{Grants, Slot, SlotId, Window};
+use super::{Account, Grants, SlotId, Window};
 use crate::lane::Volume;
+
+/// The fewest ticks of the window without a message after which a lane counts as idle.
+const MIN_IDLE_TICKS: u64 = 8;
+
+/// The result of topping up a waiting lane.
+#[derive(PartialEq, Eq)]
+enum TopUp {
+    /// The lane can leave the queue.
+    Served,
+    /// The lane cannot send yet, and keeps its position in the queue.
+    MustWait,
+}
 
 impl Window {
     /// Whether a lane uses at most half of its share in messages, or at most half in bytes.
-    fn is_half_used(&self, slot: &Slot) -> bool {
-        let (share, used) = (self.share(), slot.used());
+    fn uses_at_most_half(&self, account: &Account) -> bool {
+        let share = self.share();
+        let used = account.used();
         used.messages * 2 <= share.messages || used.bytes * 2 <= share.bytes
     }
 
@@ -22,27 +39,33 @@ impl Window {
             .max(Volume::new(1, 1))
     }
 
-    /// Returns the free credit. The bytes of an oversized message that is still arriving are not counted, because it
-    /// may take long and must not block the other lanes.
-    pub(super) fn room(&self) -> Volume {
-        let lanes = self.slots.len() as u64;
+    /// Returns the credit that no lane uses.
+    pub(super) fn free_credit(&self) -> Volume {
+        // An oversize message that is still arriving is not counted, because it may take long and must not block the
+        // other lanes.
         let mut used = self.used;
-        if let Some(slot) = self.oversize.and_then(|id| self.slots.get(&id)) {
-            used.bytes = used.bytes.saturating_sub(slot.large());
+        if let Some(account) = self.oversize.and_then(|id| self.accounts.get(&id)) {
+            used.bytes = used.bytes.saturating_sub(account.large_message_bytes());
         }
-        self.capacity.max(Volume::new(lanes, lanes)).saturating_sub(used)
+
+        // Each lane can have one message, even if there are more lanes than the capacity allows (protocol rule 14).
+        let lanes = self.accounts.len() as u64;
+        let capacity = self.capacity.max(Volume::new(lanes, lanes));
+        capacity.saturating_sub(used)
     }
 
     /// Queues a lane that wants credit, if it uses at most half of its share or lacks credit for a large message. For a
     /// worker, the test is whether the lane has few unused slots.
     pub(super) fn enqueue_if_short(&mut self, id: SlotId) {
-        if self.lends_places {
-            return self.enqueue_if_short_of_places(id);
+        if self.is_worker {
+            self.enqueue_if_short_of_slots(id);
+            return;
         }
-        let Some(slot) = self.slots.get(&id) else {
+
+        let Some(account) = self.accounts.get(&id) else {
             return;
         };
-        if self.is_half_used(slot) || slot.is_short_of_bytes() {
+        if self.uses_at_most_half(account) || account.is_short_of_bytes() {
             self.enqueue(id);
         }
     }
@@ -53,17 +76,24 @@ impl Window {
         if returned == Volume::default() {
             return;
         }
-        if self.lends_places {
-            let ids: Vec<SlotId> = self.slots.keys().copied().collect();
-            return ids.into_iter().for_each(|id| self.enqueue_if_short_of_places(id));
+
+        if self.is_worker {
+            let ids: Vec<SlotId> = self.accounts.keys().copied().collect();
+            for id in ids {
+                self.enqueue_if_short_of_slots(id);
+            }
+            return;
         }
+
+        // The loop goes by index, because `enqueue` changes the accounts.
         let share = self.share();
-        for at in 0..self.slots.len() {
-            let Some((&id, slot)) = self.slots.get_indexed(at) else {
+        for index in 0..self.accounts.len() {
+            let Some((&id, account)) = self.accounts.get_indexed(index) else {
                 return;
             };
-            let lacking = share.saturating_sub(slot.used());
-            if lacking.min(returned) != Volume::default() {
+            let lacking = share.saturating_sub(account.used());
+            let can_use_returned = lacking.min(returned) != Volume::default();
+            if can_use_returned {
                 self.enqueue(id);
             }
         }
@@ -71,123 +101,145 @@ impl Window {
 
     /// Puts a lane into the queue for credit, unless it wants none, is there already, or was asked to return some.
     pub(super) fn enqueue(&mut self, id: SlotId) {
-        let may_wait =
-            |slot: &Slot| slot.wanting && slot.live && !slot.is_waiting && !slot.reclaiming;
-        if self.slots.get(&id).is_some_and(may_wait) {
+        if self.accounts.get(&id).is_some_and(Account::may_join_queue) {
             self.credit_waiters.push_back(id);
-            self.change(id, |slot| slot.is_waiting = true);
+            self.change(id, |account| account.is_queued = true);
         }
     }
 
     /// Grants free credit to waiting lanes, in order. Returns the lanes that got some, and those whose senders must be
     /// asked to return some.
     pub(crate) fn balance(&mut self) -> Grants {
-        if self.lends_places {
-            return self.lend_places();
+        if self.is_worker {
+            return self.lend_slots();
         }
+
         let mut grants = Grants::default();
-        while let Some(at) = self.serve(&mut grants) {
-            let id = self.credit_waiters.remove(at).unwrap_or_default();
-            self.change(id, |slot| slot.is_waiting = false);
+        while let Some(position) = self.serve(&mut grants) {
+            let id = self.credit_waiters.remove(position).unwrap_or_default();
+            self.change(id, |account| account.is_queued = false);
+
+            // Each lane that is served is a tick of the clock by which the other lanes become idle.
             self.tick += 1;
             self.reclaim_one_idle(&mut grants);
         }
         grants
     }
 
-    /// Grants credit to the first waiting lane, and returns its position in the queue, or `None` if there is too little
-    /// credit.
-    ///
-    /// There are two exceptions to the FIFO order. While a message larger than the free capacity is arriving, lanes
-    /// that need no such grant are served. And while no buffered message could free capacity, a lane is served whose
-    /// credit is [insufficient](Slot::has_insufficient_credit). It cannot return credit for a message that it has already
-    /// accepted, and the other lanes may be waiting for exactly that credit.
+    /// Grants credit to one waiting lane, usually the first, and returns the position of that lane in the queue.
+    /// Returns `None` if there is too little credit to serve any lane.
     fn serve(&mut self, grants: &mut Grants) -> Option<usize> {
         let first = *self.credit_waiters.front()?;
-        if self.top_up(first, grants) {
+        if self.top_up(first, grants) == TopUp::Served {
             return Some(0);
         }
+
+        // The first lane must wait. The others wait behind it if a message that is stored or arriving will free
+        // capacity, unless the first lane waits for the end of another lane's oversize message.
         let waits_for_oversize = self.oversize.is_some() && self.is_short_of_bytes(first);
-        if (self.stored > 0 || self.oversize.is_some()) && !waits_for_oversize {
+        let will_free_capacity = self.stored > 0 || self.oversize.is_some();
+        if will_free_capacity && !waits_for_oversize {
             return None;
         }
-        let may_go = |id: &SlotId| match waits_for_oversize {
-            true => !self.is_short_of_bytes(*id),
-            false => self.slots.get(id).is_some_and(Slot::has_insufficient_credit),
+
+        let others = self.credit_waiters.iter().copied().skip(1);
+        let out_of_turn: Vec<SlotId> = if waits_for_oversize {
+            // An oversize message may take long to arrive, and must not hold up the lanes that need no such grant.
+            others.filter(|id| !self.is_short_of_bytes(*id)).collect()
+        } else {
+            // No message will free capacity. A lane with insufficient credit cannot return what it has for a message
+            // that it has already accepted, and the first lane may be waiting for exactly that (protocol rule 15).
+            others
+                .filter(|id| self.accounts.get(id).is_some_and(Account::has_insufficient_credit))
+                .collect()
         };
-        let others: Vec<SlotId> =
-            self.credit_waiters.iter().copied().skip(1).filter(may_go).collect();
-        let served = others.into_iter().find(|id| self.top_up(*id, grants))?;
-        self.credit_waiters.iter().position(|id| *id == served)
+
+        for id in out_of_turn {
+            if self.top_up(id, grants) == TopUp::Served {
+                return self.credit_waiters.iter().position(|waiter| *waiter == id);
+            }
+        }
+        None
     }
 
     /// Whether a lane has unused credit that it should return if asked.
     pub(super) fn has_spare(&self, id: SlotId) -> bool {
-        self.slots
+        self.accounts
             .get(&id)
-            .is_some_and(|slot| slot.to_spare(self.share()) != Volume::default())
+            .is_some_and(|account| account.to_spare(self.share()) != Volume::default())
     }
 
     /// Whether a lane is waiting for credit for a large message.
     fn is_short_of_bytes(&self, id: SlotId) -> bool {
-        self.slots.get(&id).is_some_and(Slot::is_short_of_bytes)
+        self.accounts.get(&id).is_some_and(Account::is_short_of_bytes)
     }
 
-    /// Raises the limit of a lane towards its share, and as far as its large message needs. If the lane gets less than
-    /// half of what it lacks, lanes above their share must return unused credit. Returns whether the lane can leave the
-    /// queue.
-    fn top_up(&mut self, id: SlotId, grants: &mut Grants) -> bool {
-        let Some(slot) = self.slots.get(&id).filter(|slot| slot.live && slot.wanting) else {
-            return true;
+    /// Raises the limit of a lane towards its share, and as far as its large message needs. Reclaims credit from other
+    /// lanes if too little is free.
+    fn top_up(&mut self, id: SlotId, grants: &mut Grants) -> TopUp {
+        let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
+        else {
+            return TopUp::Served;
         };
-        let (room, lacking) = (self.room(), self.share().saturating_sub(slot.used()));
-        let needed = slot.need_bytes.saturating_sub(slot.reach().bytes);
-        let messages = lacking.messages.min(room.messages);
-        let has_message = slot.unused().messages + messages > 0;
-        let bytes = match lacking.bytes.max(needed) {
-            _ if needed <= room.bytes => lacking.bytes.max(needed).min(room.bytes),
-            // A message larger than the free capacity is granted alone, when the buffer is empty.
-            _ if self.stored == 0 && self.oversize.is_none() && has_message => needed,
-            _ => {
-                if !has_message {
-                    // Idle lanes may hold all credit in messages, and no taken message would free any.
-                    self.reclaim_for(id, grants);
-                }
-                return false;
+
+        let free = self.free_credit();
+        let lacking = self.share().saturating_sub(account.used());
+        let messages = lacking.messages.min(free.messages);
+        let missing_bytes = account.missing_bytes();
+
+        let bytes = if missing_bytes <= free.bytes {
+            lacking.bytes.max(missing_bytes).min(free.bytes)
+        } else {
+            // The lane's large message is oversize. It is granted alone, when the lane can send it and the buffer is
+            // empty.
+            if account.unused().messages + messages == 0 {
+                // Idle lanes may hold all credit in messages, and no taken message would free any.
+                self.reclaim_for(id, grants);
+                return TopUp::MustWait;
             }
-        };
-        if needed > room.bytes {
+            if self.stored > 0 || self.oversize.is_some() {
+                return TopUp::MustWait;
+            }
             self.oversize = Some(id);
-        }
-        let has = slot.unused() + Volume::new(messages, bytes);
-        let is_drained = slot.is_drained();
-        if messages > 0 || bytes > 0 {
-            self.change(id, |slot| {
-                slot.grant(Volume::new(messages, bytes));
-            });
+            missing_bytes
+        };
+
+        let grant = Volume::new(messages, bytes);
+        let unused = account.unused() + grant;
+        let has_stored_messages = !account.is_drained();
+        if grant != Volume::default() {
+            self.change(id, |account| account.grant(grant));
             grants.granted.push(id);
         }
-        let enough = |lacking: u64, more: u64| more * 2 >= lacking;
-        if !enough(lacking.messages, messages) || !enough(lacking.bytes, bytes) {
+
+        // If the lane gets less than half of what it lacks, the lanes above their share must return unused credit.
+        if grant.messages * 2 < lacking.messages || grant.bytes * 2 < lacking.bytes {
             self.reclaim_for(id, grants);
         }
-        // A lane with stored messages can leave the queue, as it returns when they are taken. Any other lane must stay
-        // until it can send.
-        let sendable = has.messages > 0 && has.bytes > 0;
-        sendable || !is_drained
+
+        // A lane with stored messages can leave the queue, as it is queued again when they are taken. Any other lane
+        // must stay until it can send.
+        let can_send = unused.messages > 0 && unused.bytes > 0;
+        if can_send || has_stored_messages {
+            TopUp::Served
+        } else {
+            TopUp::MustWait
+        }
     }
 
-    /// Adds lanes above their share to those that the caller asks for unused credit, as `waiter` cannot have its share.
-    /// Does nothing until something has changed since the last time.
+    /// Asks the lanes with spare credit to return it, because the lane `waiter` cannot have its share. Does nothing if
+    /// they were asked before, and nothing has changed since.
     fn reclaim_for(&mut self, waiter: SlotId, grants: &mut Grants) {
-        if std::mem::replace(&mut self.asked_all, true) {
+        if self.asked_all {
             return;
         }
+        self.asked_all = true;
+
         let share = self.share();
-        for (&id, slot) in self.slots.iter_mut() {
-            let has_some = slot.to_spare(share) != Volume::default();
-            if id != waiter && slot.live && has_some && !slot.reclaiming {
-                slot.reclaiming = true;
+        for (&id, account) in self.accounts.iter_mut() {
+            let has_spare = account.to_spare(share) != Volume::default();
+            if id != waiter && account.is_attached && has_spare && !account.reclaiming {
+                account.reclaiming = true;
                 grants.reclaim.push(id);
             }
         }
@@ -196,19 +248,26 @@ impl Window {
     /// Checks one lane, in round-robin order, and adds it to the reclaim list if it was idle while other lanes were
     /// served.
     fn reclaim_one_idle(&mut self, grants: &mut Grants) {
+        // Only another lane that wants credit would gain from it.
         if self.wanting < 2 {
             return;
         }
-        let at = self.tick % self.next_slot.max(1);
-        let (Ok(next) | Err(next)) = self.slots.find_index(&at);
-        let Some((&id, slot)) = self.slots.get_indexed(next) else {
+
+        // Each id has its turn. If its lane was removed, the lane with the next higher id is checked.
+        let turn = self.tick % self.next_id.max(1);
+        let (Ok(index) | Err(index)) = self.accounts.find_index(&turn);
+        let Some((&id, account)) = self.accounts.get_indexed(index) else {
             return;
         };
-        let patience = 8 + 2 * self.wanting;
-        let rests = slot.wanting && slot.live && !slot.is_waiting && !slot.reclaiming;
-        let is_idle = rests && slot.active + patience < self.tick && slot.used() == slot.unused();
-        if is_idle && let Some(slot) = self.slots.get_mut(&id) {
-            slot.reclaiming = true;
+
+        // The more lanes take turns, the more ticks pass between two messages of a busy lane.
+        let idle_ticks = MIN_IDLE_TICKS + 2 * self.wanting;
+        let is_silent = account.last_active + idle_ticks < self.tick;
+        let has_nothing_stored = account.used() == account.unused();
+        // A lane that is queued is short of credit, and one that was asked must not be asked twice.
+        let is_idle = account.may_join_queue() && is_silent && has_nothing_stored;
+        if is_idle && let Some(account) = self.accounts.get_mut(&id) {
+            account.reclaiming = true;
             grants.reclaim.push(id);
         }
     }

@@ -1,0 +1,226 @@
+//! The prefetch limit of a worker: it never has more jobs, buffered or in transit, than it has slots (protocol rule
+//! 27). A slot is one message of credit. Some methods call it a *place*.
+//!
+//! A plain receiver grants credit in advance. A worker lends its slots only to lanes in which a message is waiting, in
+//! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
+//! returns it unless a message is about to use it.
+
+use super::{Grants, SlotId, Window};
+use crate::{lane::Volume, wire::CHUNK};
+
+/// The result of lending a worker's slots to a waiting lane.
+enum Lent {
+    /// The lane can send, or no longer wants a slot. It leaves the queue.
+    Served,
+    /// The lane needs more bytes than are free. Other lanes may be served first.
+    TooLarge,
+    /// No slot is free.
+    NoSlot,
+    /// The lane has slots, and gets more when several are free at once.
+    Later,
+}
+
+impl Window {
+    /// Makes this the window of a worker. Each job occupies one slot until it is settled.
+    #[must_use]
+    pub(crate) fn lends_places(self) -> Self {
+        Self { is_worker: true, ..self }
+    }
+
+    /// Limits a lane to one slot, because its sending node does not settle jobs individually (protocol rule 31). The
+    /// lane keeps an unused slot for at least one heartbeat, because such a node returns it at once when asked, even if
+    /// a message is about to use it.
+    pub(crate) fn limit_to_one_place(&mut self, id: SlotId) {
+        if let Some(account) = self.accounts.get_mut(&id) {
+            account.has_one_slot = true;
+        }
+    }
+
+    /// Records whether a message in the lane is waiting for a slot. If so, and the lane is short of slots, queues the
+    /// lane.
+    pub(crate) fn want_places(&mut self, id: SlotId, wanting: bool) {
+        self.set_wanting(id, wanting);
+        self.enqueue_if_short_of_slots(id);
+    }
+
+    /// Whether any lane is waiting for credit, which a worker grants as slots.
+    pub(crate) fn has_credit_waiters(&self) -> bool {
+        !self.credit_waiters.is_empty()
+    }
+
+    /// Whether lanes are waiting for credit that can be reclaimed only after another heartbeat: a slot that is unused
+    /// by a lane [limited to one](Self::limit_to_one_place), or credit that a lane has kept when it was asked.
+    pub(crate) fn waits_for_heartbeat(&self) -> bool {
+        if !self.has_credit_waiters() {
+            return false;
+        }
+        if self.has_kept_spare {
+            return true;
+        }
+
+        self.is_worker
+            && self
+                .accounts
+                .iter()
+                .any(|(_, account)| account.has_one_slot && account.unused().messages > 0)
+    }
+
+    /// Returns the fair share of slots for each lane that wants some.
+    fn fair_slots(&self) -> u64 {
+        (self.capacity.messages / self.wanting.max(1)).max(1)
+    }
+
+    /// Queues a lane that wants slots, if it has few unused ones or too few bytes for its next message.
+    pub(super) fn enqueue_if_short_of_slots(&mut self, id: SlotId) {
+        let Some(account) = self.accounts.get(&id) else {
+            return;
+        };
+
+        // A lane is short when it is down to half of its share. A lane whose jobs are all settled is short at three
+        // quarters, because its unused slots may be promised to jobs that wait for a commit.
+        let unused = account.unused();
+        let quarters = if account.is_drained() { 3 } else { 2 };
+        let is_short = unused.messages * 4 <= self.fair_slots() * quarters || unused.bytes == 0;
+
+        if (is_short && !account.holds_its_only_slot()) || account.is_short_of_bytes() {
+            self.enqueue(id);
+        }
+    }
+
+    /// Lends the worker's free slots to waiting lanes in order (protocol rule 27). If there are too few, the result
+    /// also lists the lanes to reclaim unused slots from.
+    pub(super) fn lend_slots(&mut self) -> Grants {
+        let mut grants = Grants::default();
+        let mut lacks_slots = false;
+        let mut position = 0;
+        while let Some(id) = self.credit_waiters.get(position).copied() {
+            match self.lend(id, &mut grants) {
+                Lent::Served => {
+                    self.credit_waiters.remove(position);
+                    self.change(id, |account| account.is_queued = false);
+                }
+                // The loop goes on, because the lanes behind this one may have a slot, and be waiting for bytes.
+                Lent::NoSlot => {
+                    lacks_slots = true;
+                    position += 1;
+                }
+                Lent::TooLarge | Lent::Later => position += 1,
+            }
+        }
+
+        // A job from this process may have been admitted without a slot, and needs one too.
+        if lacks_slots || self.excess() > 0 {
+            self.reclaim_slots(&mut grants);
+        }
+        grants
+    }
+
+    /// Lends free slots to one waiting lane, with the bytes for their jobs.
+    fn lend(&mut self, id: SlotId, grants: &mut Grants) -> Lent {
+        let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
+        else {
+            return Lent::Served;
+        };
+
+        // The waiting lanes divide what is free evenly. If there are fewer slots than lanes, the first get one each.
+        let free = self.capacity.saturating_sub(self.used);
+        let waiters = self.credit_waiters.len() as u64;
+        let slots = if account.holds_its_only_slot() {
+            0
+        } else if account.has_one_slot {
+            free.messages.min(1)
+        } else {
+            free.messages.min((free.messages / waiters).max(1))
+        };
+
+        let unused = account.unused();
+        if slots == 0 && unused.messages == 0 {
+            // A lane whose only slot has a job is queued again when that job is settled.
+            return if account.holds_its_only_slot() {
+                Lent::Served
+            } else {
+                Lent::NoSlot
+            };
+        }
+
+        // A lane that can send is not urgent. It gets no less than a quarter of its share, so that slots go out in
+        // batches.
+        let missing_bytes = account.missing_bytes();
+        let has_bytes = missing_bytes == 0 && unused.bytes > 0;
+        if has_bytes && slots == 0 {
+            return Lent::Served;
+        }
+        if has_bytes && unused.messages > 0 && slots * 4 < self.fair_slots() {
+            return Lent::Later;
+        }
+
+        // An oversize job is granted alone, when the buffer is empty.
+        let is_oversize = missing_bytes > free.bytes;
+        if is_oversize && (self.stored > 0 || self.oversize.is_some()) {
+            return Lent::TooLarge;
+        }
+
+        // One byte is enough to send a message, which may exceed the limit by a chunk.
+        let fair_bytes = (free.bytes / waiters).clamp(1, slots.max(1) * CHUNK as u64);
+        let grant = Volume::new(slots, missing_bytes.max(fair_bytes));
+        self.change(id, |account| account.grant(grant));
+        if is_oversize {
+            self.oversize = Some(id);
+        }
+        grants.granted.push(id);
+        Lent::Served
+    }
+
+    /// Adds lanes with unused slots to the reclaim list, except lanes that were already asked or may keep theirs for
+    /// now.
+    fn reclaim_slots(&mut self, grants: &mut Grants) {
+        for (&id, account) in self.accounts.iter_mut() {
+            // The second heartbeat shows that a slot has been unused for a whole interval.
+            let may_give = account.idle_heartbeats > 1 || !account.has_one_slot;
+            let is_idle =
+                account.is_attached && !account.is_queued && account.unused().messages > 0;
+            if is_idle && may_give && !account.reclaiming && !account.keeps_slots {
+                account.reclaiming = true;
+                grants.reclaim.push(id);
+            }
+        }
+    }
+
+    /// Records that arriving jobs have used slots of a lane, and queues the lane if that leaves it short. Does nothing
+    /// at a plain receiver.
+    pub(super) fn on_jobs_arrived(&mut self, id: SlotId) {
+        if !self.is_worker {
+            return;
+        }
+
+        // A lane that has used all its slots has none to return or to keep. The slots that it gets later can be
+        // reclaimed again.
+        if let Some(account) = self.accounts.get_mut(&id)
+            && account.unused().messages == 0
+        {
+            account.reclaiming = false;
+            account.keeps_slots = false;
+        }
+        self.enqueue_if_short_of_slots(id);
+    }
+
+    /// Ages the unused slots by one heartbeat, and queues the lanes that lack credit.
+    pub(crate) fn on_heartbeat(&mut self) {
+        if self.is_worker {
+            for (_, account) in self.accounts.iter_mut() {
+                if account.unused().messages > 0 {
+                    account.idle_heartbeats = account.idle_heartbeats.saturating_add(1);
+                } else {
+                    account.idle_heartbeats = 0;
+                }
+            }
+        }
+
+        // A lane that has kept spare credit is asked again (protocol rule 15).
+        if self.has_kept_spare {
+            self.has_kept_spare = false;
+            self.asked_all = false;
+        }
+        self.enqueue_all_short();
+    }
+}
