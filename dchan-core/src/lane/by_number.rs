@@ -23,12 +23,14 @@ impl<T> ByNumber<T> {
 
     /// Returns the value of the message `number`.
     pub(crate) fn get(&self, number: u64) -> Option<&T> {
-        self.0.get(self.position(number)?).map(|(_, value)| value)
+        let index = self.position(number)?;
+        self.0.get(index).map(|(_, value)| value)
     }
 
     /// Removes the value of the message `number`.
     pub(crate) fn take(&mut self, number: u64) -> Option<T> {
-        self.0.remove(self.position(number)?).map(|(_, value)| value)
+        let index = self.position(number)?;
+        self.0.remove(index).map(|(_, value)| value)
     }
 
     /// Returns the entries of the messages from `number` on.
@@ -38,21 +40,26 @@ impl<T> ByNumber<T> {
 
     /// Removes the entries of these messages, even if the result is not used.
     pub(crate) fn drain(&mut self, numbers: Range<u64>) -> impl Iterator<Item = (u64, T)> {
-        self.0.drain(self.count_below(numbers.start)..self.count_below(numbers.end))
+        let start = self.count_below(numbers.start);
+        let end = self.count_below(numbers.end);
+        self.0.drain(start..end)
     }
 
     /// Drops the entries of these messages.
     #[inline]
     pub(crate) fn forget(&mut self, numbers: Range<u64>) {
+        // Most lanes have no entries, and this runs for each acknowledgement.
         if !self.0.is_empty() {
             drop(self.drain(numbers));
         }
     }
 
+    /// The index of the entry of the message `number`.
     fn position(&self, number: u64) -> Option<usize> {
         self.0.binary_search_by_key(&number, |(number, _)| *number).ok()
     }
 
+    /// How many entries belong to messages below `number`.
     fn count_below(&self, number: u64) -> usize {
         self.0.partition_point(|(other, _)| *other < number)
     }

@@ -14,7 +14,9 @@ pub(crate) struct Inbound {
     epoch: Epoch,
     /// The newest connection that the lane was ever attached to.
     newest: Epoch,
+    /// The number of the first frame that has not arrived.
     next_frame: u64,
+    /// The number of the first message that has not arrived.
     next_seq: u64,
     /// Messages below this number are settled.
     settled: u64,
@@ -25,13 +27,16 @@ pub(crate) struct Inbound {
     finished: bool,
 }
 
-/// A large message whose last part has not arrived.
+/// A large message whose last chunk has not arrived.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 struct PartialMessage {
+    /// The number of the frame with its first chunk, from which the lane resumes if the connection breaks.
     first_frame: u64,
     pieces: Vec<Bytes>,
+    /// The bytes that have arrived.
     len: u64,
+    /// The bytes of the whole message.
     total: u64,
     flags: Flags,
 }
@@ -58,8 +63,11 @@ impl Inbound {
         if epoch <= self.newest {
             return false;
         }
+
         self.detach();
-        (self.epoch, self.newest) = (epoch, epoch);
+        self.epoch = epoch;
+        self.newest = epoch;
+        // A sending node that has finished repeats its `Fin` on each connection.
         self.finished = false;
         self.confirm(settled);
         true
@@ -134,7 +142,7 @@ impl Inbound {
     }
 
     /// Handles `Fin` from the connection `epoch`: no more messages will arrive in this lane. Discards an incomplete
-    /// one. Does nothing if the lane is not in that connection.
+    /// large message. Does nothing if the lane is not in that connection.
     pub(crate) fn on_fin(&mut self, epoch: Epoch) {
         if epoch == self.epoch {
             self.finished = true;
@@ -167,17 +175,21 @@ impl Inbound {
         if self.partial.is_some() {
             return Err(LaneFault::Part("other messages in the midst of it"));
         }
+
         let bytes = records.check(header.count)?;
         self.check_order(header)?;
         admit(Volume::new(u64::from(header.count), bytes))?;
+
         self.advance(header);
         let body = ArrivalBody::Records(records);
         Ok(Some((Arrival { count: header.count, body }, bytes)))
     }
 
-    /// Accepts a part of a large message, which may have at most `max` bytes as a whole. Returns the message if this
-    /// was its last part, or the outer `None` if the frame is from another connection. `admit` checks that there is
-    /// credit for the part. The lane changes only if that succeeds.
+    /// Accepts a chunk of a large message, which may have at most `max` bytes as a whole. `admit` checks that there is
+    /// credit for the chunk, and the lane changes only if that succeeds.
+    ///
+    /// Returns `None` if the frame is from another connection, `Some(None)` if more chunks must follow, and the message
+    /// if this was its last chunk.
     pub(crate) fn on_chunk(
         &mut self,
         epoch: Epoch,
@@ -189,55 +201,60 @@ impl Inbound {
         if epoch != self.epoch {
             return Ok(None);
         }
-        self.check_part(header, &chunk, max)?;
+
+        self.check_chunk(header, &chunk, max)?;
         self.check_order(header)?;
+        // A block of headers is smaller than a chunk, so the first chunk has all of it.
         if chunk.first && chunk.flags.has(Flags::HEADERS) {
             check_headers(&chunk.body)?;
         }
         admit(Volume::new(u64::from(header.count), chunk.body.len() as u64))?;
+
         self.advance(header);
-        let Chunk { last, flags, total, body, .. } = chunk;
-        let first_frame = header.frame_no;
-        let partial = self.partial.get_or_insert_with(|| PartialMessage {
-            first_frame,
+        let mut message = self.partial.take().unwrap_or(PartialMessage {
+            first_frame: header.frame_no,
             pieces: Vec::new(),
             len: 0,
-            total,
-            flags,
+            total: chunk.total,
+            flags: chunk.flags,
         });
-        partial.len += body.len() as u64;
-        partial.pieces.push(body);
-        if !last {
+        message.len += chunk.body.len() as u64;
+        message.pieces.push(chunk.body);
+
+        if !chunk.last {
+            self.partial = Some(message);
             return Ok(Some(None));
         }
-        let PartialMessage { pieces, flags, .. } = match self.partial.take() {
-            Some(partial) => partial,
-            None => return Err(LaneFault::Part("nothing of it is here")),
-        };
-        Ok(Some(Some(Arrival { count: 1, body: ArrivalBody::Large { flags, pieces } })))
+        let body = ArrivalBody::Large { flags: message.flags, pieces: message.pieces };
+        Ok(Some(Some(Arrival { count: 1, body })))
     }
 
-    /// Returns an error if this is not the next part of a large message, or if that has more than `max` bytes.
-    fn check_part(&self, header: &DataHeader, chunk: &Chunk, max: u64) -> Result<(), LaneFault> {
-        let (len, total) = (chunk.body.len() as u64, chunk.total);
-        let before = match &self.partial {
-            _ if total > max => {
-                return Err(WireError::TooLarge { expected: max, found: total }.into());
-            }
-            Some(partial) if chunk.first || partial.total != total => {
+    /// Returns an error if this is not the next chunk of a large message, or if that message has more than `max` bytes.
+    fn check_chunk(&self, header: &DataHeader, chunk: &Chunk, max: u64) -> Result<(), LaneFault> {
+        if chunk.total > max {
+            return Err(WireError::TooLarge { expected: max, found: chunk.total }.into());
+        }
+
+        let arrived = match &self.partial {
+            Some(partial) if chunk.first || partial.total != chunk.total => {
                 return Err(LaneFault::Part("another one has begun"));
             }
-            None if !chunk.first => return Err(LaneFault::Part("its beginning is not here")),
             Some(partial) => partial.len,
-            None => 0,
+            None if chunk.first => 0,
+            None => return Err(LaneFault::Part("its beginning is not here")),
         };
+
+        // A message counts in the frame in which it ends.
         if header.count != u32::from(chunk.last) {
             return Err(LaneFault::Part("the count of messages"));
         }
+
         // Every chunk but the last must be full. Otherwise a message could arrive in an unbounded number of tiny
         // chunks.
-        let expected = (total - before).min(CHUNK as u64);
-        if len != expected || chunk.last != (before + len == total) {
+        let len = chunk.body.len() as u64;
+        let expected_len = (chunk.total - arrived).min(CHUNK as u64);
+        let completes_message = arrived + len == chunk.total;
+        if len != expected_len || chunk.last != completes_message {
             return Err(LaneFault::Part("its length"));
         }
         Ok(())

@@ -61,9 +61,10 @@ impl Message {
 
     /// Returns the key that decides the receiver. If that receiver cannot decode the message, any other may try.
     pub(crate) fn routing_key(&self) -> Option<Key> {
-        self.meta
-            .key
-            .filter(|_| !matches!(self.meta.destination, Destination::Unreadable(_)))
+        match self.meta.destination {
+            Destination::Unreadable(_) => None,
+            _ => self.meta.key,
+        }
     }
 
     /// Returns the outcome of the message if no other receiver gets it. It is unknown for a redelivered message, because
@@ -93,8 +94,9 @@ impl Message {
         match &self.content {
             Content::Value(value) => value.size(),
             Content::Encoded { pieces, encoding } => {
-                let pieces = pieces.iter().chain(encoding.schema());
-                self.meta.headers_size() + pieces.map(|piece| piece.len() as u64).sum::<u64>()
+                let with_schema = pieces.iter().chain(encoding.schema());
+                let len: u64 = with_schema.map(|piece| piece.len() as u64).sum();
+                self.meta.headers_size() + len
             }
         }
     }
@@ -109,10 +111,12 @@ impl fmt::Debug for Message {
 impl Returned {
     /// Marks a message as rerouted if its receiver had not started it, and otherwise as redelivered.
     pub(crate) fn new(mut message: Message, failure: Option<Failure>) -> Self {
-        message.flags = message.flags.with(match failure {
+        let mark = match failure {
+            // A receiver that could not decode the message has not started it.
             None | Some(Failure::Unreadable) => Flags::REROUTED,
             Some(_) => Flags::REDELIVERED,
-        });
+        };
+        message.flags = message.flags.with(mark);
         Self { message, failure, number_at_worker: None }
     }
 

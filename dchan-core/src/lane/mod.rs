@@ -3,6 +3,11 @@
 //!
 //! [`Outbound`] is the sending side and [`Inbound`] the receiving side. [`Window`] divides the credit of a receiver
 //! among the lanes that lead to it. Comments cite the rules of `docs/internals/protocol.md` as "protocol rule 1".
+//!
+//! A lane numbers its messages from 0, and carries them in *frames*. A frame has either several small messages, as
+//! *records*, or one *chunk* of a *large* message, which is a message of more than [`CHUNK`] bytes. A message is
+//! *taken* when the receiving application has it, and *settled* when its outcome is final. *Credit* is the receiver's
+//! permission to send more. It has two units, messages and bytes, and a lane needs both.
 
 mod by_number;
 mod copied;
@@ -77,7 +82,7 @@ impl Volume {
         )
     }
 
-    /// Whether there are fewer messages, and fewer bytes.
+    /// Whether this volume is strictly below `limit`, both in messages and in bytes.
     pub(crate) fn is_within(self, limit: Self) -> bool {
         self.messages < limit.messages && self.bytes < limit.bytes
     }

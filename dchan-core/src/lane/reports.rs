@@ -1,4 +1,7 @@
 //! Batches the job outcomes that a worker reports to the sending node of a lane.
+//!
+//! A job is either *done*, or *nacked*: returned unfinished. Reports are numbered, and the sending node acknowledges
+//! them in order. An outcome *counts* if the sending node still had the lane when the report arrived.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -33,7 +36,7 @@ pub(crate) struct Reports {
     full: VecDeque<Report>,
     /// Reports that the sending node has not confirmed, oldest first.
     sent: VecDeque<Report>,
-    /// The number of the last report.
+    /// The number of the last report that was created.
     last: u64,
     /// The number of the last confirmed report.
     acked: u64,
@@ -50,8 +53,10 @@ impl Reports {
             self.current_run = number..number;
         }
         self.current_run.end += 1;
+
+        // A full report is completed at once, and not split when it is sent, so that each job is in the report that
+        // `next_number` has named for it. `next_report` fills in the lane.
         if self.done.len() >= MAX_RUNS {
-            // Now, so that the job is in the report that has the next number.
             let report = self.report_done(LaneId::CONTROL);
             self.full.push_back(report);
         }
@@ -61,8 +66,9 @@ impl Reports {
     fn report_done(&mut self, lane: LaneId) -> Report {
         self.last += 1;
         self.end_run();
-        let done = std::mem::take(&mut self.done);
-        let done = done.iter().map(|run| (run.start, run.end - run.start)).collect();
+
+        let jobs = std::mem::take(&mut self.done);
+        let done = jobs.iter().map(|run| (run.start, run.end - run.start)).collect();
         Report { lane, number: self.last, done, nacked: Vec::new() }
     }
 
@@ -98,13 +104,17 @@ impl Reports {
     /// Whether the sending node counted the outcomes in this report. It does not if it had already abandoned the lane.
     /// Returns `None` if the report is not acknowledged yet.
     pub(crate) fn has_counted(&self, number: u64) -> Option<bool> {
-        (number <= self.acked).then_some(number <= self.counted)
+        if number > self.acked {
+            return None;
+        }
+        Some(number <= self.counted)
     }
 
-    /// The number of the last report whose outcomes count for the sending node, 0 if there is none. `None` if all
-    /// outcomes count. Those that it has not confirmed do not.
+    /// The number of the last report whose outcomes count for the sending node, or 0 if there is none. An outcome does
+    /// not count before it is acknowledged. Returns `None` if all outcomes count.
     pub(crate) fn last_counted(&self) -> Option<u64> {
-        (self.has_unsent() || self.counted < self.last).then_some(self.counted)
+        let all_count = !self.has_unsent() && self.counted >= self.last;
+        if all_count { None } else { Some(self.counted) }
     }
 
     /// Creates a report of the new outcomes, and keeps it until it is [confirmed](Self::on_report_ack). `None` if there
@@ -113,19 +123,25 @@ impl Reports {
         if !self.has_unsent() {
             return None;
         }
-        if let Some(full) = self.full.pop_front() {
-            let report = Report { lane, ..full };
-            self.sent.push_back(report.clone());
-            return Some(report);
-        }
+
+        // Full reports have their numbers already, so they go first.
+        let report = match self.full.pop_front() {
+            Some(full) => Report { lane, ..full },
+            None => self.report_rest(lane),
+        };
+        self.sent.push_back(report.clone());
+        Some(report)
+    }
+
+    /// Creates the next report, of all finished jobs that are in none yet, and of as many nacked jobs as fit.
+    fn report_rest(&mut self, lane: LaneId) -> Report {
         let mut report = self.report_done(lane);
         while report.held() < MAX_REPORT_BYTES
             && let Some(nacked) = self.nacked.pop_front()
         {
             report.nacked.push(nacked);
         }
-        self.sent.push_back(report.clone());
-        Some(report)
+        report
     }
 
     /// The unconfirmed reports, which must be repeated in a new connection.
@@ -144,8 +160,12 @@ impl Reports {
             done.extend(report.done.iter().map(|(first, count)| *first..first + count));
             nacked.extend(report.nacked);
         }
+
+        // The nacked jobs of the reports are older than those that were in no report.
         nacked.append(&mut self.nacked);
         self.nacked = nacked;
+
+        // The finished jobs that were in no report were promised the next number, so that number ends too.
         self.last += 1;
         self.acked = self.last;
         done
@@ -158,20 +178,21 @@ impl Reports {
 
     /// Returns an error if the sending node has left more reports unconfirmed than a correct one can.
     pub(crate) fn check_unconfirmed(&self) -> Result<(), LaneFault> {
-        let (expected, found) = (MAX_UNACKED, self.sent.len() as u64);
-        if found > expected {
-            Err(LaneFault::Unconfirmed { expected, found })
-        } else {
-            Ok(())
+        let unacked = self.sent.len() as u64;
+        if unacked > MAX_UNACKED {
+            return Err(LaneFault::Unconfirmed { expected: MAX_UNACKED, found: unacked });
         }
+        Ok(())
     }
 
-    /// Removes all reports up to that number, which the sending node has confirmed. `counted`: it still knows the lane,
-    /// so that their outcomes count.
+    /// Removes all reports up to `number`, which the sending node has confirmed. `counted` says whether that node still
+    /// knows the lane, so that their outcomes count.
     pub(crate) fn on_report_ack(&mut self, number: u64, counted: bool) {
         while self.sent.front().is_some_and(|report| report.number <= number) {
             self.sent.pop_front();
         }
+
+        // The number comes from the peer, and must not confirm reports that do not exist yet.
         self.acked = self.acked.max(number.min(self.last));
         if counted {
             self.counted = self.acked;

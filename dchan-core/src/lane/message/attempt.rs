@@ -1,3 +1,5 @@
+//! The attempt at a job of a replicated queue, and its text in the header `dchan.attempt`.
+
 use std::fmt;
 
 /// What the leader of a replicated queue tells a worker about one attempt at a job.
@@ -14,22 +16,26 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// Parses the text that the attempt is displayed and sent as. Returns `None` if it is damaged.
     pub(super) fn parse(text: &str) -> Option<Self> {
+        // The group is the last field, and may contain spaces.
         let mut fields = text.splitn(4, ' ');
-        let mut number = || u32::from_str_radix(fields.next()?, 16).ok();
-        Some(Self {
-            number: number()?,
-            is_last: number()? != 0,
-            pushed_at: number()?,
-            group: fields.next().map(Into::into),
-        })
+        let number = u32::from_str_radix(fields.next()?, 16).ok()?;
+        let is_last = u32::from_str_radix(fields.next()?, 16).ok()? != 0;
+        let pushed_at = u32::from_str_radix(fields.next()?, 16).ok()?;
+        let group = fields.next().map(Box::from);
+
+        Some(Self { number, is_last, pushed_at, group })
     }
 }
 
 impl fmt::Display for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x} {} {:x}", self.number, u8::from(self.is_last), self.pushed_at)?;
-        self.group.iter().try_for_each(|group| write!(f, " {group}"))
+        if let Some(group) = &self.group {
+            write!(f, " {group}")?;
+        }
+        Ok(())
     }
 }
 

@@ -16,7 +16,9 @@ use crate::{
 
 /// The content of a [`Message`].
 pub(crate) enum Content {
+    /// The bytes of the message are the concatenation of `pieces`.
     Encoded { pieces: Vec<Bytes>, encoding: Encoding },
+    /// The application's value, which no lane has encoded yet.
     Value(Box<dyn ErasedValue>),
 }
 
@@ -59,7 +61,7 @@ pub(crate) trait ErasedValue: Send {
     fn value(&self) -> &dyn Encodable;
     /// Encodes the value into a lane.
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError>;
-    /// How much of its schema a receiver must know, if it has this shape.
+    /// How many bytes of the type's schema a receiver must know to read the value, whose shape is `shape`.
     fn needs(&self, shape: u64) -> Result<usize, EncodeError>;
     /// Encodes the value with names, preceded by its schema. Returns the [objects](Encoded::passed) in it.
     fn encode_described(
@@ -126,10 +128,14 @@ impl Content {
             Self::Value(value) => return value.value().describe(),
             Self::Encoded { pieces, encoding } => (pieces.concat(), encoding),
         };
+
         match encoding {
             Encoding::Typed { of, .. } => Some(SentSchema::find(*of)?.describe(message)),
             Encoding::SelfDescribing => Described::split(&message),
-            _ => Described::split(&[&encoding.schema()?[..], &message].concat()),
+            _ => {
+                let schema = encoding.schema()?;
+                Described::split(&[&schema[..], &message].concat())
+            }
         }
     }
 
@@ -140,7 +146,8 @@ impl Content {
             && let Some(first) = pieces.first_mut()
             && let Some(len) = Described::schema_len(first)
         {
-            *encoding = Encoding::WithSchema(first.split_to(len));
+            let schema = first.split_to(len);
+            *encoding = Encoding::WithSchema(schema);
         }
     }
 

@@ -7,6 +7,7 @@ use std::fmt;
 pub(crate) struct CopyMark {
     /// Identifies the sequence of broadcasts from one node on one channel.
     pub(crate) stream: u64,
+    /// The number of the broadcast in that sequence.
     pub(crate) number: u64,
     /// The time of the broadcast in microseconds since the Unix epoch, if it is a retained message.
     pub(crate) time: Option<u64>,
@@ -17,10 +18,14 @@ pub(crate) struct CopyMark {
 impl CopyMark {
     /// Parses the text that the mark is displayed and sent as. Returns `None` if it is damaged.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.split(' ');
-        let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
-        let (stream, number, time) = (number()?, number()?, number());
-        Some(Self { stream, number, time, is_late: parts.next() == Some("late") })
+        let mut fields = text.split(' ');
+        let stream = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let number = u64::from_str_radix(fields.next()?, 16).ok()?;
+
+        // Only a retained message has further fields.
+        let time = fields.next().and_then(|time| u64::from_str_radix(time, 16).ok());
+        let is_late = fields.next() == Some("late");
+        Some(Self { stream, number, time, is_late })
     }
 }
 
@@ -30,7 +35,10 @@ impl fmt::Display for CopyMark {
         if let Some(time) = self.time {
             write!(f, " {time:x}")?;
         }
-        f.write_str(if self.is_late { " late" } else { "" })
+        if self.is_late {
+            f.write_str(" late")?;
+        }
+        Ok(())
     }
 }
 

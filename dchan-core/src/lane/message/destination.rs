@@ -9,7 +9,8 @@ pub(crate) enum Destination {
     Any,
     /// Any receiver but these.
     Except(Vec<ReceiverId>),
-    /// Any receiver except these, which failed to decode the message. The others must check its type against their own.
+    /// Any receiver except these, which failed to decode the message. It goes only to a receiver that can check its
+    /// type against its own (protocol rule 29).
     Unreadable(Vec<ReceiverId>),
     /// Only this receiver. The message is not rerouted if the receiver returns it.
     Only(ReceiverId),
@@ -34,21 +35,22 @@ impl Destination {
 
     /// Returns this destination without `receiver`, or `None` if no other receiver is allowed.
     pub(crate) fn without(&self, receiver: ReceiverId) -> Option<Self> {
-        let mut others = self.excluded().to_vec();
-        if !others.contains(&receiver) {
-            others.push(receiver);
+        let mut excluded = self.excluded().to_vec();
+        if !excluded.contains(&receiver) {
+            excluded.push(receiver);
         }
+
         match self {
-            Self::Any | Self::Except(_) => Some(Self::Except(others)),
-            Self::Unreadable(_) => Some(Self::Unreadable(others)),
+            Self::Any | Self::Except(_) => Some(Self::Except(excluded)),
+            Self::Unreadable(_) => Some(Self::Unreadable(excluded)),
             Self::Only(_) => None,
         }
     }
 
     /// Returns the destination after `receiver` has failed to decode the message, or `None` if no other one is allowed.
     pub(crate) fn unreadable_by(&self, receiver: ReceiverId) -> Option<Self> {
-        self.without(receiver)
-            .map(|others| Self::Unreadable(others.excluded().to_vec()))
+        let remaining = self.without(receiver)?;
+        Some(Self::Unreadable(remaining.excluded().to_vec()))
     }
 }
 

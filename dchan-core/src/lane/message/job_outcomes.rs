@@ -66,6 +66,7 @@ impl JobOutcomes {
 
     /// Waits until there is at least one outcome, then moves all of them to `into`.
     pub(crate) async fn wait(&self, into: &mut Vec<(JobId, JobOutcome)>) {
+        // An outcome that is added between the two calls is not missed, because `notify_one` stores its notification.
         while !self.take(into) {
             self.added.notified().await;
         }

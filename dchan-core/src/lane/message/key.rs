@@ -17,7 +17,7 @@ use crate::{
     lane::put,
 };
 
-/// The hash of a message's key.
+/// The hash of a message's key. It is never 0, so that an `Option<Key>` takes no more space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key(NonZeroU64);
 
@@ -27,25 +27,27 @@ impl Key {
 
     /// Hashes the encoding of a key.
     pub(crate) fn of<K: Serialize>(key: &K) -> Result<Self, EncodeError> {
-        let hash = codec::encode(key, Hashing::new())?;
+        let hash = codec::encode(key, KeyHasher::new())?;
         Ok(Self(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN)))
     }
 
+    /// The hash slot of the key.
     pub(crate) fn slot(self) -> usize {
-        // Less than `SLOTS`, which fits.
+        // The remainder is below `SLOTS`, so it fits into a `usize`.
         (self.0.get() % Self::SLOTS as u64) as usize
     }
 }
 
 /// Hashes the encoder's output. It buffers the input, so that a short key is hashed in one step.
-struct Hashing {
+struct KeyHasher {
     /// The hash state of the input that overflowed the buffer.
     hashed: Option<SipHasher24>,
     buffer: [u8; 32],
+    /// How many bytes of `buffer` are filled.
     len: usize,
 }
 
-impl Hashing {
+impl KeyHasher {
     fn new() -> Self {
         Self { hashed: None, buffer: [0; 32], len: 0 }
     }
@@ -60,7 +62,7 @@ impl Hashing {
     }
 }
 
-impl Flavor for Hashing {
+impl Flavor for KeyHasher {
     type Output = u64;
 
     #[inline]
@@ -71,8 +73,8 @@ impl Flavor for Hashing {
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
         match self.buffer.get_mut(self.len..self.len + bytes.len()) {
-            Some(room) => {
-                put(room, bytes);
+            Some(space) => {
+                put(space, bytes);
                 self.len += bytes.len();
             }
             None => self.flush(bytes),
@@ -85,15 +87,19 @@ impl Flavor for Hashing {
         if self.hashed.is_some() {
             self.flush(&[]);
         }
-        let hashed = self.hashed.map(|hashed| hashed.finish());
-        Ok(hashed.unwrap_or_else(|| SipHasher24::new().hash(&self.buffer[..self.len])))
+
+        match self.hashed {
+            Some(hashed) => Ok(hashed.finish()),
+            None => Ok(SipHasher24::new().hash(&self.buffer[..self.len])),
+        }
     }
 }
 
 /// The keys whose running job has been settled, so that the next job with the same key may start.
 #[derive(Debug, Default)]
 pub(crate) struct SettledKeys {
-    any: AtomicBool,
+    /// Tells without taking the lock whether there are keys.
+    has_keys: AtomicBool,
     keys: Mutex<Vec<Key>>,
 }
 
@@ -101,16 +107,18 @@ impl SettledKeys {
     /// Adds the key of a job that is settled. The caller may hold locks.
     pub(super) fn push(&self, key: Key) {
         self.keys.lock().push(key);
-        self.any.store(true, Ordering::Release);
+        self.has_keys.store(true, Ordering::Release);
     }
 
+    /// Whether there may be keys to [take](Self::take).
     pub(crate) fn exist(&self) -> bool {
-        self.any.load(Ordering::Acquire)
+        self.has_keys.load(Ordering::Acquire)
     }
 
-    /// Removes all of them.
+    /// Removes and returns all keys.
     pub(crate) fn take(&self) -> Vec<Key> {
-        self.any.store(false, Ordering::Release);
+        // The flag is cleared first, so that a key which is pushed meanwhile is either returned or leaves the flag set.
+        self.has_keys.store(false, Ordering::Release);
         std::mem::take(&mut *self.keys.lock())
     }
 }

@@ -36,10 +36,11 @@ pub(crate) struct Meta {
     pub(crate) queued: Option<Option<u64>>,
     /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one.
     pub(crate) fence: Option<NonZeroU64>,
-    /// A job with a fence has this too, unless its leader runs release 0.4.
+    /// The attempt at a job of a replicated queue. A leader of release 0.4 sends only the fence.
     pub(crate) attempt: Option<Box<Attempt>>,
     /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
     pub(crate) copy: Option<CopyMark>,
+    /// The hash of the key that selects the receiver (protocol rule 43).
     pub(crate) key: Option<Key>,
     pub(crate) destination: Destination,
     /// The node is shutting down, so the current attempt is the last.
@@ -66,7 +67,11 @@ impl Meta {
     /// Removes the block in front of a message, if its flags announce one, and decodes it. `first` is the message or its
     /// first piece, which was validated when it arrived.
     pub(crate) fn detach(flags: &mut Flags, first: &mut Bytes) -> Option<Box<Self>> {
-        let mut meta = flags.has(Flags::HEADERS).then(Box::<Self>::default)?;
+        if !flags.has(Flags::HEADERS) {
+            return None;
+        }
+
+        let mut meta = Box::<Self>::default();
         meta.read_block(flags, first);
         Some(meta)
     }
@@ -77,18 +82,24 @@ impl Meta {
             return;
         }
         *flags = flags.without(Flags::HEADERS);
+
         let Some((block, value)) = HeaderBlock::split_checked(first) else {
             return;
         };
-        let ((headers, node), len) = (block.entries(), first.len() - value.len());
-        first.advance(len);
+        let (headers, node) = block.entries();
+        let block_len = first.len() - value.len();
+        first.advance(block_len);
         self.headers = headers;
+
+        // An entry of the sending node that cannot be parsed counts as absent.
         self.job = node.get(JOB_KEY).and_then(|id| id.parse().ok());
-        self.queued = node.get(QUEUED_KEY).map(|stamp| u64::from_str_radix(stamp, 16).ok());
         let fence = node.get(FENCE_KEY).and_then(|fence| u64::from_str_radix(fence, 16).ok());
         self.fence = fence.and_then(NonZeroU64::new);
         self.attempt = node.get(ATTEMPT_KEY).and_then(Attempt::parse).map(Box::new);
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
+
+        // This entry marks the job as queued even without a stamp: a node of release 0.3 leaves it empty.
+        self.queued = node.get(QUEUED_KEY).map(|stamp| u64::from_str_radix(stamp, 16).ok());
     }
 
     /// Whether a block must precede the message on its way to another node.
@@ -105,8 +116,8 @@ impl Meta {
         put_block(&self.headers, Headers::none(), |part| writer.write(part));
     }
 
-    /// The node's entries do not count towards the size limit. A message that has reached its first worker must not
-    /// become too large for the next.
+    /// Writes the block with the entries of this node. These do not count towards the size limit, because a message
+    /// that has reached its first worker must not become too large for the next.
     fn put_block_with_node_entries(&self, writer: &mut RecordWriter<'_>) {
         let mut size = 0;
         put_block(&self.headers, &self.node_entries(), |part| {
@@ -116,19 +127,23 @@ impl Meta {
         writer.raise_limit(size - self.headers_size());
     }
 
+    /// Whether this node adds entries to the block. Only a job that is `queued` has a fence or an attempt.
     #[inline]
     fn has_node_entries(&self) -> bool {
         self.job.is_some() || self.queued.is_some() || self.copy.is_some()
     }
 
+    /// Returns the entries that this node adds to the block, behind the headers of the application.
     fn node_entries(&self) -> Headers {
         let mut entries = Headers::default();
+        // All values are formatted in one buffer, which saves an allocation for each.
         let mut text = String::with_capacity(64);
         let mut add = |key: &str, value: fmt::Arguments<'_>| {
             text.clear();
             let _cannot_fail = text.write_fmt(value);
             entries.push(key.as_bytes(), text.as_bytes());
         };
+
         if let Some(id) = self.job {
             add(JOB_KEY, format_args!("{id}"));
         }
@@ -166,8 +181,11 @@ impl Meta {
 
     /// Moves the metadata to the heap, unless it is empty.
     pub(crate) fn into_boxed(self) -> Option<Box<Self>> {
-        let is_used = self.has_block() || self.is_restricted();
-        (is_used || self.key.is_some() || self.receipt.is_some()).then(|| Box::new(self))
+        let is_used = self.has_block()
+            || self.is_restricted()
+            || self.key.is_some()
+            || self.receipt.is_some();
+        if is_used { Some(Box::new(self)) } else { None }
     }
 
     /// Reverses [`into_boxed`](Self::into_boxed).

@@ -18,10 +18,15 @@ use crate::{JobId, NodeId, ReceiverId, base::retry::Failure, wire::Flags};
 /// The final outcome of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
+    /// A receiver has handed the message to its application, or a worker has finished the job.
     Taken,
+    /// The receiver was lost, and may or may not have taken the message.
     Unknown,
+    /// The receiver could not decode the message.
     Undecodable,
+    /// The message was dropped or withdrawn before any receiver took it.
     NoReceiver,
+    /// A worker has refused the job, or its last attempt has failed.
     Failed,
 }
 
@@ -39,7 +44,7 @@ pub(crate) struct ReceiptCell {
     waker: AtomicWaker,
     /// The receiver may delay its acknowledgement of the message.
     is_patient: bool,
-    /// The caller of a request has stopped waiting, so no other receiver may get it.
+    /// The caller of a request has stopped waiting, so the request must not go to another receiver.
     is_withdrawn: AtomicBool,
     /// The receiver that has the message, if it is a request.
     target: Mutex<Option<Target>>,
@@ -76,7 +81,7 @@ impl ReceiptCell {
         Self { queue: Some((id, outcomes)), ..Self::patient() }
     }
 
-    /// Keeps the request from any other receiver, if its present one returns it.
+    /// Records that the caller has stopped waiting. If its receiver returns the request, no other receiver gets it.
     pub(crate) fn withdraw(&self) {
         self.is_withdrawn.store(true, Ordering::Relaxed);
     }
@@ -85,13 +90,14 @@ impl ReceiptCell {
         self.is_withdrawn.load(Ordering::Relaxed)
     }
 
-    /// Records the first receiver of a request, unless another one has got the request since.
+    /// Records the first receiver of a request. Does nothing if the request has [moved](Self::on_moved) on meanwhile.
     pub(crate) fn on_sent(&self, to: Target) {
         self.target.lock().get_or_insert(to);
     }
 
-    /// Records the new receiver of a request that is given to another one.
+    /// Records the receiver that a request from the router's backlog is given to.
     pub(crate) fn on_moved(&self, to: Target) {
+        // Only a request needs its target, and the receipt of each request is patient.
         if self.is_patient {
             *self.target.lock() = Some(to);
         }
@@ -129,19 +135,23 @@ impl ReceiptCell {
         let _is_first = self.finish(Outcome::Failed, Some(failure));
     }
 
+    /// Sets the outcome and notifies all that wait for it. Returns `false` if there was an outcome already.
     fn finish(&self, outcome: Outcome, failure: Option<Failure>) -> bool {
         let is_first = self.outcome.set(outcome).is_ok();
         if is_first {
-            self.passed
-                .get()
-                .into_iter()
-                .flatten()
-                .for_each(|passed| passed.on_outcome(outcome));
-            self.blocked_key.get().inspect(|(key, settled)| settled.push(*key));
+            if let Some(objects) = self.passed.get() {
+                for object in objects {
+                    object.on_outcome(outcome);
+                }
+            }
+            if let Some((key, settled_keys)) = self.blocked_key.get() {
+                settled_keys.push(*key);
+            }
             if let Some((id, outcomes)) = &self.queue {
                 outcomes.add(*id, JobOutcome::new(outcome, failure));
             }
         }
+
         self.waker.wake();
         is_first
     }
@@ -176,6 +186,7 @@ impl ReceiptCell {
         if let Some(outcome) = self.outcome() {
             return Poll::Ready(outcome);
         }
+
         self.waker.register(waker);
         // The outcome may have been set before the waker was registered.
         self.outcome().map_or(Poll::Pending, Poll::Ready)
