@@ -17,17 +17,18 @@
 //! second message for the same receiver waits until then and, if there is a line, until the first in line has had a
 //! turn.
 
+mod demand;
 mod restricted;
 mod yield_budget;
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use self::restricted::RestrictedRequest;
 pub(crate) use self::yield_budget::must_yield;
-pub(super) use self::{restricted::Restricted, yield_budget::on_filled_frame};
-use super::{Route, Router, backlog::Backlog};
+pub(super) use self::{demand::Demand, yield_budget::on_filled_frame};
+use super::{Route, Router, gate::Gate};
 use crate::{
     ReceiverId,
     lane::Destination,
@@ -40,16 +41,33 @@ pub(super) struct Line {
     first: Semaphore,
     /// Notified when a lane may have credit for the first in line. Remembered until that checks the lanes again.
     credit: Notify,
+    /// Counts the senders that the line has served. It starts at 1, because 0 in [`Ahead::line_served`] means that no
+    /// message has gone ahead yet.
+    served: AtomicU64,
 }
 
 impl Line {
     pub(super) fn new() -> Self {
-        Self { first: Semaphore::new(1), credit: Notify::new() }
+        Self { first: Semaphore::new(1), credit: Notify::new(), served: AtomicU64::new(1) }
     }
 
     /// Wakes the first in line, which checks all lanes again, as one may have credit.
     pub(super) fn wake_first(&self) {
         self.credit.notify_one();
+    }
+
+    /// Whether the next message may go ahead of the credit: no sender waits in line, or the line has served a sender
+    /// since the previous message of `ahead` went.
+    pub(super) fn lets_go_ahead(&self, ahead: &Ahead, gate: &Gate) -> bool {
+        // While the gate is full, the line waits for the backlog, which therefore must not wait for the line.
+        let has_line = self.first.available_permits() == 0 && !gate.is_full();
+        !has_line || ahead.line_served.load(Ordering::SeqCst) != self.served.load(Ordering::SeqCst)
+    }
+
+    /// Records that a message has gone ahead of the credit. The next message of `ahead` waits until the line has served
+    /// a sender.
+    pub(super) fn on_gone_ahead(&self, ahead: &Ahead) {
+        ahead.line_served.store(self.served.load(Ordering::SeqCst), Ordering::SeqCst);
     }
 
     /// Ends the waiting of all senders in line. The router must be marked as closed before.
@@ -87,7 +105,7 @@ impl Router {
             if !self.gate.is_full()
                 && let Some(found) = attempt()
             {
-                self.line_served.fetch_add(1, Ordering::SeqCst);
+                self.line.served.fetch_add(1, Ordering::SeqCst);
                 return Some(found);
             }
             self.line.credit.notified().await;
@@ -100,74 +118,13 @@ impl Router {
     pub(super) fn begin_waiting_for<'a>(&'a self, destination: &'a Destination) -> WaitingFor<'a> {
         // In this order: a message must be counted before it is excluded anywhere. It is dropped in the other order.
         let waiting = Waiting::begin(self);
-        WaitingFor { _restricted: self.restricted.begin(destination), _waiting: waiting }
-    }
-
-    /// Returns whether a lane to another process may accept a message now, with the credit that `claim` allows. If not,
-    /// the first in line requests what the lane lacks. Other senders request credit if the lane has none.
-    #[inline]
-    pub(super) fn may_claim_or_ask(&self, out: &mut OutLaneState, claim: Claim) -> bool {
-        let others = match claim {
-            Claim::FirstInLine | Claim::OneAhead => 0,
-            Claim::Beyond(others) => others,
-        };
-        out.has_counted_credit(others) || Self::may_claim_when_counted(out, claim)
-    }
-
-    /// As [`may_claim_or_ask`](Self::may_claim_or_ask), but always counts the credit of the lane again.
-    #[inline(never)]
-    fn may_claim_when_counted(out: &mut OutLaneState, claim: Claim) -> bool {
-        if out.lane.unsent_bytes() > 0 {
-            yield_budget::on_credit_counted();
-        }
-        let credit = out.count_credit();
-        match claim {
-            Claim::FirstInLine => credit > 0 || out.admit_or_ask(),
-            Claim::OneAhead => credit > 0 || out.admit_ahead_or_ask(),
-            Claim::Beyond(others) => {
-                if out.admission() == Err(Missing::Credit) {
-                    // The receiver may have asked for all credit of the lane, and would grant none while other lanes
-                    // have enough.
-                    out.lane.request_credit();
-                }
-                credit > others
-            }
-        }
-    }
-
-    /// Tells senders and lanes how much credit the backlog needs, and from which receivers.
-    pub(super) fn publish_demand(&self, backlog: &Backlog) {
-        self.restricted.set_keyed(backlog.keyed().demand().collect());
-        self.keys.publish(backlog);
-        let (excluded, demand) = (backlog.unkeyed().excluded(), backlog.unkeyed().len());
-        // In this order: a message must be counted as long as it is excluded anywhere, or a waiting sender would seem
-        // to need no credit.
-        if demand >= self.backlog_demand.load(Ordering::Acquire) {
-            self.backlog_demand.store(demand, Ordering::Release);
-            self.restricted.set_excluded(excluded);
-        } else {
-            self.restricted.set_excluded(excluded);
-            self.backlog_demand.store(demand, Ordering::Release);
-        }
-    }
-
-    /// How many messages need credit: those of waiting senders, and those without a key in the backlog.
-    #[inline]
-    pub(super) fn credit_needed(&self) -> u64 {
-        let backlog = self.backlog_demand.load(Ordering::Acquire);
-        (self.waiting.load(Ordering::SeqCst) + backlog) as u64
+        WaitingFor { _restricted: self.demand.restrict(destination), _waiting: waiting }
     }
 
     /// How many messages need credit and may go to this receiver.
     #[inline]
     pub(super) fn credit_needed_at(&self, receiver: ReceiverId) -> u64 {
-        let restricted = self.restricted.at(receiver);
-        let others = if self.leaves_alone(receiver) {
-            restricted.only_there
-        } else {
-            self.credit_needed().saturating_sub(restricted.excluded)
-        };
-        others + restricted.keyed
+        self.demand.at(receiver, &self.breaker)
     }
 
     /// Whether each lane to another process can accept a message, or else waits for room in its connection. Ends that
@@ -230,31 +187,49 @@ impl Router {
             let Some(route) = lane().filter(|_| !self.is_closed()) else {
                 return true;
             };
-            if self.has_turn(route.ahead()) {
+            if self.line.lets_go_ahead(route.ahead(), &self.gate) {
                 found = put(&route);
             }
             if found.is_some() {
-                self.on_ahead(route.ahead());
+                self.line.on_gone_ahead(route.ahead());
             }
             found.is_some()
         };
         self.changes.wait_until(is_over).await;
         found
     }
+}
 
-    /// Records that one of these messages has gone ahead. The next one waits until the first in line had a turn.
-    pub(super) fn on_ahead(&self, ahead: &Ahead) {
-        ahead
-            .line_served
-            .store(self.line_served.load(Ordering::SeqCst), Ordering::SeqCst);
+/// Returns whether a lane to another process may accept a message now, with the credit that `claim` allows. If not, the
+/// first in line requests what the lane lacks. Other senders request credit if the lane has none.
+#[inline]
+pub(super) fn may_claim_or_ask(out: &mut OutLaneState, claim: Claim) -> bool {
+    let others = match claim {
+        Claim::FirstInLine | Claim::OneAhead => 0,
+        Claim::Beyond(others) => others,
+    };
+    out.has_counted_credit(others) || may_claim_after_recount(out, claim)
+}
+
+/// As [`may_claim_or_ask`], but always counts the credit of the lane again.
+#[inline(never)]
+fn may_claim_after_recount(out: &mut OutLaneState, claim: Claim) -> bool {
+    if out.lane.unsent_bytes() > 0 {
+        yield_budget::on_credit_counted();
     }
 
-    /// Whether the next of these messages may go ahead: no sender waits in line, or one was served since the last time.
-    pub(super) fn has_turn(&self, ahead: &Ahead) -> bool {
-        // While the gate is full, the line waits for the backlog, which therefore must not wait for the line.
-        let has_line = self.line.first.available_permits() == 0 && !self.gate.is_full();
-        !has_line
-            || ahead.line_served.load(Ordering::SeqCst) != self.line_served.load(Ordering::SeqCst)
+    let credit = out.count_credit();
+    match claim {
+        Claim::FirstInLine => credit > 0 || out.admit_or_ask(),
+        Claim::OneAhead => credit > 0 || out.admit_ahead_or_ask(),
+        Claim::Beyond(others) => {
+            if out.admission() == Err(Missing::Credit) {
+                // The receiver may have reclaimed all credit of the lane. Unless it is asked, it grants none again while
+                // other lanes have enough.
+                out.lane.request_credit();
+            }
+            credit > others
+        }
     }
 }
 
@@ -287,17 +262,20 @@ pub(super) struct WaitingFor<'a> {
 impl<'a> Waiting<'a> {
     /// Counts a sender as waiting.
     pub(super) fn begin(router: &'a Router) -> Self {
-        router.waiting.fetch_add(1, Ordering::SeqCst);
+        router.demand.add_sender();
         Self(router)
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let before = self.0.waiting.fetch_sub(1, Ordering::SeqCst);
-        let may_release = before == 1 || self.0.restricted.exist();
-        if may_release && self.0.has_workers.load(Ordering::Relaxed) {
-            self.0.release_places();
+        let router = self.0;
+        let still_waiting = router.demand.remove_sender();
+
+        // As long as another sender waits that may use any worker, all slots are still needed.
+        let may_have_unneeded_slots = still_waiting == 0 || router.demand.has_restricted();
+        if may_have_unneeded_slots && router.has_workers.load(Ordering::Relaxed) {
+            router.release_places();
         }
     }
 }

@@ -1,9 +1,11 @@
 //! A circuit breaker for each worker or server at which jobs or calls keep failing.
 //!
-//! After five consecutive failures, the breaker opens: the receiver gets no new messages during a pause. It then gets
-//! one message as a trial (half-open). If the trial fails, the next pause is twice as long, up to a limit. The breaker
-//! has an effect only while a healthy receiver is connected. Without one, the least bad receiver gets the messages, so
-//! a pause never delays a message.
+//! After five consecutive failures, the breaker opens: the receiver is *paused*. After the pause it gets one message as a
+//! *trial* (half-open). If the trial fails, the next pause is twice as long, up to a limit. Any success closes the
+//! breaker.
+//!
+//! A receiver is *healthy* if it is connected and its breaker is closed. Senders *skip* a paused receiver only while a
+//! healthy one exists. Without one, the least bad receiver gets the messages, so a pause never delays a message.
 
 use std::{
     borrow::Cow,
@@ -16,9 +18,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Route, Router};
+use super::{Route, Router, receivers::Routes};
 use crate::{
-    Pick, ReceiverId,
+    ReceiverId,
     base::retry::{ExponentialBackoff, Failure},
     lane::{Message, ReceiptCell, Returned, Target},
 };
@@ -26,65 +28,79 @@ use crate::{
 /// The number of consecutive failures that opens the breaker.
 const FAILURE_THRESHOLD: u32 = 5;
 
+/// The length of a pause, by the number of pauses since the last success.
 const PAUSES: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// The circuit breaker state of all receivers at which jobs or calls have failed since their last success.
 #[derive(Default)]
 pub(super) struct Breaker {
-    /// Whether there are any such receivers. It is read without the lock, for each answered call.
-    any: AtomicBool,
-    /// No other lock is taken while this one is held.
-    failing: Mutex<Failing>,
+    /// Whether any receiver was paused or on trial at the last review. It is read without the lock, for each message.
+    has_pauses: AtomicBool,
+    /// Whether `failing` has any receivers. It is read without the lock, for each answered call.
+    has_failures: AtomicBool,
+    /// No other lock is taken while this one is held. Boxed, because the breaker lies among the fields of the router
+    /// that must share cache lines.
+    failing: Box<Mutex<Failing>>,
 }
 
 #[derive(Default)]
 struct Failing {
     receivers: BTreeMap<ReceiverId, Record>,
-    /// There is a healthy receiver: one that has responded and is neither paused nor on trial.
-    has_others: bool,
-    /// The receivers that got no new messages as of the last review.
-    left_alone: Vec<ReceiverId>,
-    /// A trial has begun since the last review.
+    /// Whether there was a healthy receiver at the last review.
+    has_healthy: bool,
+    /// The receivers that senders skipped as of the last review.
+    skipped: Vec<ReceiverId>,
+    /// A trial has begun since the last review, so that senders skip its receiver again.
     has_new_trial: bool,
 }
 
-/// The result of [`Router::review_pauses`].
+/// The result of [`Breaker::review`].
 pub(super) struct Review {
-    /// Whether other receivers may get messages than before.
+    /// Whether senders skip other receivers than before.
     pub(super) has_changed: bool,
     /// When the next pause ends.
-    pub(super) next: Option<Instant>,
+    pub(super) next_pause_end: Option<Instant>,
 }
 
 /// The failures of a receiver since its last success.
 struct Record {
     failures: u32,
-    /// How many pauses there were, the present one included.
+    /// How many pauses there were, the present one included. While it is 0, the breaker is closed.
     pauses: u32,
     /// The end of the last pause or, during a trial, the time at which another trial may start.
     until: Instant,
     is_on_trial: bool,
-    /// How many jobs it had done before. If there are more, it has succeeded since.
+    /// How many jobs the worker had done at its last failure. A higher count shows that it has succeeded since.
     done: u64,
 }
 
 impl Record {
+    fn new(done: u64, now: Instant) -> Self {
+        Self { failures: 0, pauses: 0, until: now, is_on_trial: false, done }
+    }
+
     fn is_paused(&self, now: Instant) -> bool {
         self.pauses > 0 && now < self.until
     }
 }
 
 impl Failing {
-    /// Whether the breaker keeps new messages from this receiver now.
-    fn leaves_alone(&self, receiver: ReceiverId, now: Instant) -> bool {
-        let is_paused =
-            || self.receivers.get(&receiver).is_some_and(|record| record.is_paused(now));
-        self.has_others && is_paused()
+    /// Whether senders skip this receiver now.
+    fn skips(&self, receiver: ReceiverId, now: Instant) -> bool {
+        self.has_healthy
+            && self.receivers.get(&receiver).is_some_and(|record| record.is_paused(now))
+    }
+
+    /// Whether the breaker of this receiver is closed: it is neither paused nor on trial.
+    fn is_closed(&self, receiver: ReceiverId) -> bool {
+        self.receivers.get(&receiver).is_none_or(|record| record.pauses == 0)
     }
 }
 
 impl Breaker {
+    // ---- outcomes ----
+
     /// Counts failures of a receiver that has completed `done` jobs. Returns the pause that they trigger, if any.
     pub(super) fn on_failures(
         &self,
@@ -94,14 +110,16 @@ impl Breaker {
         now: Instant,
     ) -> Option<Duration> {
         let mut failing = self.failing.lock();
-        self.any.store(true, Relaxed);
-        let first = || Record { failures: 0, pauses: 0, until: now, is_on_trial: false, done };
-        let record = failing.receivers.entry(receiver).or_insert_with(first);
+        self.has_failures.store(true, Relaxed);
+        let record = failing.receivers.entry(receiver).or_insert_with(|| Record::new(done, now));
+
         if record.done < done {
-            *record = first();
+            // The worker has finished a job since its last failure, so these failures are not consecutive.
+            *record = Record::new(done, now);
         }
-        // Less than before if the lane is a new one.
+        // The count is lower than before if the worker has a new lane, which counts from 0.
         record.done = done;
+
         if record.is_paused(now) && !record.is_on_trial {
             // The failed message was started before the pause.
             return None;
@@ -110,6 +128,7 @@ impl Breaker {
         if record.failures < FAILURE_THRESHOLD {
             return None;
         }
+
         record.pauses = record.pauses.saturating_add(1);
         record.is_on_trial = false;
         let pause = PAUSES.after(record.pauses);
@@ -117,30 +136,122 @@ impl Breaker {
         Some(pause)
     }
 
-    /// Forgets the failures of a receiver that has succeeded since. `done`: the number of its jobs, if it is a worker.
+    /// Forgets the failures of a receiver that has succeeded. For a worker, `done` is the number of jobs that it has
+    /// finished, and it has succeeded only if that number has grown. For a server, `done` is `None`.
     fn on_success(&self, receiver: ReceiverId, done: Option<u64>) {
         let mut failing = self.failing.lock();
         let Some(record) = failing.receivers.get_mut(&receiver) else {
             return;
         };
-        if let Some(done) = done.filter(|done| *done <= record.done) {
+        if let Some(done) = done
+            && done <= record.done
+        {
             record.done = done;
             return;
         }
+
         failing.receivers.remove(&receiver);
-        self.any.store(!failing.receivers.is_empty(), Relaxed);
+        self.has_failures.store(!failing.receivers.is_empty(), Relaxed);
     }
 
-    /// Records that a receiver has got a message. If its pause was over, that is its trial: until the outcome, or for
-    /// another pause, it gets no other. Returns when that ends.
-    fn on_used(&self, receiver: ReceiverId, now: Instant) -> Option<Instant> {
+    /// Records that a receiver has got a message. If its breaker is open, that message is its trial: the receiver is
+    /// paused until the outcome, or at most for the length of its last pause. Returns when the trial ends.
+    fn begin_trial(&self, receiver: ReceiverId, now: Instant) -> Option<Instant> {
         let mut failing = self.failing.lock();
-        let record = failing.receivers.get_mut(&receiver).filter(|record| record.pauses > 0)?;
+        let record = failing.receivers.get_mut(&receiver)?;
+        if record.pauses == 0 {
+            return None;
+        }
+
+        let until = now + PAUSES.after(record.pauses);
         record.is_on_trial = true;
-        record.until = now + PAUSES.after(record.pauses);
-        let until = record.until;
-        failing.has_new_trial |= failing.has_others;
+        record.until = until;
+        failing.has_new_trial |= failing.has_healthy;
         Some(until)
+    }
+
+    /// Determines which receivers senders must skip now. The caller holds the lock of the router's state.
+    pub(super) fn review(&self, routes: &Routes) -> Review {
+        if !self.has_failures() && !self.has_pauses() {
+            return Review { has_changed: false, next_pause_end: None };
+        }
+
+        // The lanes are asked first, because they must not be locked under the lock of `failing`.
+        let routes = routes.load();
+        let now = Instant::now();
+        let answered: Vec<_> =
+            routes.iter().filter(|route| route.is_answered()).map(Route::receiver).collect();
+
+        let mut failing = self.failing.lock();
+        failing
+            .receivers
+            .retain(|receiver, _| routes.iter().any(|route| route.receiver() == *receiver));
+        failing.has_healthy = answered.iter().any(|receiver| failing.is_closed(*receiver));
+        let has_pauses = failing.receivers.values().any(|record| record.pauses > 0);
+        self.has_failures.store(!failing.receivers.is_empty(), Relaxed);
+        self.has_pauses.store(has_pauses, Relaxed);
+
+        let skipped: Vec<_> = failing
+            .receivers
+            .keys()
+            .copied()
+            .filter(|receiver| failing.skips(*receiver, now))
+            .collect();
+        let has_changed = skipped != failing.skipped || failing.has_new_trial;
+        failing.skipped = skipped;
+        failing.has_new_trial = false;
+
+        let paused = failing.receivers.values().filter(|record| record.is_paused(now));
+        let next_pause_end = paused.map(|record| record.until).min();
+        Review { has_changed, next_pause_end }
+    }
+
+    // ---- what senders ask ----
+
+    /// Whether any receiver was paused or on trial at the last review.
+    #[inline]
+    pub(super) fn has_pauses(&self) -> bool {
+        self.has_pauses.load(Relaxed)
+    }
+
+    /// Whether jobs or calls have failed at some receiver since its last success.
+    fn has_failures(&self) -> bool {
+        self.has_failures.load(Relaxed)
+    }
+
+    /// Whether there was a healthy receiver at the last review.
+    pub(super) fn has_healthy(&self) -> bool {
+        self.failing.lock().has_healthy
+    }
+
+    /// Whether senders skip this receiver now, because it is paused and a healthy receiver exists.
+    pub(super) fn skips(&self, receiver: ReceiverId) -> bool {
+        self.has_pauses() && self.failing.lock().skips(receiver, Instant::now())
+    }
+
+    /// The lanes that may get new messages. If no receiver is healthy, these are all lanes, the least bad first.
+    pub(super) fn usable<'a>(&self, routes: &'a [Route]) -> Cow<'a, [Route]> {
+        if routes.len() < 2 || !self.has_pauses() {
+            return Cow::Borrowed(routes);
+        }
+
+        let now = Instant::now();
+        let failing = self.failing.lock();
+        let mut usable: Vec<_> = routes
+            .iter()
+            .filter(|route| !failing.skips(route.receiver(), now))
+            .cloned()
+            .collect();
+
+        if !failing.has_healthy {
+            // Receivers that are not paused have the key `None`, and so come first.
+            usable.sort_by_key(|route| {
+                let record = failing.receivers.get(&route.receiver());
+                let paused = record.filter(|record| record.is_paused(now));
+                paused.map(|record| (record.pauses, record.until))
+            });
+        }
+        Cow::Owned(usable)
     }
 }
 
@@ -155,7 +266,7 @@ pub(super) fn count_failures(returned: &[Returned]) -> u32 {
 impl Router {
     /// Records that a server has answered a call, or has failed to. `receipt`: that of the request.
     pub(crate) fn on_call_ended(&self, receipt: &ReceiptCell, has_failed: bool) {
-        if !has_failed && !self.has_failures() {
+        if !has_failed && !self.breaker.has_failures() {
             return;
         }
         let Some(Target { receiver, .. }) = receipt.target() else {
@@ -171,20 +282,15 @@ impl Router {
 
     /// Forgets the failures of a worker that has finished a job since.
     pub(super) fn on_jobs_done(&self, worker: &Route) {
-        if self.has_failures() && !self.namespace.is_service() {
+        if self.breaker.has_failures() && !self.namespace.is_service() {
             self.breaker.on_success(worker.receiver(), Some(worker.ledger().taken));
         }
-    }
-
-    /// Whether jobs or calls have failed at some receiver since the last that succeeded there.
-    fn has_failures(&self) -> bool {
-        self.breaker.any.load(Relaxed)
     }
 
     /// Logs that a pause has begun, unless the receiver still gets messages because there is no better one.
     pub(super) fn log_pause(&self, receiver: ReceiverId, pause: Duration) {
         if let Some(route) = self.routes.load().iter().find(|route| route.receiver() == receiver)
-            && self.leaves_alone(receiver)
+            && self.breaker.skips(receiver)
             && let Some(held) = self.peers.shared.log.pass("left alone")
         {
             let (peer, suppressed) = (self.target(route).node, held.lines());
@@ -192,48 +298,20 @@ impl Router {
         }
     }
 
-    /// Determines which receivers get no messages now. The caller holds the lock of the router's state.
-    pub(super) fn review_pauses(&self) -> Review {
-        if !self.has_failures() && !self.has_pauses.load(Relaxed) {
-            return Review { has_changed: false, next: None };
-        }
-        let (routes, now) = (self.routes.load(), Instant::now());
-        let answered: Vec<_> =
-            routes.iter().filter(|route| route.is_answered()).map(Route::receiver).collect();
-        let mut failing = self.breaker.failing.lock();
-        let Failing { receivers, has_others, left_alone, has_new_trial } = &mut *failing;
-        receivers.retain(|id, _| routes.iter().any(|route| route.receiver() == *id));
-        let is_other = |id| receivers.get(id).is_none_or(|record| record.pauses == 0);
-        *has_others = answered.iter().any(is_other);
-        self.breaker.any.store(!receivers.is_empty(), Relaxed);
-        self.has_pauses
-            .store(receivers.values().any(|record| record.pauses > 0), Relaxed);
-        let paused = || receivers.iter().filter(|(_, record)| record.is_paused(now));
-        let alone = paused().filter(|_| *has_others).map(|(receiver, _)| *receiver).collect();
-        let has_changed = std::mem::replace(left_alone, alone) != *left_alone;
-        let next = paused().map(|(_, record)| record.until).min();
-        Review { has_changed: has_changed | std::mem::take(has_new_trial), next }
-    }
-
-    /// Whether the breaker keeps new messages from this receiver now, because healthy receivers exist.
-    pub(super) fn leaves_alone(&self, receiver: ReceiverId) -> bool {
-        self.has_pauses.load(Relaxed)
-            && self.breaker.failing.lock().leaves_alone(receiver, Instant::now())
-    }
-
     /// Records that a receiver has got a message, which may be its trial.
     #[inline]
     pub(super) fn on_used(&self, receiver: ReceiverId) {
-        if self.has_pauses.load(Relaxed) {
+        if self.breaker.has_pauses() {
             self.begin_trial(receiver);
         }
     }
 
     #[cold]
     fn begin_trial(&self, receiver: ReceiverId) {
-        self.breaker
-            .on_used(receiver, Instant::now())
-            .inspect(|end| self.dispatch_at(*end));
+        if let Some(end) = self.breaker.begin_trial(receiver, Instant::now()) {
+            // If the trial has no outcome by then, the backlog may begin another one.
+            self.dispatch_at(end);
+        }
     }
 
     /// Records that a message which had another lane before goes to this one.
@@ -244,46 +322,5 @@ impl Router {
             .iter()
             .for_each(|receipt| receipt.on_moved(self.target(to)));
         self.on_used(to.receiver());
-    }
-
-    /// The lanes that may get new messages. If all receivers fail, these are all lanes, the least bad first.
-    pub(super) fn usable<'a>(&self, routes: &'a [Route]) -> Cow<'a, [Route]> {
-        if routes.len() < 2 || !self.has_pauses.load(Relaxed) {
-            return Cow::Borrowed(routes);
-        }
-        let (now, failing) = (Instant::now(), self.breaker.failing.lock());
-        let is_usable = |route: &&Route| !failing.leaves_alone(route.receiver(), now);
-        let mut usable: Vec<_> = routes.iter().filter(is_usable).cloned().collect();
-        if !failing.has_others {
-            usable.sort_by_key(|route| {
-                let record = failing.receivers.get(&route.receiver());
-                let paused = record.filter(|record| record.is_paused(now));
-                paused.map(|record| (record.pauses, record.until))
-            });
-        }
-        Cow::Owned(usable)
-    }
-
-    /// Calls `visit` with each of the [usable](Self::usable) lanes, in the order in which senders choose them, until it
-    /// returns something.
-    #[cold]
-    pub(super) fn visit_usable<R>(
-        &self,
-        routes: &[Route],
-        visit: impl FnMut(&Route) -> Option<R>,
-    ) -> Option<R> {
-        let usable = self.usable(routes);
-        let has_others = self.breaker.failing.lock().has_others;
-        let usual = if self.namespace.is_service() {
-            Pick::LeastBusy
-        } else {
-            Pick::RoundRobin
-        };
-        match &*usable {
-            several @ [_, _, ..] if has_others => {
-                self.visit_picked(self.pick.unwrap_or(usual), several, visit)
-            }
-            in_order => in_order.iter().find_map(visit),
-        }
     }
 }

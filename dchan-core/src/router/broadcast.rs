@@ -19,8 +19,11 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::warn;
 
-use self::shared::SharedCopy;
-pub(super) use self::{shared::Sharing, stalls::Stalls};
+use self::{
+    shared::{SharedCopy, Sharing},
+    stalls::Stalls,
+};
+
 use super::{
     LocalItem, Route, Router, State,
     admission::Waiting,
@@ -35,6 +38,47 @@ use crate::{
     wire::{Flags, ReceiverKind},
 };
 
+/// The broadcasts of a router. The lock of the router's state guards them.
+pub(super) struct Broadcasts {
+    /// Identifies the sequence of these broadcasts to their receivers.
+    stream: u64,
+    /// The number of the next broadcast. It starts at 1, because 0 in a lane's `next_copy` means that it has had none.
+    next_number: u64,
+    /// The last broadcast, if new receivers get it.
+    kept: Option<Arc<dyn Kept>>,
+    stalls: Stalls,
+    sharing: Option<Box<Sharing>>,
+}
+
+impl Broadcasts {
+    pub(super) fn new(stream: u64) -> Self {
+        Self { stream, next_number: 1, kept: None, stalls: Stalls::default(), sharing: None }
+    }
+
+    /// Whether any broadcast was sent.
+    pub(super) fn has_sent(&self) -> bool {
+        self.next_number > 1
+    }
+
+    /// The mark of the next broadcast. Only a broadcast that is retained has a `time`.
+    pub(super) fn next_mark(&self, time: Option<u64>) -> CopyMark {
+        CopyMark { stream: self.stream, number: self.next_number, time, is_late: false }
+    }
+
+    /// Records that the broadcast with the [next mark](Self::next_mark) is sent.
+    pub(super) fn on_sent(&mut self) {
+        self.next_number += 1;
+    }
+
+    /// The time for the mark of the next retained broadcast. It is later than that of the last one, whatever the clock
+    /// does, because receivers discard a retained broadcast unless it is the newest.
+    fn next_kept_time(&self) -> u64 {
+        let last = self.kept.as_ref().and_then(|kept| kept.mark().time);
+        let earliest = last.map_or(0, |time| time.saturating_add(1));
+        now().max(earliest)
+    }
+}
+
 /// Whether a receiver gets a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Admission {
@@ -48,7 +92,7 @@ enum Admission {
 }
 
 /// A retained broadcast, which new receivers also get.
-pub(super) trait Kept: Send + Sync {
+trait Kept: Send + Sync {
     /// Clones the value, which runs code of the application: no lock may be held.
     fn copy(&self) -> Message;
     fn mark(&self) -> CopyMark;
@@ -89,7 +133,7 @@ impl Router {
         let awaited = shared.view_sync.awaited(current);
         // Newer lanes are not awaited: while receivers keep arriving, there is always one that has not responded yet.
         let mut first_new = shared.peek_lane();
-        let _next = self.broadcasts.next.acquire().await.map_err(|_| Unassigned::Closed)?;
+        let _next = self.broadcast_turn.next.acquire().await.map_err(|_| Unassigned::Closed)?;
         if let Some(awaited) = awaited {
             in_runtime(&shared.runtime, Box::pin(self.wait_for_view(awaited))).await;
             first_new = shared.peek_lane();
@@ -97,13 +141,16 @@ impl Router {
         let (mut copies, mut values) = (None, Vec::new());
         let _waiting = Waiting::begin(self);
         let is_over = || {
-            if !self.is_closed() && !self.gate.is_full() && self.has_turn(&self.broadcasts) {
+            if !self.is_closed()
+                && !self.gate.is_full()
+                && self.line.lets_go_ahead(&self.broadcast_turn, &self.gate)
+            {
                 copies = self.put_copies(message, bytes, &mut values, keeps_last, first_new);
             }
             copies.is_some() || self.is_closed()
         };
         self.changes.wait_until(is_over).await;
-        self.on_ahead(&self.broadcasts);
+        self.line.on_gone_ahead(&self.broadcast_turn);
         match copies {
             None => Err(Unassigned::Closed),
             Some(_) if message.fault.is_some() => Err(Unassigned::Faulty),
@@ -146,11 +193,13 @@ impl Router {
                 break state;
             }
         };
-        let mark = self.next_mark(&state, keeps_last.then(|| state.next_kept_time()));
+        let mark = state
+            .broadcasts
+            .next_mark(keeps_last.then(|| state.broadcasts.next_kept_time()));
         let copies = self.put_all(&mut state, message, bytes, mark, values, first_new);
         let mut before = None;
         if copies.is_some() && message.fault.is_none() {
-            state.next_copy += 1;
+            state.broadcasts.on_sent();
             if keeps_last {
                 before = self.keep_last(&mut state, message, bytes, mark);
             }
@@ -175,7 +224,7 @@ impl Router {
         let admissions: Vec<_> = state.lanes.values().map(admit).collect();
         let blocking =
             state.lanes.values().zip(&admissions).filter(|(_, it)| **it == Admission::Wait);
-        state.stalls.update(blocking.map(|(route, _)| route));
+        state.broadcasts.stalls.update(blocking.map(|(route, _)| route));
         if admissions.contains(&Admission::Wait) {
             return None;
         }
@@ -242,12 +291,12 @@ impl Router {
 
     /// The source of the shared broadcasts, once there was one.
     pub(crate) fn source(&self) -> Option<Arc<Source>> {
-        self.state.lock().sharing.as_ref().map(|sharing| sharing.source.clone())
-    }
-
-    /// The mark of the next broadcast. `time`: now, if new receivers get it as well.
-    pub(super) fn next_mark(&self, state: &State, time: Option<u64>) -> CopyMark {
-        CopyMark { stream: self.stream, number: state.next_copy, time, is_late: false }
+        self.state
+            .lock()
+            .broadcasts
+            .sharing
+            .as_ref()
+            .map(|sharing| sharing.source.clone())
     }
 
     /// How many receivers in this process there were a moment ago.
@@ -270,7 +319,10 @@ impl Router {
         let headers = message.meta.take().map(|meta| meta.headers).unwrap_or_default();
         let mark = CopyMark { is_late: true, ..mark };
         self.has_kept.store(true, Ordering::Release);
-        state.kept.replace(Arc::new(KeptValue { value, bytes, headers, mark }))
+        state
+            .broadcasts
+            .kept
+            .replace(Arc::new(KeptValue { value, bytes, headers, mark }))
     }
 
     /// Delivers the retained broadcast to receivers that are new or have missed it, if they have buffer capacity.
@@ -279,7 +331,7 @@ impl Router {
         while self.has_kept.load(Ordering::Acquire) {
             let (kept, count) = {
                 let state = self.state.lock();
-                (state.kept.clone(), state.ready_for_kept().count())
+                (state.broadcasts.kept.clone(), state.ready_for_kept().count())
             };
             let Some(kept) = kept.filter(|_| count > 0) else {
                 break;
@@ -288,7 +340,7 @@ impl Router {
             // Dropped after the lock is released, because the `Drop` of a user's value may send messages.
             let mut spent = Vec::new();
             let mut state = self.state.lock();
-            if !state.kept.as_ref().is_some_and(|now| Arc::ptr_eq(now, &kept)) {
+            if !state.broadcasts.kept.as_ref().is_some_and(|now| Arc::ptr_eq(now, &kept)) {
                 continue;
             }
             let lacking: Vec<_> = state.ready_for_kept().cloned().collect();
@@ -344,17 +396,17 @@ impl Router {
         if state.lacks_kept(route) {
             return;
         }
-        let (next, ahead) = (state.next_copy, route.ahead());
+        let (next, ahead) = (state.broadcasts.next_number, route.ahead());
         let is_behind = (1..next).contains(&ahead.next_copy.load(Ordering::Relaxed));
         let is_done = !is_behind
             || match route {
                 Route::Remote(lane) => {
-                    lane.update(|out| out.tell_missed(self.stream, next));
+                    lane.update(|out| out.tell_missed(state.broadcasts.stream, next));
                     // A connection may lose the notice.
                     false
                 }
                 Route::Local(lane) => {
-                    lane.tell_missed((self.peers.shared.me.id, self.stream), next)
+                    lane.tell_missed((self.peers.shared.me.id, state.broadcasts.stream), next)
                 }
             };
         ahead.has_missed.store(!is_done, Ordering::Release);
@@ -384,13 +436,6 @@ impl Router {
 }
 
 impl State {
-    /// The time for the mark of the next kept broadcast. It is later than that of the last one, whatever the clock does:
-    /// receivers leave out a kept broadcast unless it is the newest.
-    fn next_kept_time(&self) -> u64 {
-        let last = self.kept.as_ref().and_then(|kept| kept.mark().time);
-        now().max(last.map_or(0, |time| time.saturating_add(1)))
-    }
-
     fn local_receivers(&self) -> impl Iterator<Item = &Route> {
         self.lanes.values().filter(|route| route.is_local_receiver())
     }
@@ -405,7 +450,8 @@ impl State {
     /// Whether the lane leads to a receiver that has answered, and has had neither the kept broadcast nor a later one.
     fn lacks_kept(&self, route: &Route) -> bool {
         let next = route.ahead().next_copy.load(Ordering::Relaxed);
-        let is_behind = self.kept.as_ref().is_some_and(|kept| next <= kept.mark().number);
+        let is_behind =
+            self.broadcasts.kept.as_ref().is_some_and(|kept| next <= kept.mark().number);
         is_behind && route.has_answered() && route.is_open() && !route.leads_to_worker()
     }
 }

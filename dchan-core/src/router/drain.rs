@@ -85,37 +85,3 @@ impl State {
         self.lanes.values().chain(&*self.draining)
     }
 }
-
-impl Route {
-    /// How many of the lane's messages were taken, dropped or lost, or are on their way.
-    pub(super) fn ledger(&self) -> Ledger {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.lane.ledger()),
-            Self::Local(lane) => lane.ledger(),
-        }
-    }
-
-    /// Asks a receiver of another process to report at once what it takes of the messages that the lane has accepted so
-    /// far.
-    pub(super) fn settle_early(&self) {
-        if let Self::Remote(lane) = self {
-            lane.update(|out| out.lane.request_flush());
-        }
-    }
-
-    /// How many messages the lane has accepted, without those that left it unsent. The next message gets this number.
-    pub(super) fn accepted(&self) -> u64 {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.lane.accepted().messages),
-            Self::Local(lane) => lane.accepted(),
-        }
-    }
-
-    /// Returns a number below which all messages of the lane are settled, and how many messages are not settled.
-    pub(super) fn settled(&self) -> (u64, u64) {
-        match self {
-            Self::Remote(lane) => lane.read(|out| (out.lane.settled(), out.lane.unsettled())),
-            Self::Local(lane) => lane.settled_and_open(),
-        }
-    }
-}

@@ -134,7 +134,7 @@ impl LaneOwner for Router {
     }
 
     fn has_broadcast(&self) -> bool {
-        self.state.lock().next_copy > 1
+        self.state.lock().broadcasts.has_sent()
     }
 
     /// Jobs that are still in the backlog are not redelivered. A job that another worker already has stays in flight

@@ -35,7 +35,6 @@ use super::{
 use crate::{
     ReceiverId,
     lane::{Key, ReceiptCell, SettledKeys},
-    wire::ReceiverKind,
 };
 
 /// How many bits of [`Slot::known`] are the position of the lane.
@@ -95,7 +94,7 @@ impl Router {
     #[inline]
     fn put_known(&self, key: Key, message: &mut Outgoing) -> Option<Option<()>> {
         let (slot, position) = self.keys.known(key)?;
-        let claim = Claim::Beyond(self.credit_needed());
+        let claim = Claim::Beyond(self.demand.total());
         self.routes.look(|routes| {
             let route = routes.get(position)?;
             Some(self.put_in_slot(route, message, claim, Some(slot)))
@@ -130,7 +129,7 @@ impl Router {
         let Some((lane, slot)) = lane.zip(self.keys.slot(key)) else {
             return Ok(());
         };
-        match self.put_in_slot(&lane, message, Claim::Beyond(self.credit_needed()), Some(slot)) {
+        match self.put_in_slot(&lane, message, Claim::Beyond(self.demand.total()), Some(slot)) {
             None => self.assign_under_lock(key, message, false),
             put => message.result(put),
         }
@@ -386,15 +385,6 @@ fn rank(slot: usize, receiver: ReceiverId) -> u64 {
 }
 
 impl Route {
-    /// Whether the receiver has ever responded, so that its kind is known.
-    pub(super) fn has_answered(&self) -> bool {
-        self.kind().is_some()
-    }
-
-    pub(super) fn leads_to_worker(&self) -> bool {
-        self.kind() == Some(ReceiverKind::Worker)
-    }
-
     /// Whether the lane leads to a worker whose process is presumed gone. Its keys can move at once, because the backlog
     /// keeps the order of jobs.
     fn is_gone_worker(&self) -> bool {
@@ -402,30 +392,6 @@ impl Route {
             return false;
         };
         self.leads_to_worker() && lane.peer().is_some_and(|peer| peer.is_presumed_gone())
-    }
-
-    /// Returns the kind of receiver, or `None` until it has responded.
-    pub(super) fn kind(&self) -> Option<ReceiverKind> {
-        match self {
-            Self::Remote(lane) => lane.kind(),
-            Self::Local(lane) => Some(lane.kind()),
-        }
-    }
-
-    pub(super) fn is_open(&self) -> bool {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.lane.is_open()),
-            Self::Local(lane) => lane.is_open(),
-        }
-    }
-
-    /// Tells lanes apart while both exist.
-    #[inline]
-    pub(super) fn address(&self) -> usize {
-        match self {
-            Self::Remote(lane) => std::ptr::from_ref(&**lane).addr(),
-            Self::Local(lane) => std::ptr::from_ref(&**lane).addr(),
-        }
     }
 }
 

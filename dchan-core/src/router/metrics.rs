@@ -12,22 +12,12 @@ impl Router {
         let state = self.state.lock();
         NamespaceMetrics {
             ledger,
-            senders: state.handles,
-            waiting: self.waiting.load(Ordering::Relaxed),
+            senders: state.holders.count,
+            waiting: self.demand.waiting_senders(),
             credit: self.routes.load().iter().map(Route::credit).sum(),
             homeless: state.backlog.len() - state.backlog.delayed_len(),
-            receivers: self.receivers.load(Ordering::Relaxed),
+            receivers: self.listed_receivers.load(Ordering::Relaxed),
             ..NamespaceMetrics::default()
-        }
-    }
-}
-
-impl Route {
-    /// How many messages the lane may accept now.
-    pub(super) fn credit(&self) -> u64 {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.admission().unwrap_or(0)),
-            Self::Local(lane) => lane.credit(),
         }
     }
 }

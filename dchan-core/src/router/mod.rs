@@ -1,8 +1,25 @@
 //! Routing and load balancing: assigns each message of a namespace to one of its receivers.
 //!
-//! All senders of a namespace on a node that have the same [routing options](choice) share one router. It keeps a lane
-//! to each receiver in the membership view ([`receivers`]), in another process ([`OutLane`]) or in this one
-//! ([`LocalLane`]).
+//! All senders of a namespace on a node that have the same [routing options](choice) share one [`Router`]. It keeps a
+//! lane to each receiver in the membership view. A [`Route`] is such a lane, to another process or within this one.
+//!
+//! # Who calls what, in which order
+//!
+//! 1. **The node** creates the router for its first sender, and calls [`Router::hold`] for each sender. It passes each
+//!    change of the view to [`Router::update`], which opens and stops lanes ([`receivers`]).
+//! 2. **A sender** calls [`Router::assign`] or one of its variants ([`selection`]). The [`Balancer`] offers the message
+//!    to the lanes, and the first lane with credit accepts it. This *fast path* takes only the lock of that lane. If no
+//!    lane has credit, the sender calls [`Router::assign_in_line`], and waits in the [`Line`] ([`admission`]). Keyed
+//!    messages ([`keys`]), [broadcasts](broadcast) and the jobs of queues ([`queued`]) have entry points of their own.
+//! 3. **A lane** reports to [`events`] when it has gained credit, has settled messages, gives messages back, or ends.
+//!    New credit goes to the [`backlog`] first, and then to the line. For a message that comes back, [`fate`] decides
+//!    whether it is rerouted, retried or given up. The circuit [`breaker`] pauses a receiver that keeps failing.
+//! 4. **The dispatcher** ([`dispatch`]) has no task: it runs inside these calls, and when its timer expires. It alone
+//!    changes the backlog and the set of lanes. After each change, it moves what it can from the backlog into lanes,
+//!    and wakes waiting tasks.
+//! 5. **The node** retires the router after the [release](Router::release) of its last sender: it waits in
+//!    [`Router::drain`], and then calls [`Router::close`] and [`Router::end_lanes`]. A shutdown calls `close` first,
+//!    then [`Router::drain_or_drop`], gives up what is left, and calls `end_lanes`.
 //!
 //! # The states of a message
 //!
@@ -18,20 +35,21 @@
 //!   └────────────────────────────▶ backlog
 //! ```
 //!
-//! On the fast path, [`selection`] chooses a lane and [`admission`] checks its credit, or makes the sender wait in line.
-//! That takes only the lock of the lane. Every other accepted message is in the [`backlog`].
+//! An accepted message that is not settled is either in a lane or in the backlog. [`backlog`] and [`fate`] are pure:
+//! they take no lock, and read no clock.
 //!
-//! # Who calls what
+//! # Words
 //!
-//! - Lanes report to [`events`]. They never touch the backlog.
-//! - Only [`dispatch`] changes the backlog and the set of lanes. It also sets the timer and wakes waiting tasks.
-//! - [`backlog`] and [`fate`] are pure: they take no lock, and read no clock.
-//! - The circuit [`breaker`] temporarily excludes receivers at which jobs or calls keep failing.
+//! - A *plain* receiver is one that is not a worker. It settles its messages in order.
+//! - A *slot* is one unit of a worker's concurrency, and so one message of its credit. A *hash slot* is a group of keys.
+//! - A function named `…_or_ask` returns whether a lane may accept a message, and requests what the lane lacks if not.
+//!   The lane reports to [`events`] when the request is met.
 //!
 //! # Locks
 //!
-//! The router's state is locked before a lane or an inbox. The application's `Drop` and `Clone` never run under it,
-//! because they may send messages.
+//! The router's [`State`] is locked before a lane or an inbox. The application's `Drop` and `Clone` must not run under
+//! that lock, because they may send messages. What senders need of the state on the fast path is published to parts
+//! that they read without it: [`Routes`], [`Demand`], [`Keys`] and [`Gate`].
 
 mod admission;
 mod backlog;
@@ -51,6 +69,7 @@ mod local;
 mod metrics;
 mod queued;
 mod receivers;
+mod route;
 mod selection;
 mod taps;
 mod values;
@@ -59,22 +78,24 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use parking_lot::Mutex;
 
 use self::{
-    admission::{Line, Restricted},
+    admission::{Demand, Line},
     backlog::Backlog,
     breaker::Breaker,
-    broadcast::{Kept, Sharing, Stalls},
+    broadcast::Broadcasts,
     dispatch::{Dispatched, Timer},
     flush::Flushes,
     gate::Gate,
     keys::{Keys, SlotLanes},
     receivers::Routes,
+    route::Route,
+    selection::Balancer,
     taps::Taps,
 };
 use crate::{
@@ -82,7 +103,7 @@ use crate::{
     budget::MemoryReservation,
     changes::Changes,
     lane::Ledger,
-    peers::{Ahead, OutLane, Peers},
+    peers::{Ahead, Peers},
 };
 
 pub use self::choice::Pick;
@@ -104,165 +125,163 @@ pub(crate) use self::{
 /// thousand channels finds none of them in the CPU cache.
 #[repr(C)]
 pub(crate) struct Router {
-    /// How many senders wait for credit.
-    waiting: AtomicUsize,
-    /// How many messages without a key wait for credit in the backlog.
-    backlog_demand: AtomicUsize,
-    /// The position of the next lane in turn, modulo their number.
-    next: AtomicUsize,
+    // ---- read for every message ----
+    demand: Demand,
+    balancer: Balancer,
     /// The size limit of a message, in bytes.
     pub(crate) max_message: u64,
     gate: Gate,
     taps: Taps,
-    /// A copy of the strategy in `choice`.
-    pick: Option<Pick>,
-    /// The `breaker` has paused some receivers, or has them on trial.
-    has_pauses: AtomicBool,
+    breaker: Breaker,
     routes: Routes,
+
+    // ---- fixed when the router is created ----
     pub(crate) namespace: Namespace,
     pub(crate) choice: Choice,
     peers: Arc<Peers>,
     me: Weak<Router>,
-    line: Line,
-    /// How many senders in line were served, from 1 on.
-    line_served: AtomicU64,
-    restricted: Restricted,
-    breaker: Breaker,
-    /// Broadcasts that wait.
-    broadcasts: Ahead,
-    /// Identifies the broadcasts of this router, which are numbered.
-    stream: u64,
-    /// New receivers get the last broadcast.
-    has_kept: AtomicBool,
-    keys: Keys,
-    state: Mutex<State>,
-    /// Notified after each change that a task may wait for, except credit for the senders in line.
-    changes: Changes,
-    /// How many receivers of the namespace the membership view has that the senders choose from.
-    receivers: AtomicUsize,
+
+    // ---- set once ----
     /// The receiver of a private channel, which is not in the membership view, and its node.
     only_receiver: OnceLock<(ReceiverId, NodeId)>,
-    /// Some lanes lead to workers, to which unneeded slots must be returned.
-    pub(crate) has_workers: AtomicBool,
     pub(crate) policy: OnceLock<Policy>,
+    /// A lane has led to a worker, to which unneeded slots must be returned.
+    has_workers: AtomicBool,
+    /// A broadcast is retained for new receivers. Lanes read this to avoid the lock of `state`.
+    has_kept: AtomicBool,
     /// The router has logged that it drops dead letters.
     has_dropped_letters: AtomicBool,
     /// A lane has ended although its receiver may still exist.
     has_given_up: AtomicBool,
+
+    // ---- waiting ----
+    line: Line,
+    /// Lets broadcasts go one at a time, and alternate with the senders in `line`.
+    broadcast_turn: Ahead,
+    /// Notified after each change that a task may wait for, except credit for the senders in line.
+    changes: Changes,
     timer: Timer,
-}
 
-/// A lane to a receiver.
-#[derive(Clone)]
-pub(crate) enum Route {
-    Remote(Arc<OutLane>),
-    Local(Arc<LocalLane>),
-}
-
-impl Route {
-    fn ahead(&self) -> &Ahead {
-        match self {
-            Self::Remote(lane) => &lane.ahead,
-            Self::Local(lane) => &lane.ahead,
-        }
-    }
+    // ---- the state, and what is published of it ----
+    state: Mutex<State>,
+    keys: Keys,
+    /// How many receivers in the membership view the senders choose from.
+    listed_receivers: AtomicUsize,
 }
 
 /// The mutable state of a router: its lanes, its backlog, and the ledgers of ended lanes.
 struct State {
     /// The lanes that accept new messages. Sorted, so that a run can be repeated exactly.
     lanes: Dispatched<BTreeMap<ReceiverId, Route>>,
-    /// The lanes of messages with keys.
-    slots: SlotLanes,
-    /// Lanes to receivers that have left the view, until their last message is settled.
+    /// The lane of each hash slot.
+    slot_lanes: SlotLanes,
+    /// The lanes that the router has stopped, until their last message is settled.
     draining: Dispatched<Vec<Route>>,
     backlog: Dispatched<Backlog>,
-    /// The memory of the backlog.
+    /// The memory that is reserved for the backlog.
     memory: Dispatched<MemoryReservation>,
     /// The source of jitter.
     random: fastrand::Rng,
     flushes: Flushes,
-    /// The number of the next broadcast. From 1 on.
-    next_copy: u64,
-    /// The last broadcast, if new receivers get it.
-    kept: Option<Arc<dyn Kept>>,
-    stalls: Stalls,
-    sharing: Option<Box<Sharing>>,
+    broadcasts: Broadcasts,
     /// The sum of the ledgers of lanes that have ended, and of messages that were accepted or given up in the backlog.
     retired: Ledger,
     /// All lanes were told to end, and no more are opened.
     ended: bool,
-    /// How many senders hold the router.
-    handles: usize,
+    holders: Holders,
+}
+
+/// Counts the senders that hold a router, so that the node can retire it after the last one.
+#[derive(Default)]
+struct Holders {
+    count: usize,
     /// A task waits until all messages are settled. It then removes the router if no sender holds it.
-    retiring: bool,
+    is_retiring: bool,
 }
 
 impl Router {
-    /// A router without lanes. Its first message goes to a random receiver, so that many nodes do not begin with the
-    /// same one.
+    /// Creates a router without lanes, for senders with the default routing options.
     pub(crate) fn new(namespace: Namespace, peers: Arc<Peers>) -> Arc<Self> {
         Self::with_choice(namespace, Choice::default(), peers)
     }
 
-    /// As [`new`](Self::new), for senders with this choice.
+    /// Creates a router without lanes, for senders with these routing options.
     pub(crate) fn with_choice(
         namespace: Namespace,
         choice: Choice,
         peers: Arc<Peers>,
     ) -> Arc<Self> {
         let mut random = peers.shared.random();
-        let (start, stream) = (random.usize(..), random.u64(..));
-        let max_message = choice.size_limit.bytes(peers.shared.config.limits.message);
+        // The first message goes to a random receiver, so that many nodes do not begin with the same one.
+        let first_turn = random.usize(..);
+        let stream = random.u64(..);
+
         let state = State {
             lanes: Dispatched::default(),
-            slots: SlotLanes::default(),
+            slot_lanes: SlotLanes::default(),
             draining: Dispatched::default(),
             backlog: Dispatched::default(),
             memory: Dispatched::new(peers.shared.budget.clone()),
             random,
             flushes: Flushes::default(),
-            next_copy: 1,
-            kept: None,
-            stalls: Stalls::default(),
-            sharing: None,
+            broadcasts: Broadcasts::new(stream),
             retired: Ledger::default(),
             ended: false,
-            handles: 0,
-            retiring: false,
+            holders: Holders::default(),
         };
+
         Arc::new_cyclic(|me| Self {
+            demand: Demand::default(),
+            balancer: Balancer::new(choice.pick, namespace.is_service(), first_turn),
+            max_message: choice.size_limit.bytes(peers.shared.config.limits.message),
+            gate: Gate::default(),
+            taps: Taps::default(),
+            breaker: Breaker::default(),
+            routes: Routes::new(),
             namespace,
-            pick: choice.pick,
             choice,
             peers,
             me: me.clone(),
-            line: Line::new(),
-            line_served: AtomicU64::new(1),
-            restricted: Restricted::default(),
-            breaker: Breaker::default(),
-            has_pauses: AtomicBool::new(false),
-            broadcasts: Ahead::default(),
-            stream,
-            has_kept: AtomicBool::new(false),
-            keys: Keys::default(),
-            routes: Routes::new(),
-            next: AtomicUsize::new(start),
-            waiting: AtomicUsize::new(0),
-            backlog_demand: AtomicUsize::new(0),
-            state: Mutex::new(state),
-            gate: Gate::default(),
-            taps: Taps::default(),
-            changes: Changes::default(),
-            receivers: AtomicUsize::new(0),
             only_receiver: OnceLock::new(),
-            has_workers: AtomicBool::new(false),
             policy: OnceLock::new(),
+            has_workers: AtomicBool::new(false),
+            has_kept: AtomicBool::new(false),
             has_dropped_letters: AtomicBool::new(false),
             has_given_up: AtomicBool::new(false),
+            line: Line::new(),
+            broadcast_turn: Ahead::default(),
+            changes: Changes::default(),
             timer: Timer::default(),
-            max_message,
+            state: Mutex::new(state),
+            keys: Keys::default(),
+            listed_receivers: AtomicUsize::new(0),
         })
+    }
+
+    /// Counts a new sender that holds the router.
+    pub(crate) fn hold(&self) {
+        self.state.lock().holders.count += 1;
+    }
+
+    /// Counts a sender that releases the router. Returns whether the caller must start the task that
+    /// [retires](Self::retires) the router, because this was the last sender and no such task runs.
+    pub(crate) fn release(&self) -> bool {
+        let holders = &mut self.state.lock().holders;
+        holders.count -= 1;
+
+        let starts_retiring = holders.count == 0 && !holders.is_retiring;
+        if starts_retiring {
+            holders.is_retiring = true;
+        }
+        starts_retiring
+    }
+
+    /// Tells the task that waits to retire the router whether there is still no sender. If there is one, the task must
+    /// end, and the release of the last sender starts another task.
+    pub(crate) fn retires(&self) -> bool {
+        let holders = &mut self.state.lock().holders;
+        holders.is_retiring = holders.count == 0;
+        holders.is_retiring
     }
 
     /// Accepts no more messages. Senders that wait get an error. Messages that were accepted before are not affected.
@@ -290,6 +309,6 @@ impl Router {
     /// Whether the membership view has receivers of the namespace that the senders choose from. Always `true` for a
     /// private channel: without its receiver, the router is closed.
     pub(crate) fn has_receivers(&self) -> bool {
-        self.receivers.load(Ordering::Relaxed) > 0 || self.only_receiver().is_some()
+        self.listed_receivers.load(Ordering::Relaxed) > 0 || self.only_receiver().is_some()
     }
 }

@@ -15,10 +15,7 @@ use tracing::debug;
 
 pub(super) use self::routes::Routes;
 use super::{LocalLane, Route, Router, State, dispatch::Dispatch, local::TrackedMessage};
-use crate::{
-    NodeId, Pick, ReceiverId, View,
-    peers::{Shared, stop_lane},
-};
+use crate::{NodeId, Pick, ReceiverId, View, peers::Shared};
 
 /// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
 const REORDER_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,7 +30,7 @@ impl Router {
         removed: &[ReceiverId],
     ) {
         // Counted first, or a sender that fills a new lane at once would be told that there is no receiver.
-        self.receivers.store(self.chosen(view).count(), Ordering::Relaxed);
+        self.listed_receivers.store(self.chosen(view).count(), Ordering::Relaxed);
         self.mark_unlisted(removed);
         self.change(|dispatch| {
             for (receiver, node) in
@@ -185,35 +182,12 @@ impl Router {
         });
     }
 
-    // ---- handles ----
-
-    /// Counts a new sender that holds the router.
-    pub(crate) fn hold(&self) {
-        self.state.lock().handles += 1;
-    }
-
-    /// Counts a sender that releases the router. Returns whether it was the last one and no task [waits to
-    /// retire](Self::retires) the router: the caller must start that task.
-    pub(crate) fn release(&self) -> bool {
-        let mut state = self.state.lock();
-        state.handles -= 1;
-        state.handles == 0 && !std::mem::replace(&mut state.retiring, true)
-    }
-
-    /// Called by the task that waits to retire the router: whether there is still no sender. If there is one, the task
-    /// must end, and the release of the last sender starts another one.
-    pub(crate) fn retires(&self) -> bool {
-        let mut state = self.state.lock();
-        state.retiring = state.handles == 0;
-        state.retiring
-    }
-
     // ---- the order of the lanes ----
 
     /// The lanes that accept new messages, in the order in which senders see them.
     pub(super) fn ordered(&self, state: &State) -> Vec<Route> {
         let mut routes: Vec<Route> = state.usable(self).cloned().collect();
-        if self.pick == Some(Pick::Nearest) {
+        if self.choice.pick == Some(Pick::Nearest) {
             routes.sort_by_cached_key(Route::distance);
         }
         routes
@@ -271,39 +245,6 @@ impl State {
 }
 
 impl Route {
-    /// Sends the notifications that an inbox in this process has deferred while the router's state was locked.
-    pub(super) fn run_deferred_effects(&self) {
-        if let Self::Local(lane) = self {
-            lane.run_deferred_effects();
-        }
-    }
-
-    /// Stops the lane: it accepts no more messages, and ends when those that were sent are settled. Unsent ones are
-    /// rerouted to other receivers.
-    pub(super) fn stop(&self) {
-        match self {
-            Self::Remote(lane) => stop_lane(lane),
-            Self::Local(lane) => lane.stop_sending(),
-        }
-    }
-
-    /// The receiver that the lane leads to.
-    pub(super) fn receiver(&self) -> ReceiverId {
-        match self {
-            Self::Remote(lane) => lane.receiver,
-            Self::Local(lane) => lane.receiver(),
-        }
-    }
-
-    /// Whether both are the same lane.
-    pub(super) fn is(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Remote(lane), Self::Remote(other)) => Arc::ptr_eq(lane, other),
-            (Self::Local(lane), Self::Local(other)) => Arc::ptr_eq(lane, other),
-            _ => false,
-        }
-    }
-
     /// The round trip to the receiver, which is zero within this process. A node that has not answered is the farthest.
     fn distance(&self) -> Duration {
         match self {
@@ -311,14 +252,6 @@ impl Route {
             Self::Remote(lane) => {
                 lane.peer().and_then(|peer| peer.round_trip()).unwrap_or(Duration::MAX)
             }
-        }
-    }
-
-    /// Whether the receiver has answered in the current connection, and its node is not silent.
-    pub(super) fn is_answered(&self) -> bool {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.is_answered()),
-            Self::Local(lane) => lane.is_open(),
         }
     }
 
@@ -331,11 +264,6 @@ impl Route {
             lane.update(|out| out.lane.request_credit());
         }
         self.is_answered()
-    }
-
-    /// Whether a dial of the receiver's node has failed, and there was no connection since.
-    pub(super) fn is_unreachable(&self) -> bool {
-        matches!(self, Self::Remote(lane) if lane.is_unreachable())
     }
 }
 

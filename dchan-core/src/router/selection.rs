@@ -1,19 +1,17 @@
 //! Chooses the lane for each message. The default is round robin over the lanes that [admit](super::admission) it.
 
+mod balancer;
 mod open_call;
 mod outgoing;
 mod reserved;
 
-use std::sync::{Arc, atomic::Ordering};
-
-pub(super) use self::outgoing::{begin_type, is_named};
-pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
-use super::{LocalLane, Route, Router, admission::Claim};
-use crate::{
-    Pick,
-    lane::{Destination, Target},
-    peers::{OutLane, OutLaneState},
+pub(super) use self::{
+    balancer::Balancer,
+    outgoing::{begin_type, is_named},
 };
+pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
+use super::{Route, Router, admission::Claim};
+use crate::lane::{Destination, Target};
 
 /// Why no lane has accepted a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,42 +65,27 @@ impl Router {
         if self.is_closed() {
             return Err(Unassigned::Closed);
         }
-        if self.credit_needed() > 0 {
+        if self.demand.total() > 0 {
             return Err(Unassigned::Full);
         }
         let claim = Claim::Beyond(0);
         let found = self.routes.look(|routes| {
-            let has_own_choice = self.pick.is_some()
-                || self.has_pauses.load(Ordering::Relaxed)
+            let has_own_choice = self.balancer.has_pick()
+                || self.breaker.has_pauses()
                 || *destination != Destination::Any;
-            let idle = if has_own_choice { None } else { self.less_busy(routes) };
+            let idle = if has_own_choice {
+                None
+            } else {
+                self.balancer.less_busy_of_two(routes)
+            };
             idle.and_then(|route| self.put_to(destination, route, message, claim))
                 .or_else(|| {
-                    self.visit(routes, |route| self.put_to(destination, route, message, claim))
+                    self.balancer.visit(routes, &self.breaker, |route| {
+                        self.put_to(destination, route, message, claim)
+                    })
                 })
         });
         message.result(found)
-    }
-
-    /// Compares the next lane in turn with one other, and returns the one with fewer unanswered calls (a deterministic
-    /// variant of the power of two choices). Returns `None` if there are fewer than two lanes. Slow calls are spread
-    /// nearly as evenly as by comparing all lanes, and fast calls go round robin.
-    fn less_busy<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
-        let (first, others) = routes
-            .len()
-            .checked_sub(1)
-            .filter(|others| *others > 0)
-            .map(|others| (self.next_of(routes.len()), others))?;
-        // The distance between the two varies: if they were always neighbours, two servers would never share the work
-        // of a third.
-        let second =
-            (first + 1 + self.next.load(Ordering::Relaxed) / routes.len() % others) % routes.len();
-        let [first, second] = [&routes[first], &routes[second]];
-        Some(if second.open_calls() < first.open_calls() {
-            second
-        } else {
-            first
-        })
     }
 
     /// Waits until a receiver of `destination` has credit, and puts a request into its lane. The call counts as open
@@ -166,8 +149,9 @@ impl Router {
     /// ago may be missing, but senders in line find it.
     #[inline]
     fn first_lane<R>(&self, mut visit: impl FnMut(&Route, Claim) -> Option<R>) -> Option<R> {
-        let claim = Claim::Beyond(self.credit_needed());
-        self.routes.look(|routes| self.visit(routes, |route| visit(route, claim)))
+        let claim = Claim::Beyond(self.demand.total());
+        self.routes
+            .look(|routes| self.balancer.visit(routes, &self.breaker, |route| visit(route, claim)))
     }
 
     /// Waits in line, and calls `visit` with each lane until it returns something. `None` if the router is closed.
@@ -176,7 +160,8 @@ impl Router {
         mut visit: impl FnMut(&Route, Claim) -> Option<R>,
     ) -> Option<R> {
         self.wait_in_line(|| {
-            self.visit(&self.routes.load(), |route| visit(route, Claim::FirstInLine))
+            self.balancer
+                .visit(&self.routes.load(), &self.breaker, |route| visit(route, Claim::FirstInLine))
         })
         .await
     }
@@ -191,48 +176,16 @@ impl Router {
         let _waiting = self.begin_waiting_for(destination);
         let mut found = None;
         let is_over = || {
-            found = self.visit(&self.routes.load(), |route| visit(route, Claim::FirstInLine));
+            found = self.balancer.visit(&self.routes.load(), &self.breaker, |route| {
+                visit(route, Claim::FirstInLine)
+            });
             found.is_some() || self.is_closed()
         };
         self.changes.wait_until(is_over).await;
         found
     }
 
-    /// Calls `visit` with each of the lanes, the next in turn or the one that senders prefer first, until it returns
-    /// something.
-    #[inline]
-    fn visit<R>(&self, routes: &[Route], mut visit: impl FnMut(&Route) -> Option<R>) -> Option<R> {
-        match (routes, self.pick) {
-            ([], _) => None,
-            ([only], _) => visit(only),
-            (several, _) if self.has_pauses.load(Ordering::Relaxed) => {
-                self.visit_usable(several, visit)
-            }
-            (several, None) => self.visit_in_turn(several, visit),
-            (several, Some(pick)) => self.visit_picked(pick, several, visit),
-        }
-    }
-
-    /// Calls `visit` with each of several lanes, the next in turn first, until it returns something.
-    #[inline]
-    fn visit_in_turn<R>(
-        &self,
-        routes: &[Route],
-        visit: impl FnMut(&Route) -> Option<R>,
-    ) -> Option<R> {
-        let (before, after) = routes.split_at(self.next_of(routes.len()));
-        after.iter().chain(before).find_map(visit)
-    }
-
-    /// Passes the turn on, and returns the position of the lane that has it, among `lanes`. Two threads may get the
-    /// same one: an exact count would cost each message more than that is worth.
-    fn next_of(&self, lanes: usize) -> usize {
-        let next = self.next.load(Ordering::Relaxed);
-        self.next.store(next.wrapping_add(1), Ordering::Relaxed);
-        next % lanes
-    }
-
-    // ---- the strategies other than round robin ----
+    // ---- the credit of all lanes, for queues ----
 
     /// Asks each worker for slots, and waits until all have lent some, unless there is no choice.
     pub(crate) async fn wait_for_places(&self) {
@@ -240,7 +193,7 @@ impl Router {
             let routes = self.routes.load();
             // Counted, so that all are asked at once.
             routes.len() < 2
-                || routes.iter().filter(|route| route.load(false).is_none()).count() == 0
+                || routes.iter().filter(|route| route.load_or_ask(false).is_none()).count() == 0
         };
         self.changes.wait_until(have_all_lent).await;
     }
@@ -249,72 +202,4 @@ impl Router {
     pub(crate) fn credit(&self) -> u64 {
         self.routes.load().iter().map(Route::credit).fold(0, u64::saturating_add)
     }
-
-    /// Calls `visit` with each of the lanes, the one that `pick` prefers first, until it returns something.
-    pub(super) fn visit_picked<R>(
-        &self,
-        pick: Pick,
-        routes: &[Route],
-        mut visit: impl FnMut(&Route) -> Option<R>,
-    ) -> Option<R> {
-        let first = match pick {
-            // They are in this order.
-            Pick::Nearest => return routes.iter().find_map(visit),
-            Pick::RoundRobin => None,
-            Pick::Random => Some(&routes[scatter(self.next_of(usize::MAX)) % routes.len()]),
-            Pick::LeastBusy => self.least_busy(routes),
-        };
-        // If that one has no credit, this requests some of each, as for any message.
-        first.and_then(&mut visit).or_else(|| self.visit_in_turn(routes, visit))
-    }
-
-    /// The lane with the fewest unsettled messages or unanswered calls, among those with credit. Of equals, the next in
-    /// turn.
-    fn least_busy<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
-        let (mut at, counts_calls) = (self.next_of(routes.len()), self.namespace.is_service());
-        let (mut least, mut least_load) = (usize::MAX, u64::MAX);
-        for _ in 0..routes.len() {
-            match routes[at].load(counts_calls) {
-                Some(0) => return routes.get(at),
-                Some(load) if load < least_load => (least, least_load) = (at, load),
-                _ => {}
-            }
-            at = if at + 1 == routes.len() { 0 } else { at + 1 };
-        }
-        routes.get(least)
-    }
-}
-
-impl Route {
-    /// Returns the lane's number of unsettled messages or, with `calls`, of unanswered calls. If the lane has no credit
-    /// for another, returns `None` and requests some: a worker lends slots only to lanes that want them, so the least
-    /// busy worker may have lent none.
-    #[inline]
-    fn load(&self, calls: bool) -> Option<u64> {
-        let unsettled = match self {
-            Self::Remote(lane) => lane.load().or_else(|| ask_for_credit(lane))?,
-            Self::Local(lane) => local_load(lane)?,
-        };
-        Some(if calls { self.open_calls() as u64 } else { unsettled })
-    }
-}
-
-#[cold]
-fn ask_for_credit(lane: &Arc<OutLane>) -> Option<u64> {
-    lane.update(OutLaneState::admit_or_ask);
-    None
-}
-
-#[inline(never)]
-fn local_load(lane: &LocalLane) -> Option<u64> {
-    // A worker in this process lends a slot at once.
-    lane.may_claim_or_ask(Claim::FirstInLine).then(|| lane.settled_and_open().1)
-}
-
-/// Mixes the bits of a number, so that numbers in a row seem random (splitmix64).
-fn scatter(number: usize) -> usize {
-    let mut mixed = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (mixed ^ (mixed >> 31)) as usize
 }

@@ -93,8 +93,8 @@ impl Router {
     #[cold]
     fn copy_to_all(&self, TapCopy { pieces, headers }: &TapCopy) {
         let mut state = self.state.lock();
-        let mark = self.next_mark(&state, None);
-        state.next_copy += 1;
+        let mark = state.broadcasts.next_mark(None);
+        state.broadcasts.on_sent();
         let mut accepted = 0;
         for route in state.lanes.values() {
             let meta = Meta { headers: headers.clone(), copy: route.mark(mark), ..Meta::default() };

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::{ReceiverId, lane::Destination};
 
 #[derive(Default)]
-pub(in crate::router) struct Restricted {
+pub(super) struct Restricted {
     /// There may be such messages. Read for each message, without the lock.
     any: AtomicBool,
     messages: Mutex<Messages>,

@@ -20,8 +20,8 @@ use crate::{
 const CHEAP_COPIES: (u32, usize) = (4096, 8);
 
 /// What a router needs to share broadcasts among its lanes. It is created by the first broadcast to several.
-pub(in crate::router) struct Sharing {
-    pub(in crate::router) source: Arc<Source>,
+pub(super) struct Sharing {
+    pub(super) source: Arc<Source>,
     encoder: SharedEncoder,
     /// The number of lanes that the source knows, and their highest id. Each change of the lanes changes one of them.
     lanes: (usize, Option<LaneId>),
@@ -80,8 +80,9 @@ impl Router {
 
     /// Returns the state for sharing, whose source knows the present lanes.
     fn sharing<'a>(&self, state: &'a mut State) -> &'a mut Sharing {
-        let sharing = state.sharing.get_or_insert_with(|| {
-            let source = self.peers.new_source(self.namespace.clone(), self.stream);
+        let stream = state.broadcasts.stream;
+        let sharing = state.broadcasts.sharing.get_or_insert_with(|| {
+            let source = self.peers.new_source(self.namespace.clone(), stream);
             let (encoder, lanes) = Default::default();
             Box::new(Sharing { source, encoder, lanes, has_few_nodes: false, uncharged: 0 })
         });

@@ -12,7 +12,7 @@ use crate::{
 
 /// The receivers that are blocking the current broadcast. It is empty once that broadcast has been sent.
 #[derive(Default)]
-pub(in crate::router) struct Stalls(BTreeMap<ReceiverId, Stall>);
+pub(super) struct Stalls(BTreeMap<ReceiverId, Stall>);
 
 /// A receiver that has made no progress since a broadcast first waited for it.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ impl Router {
             let lasts = progress_if_busy(route) == Some(stall.progress);
             lasts.then(|| (self.target(route), stall.since.elapsed()))
         };
-        state.stalls.0.iter().filter_map(lasting).collect()
+        state.broadcasts.stalls.0.iter().filter_map(lasting).collect()
     }
 }
 

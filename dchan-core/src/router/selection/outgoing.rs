@@ -12,7 +12,7 @@ use crate::{
     peers::{OutLane, OutLaneState},
     router::{
         LocalLane, Route, Router,
-        admission::{Claim, on_filled_frame},
+        admission::{Claim, may_claim_or_ask, on_filled_frame},
         encode::{encode, encode_described, is_encoding, needs, size, trace},
         keys::KeySlot,
         local::CreditSource,
@@ -132,7 +132,7 @@ impl Router {
             Some(key) => Some(self.keys.known(key)?.0),
             None => None,
         };
-        let claim = Claim::Beyond(self.credit_needed());
+        let claim = Claim::Beyond(self.demand.total());
         if let Some(Route::Remote(lane)) = self.routes.only() {
             return self.put_remote_inlined(lane, message, claim, slot);
         }
@@ -220,7 +220,7 @@ impl Router {
             #[cfg_attr(not(debug_assertions), inline(always))]
             |out| {
                 let is_here = slot.is_none_or(|slot| slot.is_in(Arc::as_ptr(lane).addr()));
-                let has_credit = is_here && self.may_claim_or_ask(out, claim);
+                let has_credit = is_here && may_claim_or_ask(out, claim);
                 lane.on_offered(has_credit);
                 let Outgoing { value, flags, meta, .. } = message;
                 let value = value.get().filter(|_| has_credit)?;

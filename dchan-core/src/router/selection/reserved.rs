@@ -8,7 +8,7 @@ use crate::{
     peers::{LaneOwner, OutLane},
     router::{
         Route, Router,
-        admission::{Claim, Waiting},
+        admission::{Claim, Waiting, may_claim_or_ask},
         encode::is_encoding,
         local::CreditSource,
     },
@@ -54,7 +54,7 @@ impl Router {
     fn reserve_on(&self, route: &Route, claim: Claim) -> Option<Reserved> {
         let epoch = match route {
             Route::Remote(lane) => lane.update(|out| {
-                if !self.may_claim_or_ask(out, claim) {
+                if !may_claim_or_ask(out, claim) {
                     return None;
                 }
                 if out.lane.leads_to_worker() {

@@ -1,0 +1,159 @@
+//! A lane of either kind, as the router sees it.
+//!
+//! Most methods lock the lane or its inbox for a moment, so the caller must hold neither of these locks.
+
+use std::sync::Arc;
+
+use super::LocalLane;
+use crate::{
+    ReceiverId,
+    lane::Ledger,
+    peers::{Ahead, OutLane, stop_lane},
+    wire::ReceiverKind,
+};
+
+/// A lane to a receiver.
+#[derive(Clone)]
+pub(crate) enum Route {
+    /// The receiver is in another process.
+    Remote(Arc<OutLane>),
+    /// The receiver is in this process.
+    Local(Arc<LocalLane>),
+}
+
+impl Route {
+    // ---- identity ----
+
+    /// The receiver that the lane leads to.
+    pub(super) fn receiver(&self) -> ReceiverId {
+        match self {
+            Self::Remote(lane) => lane.receiver,
+            Self::Local(lane) => lane.receiver(),
+        }
+    }
+
+    /// Whether both are the same lane.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Remote(lane), Self::Remote(other)) => Arc::ptr_eq(lane, other),
+            (Self::Local(lane), Self::Local(other)) => Arc::ptr_eq(lane, other),
+            _ => false,
+        }
+    }
+
+    /// Tells lanes apart while both exist.
+    #[inline]
+    pub(super) fn address(&self) -> usize {
+        match self {
+            Self::Remote(lane) => std::ptr::from_ref(&**lane).addr(),
+            Self::Local(lane) => std::ptr::from_ref(&**lane).addr(),
+        }
+    }
+
+    // ---- the receiver ----
+
+    /// Returns the kind of receiver, or `None` until it has responded.
+    pub(super) fn kind(&self) -> Option<ReceiverKind> {
+        match self {
+            Self::Remote(lane) => lane.kind(),
+            Self::Local(lane) => Some(lane.kind()),
+        }
+    }
+
+    pub(super) fn leads_to_worker(&self) -> bool {
+        self.kind() == Some(ReceiverKind::Worker)
+    }
+
+    /// Whether the receiver has ever responded, so that its kind is known.
+    pub(super) fn has_answered(&self) -> bool {
+        self.kind().is_some()
+    }
+
+    /// Whether the receiver has answered in the current connection, and its node is not silent.
+    pub(super) fn is_answered(&self) -> bool {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.is_answered()),
+            Self::Local(lane) => lane.is_open(),
+        }
+    }
+
+    /// Whether a dial of the receiver's node has failed, and there was no connection since.
+    pub(super) fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Remote(lane) if lane.is_unreachable())
+    }
+
+    // ---- credit and messages ----
+
+    /// How many messages the lane may accept now.
+    pub(super) fn credit(&self) -> u64 {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.admission().unwrap_or(0)),
+            Self::Local(lane) => lane.credit(),
+        }
+    }
+
+    /// The lane's state for broadcasts, and for the messages that may go ahead of its credit.
+    pub(super) fn ahead(&self) -> &Ahead {
+        match self {
+            Self::Remote(lane) => &lane.ahead,
+            Self::Local(lane) => &lane.ahead,
+        }
+    }
+
+    /// How many messages the lane has accepted, without those that left it unsent. The next message gets this number.
+    pub(super) fn accepted(&self) -> u64 {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.lane.accepted().messages),
+            Self::Local(lane) => lane.accepted(),
+        }
+    }
+
+    /// Returns a number below which all messages of the lane are settled, and how many messages are not settled.
+    pub(super) fn settled(&self) -> (u64, u64) {
+        match self {
+            Self::Remote(lane) => lane.read(|out| (out.lane.settled(), out.lane.unsettled())),
+            Self::Local(lane) => lane.settled_and_open(),
+        }
+    }
+
+    /// How many of the lane's messages were taken, dropped or lost, or are on their way.
+    pub(super) fn ledger(&self) -> Ledger {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.lane.ledger()),
+            Self::Local(lane) => lane.ledger(),
+        }
+    }
+
+    /// Asks a receiver of another process to report at once what it takes of the messages that the lane has accepted so
+    /// far.
+    pub(super) fn settle_early(&self) {
+        if let Self::Remote(lane) = self {
+            lane.update(|out| out.lane.request_flush());
+        }
+    }
+
+    /// Sends the notifications that an inbox in this process has deferred while the router's state was locked.
+    pub(super) fn run_deferred_effects(&self) {
+        if let Self::Local(lane) = self {
+            lane.run_deferred_effects();
+        }
+    }
+
+    // ---- the end of the lane ----
+
+    pub(super) fn is_open(&self) -> bool {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.lane.is_open()),
+            Self::Local(lane) => lane.is_open(),
+        }
+    }
+
+    /// Stops the lane: it accepts no more messages, and ends when those that were sent are settled. Unsent ones are
+    /// rerouted to other receivers.
+    pub(super) fn stop(&self) {
+        match self {
+            Self::Remote(lane) => stop_lane(lane),
+            Self::Local(lane) => lane.stop_sending(),
+        }
+    }
+}
