@@ -353,7 +353,7 @@ impl Inner {
         // Durable queues record the outcomes of their jobs in their own files.
         let counted = routers
             .values()
-            .filter(|router| !router.namespace.is_internal() && !router.choice.for_queue);
+            .filter(|router| !router.namespace.is_internal() && !router.choice.is_for_queue());
         counted.for_each(|router| sum += router.ledger());
         sum
     }

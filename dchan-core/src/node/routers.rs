@@ -90,7 +90,7 @@ impl Inner {
             }
             let ledger = router.ledger();
             if ledger.in_flight == 0 {
-                if !router.namespace.is_internal() && !router.choice.for_queue {
+                if !router.namespace.is_internal() && !router.choice.is_for_queue() {
                     *self.retired.lock() += ledger;
                 }
                 router.close();

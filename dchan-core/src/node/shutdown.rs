@@ -216,7 +216,7 @@ impl Inner {
     fn leave_jobs_and_requests(&self) {
         let is_left = |router: &Arc<Router>| {
             let name = &router.namespace;
-            router.choice.for_queue || name.is_service() && name.is_unlisted()
+            router.choice.is_for_queue() || name.is_service() && name.is_unlisted()
         };
         self.all_routers()
             .into_iter()

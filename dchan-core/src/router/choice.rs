@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{NodeEntry, NodeId, View, config::SizeLimit};
+use crate::{NodeId, View, config::SizeLimit};
 
 /// The load balancing strategy, which chooses the receiver, worker or server for the next message among those with free
 /// capacity.
@@ -31,13 +31,23 @@ pub(crate) struct Choice {
     only: BTreeSet<(String, String)>,
     /// The strategy. `None` selects the default of senders or clients.
     pub(crate) pick: Option<Pick>,
-    /// The router carries the jobs of a queue. They go only to workers, and not to those of earlier releases.
-    pub(crate) for_queue: bool,
-    /// Each job that leaves a lane returns to the queue, which decides what happens to it.
-    pub(crate) takes_back: bool,
-    /// The jobs are those of a replicated queue. Each such sender has its own number, and so its own router.
-    fenced: Option<u64>,
+    sender: SenderKind,
     pub(super) size_limit: SizeLimit,
+}
+
+/// Whose messages a router carries. The default comes first, because the node finds all routers of a channel by
+/// searching from the default [`Choice`] on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum SenderKind {
+    /// The senders of a channel, or the clients of a service.
+    #[default]
+    Ordinary,
+    /// A queue that gets only its failed jobs back. The router gives returned and lost jobs to another worker at once.
+    Queue,
+    /// A queue that gets back each job that leaves a lane, and decides what happens to it.
+    Lender,
+    /// The lender of a replicated queue. Each has its own number, and so its own router.
+    FencedLender(u64),
 }
 
 impl Choice {
@@ -48,22 +58,36 @@ impl Choice {
 
     /// Returns the options for the jobs of a queue.
     pub(crate) fn for_queue() -> Self {
-        Self { for_queue: true, ..Self::default() }
+        Self { sender: SenderKind::Queue, ..Self::default() }
     }
 
     /// Returns the options for a queue that [takes its jobs back](Self::takes_back).
     pub(crate) fn for_lender() -> Self {
-        Self { takes_back: true, ..Self::for_queue() }
+        Self { sender: SenderKind::Lender, ..Self::default() }
     }
 
     /// Returns the options for the sender `number` of a replicated queue.
     pub(crate) fn for_fenced_lender(number: u64) -> Self {
-        Self { fenced: Some(number), pick: Some(Pick::LeastBusy), ..Self::for_lender() }
+        Self {
+            sender: SenderKind::FencedLender(number),
+            pick: Some(Pick::LeastBusy),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the router carries the jobs of a queue. They go only to workers, and only to those that support schemas.
+    pub(crate) fn is_for_queue(&self) -> bool {
+        self.sender != SenderKind::Ordinary
+    }
+
+    /// Whether each job that leaves a lane returns to its queue.
+    pub(super) fn takes_back(&self) -> bool {
+        matches!(self.sender, SenderKind::Lender | SenderKind::FencedLender(_))
     }
 
     /// Whether the router carries the jobs of a replicated queue.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.fenced.is_some()
+        matches!(self.sender, SenderKind::FencedLender(_))
     }
 
     /// Leaves out receivers on nodes without this tag.
@@ -78,8 +102,12 @@ impl Choice {
 
     /// Whether receivers on this node may get messages.
     pub(crate) fn includes(&self, view: &View, node: NodeId) -> bool {
-        let has_all =
-            |entry: &NodeEntry| self.only.iter().all(|(key, value)| entry.has_tag(key, value));
-        !self.has_tags() || view.nodes.get(&node).is_some_and(has_all)
+        if !self.has_tags() {
+            return true;
+        }
+        let Some(entry) = view.nodes.get(&node) else {
+            return false;
+        };
+        self.only.iter().all(|(key, value)| entry.has_tag(key, value))
     }
 }

@@ -41,7 +41,7 @@ impl Router {
     /// Sends a message as a dead letter, or logs it if there is no dead-letter channel. The state must not be locked,
     /// because another router accepts the letter.
     pub(super) fn send_dead_letter(&self, message: Message, reason: &str) {
-        if self.namespace.is_service() || self.choice.for_queue {
+        if self.namespace.is_service() || self.choice.is_for_queue() {
             // The caller or the queue gets the error.
             return;
         }

@@ -370,7 +370,7 @@ impl Dispatch<'_> {
         self.effects.has_progressed |= has_placed;
         self.give_up_all(unsendable, |_| Reason::Unsendable);
         for message in unreadable {
-            if router.namespace.is_service() || router.choice.takes_back || router.is_closed() {
+            if router.namespace.is_service() || router.choice.takes_back() || router.is_closed() {
                 self.give_up(message, Reason::Unreadable);
             } else {
                 let until = Instant::now() + router.peers.shared.config.times.lane;

@@ -80,7 +80,7 @@ impl Router {
 impl LaneOwner for Router {
     fn changed(&self, lane: &Arc<OutLane>) {
         let route = Route::Remote(lane.clone());
-        if self.choice.for_queue && !self.has_found_worker(&route) {
+        if self.choice.is_for_queue() && !self.has_found_worker(&route) {
             return self.changes.on_change();
         }
         self.on_lane_changed(&route);

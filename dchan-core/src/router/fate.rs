@@ -103,19 +103,19 @@ impl Circumstances<'_> {
             || meta.receipt.as_ref().is_some_and(|receipt| receipt.is_withdrawn())
             || matches!(meta.destination, Destination::Only(_));
         // Once the node stops, workers keep their jobs, and the next process of the queue asks for them.
-        let goes_back = self.choice.takes_back && !self.is_closed;
+        let goes_back = self.choice.takes_back() && !self.is_closed;
         Some(match failure {
             _ if flags.is_copy() => Reason::Left,
             _ if meta.is_taken() => Reason::Done,
             Some(failure @ (Failure::Failed(..) | Failure::Refused(_)))
-                if is_bound || self.choice.for_queue =>
+                if is_bound || self.choice.is_for_queue() =>
             {
                 Reason::Failed(failure.clone())
             }
             Some(Failure::Unreadable) if is_bound => Reason::Unreadable,
             _ if is_bound => Reason::NoReceiver,
             None | Some(Failure::Lost) if self.has_resigned() => Reason::NoReceiver,
-            Some(Failure::Lost) if self.choice.takes_back && self.is_closed => Reason::NoReceiver,
+            Some(Failure::Lost) if self.choice.takes_back() && self.is_closed => Reason::NoReceiver,
             None if goes_back => Reason::Recalled,
             Some(Failure::Lost) if goes_back => Reason::WorkerLost,
             _ => return None,

@@ -50,7 +50,7 @@ impl Router {
 
     /// Whether messages may take this lane, which is open.
     pub(super) fn may_use(&self, route: &Route) -> bool {
-        !self.choice.for_queue
+        !self.choice.is_for_queue()
             || match route {
                 Route::Remote(lane) => {
                     route.leads_to_worker() && lane.read(|out| out.lane.takes_schemas())

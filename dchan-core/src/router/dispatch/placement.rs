@@ -160,7 +160,7 @@ impl<'a> Placement<'a> {
         // The lane needs no memory for it, because this node holds the message anyway. A queue is different: it reads
         // another job from its disk whenever any lane has memory, so the job must go to such a lane.
         let is_admitted = match needs {
-            Needs::Credit if self.router.choice.for_queue => {
+            Needs::Credit if self.router.choice.is_for_queue() => {
                 !matches!(out.admission(), Err(Missing::Credit | Missing::Memory))
             }
             Needs::Credit => out.admission() != Err(Missing::Credit),
