@@ -39,7 +39,8 @@ use crate::{
 pub(super) struct Line {
     /// Its one permit belongs to the first in line.
     first: Semaphore,
-    /// Notified when a lane may have credit for the first in line. Remembered until that checks the lanes again.
+    /// Notified when a lane may have credit for the first in line. A notification that comes while that sender checks
+    /// the lanes is remembered, so it checks them again.
     credit: Notify,
     /// Counts the senders that the line has served. It starts at 1, because 0 in [`Ahead::line_served`] means that no
     /// message has gone ahead yet.
@@ -51,7 +52,7 @@ impl Line {
         Self { first: Semaphore::new(1), credit: Notify::new(), served: AtomicU64::new(1) }
     }
 
-    /// Wakes the first in line, which checks all lanes again, as one may have credit.
+    /// Wakes the first in line, so that it checks all lanes for credit again.
     pub(super) fn wake_first(&self) {
         self.credit.notify_one();
     }
@@ -89,19 +90,22 @@ pub(super) enum Claim {
 }
 
 impl Router {
-    /// Waits in line, and calls `attempt` until it returns something. `None` if the router is closed. When `attempt`
-    /// returns `None`, it must have [requested](OutLaneState::admit_or_ask) what each lane lacks.
+    /// Waits until this sender is the first in line, and then calls `attempt` until it returns something. Returns
+    /// `None` if the router is closed. When `attempt` returns `None`, it must have
+    /// [requested](OutLaneState::admit_or_ask) what each lane lacks, or nothing would wake the sender.
     pub(super) async fn wait_in_line<R>(
         &self,
         mut attempt: impl FnMut() -> Option<R>,
     ) -> Option<R> {
-        // Counted before lanes are checked, so that a lane which gets credit later wakes the first in line.
-        let _waiting = Waiting::begin(self);
-        let _first =
-            FirstInLine { router: self, permit: Some(self.line.first.acquire().await.ok()?) };
+        // The sender is counted before it checks the lanes, so that a lane which gets credit later wakes the line.
+        let _waiting = WaitingSender::begin(self);
+        let permit = self.line.first.acquire().await.ok()?;
+        let _first = FirstInLine { router: self, permit: Some(permit) };
+
         while !self.is_closed() {
             // The backlog goes first, and the event for new credit may not have been handled yet.
-            self.dispatch();
+            self.dispatch_if_needed();
+
             if !self.gate.is_full()
                 && let Some(found) = attempt()
             {
@@ -113,12 +117,13 @@ impl Router {
         None
     }
 
-    /// Counts a sender that waits outside of the line together with those in it, until the returned value is dropped:
-    /// others leave credit for its message at the receivers of `destination`.
+    /// Counts a sender that waits beside the line, until the returned value is dropped. Other senders then leave credit
+    /// for its message at the receivers of `destination`.
     pub(super) fn begin_waiting_for<'a>(&'a self, destination: &'a Destination) -> WaitingFor<'a> {
-        // In this order: a message must be counted before it is excluded anywhere. It is dropped in the other order.
-        let waiting = Waiting::begin(self);
-        WaitingFor { _restricted: self.demand.restrict(destination), _waiting: waiting }
+        // The message must be in the total demand for as long as it is excluded from any receiver's share of it.
+        let waiting = WaitingSender::begin(self);
+        let restricted = self.demand.restrict(destination);
+        WaitingFor { _restricted: restricted, _waiting: waiting }
     }
 
     /// How many messages need credit and may go to this receiver.
@@ -137,11 +142,13 @@ impl Router {
         })
     }
 
-    /// Requests what each lane lacks to accept a message, except where no waiting message may go. For
-    /// messages with which no sender waits.
+    /// Requests what each lane lacks to accept a message, except where no waiting message may go. This is for the
+    /// messages in the backlog, which have no sender in line that would ask for them.
     pub(super) fn ask_for_credit(&self) {
-        let routes = self.routes.load();
-        for route in routes.iter().filter(|route| self.credit_needed_at(route.receiver()) > 0) {
+        for route in self.routes.load().iter() {
+            if self.credit_needed_at(route.receiver()) == 0 {
+                continue;
+            }
             match route {
                 Route::Remote(lane) => lane.update(OutLaneState::admit_or_ask),
                 Route::Local(lane) => lane.admit_or_ask(),
@@ -152,24 +159,28 @@ impl Router {
     /// Returns the unused slots that workers have reclaimed, and cancels requests for more, in each lane for which no
     /// message needs credit.
     #[cold]
-    pub(super) fn release_places(&self) {
-        let routes = self.routes.load();
-        for route in routes.iter().filter(|route| self.credit_needed_at(route.receiver()) == 0) {
+    pub(super) fn return_unneeded_slots(&self) {
+        for route in self.routes.load().iter() {
+            if self.credit_needed_at(route.receiver()) > 0 {
+                continue;
+            }
             match route {
-                // The request stays, or the next burst would pass over a worker that was once full.
-                Route::Remote(lane) if self.choice.is_fenced() => {
-                    lane.update(|out| out.lane.owes_places() && out.lane.return_unneeded_places())
-                }
-                Route::Remote(lane) => lane.update(|out| out.lane.return_unneeded_places()),
-                Route::Local(lane) => lane.return_unneeded_places(),
-            };
+                Route::Remote(lane) => lane.update(|out| {
+                    // A replicated queue keeps its request for slots until the worker reclaims some. Otherwise its next
+                    // burst would pass over a worker that was once full.
+                    if !self.choice.is_fenced() || out.lane.owes_places() {
+                        out.lane.return_unneeded_places();
+                    }
+                }),
+                Route::Local(lane) => lane.return_unneeded_slots(),
+            }
         }
     }
 
     // ---- messages that are bound to one receiver ----
 
-    /// Waits until a message may go ahead to this receiver, and calls `put` with its lane until that returns something.
-    /// `None` if there is no lane to the receiver, or the router is closed.
+    /// Waits until a message may go ahead of the credit to this receiver, and then calls `put` with its lane until
+    /// `put` returns something. Returns `None` if there is no lane to the receiver, or the router is closed.
     pub(super) async fn put_ahead<R>(
         &self,
         receiver: ReceiverId,
@@ -177,25 +188,32 @@ impl Router {
     ) -> Option<R> {
         let destination = Destination::Only(receiver);
         let _waiting = self.begin_waiting_for(&destination);
-        let lane = || self.routes.load().iter().find(|route| route.receiver() == receiver).cloned();
-        let known = lane()?;
-        // Never closed.
-        let _next = known.ahead().next.acquire().await.ok()?;
+
+        // The messages for this receiver go in the order in which they came. The semaphore is never closed.
+        let first_route = self.routes.find(receiver)?;
+        let _next = first_route.ahead().next.acquire().await.ok()?;
+
         let mut found = None;
-        let is_over = || {
-            // The receiver may have another lane by now.
-            let Some(route) = lane().filter(|_| !self.is_closed()) else {
-                return true;
-            };
-            if self.line.lets_go_ahead(route.ahead(), &self.gate) {
+        self.changes
+            .wait_until(|| {
+                // The lane is looked up each time, because the receiver may have another one by now.
+                let Some(route) = self.routes.find(receiver) else {
+                    return true;
+                };
+                if self.is_closed() {
+                    return true;
+                }
+                if !self.line.lets_go_ahead(route.ahead(), &self.gate) {
+                    return false;
+                }
+
                 found = put(&route);
-            }
-            if found.is_some() {
-                self.line.on_gone_ahead(route.ahead());
-            }
-            found.is_some()
-        };
-        self.changes.wait_until(is_over).await;
+                if found.is_some() {
+                    self.line.on_gone_ahead(route.ahead());
+                }
+                found.is_some()
+            })
+            .await;
         found
     }
 }
@@ -224,8 +242,8 @@ fn may_claim_after_recount(out: &mut OutLaneState, claim: Claim) -> bool {
         Claim::OneAhead => credit > 0 || out.admit_ahead_or_ask(),
         Claim::Beyond(others) => {
             if out.admission() == Err(Missing::Credit) {
-                // The receiver may have reclaimed all credit of the lane. Unless it is asked, it grants none again while
-                // other lanes have enough.
+                // The receiver may have reclaimed all credit of the lane. Unless it is asked, it grants none again
+                // while other lanes have enough.
                 out.lane.request_credit();
             }
             credit > others
@@ -233,7 +251,7 @@ fn may_claim_after_recount(out: &mut OutLaneState, claim: Claim) -> bool {
     }
 }
 
-/// The position of the first sender in line. When it is given up, messages for single receivers may have their turn.
+/// Makes a sender the first in line until it is dropped.
 struct FirstInLine<'a> {
     router: &'a Router,
     permit: Option<SemaphorePermit<'a>>,
@@ -241,25 +259,28 @@ struct FirstInLine<'a> {
 
 impl Drop for FirstInLine<'_> {
     fn drop(&mut self) {
+        // The permit is released first, so that the messages which alternate with the line find that it is their turn.
         self.permit = None;
+
+        // Keyed messages wait for that turn in the backlog. Broadcasts and requests for one server wait for `changes`.
         if self.router.keys.have_work() {
-            self.router.dispatch();
+            self.router.dispatch_if_needed();
         }
         self.router.changes.on_change();
     }
 }
 
 /// Counts a sender as waiting until it is dropped.
-pub(super) struct Waiting<'a>(&'a Router);
+pub(super) struct WaitingSender<'a>(&'a Router);
 
 /// Counts a sender as waiting for some of the receivers until it is dropped.
 pub(super) struct WaitingFor<'a> {
-    // Dropped in this order.
+    // The fields are dropped in this order, the reverse of that in `begin_waiting_for`.
     _restricted: RestrictedRequest<'a>,
-    _waiting: Waiting<'a>,
+    _waiting: WaitingSender<'a>,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitingSender<'a> {
     /// Counts a sender as waiting.
     pub(super) fn begin(router: &'a Router) -> Self {
         router.demand.add_sender();
@@ -267,7 +288,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingSender<'_> {
     fn drop(&mut self) {
         let router = self.0;
         let still_waiting = router.demand.remove_sender();
@@ -275,7 +296,7 @@ impl Drop for Waiting<'_> {
         // As long as another sender waits that may use any worker, all slots are still needed.
         let may_have_unneeded_slots = still_waiting == 0 || router.demand.has_restricted();
         if may_have_unneeded_slots && router.has_workers.load(Ordering::Relaxed) {
-            router.release_places();
+            router.return_unneeded_slots();
         }
     }
 }

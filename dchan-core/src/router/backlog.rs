@@ -24,16 +24,20 @@ use crate::{
     lane::{Key, Message},
 };
 
-/// The maximum number and bytes of dead letters that may wait for a receiver. Beyond that, the oldest are dropped.
-pub(super) const MAX_LETTERS: (usize, u64) = (1000, 16 << 20);
+/// How many dead letters may wait for a receiver. Beyond that, the oldest are dropped.
+pub(super) const MAX_LETTERS: usize = 1000;
+
+/// As [`MAX_LETTERS`], for the memory that the dead letters take, in bytes.
+pub(super) const MAX_LETTER_BYTES: u64 = 16 << 20;
 
 /// The messages that wait for a lane.
 #[derive(Default)]
 pub(super) struct Backlog {
     unkeyed: Unkeyed,
     keyed: Keyed,
-    /// Ordered by the end of the delay, and then by a number that counts the delays.
+    /// Ordered by the end of the delay, and then by the number of the delay.
     delayed: BTreeMap<(Instant, u64), Delayed>,
+    /// How many delays have begun. It numbers them, so that two may end at the same time.
     delays: u64,
     /// The memory that all messages take, in bytes.
     held: u64,
@@ -42,17 +46,23 @@ pub(super) struct Backlog {
 /// A message that can enter a lane.
 pub(super) struct Waiting {
     pub(super) message: Message,
-    /// The receiver at which its last attempt has failed, and the time until which other receivers are preferred.
-    /// Otherwise a worker that fails every job at once would always be free, and would attract all of them.
-    pub(super) avoids: Option<(ReceiverId, Instant)>,
+    pub(super) avoids: Option<Avoidance>,
     role: Role,
+}
+
+/// The receiver at which the last attempt of a message has failed, and which the message avoids for a while. Otherwise
+/// a worker that fails every job at once would always be free, and would attract all of them.
+#[derive(Clone, Copy)]
+pub(super) struct Avoidance {
+    receiver: ReceiverId,
+    until: Instant,
 }
 
 /// What sets a waiting message apart from the others.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Ordinary,
-    /// It counts towards [`MAX_LETTERS`].
+    /// A dead letter, which counts towards [`MAX_LETTERS`].
     Letter,
     /// Later jobs with the same key wait until this one is settled.
     BlocksKey,
@@ -62,6 +72,7 @@ enum Role {
 
 /// A message that cannot enter a lane yet.
 pub(super) enum Delayed {
+    /// The message waits for the backoff after a failure.
     Failed(FailedAttempt),
     /// All present receivers have failed to decode the message.
     Unreadable(Message),
@@ -70,7 +81,8 @@ pub(super) enum Delayed {
 /// A message that gets another attempt.
 pub(super) struct FailedAttempt {
     pub(super) message: Message,
-    pub(super) at: ReceiverId,
+    /// The receiver at which the attempt has failed.
+    pub(super) receiver: ReceiverId,
     pub(super) reason: String,
     /// For how long the next attempt [avoids](Waiting::avoids) that receiver.
     pub(super) avoid_for: Duration,
@@ -78,8 +90,8 @@ pub(super) struct FailedAttempt {
 
 /// The result of offering a message to the lanes.
 pub(super) enum Offered {
-    /// The message has left the backlog.
-    Taken,
+    /// The message has left the backlog, for a lane or because it is given up.
+    Removed,
     /// No lane that may have the message has credit.
     NoCredit(Waiting),
     /// No receiver can decode the message.
@@ -112,7 +124,7 @@ impl Backlog {
 
     /// Adds a dead letter. Returns the oldest letters if there are [too many](MAX_LETTERS).
     pub(super) fn push_letter(&mut self, letter: Message) -> Vec<Message> {
-        let dropped = self.unkeyed.make_room_for_letter();
+        let dropped = self.unkeyed.remove_excess_letters();
         self.held += letter.held();
         self.unkeyed.push(Waiting { role: Role::Letter, ..letter.into() });
         self.release(dropped)
@@ -128,8 +140,15 @@ impl Backlog {
     /// Ends the delays that are over. Returns the messages for which no receiver has appeared that can decode them.
     pub(super) fn advance(&mut self, now: Instant) -> Vec<Message> {
         self.unkeyed.advance(now);
-        let (mut retried, mut unreadable) = (Vec::new(), Vec::new());
-        while let Some(first) = self.delayed.first_entry().filter(|first| first.key().0 <= now) {
+
+        let mut retried = Vec::new();
+        let mut unreadable = Vec::new();
+        while let Some(first) = self.delayed.first_entry() {
+            let (until, _) = *first.key();
+            if until > now {
+                break;
+            }
+
             let delayed = first.remove();
             self.held -= delayed.message().held();
             match delayed {
@@ -137,14 +156,16 @@ impl Backlog {
                 Delayed::Unreadable(message) => unreadable.push(message),
             }
         }
+
         self.push_returned(retried);
         unreadable
     }
 
     /// Returns the next time at which [`advance`](Self::advance) changes anything.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let delayed = self.delayed.first_key_value().map(|((until, _), _)| *until);
-        delayed.into_iter().chain(self.unkeyed.next_deadline()).min()
+        let delay_end = self.delayed.keys().next().map(|(until, _)| *until);
+        let deadlines = [delay_end, self.unkeyed.next_deadline()];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Lets the next job with this key go, because the one before it is settled.
@@ -157,24 +178,27 @@ impl Backlog {
     pub(super) fn on_receivers_changed(&mut self, new: &[ReceiverId]) {
         self.unkeyed.reconsider();
         self.keyed.forget_receivers();
-        if !new.is_empty() {
-            let has_chance = |delayed: &Delayed| match delayed {
-                Delayed::Failed(_) => false,
-                Delayed::Unreadable(message) => {
-                    new.iter().any(|receiver| message.meta.destination.includes(*receiver))
-                }
-            };
-            let messages = self.remove_delayed(has_chance).into_iter().map(Delayed::into_message);
-            self.push_returned(messages.map(Waiting::from).collect());
+        if new.is_empty() {
+            return;
         }
+
+        let revived = self.remove_delayed(|delayed| match delayed {
+            Delayed::Failed(_) => false,
+            Delayed::Unreadable(message) => {
+                new.iter().any(|receiver| message.meta.destination.includes(*receiver))
+            }
+        });
+        let waiting = revived.into_iter().map(|delayed| delayed.into_message().into());
+        self.push_returned(waiting.collect());
     }
 
-    /// Reconsiders the messages without a key, because the circuit breaker has excluded or readmitted receivers.
+    /// Reconsiders the messages without a key, because the circuit breaker skips other receivers than before.
     pub(super) fn on_pauses_changed(&mut self) {
         self.unkeyed.reconsider();
     }
 
-    /// Determines the receivers of keyed messages that have none. `find` returns `None` if a key has none at the moment.
+    /// Determines the receivers of keyed messages that have none. `find` returns `None` if a key has none at the
+    /// moment.
     pub(super) fn assign_keys(&mut self, find: impl FnMut(Key) -> Option<ReceiverId>) {
         self.keyed.assign(find);
     }
@@ -198,22 +222,29 @@ impl Backlog {
         self.release(unreadable)
     }
 
-    /// Removes the messages for which `is` returns true, except jobs that wait behind another one with their key.
-    pub(super) fn remove(&mut self, is: impl Fn(&Message) -> bool) -> Vec<Message> {
-        let mut waiting = self.unkeyed.remove(&is);
-        waiting.extend(self.keyed.remove(&is));
+    /// Removes the messages for which `matches` returns true, except jobs that wait behind another job with their key.
+    pub(super) fn remove(&mut self, matches: impl Fn(&Message) -> bool) -> Vec<Message> {
+        let mut waiting = self.unkeyed.remove(&matches);
+        waiting.extend(self.keyed.remove(&matches));
         let mut removed = self.release(waiting);
-        let delayed = self.remove_delayed(|delayed| is(delayed.message()));
+
+        let delayed = self.remove_delayed(|delayed| matches(delayed.message()));
         removed.extend(delayed.into_iter().map(Delayed::into_message));
         removed
     }
 
-    /// Removes the delayed messages for which `is` returns true.
-    pub(super) fn remove_delayed(&mut self, is: impl Fn(&Delayed) -> bool) -> Vec<Delayed> {
-        let found: Vec<_> =
-            self.delayed.iter().filter(|(_, it)| is(it)).map(|(at, _)| *at).collect();
-        let removed: Vec<_> = found.iter().filter_map(|at| self.delayed.remove(at)).collect();
-        self.held -= removed.iter().map(|delayed| delayed.message().held()).sum::<u64>();
+    /// Removes the delayed messages for which `matches` returns true.
+    pub(super) fn remove_delayed(&mut self, matches: impl Fn(&Delayed) -> bool) -> Vec<Delayed> {
+        let matching = self.delayed.iter().filter(|(_, delayed)| matches(delayed));
+        let keys: Vec<_> = matching.map(|(key, _)| *key).collect();
+
+        let mut removed = Vec::new();
+        for key in keys {
+            if let Some(delayed) = self.delayed.remove(&key) {
+                self.held -= delayed.message().held();
+                removed.push(delayed);
+            }
+        }
         removed
     }
 
@@ -225,7 +256,7 @@ impl Backlog {
         waiting.map(|waiting| waiting.message).chain(delayed).collect()
     }
 
-    /// Subtracts the memory of messages that were removed.
+    /// Subtracts the memory of messages that were removed from `held`, and unwraps them.
     fn release(&mut self, removed: Vec<Waiting>) -> Vec<Message> {
         self.held -= removed.iter().map(|waiting| waiting.message.held()).sum::<u64>();
         removed.into_iter().map(|waiting| waiting.message).collect()
@@ -261,7 +292,7 @@ impl Backlog {
     }
 }
 
-/// Wraps `offer` so that it subtracts the memory of each message that is taken from `held`.
+/// Wraps `offer`, so that `held` shrinks by the memory of each message that leaves the backlog.
 fn accounted(
     held: &mut u64,
     mut offer: impl FnMut(Waiting) -> Offered,
@@ -269,7 +300,7 @@ fn accounted(
     move |waiting| {
         let bytes = waiting.message.held();
         let offered = offer(waiting);
-        if matches!(offered, Offered::Taken) {
+        if matches!(offered, Offered::Removed) {
             *held -= bytes;
         }
         offered
@@ -284,13 +315,14 @@ impl Waiting {
 
     /// Whether this receiver may get the message now.
     pub(super) fn may_go_to(&self, receiver: ReceiverId) -> bool {
-        let is_avoided = self.avoids.is_some_and(|(avoided, _)| avoided == receiver);
+        let is_avoided = self.avoids.is_some_and(|avoidance| avoidance.receiver == receiver);
         !is_avoided && self.message.meta.destination.includes(receiver)
     }
 }
 
 impl From<Message> for Waiting {
     fn from(message: Message) -> Self {
+        // The receipt of a job remembers, from lane to lane, that the job blocks its key.
         let blocks_key = message.meta.receipt.as_ref().is_some_and(|receipt| receipt.blocks_key());
         let role = if blocks_key { Role::BlocksKey } else { Role::Ordinary };
         Self { message, avoids: None, role }
@@ -300,7 +332,8 @@ impl From<Message> for Waiting {
 impl FailedAttempt {
     /// Makes the message ready for its next attempt.
     pub(super) fn into_waiting(self, now: Instant) -> Waiting {
-        Waiting { avoids: Some((self.at, now + self.avoid_for)), ..self.message.into() }
+        let avoidance = Avoidance { receiver: self.receiver, until: now + self.avoid_for };
+        Waiting { avoids: Some(avoidance), ..self.message.into() }
     }
 }
 

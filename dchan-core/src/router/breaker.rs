@@ -1,7 +1,7 @@
 //! A circuit breaker for each worker or server at which jobs or calls keep failing.
 //!
-//! After five consecutive failures, the breaker opens: the receiver is *paused*. After the pause it gets one message as a
-//! *trial* (half-open). If the trial fails, the next pause is twice as long, up to a limit. Any success closes the
+//! After five consecutive failures, the breaker opens: the receiver is *paused*. After the pause it gets one message as
+//! a *trial* (half-open). If the trial fails, the next pause is twice as long, up to a limit. Any success closes the
 //! breaker.
 //!
 //! A receiver is *healthy* if it is connected and its breaker is closed. Senders *skip* a paused receiver only while a
@@ -258,13 +258,14 @@ impl Breaker {
 /// Counts the jobs among these messages that a worker failed to finish. A worker that asks for a later retry, or
 /// refuses a job permanently, is working as intended, so those jobs are not counted.
 pub(super) fn count_failures(returned: &[Returned]) -> u32 {
-    let has_failed =
-        |returned: &&Returned| matches!(returned.failure, Some(Failure::Failed(_, None)));
-    returned.iter().filter(has_failed).count().try_into().unwrap_or(u32::MAX)
+    let failed = returned
+        .iter()
+        .filter(|job| matches!(job.failure, Some(Failure::Failed(_, None))));
+    failed.count().try_into().unwrap_or(u32::MAX)
 }
 
 impl Router {
-    /// Records that a server has answered a call, or has failed to. `receipt`: that of the request.
+    /// Records that a server has answered a call, or has failed to. `receipt` belongs to the call's request.
     pub(crate) fn on_call_ended(&self, receipt: &ReceiptCell, has_failed: bool) {
         if !has_failed && !self.breaker.has_failures() {
             return;
@@ -272,11 +273,13 @@ impl Router {
         let Some(Target { receiver, .. }) = receipt.target() else {
             return;
         };
+
         if has_failed {
+            // A server has no count of finished jobs. Its successes are reported one by one, below.
             self.change(|dispatch| dispatch.on_failures(receiver, 1, 0));
         } else {
             self.breaker.on_success(receiver, None);
-            self.dispatch();
+            self.dispatch_if_needed();
         }
     }
 
@@ -289,11 +292,12 @@ impl Router {
 
     /// Logs that a pause has begun, unless the receiver still gets messages because there is no better one.
     pub(super) fn log_pause(&self, receiver: ReceiverId, pause: Duration) {
-        if let Some(route) = self.routes.load().iter().find(|route| route.receiver() == receiver)
+        if let Some(route) = self.routes.find(receiver)
             && self.breaker.skips(receiver)
             && let Some(held) = self.peers.shared.log.pass("left alone")
         {
-            let (peer, suppressed) = (self.target(route).node, held.lines());
+            let peer = self.target(&route).node;
+            let suppressed = held.lines();
             warn!(namespace = %self.namespace, %receiver, %peer, ?pause, suppressed, "calls or jobs keep failing at a receiver, which gets no new ones for a while");
         }
     }
@@ -314,13 +318,12 @@ impl Router {
         }
     }
 
-    /// Records that a message which had another lane before goes to this one.
+    /// Records that a message from the backlog goes to this lane. A caller needs its new receiver to cancel a request,
+    /// and the circuit breaker may count the message as a trial.
     pub(super) fn on_moved(&self, message: &Message, to: &Route) {
-        message
-            .meta
-            .receipt
-            .iter()
-            .for_each(|receipt| receipt.on_moved(self.target(to)));
+        if let Some(receipt) = &message.meta.receipt {
+            receipt.on_moved(self.target(to));
+        }
         self.on_used(to.receiver());
     }
 }

@@ -23,15 +23,15 @@ use self::{
     shared::{SharedCopy, Sharing},
     stalls::Stalls,
 };
-
 use super::{
     LocalItem, Route, Router, State,
-    admission::Waiting,
+    admission::WaitingSender,
     selection::{Outgoing, Unassigned},
     values::erase,
 };
 use crate::{
     Headers, LaneId,
+    base::environment::wall_clock,
     lane::{Content, CopyMark, EncodeFault, Message, Meta},
     peers::{AwaitedView, OutLane, OutLaneState, Source},
     timers::in_runtime,
@@ -45,14 +45,14 @@ pub(super) struct Broadcasts {
     /// The number of the next broadcast. It starts at 1, because 0 in a lane's `next_copy` means that it has had none.
     next_number: u64,
     /// The last broadcast, if new receivers get it.
-    kept: Option<Arc<dyn Kept>>,
+    retained: Option<Arc<dyn Retained>>,
     stalls: Stalls,
     sharing: Option<Box<Sharing>>,
 }
 
 impl Broadcasts {
     pub(super) fn new(stream: u64) -> Self {
-        Self { stream, next_number: 1, kept: None, stalls: Stalls::default(), sharing: None }
+        Self { stream, next_number: 1, retained: None, stalls: Stalls::default(), sharing: None }
     }
 
     /// Whether any broadcast was sent.
@@ -72,8 +72,8 @@ impl Broadcasts {
 
     /// The time for the mark of the next retained broadcast. It is later than that of the last one, whatever the clock
     /// does, because receivers discard a retained broadcast unless it is the newest.
-    fn next_kept_time(&self) -> u64 {
-        let last = self.kept.as_ref().and_then(|kept| kept.mark().time);
+    fn next_retained_time(&self) -> u64 {
+        let last = self.retained.as_ref().and_then(|retained| retained.mark().time);
         let earliest = last.map_or(0, |time| time.saturating_add(1));
         now().max(earliest)
     }
@@ -81,7 +81,7 @@ impl Broadcasts {
 
 /// Whether a receiver gets a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Admission {
+enum CopyAdmission {
     Admitted,
     /// Its lane must first cover the last copy, or the receiver has not answered yet.
     Wait,
@@ -92,20 +92,22 @@ enum Admission {
 }
 
 /// A retained broadcast, which new receivers also get.
-trait Kept: Send + Sync {
-    /// Clones the value, which runs code of the application: no lock may be held.
+trait Retained: Send + Sync {
+    /// Clones the value. That runs code of the application, so the caller must hold no lock.
     fn copy(&self) -> Message;
     fn mark(&self) -> CopyMark;
 }
 
-struct KeptValue<T> {
+/// A [`Retained`] broadcast with its type.
+struct RetainedValue<T> {
+    /// The lock lets threads share a value that need not be `Sync`.
     value: Mutex<T>,
     bytes: u32,
     headers: Headers,
     mark: CopyMark,
 }
 
-impl<T: Serialize + Clone + Send + 'static> Kept for KeptValue<T> {
+impl<T: Serialize + Clone + Send + 'static> Retained for RetainedValue<T> {
     fn copy(&self) -> Message {
         let content = Content::Value(erase(self.value.lock().clone(), self.bytes));
         let meta = Meta { headers: self.headers.clone(), copy: Some(self.mark), ..Meta::default() };
@@ -118,9 +120,11 @@ impl<T: Serialize + Clone + Send + 'static> Kept for KeptValue<T> {
 }
 
 impl Router {
-    /// Puts a copy of the message into the lane to each receiver, and returns their number. Waits until all lanes may
-    /// accept one. Broadcasts go in the order in which they came, and each router sends one at a time. `keeps_last`:
-    /// receivers that come later get this one, too, unless there is a newer one.
+    /// Puts a copy of the message into the lane to each receiver, and returns the number of copies. Waits until all
+    /// lanes may accept one. Broadcasts go in the order in which they came, and each router sends one at a time.
+    ///
+    /// With `keeps_last`, the broadcast is retained: receivers that come later get it too, until a newer one is
+    /// retained.
     pub(crate) async fn broadcast<T: Serialize + Clone + Send + 'static>(
         &self,
         message: &mut Outgoing<Option<T>>,
@@ -128,29 +132,34 @@ impl Router {
     ) -> Result<usize, Unassigned> {
         message.check_not_encoding()?;
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
+
+        // The broadcast waits only for the receivers that are known as it begins. While receivers keep arriving, there
+        // is always one that has not responded yet.
         let shared = &self.peers.shared;
         let current = shared.view.borrow().version;
         let awaited = shared.view_sync.awaited(current);
-        // Newer lanes are not awaited: while receivers keep arriving, there is always one that has not responded yet.
         let mut first_new = shared.peek_lane();
-        let _next = self.broadcast_turn.next.acquire().await.map_err(|_| Unassigned::Closed)?;
+
+        let _turn = self.broadcast_turn.next.acquire().await.map_err(|_| Unassigned::Closed)?;
         if let Some(awaited) = awaited {
+            // This node knows of a newer view than its routers have, and the receivers of that view count too.
             in_runtime(&shared.runtime, Box::pin(self.wait_for_view(awaited))).await;
             first_new = shared.peek_lane();
         }
-        let (mut copies, mut values) = (None, Vec::new());
-        let _waiting = Waiting::begin(self);
-        let is_over = || {
-            if !self.is_closed()
-                && !self.gate.is_full()
-                && self.line.lets_go_ahead(&self.broadcast_turn, &self.gate)
-            {
-                copies = self.put_copies(message, bytes, &mut values, keeps_last, first_new);
-            }
-            copies.is_some() || self.is_closed()
-        };
-        self.changes.wait_until(is_over).await;
+
+        let mut copies = None;
+        let mut clones = Vec::new();
+        let _waiting = WaitingSender::begin(self);
+        self.changes
+            .wait_until(|| {
+                if self.may_broadcast() {
+                    copies = self.put_copies(message, bytes, &mut clones, keeps_last, first_new);
+                }
+                copies.is_some() || self.is_closed()
+            })
+            .await;
         self.line.on_gone_ahead(&self.broadcast_turn);
+
         match copies {
             None => Err(Unassigned::Closed),
             Some(_) if message.fault.is_some() => Err(Unassigned::Faulty),
@@ -158,101 +167,114 @@ impl Router {
         }
     }
 
+    /// Whether the router accepts messages, and the senders in line let a broadcast go before them.
+    fn may_broadcast(&self) -> bool {
+        !self.is_closed()
+            && !self.gate.is_full()
+            && self.line.lets_go_ahead(&self.broadcast_turn, &self.gate)
+    }
+
     /// Waits until the router has lanes to the receivers of a version of the membership view, or is closed. Logs if the
     /// version does not come in time.
     async fn wait_for_view(&self, awaited: AwaitedView) {
         let shared = &self.peers.shared;
         let is_in_time = tokio::select! {
-        biased;
-        is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
-        () = self.closed() => true,
+            biased;
+            is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
+            () = self.closed() => true,
         };
+
         if !is_in_time && let Some(held) = shared.log.pass("view behind") {
-            let (version, suppressed) = (awaited.version.0, held.lines());
+            let version = awaited.version.0;
+            let suppressed = held.lines();
             warn!(namespace = %self.namespace, version, suppressed, "the membership view is behind that of a peer: broadcasts leave out its newest receivers");
         }
     }
 
-    /// Puts a copy into each lane if all may accept one, and returns their number. If a receiver accepts only smaller
-    /// messages, none gets a copy, and the message has a [fault](Outgoing::fault). `values`: clones for receivers in this
-    /// process that an earlier call has made. `first_new`: lanes from this id on are left out until they are answered.
+    /// Puts a copy into each lane, and returns the number of copies. Returns `None` if any lane cannot accept one yet.
+    /// If a receiver accepts only smaller messages, no lane gets a copy, and the message has a
+    /// [fault](Outgoing::fault).
+    ///
+    /// `clones` keeps the clones for receivers in this process from one call to the next. Lanes with an id from
+    /// `first_new` on are left out until their receivers have answered.
     fn put_copies<T: Serialize + Clone + Send + 'static>(
         &self,
         message: &mut Outgoing<Option<T>>,
         bytes: u32,
-        values: &mut Vec<T>,
+        clones: &mut Vec<T>,
         keeps_last: bool,
         first_new: LaneId,
     ) -> Option<usize> {
+        // The user's `Clone` may send messages, and so must not run with the state locked. The clones are made first,
+        // and more are made if receivers have been added before the lock is taken.
         let mut state = loop {
-            // The user's `Clone` may send messages, and so must not run with the state locked.
             let value = message.value.as_ref()?;
-            values.resize_with(self.local_receivers().max(values.len()), || value.clone());
+            let needed = self.local_receivers().max(clones.len());
+            clones.resize_with(needed, || value.clone());
+
             let state = self.state.lock();
-            if state.local_receivers().count() <= values.len() {
+            if state.local_receivers().count() <= clones.len() {
                 break state;
             }
         };
-        let mark = state
-            .broadcasts
-            .next_mark(keeps_last.then(|| state.broadcasts.next_kept_time()));
-        let copies = self.put_all(&mut state, message, bytes, mark, values, first_new);
-        let mut before = None;
+
+        let time = keeps_last.then(|| state.broadcasts.next_retained_time());
+        let mark = state.broadcasts.next_mark(time);
+        let copies = self.put_all(&mut state, message, bytes, mark, clones, first_new);
+
+        let mut replaced = None;
         if copies.is_some() && message.fault.is_none() {
             state.broadcasts.on_sent();
             if keeps_last {
-                before = self.keep_last(&mut state, message, bytes, mark);
+                replaced = self.retain(&mut state, message, bytes, mark);
             }
         }
+
+        // The user's `Drop` must not run with the state locked either.
         drop(state);
-        drop(before);
-        self.routes.load().iter().for_each(Route::run_deferred_effects);
+        drop(replaced);
+        self.routes.run_deferred_effects();
         copies
     }
 
-    /// As [`put_copies`](Self::put_copies). `values`: one for each receiver in this process, or more.
+    /// The part of [`put_copies`](Self::put_copies) that fills the lanes. `clones` has at least one value for each
+    /// receiver in this process.
     fn put_all<T: Serialize + Send + 'static>(
         &self,
         state: &mut State,
         message: &mut Outgoing<Option<T>>,
         bytes: u32,
         mark: CopyMark,
-        values: &mut Vec<T>,
+        clones: &mut Vec<T>,
         first_new: LaneId,
     ) -> Option<usize> {
-        let admit = |route: &Route| route.admit_copy_or_ask(first_new);
-        let admissions: Vec<_> = state.lanes.values().map(admit).collect();
-        let blocking =
-            state.lanes.values().zip(&admissions).filter(|(_, it)| **it == Admission::Wait);
-        state.broadcasts.stalls.update(blocking.map(|(route, _)| route));
-        if admissions.contains(&Admission::Wait) {
-            return None;
-        }
-        let len = bytes.into();
-        let admitted = state.lanes.values().zip(admissions);
-        let admitted = admitted.filter(|(_, admission)| *admission == Admission::Admitted);
-        let lanes: Vec<_> = admitted.map(|(route, _)| route.clone()).collect();
-        let limit = lanes.iter().filter_map(Route::largest).min();
-        if let Some(max) = limit.filter(|max| len > *max) {
+        let lanes = state.admit_copies_or_ask(first_new)?;
+
+        let len = u64::from(bytes);
+        if let Some(max) = lanes.iter().filter_map(Route::max_message).min()
+            && len > max
+        {
             message.fail(EncodeFault::TooLarge { len, max });
             return Some(0);
         }
-        let shared = self.share(state, &lanes, message, (bytes, mark));
+
+        let shared = self.share(state, &lanes, message, bytes, mark);
         let mut copies = 0;
         for route in &lanes {
+            let lane_mark = route.mark(mark);
             let is_put = match route {
-                Route::Remote(lane) => {
-                    self.copy_to(lane, message, shared.as_ref(), route.mark(mark))
-                }
+                Route::Remote(lane) => self.copy_to(lane, message, shared.as_ref(), lane_mark),
                 Route::Local(lane) => {
-                    let mut value = values.pop();
-                    let meta = marked(message, route.mark(mark)).map(Box::new);
+                    let mut clone = clones.pop();
+                    let meta = marked(message, lane_mark).map(Box::new);
                     let item = LocalItem { value: (), bytes, flags: Flags::COPY, meta };
-                    let is_put = value.is_some() && lane.put_copy(&mut value, item).is_ok();
-                    values.extend(value);
+                    let is_put = clone.is_some() && lane.put_copy(&mut clone, item).is_ok();
+                    // A clone that the lane has refused must not be dropped under the lock.
+                    clones.extend(clone);
                     is_put
                 }
             };
+
             if is_put {
                 route.on_copied(mark);
                 copies += 1;
@@ -261,8 +283,9 @@ impl Router {
         Some(copies)
     }
 
-    /// Puts a copy into a lane to another process: the `shared` one if the lane can use it, or else an encoding of its
-    /// own. Returns `false` if the lane accepts none, or sets the `fault` of the message.
+    /// Puts a copy into a lane to another process: the `shared` encoding if the lane can use it, or else an encoding of
+    /// its own. Returns `false` if the lane is closed, or if the message cannot be encoded, which also sets its
+    /// `fault`.
     fn copy_to(
         &self,
         lane: &Arc<OutLane>,
@@ -273,23 +296,30 @@ impl Router {
         let Some(value) = message.value.get() else {
             return false;
         };
+
         let copied = lane.update(|out| {
             if !out.lane.is_open() {
                 return Ok(false);
             }
-            if !shared.is_some_and(|shared| shared.put(out, value)) {
+
+            let is_shared = shared.is_some_and(|shared| shared.try_put(out, value));
+            if !is_shared {
                 self.accept(out, value, Flags::COPY, marked(message, mark).as_mut())?;
             }
             out.on_copied();
             Ok(true)
         });
-        copied.unwrap_or_else(|fault| {
-            message.fail(fault);
-            false
-        })
+
+        match copied {
+            Ok(is_put) => is_put,
+            Err(fault) => {
+                message.fail(fault);
+                false
+            }
+        }
     }
 
-    /// The source of the shared broadcasts, once there was one.
+    /// The source of the shared broadcasts. `None` until a broadcast has gone to several lanes.
     pub(crate) fn source(&self) -> Option<Arc<Source>> {
         self.state
             .lock()
@@ -302,161 +332,211 @@ impl Router {
     /// How many receivers in this process there were a moment ago.
     fn local_receivers(&self) -> usize {
         self.routes
-            .look(|routes| routes.iter().filter(|route| route.is_local_receiver()).count())
+            .with_snapshot(|routes| routes.iter().filter(|route| route.is_local_receiver()).count())
     }
 
     // ---- the retained message ----
 
-    /// Keeps a message that was just broadcast. Returns the one before, to be dropped when the state is not locked.
-    fn keep_last<T: Serialize + Clone + Send + 'static>(
+    /// Retains a message that was just broadcast. Returns the broadcast that it replaces, which the caller must drop
+    /// after it has released the lock.
+    fn retain<T: Serialize + Clone + Send + 'static>(
         &self,
         state: &mut State,
         message: &mut Outgoing<Option<T>>,
         bytes: u32,
         mark: CopyMark,
-    ) -> Option<Arc<dyn Kept>> {
+    ) -> Option<Arc<dyn Retained>> {
         let value = Mutex::new(message.value.take()?);
         let headers = message.meta.take().map(|meta| meta.headers).unwrap_or_default();
         let mark = CopyMark { is_late: true, ..mark };
-        self.has_kept.store(true, Ordering::Release);
+
+        self.has_retained.store(true, Ordering::Release);
         state
             .broadcasts
-            .kept
-            .replace(Arc::new(KeptValue { value, bytes, headers, mark }))
+            .retained
+            .replace(Arc::new(RetainedValue { value, bytes, headers, mark }))
     }
 
     /// Delivers the retained broadcast to receivers that are new or have missed it, if they have buffer capacity.
     /// Called without any lock.
-    pub(super) fn give_kept(&self) {
-        while self.has_kept.load(Ordering::Acquire) {
-            let (kept, count) = {
-                let state = self.state.lock();
-                (state.broadcasts.kept.clone(), state.ready_for_kept().count())
-            };
-            let Some(kept) = kept.filter(|_| count > 0) else {
+    pub(super) fn deliver_retained(&self) {
+        if !self.has_retained.load(Ordering::Acquire) {
+            return;
+        }
+
+        loop {
+            let state = self.state.lock();
+            let retained = state.broadcasts.retained.clone();
+            let count = state.ready_for_retained().count();
+            drop(state);
+            let Some(retained) = retained.filter(|_| count > 0) else {
                 break;
             };
-            let mut copies: Vec<_> = (0..count).map(|_| kept.copy()).collect();
-            // Dropped after the lock is released, because the `Drop` of a user's value may send messages.
+
+            // The user's `Clone` and `Drop` may send messages. So the copies are made before the lock is taken again,
+            // and both lists are declared before its guard, to be dropped after it.
+            let mut copies: Vec<_> = (0..count).map(|_| retained.copy()).collect();
             let mut spent = Vec::new();
             let mut state = self.state.lock();
-            if !state.broadcasts.kept.as_ref().is_some_and(|now| Arc::ptr_eq(now, &kept)) {
+
+            let newest = state.broadcasts.retained.as_ref();
+            if !newest.is_some_and(|newest| Arc::ptr_eq(newest, &retained)) {
+                // Another broadcast was retained while the copies were made.
                 continue;
             }
-            let lacking: Vec<_> = state.ready_for_kept().cloned().collect();
-            for route in lacking {
+
+            let ready: Vec<_> = state.ready_for_retained().cloned().collect();
+            for route in ready {
                 let Some(copy) = copies.pop() else {
                     break;
                 };
-                let (is_put, rest) = self.put_kept(&route, copy);
-                spent.extend(rest);
+                let is_put = self.put_retained(&route, copy, &mut spent);
                 if is_put {
                     state.retired.accepted += 1;
-                    route.on_copied(kept.mark());
+                    route.on_copied(retained.mark());
                 }
             }
             break;
         }
-        if self.has_kept.load(Ordering::Acquire) {
-            self.routes.load().iter().for_each(Route::run_deferred_effects);
-        }
+
+        self.routes.run_deferred_effects();
     }
 
-    /// Puts a copy into a lane, ahead of its credit if it has none. Returns whether the lane has accepted it, and the
-    /// message unless the lane holds the value itself.
-    fn put_kept(&self, route: &Route, mut copy: Message) -> (bool, Option<Message>) {
+    /// Puts a copy into a lane, ahead of its credit if it has none, and returns whether the lane has accepted it.
+    /// Unless the lane holds the value itself, the copy is added to `spent`, for the caller to drop without the lock.
+    fn put_retained(&self, route: &Route, mut copy: Message, spent: &mut Vec<Message>) -> bool {
         match route {
-            Route::Remote(lane) => lane.update(|out| {
-                let is_put =
-                    out.lane.is_open() && out.lane.adopt(&mut copy, self.max_message).is_ok();
-                if is_put {
-                    out.on_copied();
-                    out.on_more();
+            Route::Remote(lane) => {
+                let is_put = lane.update(|out| {
+                    if !out.lane.is_open() {
+                        return false;
+                    }
+                    let is_put = out.lane.adopt(&mut copy, self.max_message).is_ok();
+                    if is_put {
+                        out.on_copied();
+                        out.on_more();
+                    }
+                    is_put
+                });
+                spent.push(copy);
+                is_put
+            }
+            Route::Local(lane) => match lane.put_retained(copy) {
+                Ok(()) => true,
+                Err(refused) => {
+                    spent.push(*refused);
+                    false
                 }
-                (is_put, Some(copy))
-            }),
-            Route::Local(lane) => match lane.put_kept(copy) {
-                Ok(()) => (true, None),
-                Err(refused) => (false, Some(*refused)),
             },
         }
     }
 
     // ---- receivers that may miss broadcasts ----
 
-    /// Gives a receiver that has missed the last broadcasts the kept one, or tells it how many it has missed (protocol
-    /// rules 40 and 42). Called without any lock when its lane has credit or has settled messages.
+    /// Gives the retained broadcast to a receiver that has missed the last broadcasts, or tells it how many it has
+    /// missed (protocol rules 40 and 42). Called without any lock when its lane has credit or has settled messages.
     #[cold]
     pub(super) fn catch_up(&self, route: &Route) {
-        if self.state.lock().lacks_kept(route) {
-            self.give_kept();
+        if self.state.lock().lacks_retained(route) {
+            self.deliver_retained();
         }
+
         let state = self.state.lock();
-        // The receiver would leave out a kept broadcast that it has counted as missed.
-        if state.lacks_kept(route) {
+        if state.lacks_retained(route) {
+            // The notice must wait, because the receiver would discard a retained broadcast that it has counted as
+            // missed.
             return;
         }
-        let (next, ahead) = (state.broadcasts.next_number, route.ahead());
-        let is_behind = (1..next).contains(&ahead.next_copy.load(Ordering::Relaxed));
-        let is_done = !is_behind
-            || match route {
-                Route::Remote(lane) => {
-                    lane.update(|out| out.tell_missed(state.broadcasts.stream, next));
-                    // A connection may lose the notice.
-                    false
-                }
-                Route::Local(lane) => {
-                    lane.tell_missed((self.peers.shared.me.id, state.broadcasts.stream), next)
-                }
-            };
-        ahead.has_missed.store(!is_done, Ordering::Release);
+
+        let Broadcasts { stream, next_number, .. } = state.broadcasts;
+        let next_in_lane = route.ahead().next_copy.load(Ordering::Relaxed);
+        let is_behind = next_in_lane > 0 && next_in_lane < next_number;
+        let must_tell_again = match route {
+            _ if !is_behind => false,
+            Route::Remote(lane) => {
+                lane.update(|out| out.tell_missed(stream, next_number));
+                // A connection may lose the notice.
+                true
+            }
+            Route::Local(lane) => {
+                let is_told = lane.tell_missed((self.peers.shared.me.id, stream), next_number);
+                !is_told
+            }
+        };
+        route.ahead().has_missed.store(must_tell_again, Ordering::Release);
     }
 
-    /// Gives up the lanes to other processes that only wait for their receivers to take copies which these may miss, as
-    /// the node stops. Copies that have arrived are still delivered. Returns how many the ledger counts as unknown now.
+    /// Gives up the lanes to other processes whose only unsettled messages are copies that their receivers may miss, so
+    /// that a shutdown need not wait for them. Copies that have arrived are still delivered. Returns how many messages
+    /// the ledgers of these lanes count as unknown.
     pub(crate) fn abandon_missable(&self) -> u64 {
         let is_tap = self.namespace.tapped().is_some();
-        let only_waits = |out: &OutLaneState| {
-            let has_only_copies = is_tap || out.lane.settled() >= out.end_of_others();
-            let is_sending =
-                out.is_answered() && out.lane.unsent().messages > 0 && !out.lane.is_overdrawn();
-            out.lane.unsettled() > 0 && has_only_copies && !is_sending
-        };
-        let abandoned = |route: &Route| match route {
-            Route::Remote(lane) if route.may_miss() && lane.read(only_waits) => Some(lane.clone()),
-            _ => None,
-        };
-        let lanes: Vec<_> = self.state.lock().all().filter_map(abandoned).collect();
-        let give_up = |lane: &Arc<OutLane>| {
-            lane.peer().inspect(|peer| peer.give_up_lane(lane));
-            lane.read(|out| out.lane.ledger().unknown)
-        };
-        lanes.iter().map(give_up).sum()
+        let mut lanes = Vec::new();
+        for route in self.state.lock().all_lanes() {
+            if let Route::Remote(lane) = route
+                && route.may_miss()
+                && lane.read(|out| only_awaits_copies(out, is_tap))
+            {
+                lanes.push(lane.clone());
+            }
+        }
+
+        // The lock is released, because a lane that is given up reports to this router.
+        let mut unknown = 0;
+        for lane in &lanes {
+            if let Some(peer) = lane.peer() {
+                peer.give_up_lane(lane);
+            }
+            unknown += lane.read(|out| out.lane.ledger().unknown);
+        }
+        unknown
     }
 }
 
 impl State {
+    /// Returns the lanes that get a copy of the next broadcast, or `None` if it must wait for any lane. Each lane
+    /// requests the credit that it lacks, and the lanes that hold up the broadcast are recorded.
+    fn admit_copies_or_ask(&mut self, first_new: LaneId) -> Option<Vec<Route>> {
+        let admissions: Vec<_> =
+            self.lanes.values().map(|route| route.admit_copy_or_ask(first_new)).collect();
+        let lanes_with = |wanted: CopyAdmission| {
+            let lanes = self.lanes.values().zip(&admissions);
+            lanes
+                .filter(move |(_, admission)| **admission == wanted)
+                .map(|(route, _)| route)
+        };
+
+        self.broadcasts.stalls.update(lanes_with(CopyAdmission::Wait));
+        if admissions.contains(&CopyAdmission::Wait) {
+            return None;
+        }
+        Some(lanes_with(CopyAdmission::Admitted).cloned().collect())
+    }
+
+    /// The lanes to receivers in this process, each of which needs a clone of a broadcast.
     fn local_receivers(&self) -> impl Iterator<Item = &Route> {
         self.lanes.values().filter(|route| route.is_local_receiver())
     }
 
     /// Returns the lanes that lack the retained broadcast and can accept it now. Lanes without credit request some.
-    fn ready_for_kept(&self) -> impl Iterator<Item = &Route> {
+    fn ready_for_retained(&self) -> impl Iterator<Item = &Route> {
         self.lanes
             .values()
-            .filter(|route| self.lacks_kept(route) && route.admit_kept_or_ask())
+            .filter(|route| self.lacks_retained(route) && route.admit_retained_or_ask())
     }
 
-    /// Whether the lane leads to a receiver that has answered, and has had neither the kept broadcast nor a later one.
-    fn lacks_kept(&self, route: &Route) -> bool {
+    /// Whether the lane leads to a receiver that has answered, and has had neither the retained broadcast nor a later
+    /// one.
+    fn lacks_retained(&self, route: &Route) -> bool {
         let next = route.ahead().next_copy.load(Ordering::Relaxed);
-        let is_behind =
-            self.broadcasts.kept.as_ref().is_some_and(|kept| next <= kept.mark().number);
-        is_behind && route.has_answered() && route.is_open() && !route.leads_to_worker()
+        let retained = self.broadcasts.retained.as_ref();
+        let is_behind = retained.is_some_and(|retained| next <= retained.mark().number);
+        is_behind && route.has_ever_answered() && route.is_open() && !route.leads_to_worker()
     }
 }
 
 impl Route {
+    /// Whether the lane leads to a receiver in this process that gets broadcasts.
     fn is_local_receiver(&self) -> bool {
         matches!(self, Self::Local(lane) if !lane.leads_to_worker())
     }
@@ -464,39 +544,65 @@ impl Route {
     /// Returns the mark for a copy in this lane, or `None` if the receiver can tell without it which broadcast this is.
     pub(super) fn mark(&self, mark: CopyMark) -> Option<CopyMark> {
         let follows = self.ahead().next_copy.load(Ordering::Relaxed) == mark.number;
-        (!follows || mark.time.is_some()).then_some(mark)
+        // A receiver counts consecutive copies itself (protocol rule 40), but needs the time of a retained broadcast.
+        if follows && mark.time.is_none() {
+            None
+        } else {
+            Some(mark)
+        }
     }
 
-    /// Records that the lane has accepted a copy of the last broadcast. The caller holds the lock of the router's state.
+    /// Records that the lane has accepted a copy of the last broadcast. The caller holds the lock of the router's
+    /// state.
     fn on_copied(&self, mark: CopyMark) {
         let is_first = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
         self.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
         self.ahead().has_missed.store(false, Ordering::Release);
-        if is_first && let Self::Remote(lane) = self {
-            lane.peer().inspect(|peer| peer.watch_port());
+
+        // Later broadcasts wait for this lane, unless its process can be detected as lost (protocol rule 3).
+        if is_first
+            && let Self::Remote(lane) = self
+            && let Some(peer) = lane.peer()
+        {
+            peer.watch_port();
         }
     }
 
-    /// Whether the lane may accept a copy. If it lacks credit for that, requests some. `first_new`: lanes from this id on
-    /// are left out until they are answered.
-    fn admit_copy_or_ask(&self, first_new: LaneId) -> Admission {
-        match (self.kind(), self) {
-            _ if !self.is_open() => Admission::LeftOut,
-            (Some(ReceiverKind::Worker), _) => Admission::LeftOut,
-            (Some(ReceiverKind::MayMiss), _) if self.admit_missable_or_ask() => Admission::Admitted,
-            (Some(ReceiverKind::MayMiss), _) => Admission::LeftOut,
-            (Some(ReceiverKind::Plain), _) if self.admit_ahead_or_ask() => Admission::Admitted,
-            (None, Self::Remote(lane)) if lane.id >= first_new || lane.is_unreachable() => {
-                Admission::LeftOut
-            }
-            (_, Self::Remote(lane)) if lane.is_lost() => {
-                lane.ahead.has_missed.store(true, Ordering::Release);
-                Admission::LeftOut
-            }
-            (_, Self::Remote(lane)) if lane.read(OutLaneState::may_hold_copy) => {
-                Admission::Admitted
-            }
-            _ => Admission::Wait,
+    /// Whether the lane may accept a copy (protocol rule 39). If it lacks credit for that, requests some. Lanes with an
+    /// id from `first_new` on are left out until their receivers have answered.
+    fn admit_copy_or_ask(&self, first_new: LaneId) -> CopyAdmission {
+        let kind = self.kind();
+        if !self.is_open() {
+            return CopyAdmission::LeftOut;
+        }
+
+        let has_credit = match kind {
+            Some(ReceiverKind::Worker) => return CopyAdmission::LeftOut,
+            Some(ReceiverKind::MayMiss) => self.admit_missable_or_ask(),
+            Some(ReceiverKind::Plain) => self.admit_ahead_or_ask(),
+            None => false,
+        };
+        if has_credit {
+            return CopyAdmission::Admitted;
+        }
+        if kind == Some(ReceiverKind::MayMiss) {
+            return CopyAdmission::LeftOut;
+        }
+
+        // The receiver is full or has not answered yet. The broadcast waits for it, with three exceptions.
+        let Self::Remote(lane) = self else {
+            return CopyAdmission::Wait;
+        };
+        if kind.is_none() && (lane.id >= first_new || lane.is_unreachable()) {
+            CopyAdmission::LeftOut
+        } else if lane.is_lost() {
+            lane.ahead.has_missed.store(true, Ordering::Release);
+            CopyAdmission::LeftOut
+        } else if lane.read(OutLaneState::may_hold_copy) {
+            // The lane has no connection, but its receiver had buffer capacity for the copy when the last one ended.
+            CopyAdmission::Admitted
+        } else {
+            CopyAdmission::Wait
         }
     }
 
@@ -508,10 +614,10 @@ impl Route {
         }
     }
 
-    /// Whether the lane may accept a copy that the receiver may miss. If it has no credit, requests some. The caller holds
-    /// the lock of the router's state.
+    /// Whether the lane may accept a copy that the receiver may miss. If it has no credit, requests some. The caller
+    /// holds the lock of the router's state.
     pub(super) fn admit_missable_or_ask(&self) -> bool {
-        // Set before the lane is checked, so that credit which comes right after a refusal finds it set.
+        // The flag is set before the lane is checked, so that credit which comes right after a refusal finds it set.
         let had_missed = self.ahead().has_missed.swap(true, Ordering::AcqRel);
         let is_admitted = match self {
             Self::Remote(lane) => lane.update(OutLaneState::admit_missable_or_ask),
@@ -522,15 +628,15 @@ impl Route {
     }
 
     /// The largest message that the receiver accepts, in bytes, if it is in another process.
-    fn largest(&self) -> Option<u64> {
+    fn max_message(&self) -> Option<u64> {
         match self {
             Self::Remote(lane) => lane.read(|out| out.lane.largest()),
             Self::Local(_) => None,
         }
     }
 
-    /// Whether the lane may accept the kept broadcast. The first copy of a lane always goes ahead of the credit.
-    fn admit_kept_or_ask(&self) -> bool {
+    /// Whether the lane may accept the retained broadcast. The first copy of a lane always goes ahead of the credit.
+    fn admit_retained_or_ask(&self) -> bool {
         let is_first = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
         if !is_first && self.may_miss() {
             self.admit_missable_or_ask()
@@ -547,12 +653,23 @@ impl Route {
     /// The number below which all messages of the lane must be settled for a flush that begins now. Copies that the
     /// receiver may miss count only if another message follows them.
     pub(super) fn flush_target(&self) -> u64 {
+        if !self.may_miss() {
+            return self.accepted();
+        }
         match self {
-            _ if !self.may_miss() => self.accepted(),
             Self::Remote(lane) => lane.read(OutLaneState::end_of_others),
             Self::Local(lane) => lane.end_of_others(),
         }
     }
+}
+
+/// Whether a lane has unsettled messages, all of which are copies, and can do nothing for them but wait for its
+/// receiver. In the lane of a tap, all messages are copies.
+fn only_awaits_copies(out: &OutLaneState, is_tap: bool) -> bool {
+    let has_only_copies = is_tap || out.lane.settled() >= out.end_of_others();
+    let is_sending =
+        out.is_answered() && out.lane.unsent().messages > 0 && !out.lane.is_overdrawn();
+    out.lane.unsettled() > 0 && has_only_copies && !is_sending
 }
 
 /// The metadata of a copy with this mark.
@@ -566,8 +683,6 @@ fn marked(message: &Outgoing, mark: Option<CopyMark>) -> Option<Meta> {
 
 /// The time in microseconds since 1970.
 fn now() -> u64 {
-    let time = crate::base::environment::wall_clock()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    time.as_micros().try_into().unwrap_or(u64::MAX)
+    let since_epoch = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    since_epoch.as_micros().try_into().unwrap_or(u64::MAX)
 }

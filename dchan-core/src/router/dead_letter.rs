@@ -2,9 +2,13 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use bytes::Bytes;
 use tracing::warn;
 
-use super::{AttemptRules, Router, backlog::MAX_LETTERS};
+use super::{
+    AttemptRules, Router,
+    backlog::{MAX_LETTER_BYTES, MAX_LETTERS},
+};
 use crate::{
     Namespace, NodeId,
     codec::schema::Described,
@@ -32,8 +36,8 @@ struct Letter<'a> {
 impl Policy {
     /// Whether the policy has these settings.
     pub(crate) fn is(&self, rules: &AttemptRules, dead_letters: Option<&Namespace>) -> bool {
-        let letters = self.dead_letters.as_ref().map(|router| &router.namespace);
-        (&self.rules, letters) == (rules, dead_letters)
+        let own_dead_letters = self.dead_letters.as_ref().map(|router| &router.namespace);
+        self.rules == *rules && own_dead_letters == dead_letters
     }
 }
 
@@ -45,23 +49,34 @@ impl Router {
             // The caller or the queue gets the error.
             return;
         }
-        let (attempts, shared) = (message.flags.attempts(), &self.peers.shared);
-        if let Some(to) = self.policy.get().and_then(|policy| policy.dead_letters.as_ref()) {
-            let letter = Letter { reason, attempts, channel: &self.namespace, from: shared.me.id };
-            if let Some(letter) = letter.enclose(message, self.max_message) {
-                to.accept_letter(letter);
+
+        let shared = &self.peers.shared;
+        let attempts = message.flags.attempts();
+        let Some(dead_letters) = self.policy.get().and_then(|policy| policy.dead_letters.as_ref())
+        else {
+            if let Some(held) = shared.log.pass("given up") {
+                let suppressed = held.lines();
+                warn!(namespace = %self.namespace, attempts, reason, suppressed, "message given up");
             }
-        } else if let Some(held) = shared.log.pass("given up") {
-            let suppressed = held.lines();
-            warn!(namespace = %self.namespace, attempts, reason, suppressed, "message given up");
+            return;
+        };
+
+        let letter = Letter { reason, attempts, channel: &self.namespace, from: shared.me.id };
+        if let Some(enclosed) = letter.enclose(message, self.max_message) {
+            dead_letters.accept_letter(enclosed);
         }
     }
 
+    /// Accepts a dead letter of another channel. Logs only the first time that older letters are dropped for a new one.
     fn accept_letter(&self, letter: Message) {
         let has_dropped = self.change(|dispatch| dispatch.accept_letter(letter));
-        if has_dropped && !self.has_dropped_letters.swap(true, Ordering::Relaxed) {
-            let (most, bytes) = MAX_LETTERS;
-            warn!(namespace = %self.namespace, most, bytes, "nobody receives dead letters: the oldest are dropped");
+        if !has_dropped {
+            return;
+        }
+
+        let has_logged = self.has_dropped_letters.swap(true, Ordering::Relaxed);
+        if !has_logged {
+            warn!(namespace = %self.namespace, most = MAX_LETTERS, bytes = MAX_LETTER_BYTES, "nobody receives dead letters: the oldest are dropped");
         }
     }
 }
@@ -72,28 +87,34 @@ impl Letter<'_> {
     /// Returns `None` if the message is a value that cannot be encoded, or has more than `max` bytes. It has never left
     /// the process then, and no other one could have got it.
     fn enclose(&self, Message { content, meta, .. }: Message, max: u64) -> Option<Message> {
-        let is_short = |sent: &Described| sent.message.len() as u64 <= max;
         let (pieces, encoding) = match (content.describe(), content) {
-            (sent, Content::Value(_)) => self.enclose_described(sent.filter(is_short)?)?,
+            (None, Content::Value(_)) => return None,
+            (Some(sent), Content::Value(_)) if sent.message.len() as u64 > max => return None,
             (Some(sent), _) => self.enclose_described(sent)?,
+            // The schema of the message is not known, so the letter has none either.
             (None, Content::Encoded { mut pieces, .. }) => {
-                pieces.insert(0, postcard::to_allocvec(self).ok()?.into());
+                let first_fields = postcard::to_allocvec(self).ok()?;
+                pieces.insert(0, first_fields.into());
                 (pieces, Encoding::Letter(None))
             }
         };
+
         let meta = Meta { headers: meta.headers, job: meta.job, ..Meta::default() };
         Some(Message::encoded(Flags::AT_LEAST_ONCE, pieces, encoding, meta))
     }
 
-    fn enclose_described(&self, sent: Described) -> Option<(Vec<bytes::Bytes>, Encoding)> {
+    /// As [`enclose`](Self::enclose), for a message with a known schema. Returns the pieces of the letter.
+    fn enclose_described(&self, sent: Described) -> Option<(Vec<Bytes>, Encoding)> {
         let is_named = sent.is_named();
         let letter = sent.enclose(self, "DeadLetter", "message")?;
-        let (schema, message) = (letter.prefix().into(), letter.message.into());
+        let schema = letter.prefix().into();
+        let message = letter.message.into();
+
         // Receivers of earlier versions can read a message without its schema, unless it is written with names.
-        Some(if is_named {
-            (vec![schema, message], Encoding::SelfDescribing)
+        if is_named {
+            Some((vec![schema, message], Encoding::SelfDescribing))
         } else {
-            (vec![message], Encoding::Letter(Some(schema)))
-        })
+            Some((vec![message], Encoding::Letter(Some(schema))))
+        }
     }
 }

@@ -8,6 +8,8 @@
 //! 4. It releases the lock, and then requests credit, settles the messages that were given up, and wakes waiting tasks.
 //!
 //! A caller therefore only states what has happened. Lanes do so through [`events`](super::events).
+//!
+//! A message is *given up* when it leaves the router without entering another lane, for any [`Reason`].
 
 mod placement;
 
@@ -24,7 +26,7 @@ use tracing::warn;
 use self::placement::Placement;
 use super::{
     Route, Router, State,
-    backlog::{Backlog, Delayed, FailedAttempt},
+    backlog::{Delayed, FailedAttempt},
     breaker::count_failures,
     fate::{Circumstances, Fate, Reason},
     flush::follow,
@@ -54,7 +56,17 @@ pub(super) struct Dispatch<'a> {
     effects: Effects,
 }
 
-/// The work that must wait until the lock is released, because it runs code of the application or of other locks' owners.
+/// What a lane was doing when it was removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RemovedLane {
+    /// It was among the lanes for new messages.
+    Active,
+    /// The router had stopped it.
+    Draining,
+}
+
+/// The work that must wait until the lock is released, because it runs code of the application, or code that calls the
+/// router again.
 #[derive(Default)]
 struct Effects {
     opened: Vec<Route>,
@@ -67,8 +79,8 @@ struct Effects {
     have_lanes_changed: bool,
     /// A sender in line may be able to go on, although no lane has gained credit.
     wakes_line: bool,
-    /// Something has changed that tasks may wait for. A change that only looks does not wake them, or the tasks that
-    /// look would wake each other forever.
+    /// Something has changed that tasks may wait for. A dispatch without any effect must not wake them: some of them
+    /// dispatch whenever they check their condition, and would wake each other forever.
     has_progressed: bool,
 }
 
@@ -77,16 +89,21 @@ impl Router {
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut Dispatch<'_>) -> R) -> R {
         let mut dispatch = self.begin_dispatch();
         let result = change(&mut dispatch);
-        // A job that is given up unblocks its key. The next job with that key may be given up too.
-        while dispatch.finish() && self.keys.have_work() {
+
+        loop {
+            let has_given_up = dispatch.finish();
+            // A job that is given up unblocks its key, so the next job with that key can go. It may be given up too.
+            if !has_given_up || !self.keys.have_work() {
+                return result;
+            }
             dispatch = self.begin_dispatch();
         }
-        result
     }
 
-    /// Dispatches after an event outside the state, such as new credit. Takes no lock if nothing depends on such events.
+    /// Dispatches after an event outside the state, such as new credit. Takes no lock if nothing depends on such
+    /// events.
     #[inline]
-    pub(super) fn dispatch(&self) {
+    pub(super) fn dispatch_if_needed(&self) {
         if self.demand.has_unkeyed()
             || self.keys.have_work()
             || self.breaker.has_pauses()
@@ -105,11 +122,13 @@ impl Router {
         }
         *next = Some(deadline);
         drop(next);
+
+        // A task that waits for a later deadline is not cancelled. It only dispatches once more.
         let router = self.me.clone();
         shared.spawn_until_stopped(async move {
             sleep_until(deadline).await;
             if let Some(router) = router.upgrade() {
-                router.timer.0.lock().take_if(|next| *next == deadline);
+                router.timer.on_expired(deadline);
                 router.change(|_| ());
             }
         });
@@ -117,6 +136,16 @@ impl Router {
 
     fn begin_dispatch(&self) -> Dispatch<'_> {
         Dispatch { router: self, state: self.state.lock(), effects: Effects::default() }
+    }
+}
+
+impl Timer {
+    /// Records that no task waits for `deadline` any more. Another deadline may have replaced it meanwhile, and stays.
+    fn on_expired(&self, deadline: Instant) {
+        let mut next = self.0.lock();
+        if *next == Some(deadline) {
+            *next = None;
+        }
     }
 }
 
@@ -138,28 +167,42 @@ impl Dispatch<'_> {
             self.give_up(letter, Reason::NoReceiver);
             return false;
         }
+
         let dropped = self.state.backlog.0.push_letter(letter);
-        self.give_up_all(dropped, |_| Reason::NoReceiver) > 0
+        let has_dropped = !dropped.is_empty();
+        self.give_up_all(dropped, &Reason::NoReceiver);
+        has_dropped
     }
 
-    /// Takes back messages that have left the lane to `from`, which has finished `done` others. The caller may still hold
+    /// Takes back messages that have left the lane to the receiver `from`, and reroutes, retries or gives up each.
+    /// `done` is the number of jobs that the receiver has finished, for the circuit breaker. The caller may still hold
     /// the lock of that lane.
     pub(super) fn take_back(&mut self, returned: Vec<Returned>, from: ReceiverId, done: u64) {
         let router = self.router;
+        // The failures of a server are counted when its calls end.
         if !router.namespace.is_service() {
             self.on_failures(from, count_failures(&returned), done);
         }
+
         let rules = router.policy.get().map(|policy| policy.rules).unwrap_or_default();
         let circumstances =
             Circumstances { rules, choice: &router.choice, is_closed: router.is_closed(), from };
-        let (now, mut ready) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+
+        let mut ready = Vec::new();
         for mut returned in returned {
             self.state.flushes.on_left(&mut returned.message, from);
+
+            // A queue learns that the worker of its job is lost, whatever happens to the job next.
             let meta = &returned.message.meta;
             let is_lost = returned.failure == Some(Failure::Lost) && !circumstances.has_resigned();
-            if is_lost && !meta.is_taken() {
-                meta.receipt.iter().for_each(|receipt| receipt.on_worker_lost());
+            if is_lost
+                && !meta.is_taken()
+                && let Some(receipt) = &meta.receipt
+            {
+                receipt.on_worker_lost();
             }
+
             let jitter = self.state.random.f64();
             match circumstances.decide(returned, jitter) {
                 Fate::Reroute(message) => ready.push(message.into()),
@@ -172,7 +215,9 @@ impl Dispatch<'_> {
         }
         self.state.backlog.0.push_returned(ready);
         self.effects.has_progressed = true;
-        // Before the lane releases its memory, so that no new message can take that.
+
+        // The backlog reserves the memory of these messages before the lane releases it, so that no new message can
+        // take that memory in between.
         self.publish_backlog();
     }
 
@@ -184,20 +229,25 @@ impl Dispatch<'_> {
         }
     }
 
-    /// Gives up the messages in the backlog for which `is` returns true. Returns their number.
-    pub(super) fn remove(&mut self, is: impl Fn(&Message) -> bool, reason: &Reason) -> usize {
+    /// Gives up the messages in the backlog for which `matches` returns true. Returns their number.
+    pub(super) fn remove(&mut self, matches: impl Fn(&Message) -> bool, reason: &Reason) -> usize {
         self.effects.has_progressed = true;
-        let removed = self.state.backlog.0.remove(is);
-        self.give_up_all(removed, |_| reason.clone())
+        let removed = self.state.backlog.0.remove(matches);
+        let count = removed.len();
+        self.give_up_all(removed, reason);
+        count
     }
 
-    /// Gives up all messages in the backlog.
-    pub(super) fn clear(&mut self, reason: impl Fn(&Message) -> Reason) {
-        let all = self.state.backlog.0.take_all();
-        self.give_up_all(all, reason);
+    /// Gives up all messages in the backlog, each for the reason that `reason_for` returns.
+    pub(super) fn clear(&mut self, reason_for: impl Fn(&Message) -> Reason) {
+        for message in self.state.backlog.0.take_all() {
+            let reason = reason_for(&message);
+            self.give_up(message, reason);
+        }
     }
 
-    /// Ends all delays, because the node stops. Failed messages get their last attempt now if `has_receivers`.
+    /// Ends all delays, because the node stops. If `has_receivers`, failed messages get their last attempt at once. All
+    /// other delayed messages are given up.
     pub(super) fn end_delays(&mut self, has_receivers: bool) {
         let mut ready = Vec::new();
         for delayed in self.state.backlog.0.remove_delayed(|_| true) {
@@ -220,23 +270,17 @@ impl Dispatch<'_> {
         self.state.backlog.0.iter_mut().map(follow).collect()
     }
 
+    /// Counts a message as given up. Its receipt is settled once the lock is released.
     fn give_up(&mut self, message: Message, reason: Reason) {
         reason.count(&message, &mut self.state.retired);
         self.effects.given_up.push((message, reason));
         self.effects.has_progressed = true;
     }
 
-    fn give_up_all(
-        &mut self,
-        messages: Vec<Message>,
-        reason: impl Fn(&Message) -> Reason,
-    ) -> usize {
-        let count = messages.len();
+    fn give_up_all(&mut self, messages: Vec<Message>, reason: &Reason) {
         for message in messages {
-            let reason = reason(&message);
-            self.give_up(message, reason);
+            self.give_up(message, reason.clone());
         }
-        count
     }
 
     // ---- lanes ----
@@ -258,17 +302,21 @@ impl Dispatch<'_> {
         }
     }
 
-    /// Removes a lane that has ended. Returns whether it was draining, or `None` if it was removed before.
-    pub(super) fn remove_lane(&mut self, route: &Route) -> Option<bool> {
+    /// Removes a lane that has ended. Returns `None` if it was removed before.
+    pub(super) fn remove_lane(&mut self, route: &Route) -> Option<RemovedLane> {
         self.effects.has_progressed = true;
-        if self.state.lanes.get(&route.receiver()).is_some_and(|known| known.is(route)) {
-            self.state.lanes.0.remove(&route.receiver());
+
+        // The receiver may have a new lane already, while this one was draining.
+        let receiver = route.receiver();
+        if self.state.lanes.get(&receiver).is_some_and(|active| active.is(route)) {
+            self.state.lanes.0.remove(&receiver);
             self.on_lanes_changed();
-            return Some(false);
+            return Some(RemovedLane::Active);
         }
-        let at = self.state.draining.iter().position(|known| known.is(route))?;
-        self.state.draining.0.remove(at);
-        Some(true)
+
+        let position = self.state.draining.iter().position(|draining| draining.is(route))?;
+        self.state.draining.0.remove(position);
+        Some(RemovedLane::Draining)
     }
 
     /// Records that the lanes or their order have changed, or that a receiver has turned out to be unreachable.
@@ -276,9 +324,11 @@ impl Dispatch<'_> {
         self.effects.have_lanes_changed = true;
     }
 
-    /// Returns the lane for the next message with this key. `None` if it must wait for one.
+    /// Returns the lane for the next message with this key, or `None` if the key has no lane at the moment.
     pub(super) fn lane_for(&mut self, key: Key) -> Option<Route> {
+        // If earlier messages of the hash slot wait in the backlog, this one must follow them to their receiver.
         self.assign_keys();
+
         let State { backlog, lanes, slot_lanes, .. } = &mut *self.state;
         match backlog.keyed().receiver_of(key) {
             Some(receiver) => lanes.get(&receiver).cloned(),
@@ -288,21 +338,32 @@ impl Dispatch<'_> {
 
     // ---- the steps after each change ----
 
-    /// Returns whether messages were given up.
+    /// Runs the steps that end each change, and releases the lock. Returns whether messages were given up.
     fn finish(mut self) -> bool {
-        let (router, keyed) = (self.router, self.state.backlog.keyed().unblocked_len());
+        let router = self.router;
+        let keyed_before = self.state.backlog.keyed().unblocked_len();
+
         if self.effects.have_lanes_changed {
             self.publish_lanes();
         }
-        let pauses_end = self.review_pauses();
+        let pause_end = self.review_pauses();
         self.take_in_events();
-        // Before the lanes are asked: if one gains credit afterwards, its event must find the demand.
+
+        // The demand is published before the lanes are asked. If a lane gains credit just after it has refused a
+        // message, its event must find the demand, or it would not dispatch.
         self.publish_backlog();
         self.place();
         self.publish_backlog();
-        self.effects.has_progressed |= keyed != self.state.backlog.keyed().unblocked_len();
-        let deadlines = [pauses_end, self.update_gate(), self.state.backlog.next_deadline()];
-        deadlines.into_iter().flatten().min().inspect(|next| router.dispatch_at(*next));
+
+        // A sender of a keyed message waits for the earlier ones in the backlog. That wait also ends if they have moved
+        // behind a job.
+        self.effects.has_progressed |= keyed_before != self.state.backlog.keyed().unblocked_len();
+
+        let budget_check = self.update_gate();
+        let deadlines = [pause_end, budget_check, self.state.backlog.next_deadline()];
+        if let Some(deadline) = deadlines.into_iter().flatten().min() {
+            router.dispatch_at(deadline);
+        }
 
         let needs_credit = self.state.backlog.unkeyed().len() > 0;
         let has_given_up = !self.effects.given_up.is_empty();
@@ -313,14 +374,21 @@ impl Dispatch<'_> {
 
     /// Updates the list of lanes that senders read.
     fn publish_lanes(&mut self) {
-        let (router, before) = (self.router, self.router.routes.load());
+        let router = self.router;
+        let before = router.routes.load();
         let routes = router.ordered(&self.state);
-        let mut new = Vec::new();
+
+        // Only delayed messages need to know which receivers are new: those may be able to decode them.
+        let mut new_receivers = Vec::new();
         if self.state.backlog.delayed_len() > 0 {
-            let is_new = |route: &&Route| !before.iter().any(|old| old.is(route));
-            new.extend(routes.iter().filter(is_new).map(Route::receiver));
+            for route in &routes {
+                if !before.iter().any(|old| old.is(route)) {
+                    new_receivers.push(route.receiver());
+                }
+            }
         }
-        self.state.backlog.0.on_receivers_changed(&new);
+        self.state.backlog.0.on_receivers_changed(&new_receivers);
+
         router.keys.on_lanes_changed();
         router.routes.store(routes.into());
         self.effects.wakes_line = true;
@@ -342,33 +410,44 @@ impl Dispatch<'_> {
             self.state.backlog.0.on_key_settled(key);
             self.effects.has_progressed = true;
         }
+
         if self.state.backlog.len() > 0 || self.state.backlog.next_deadline().is_some() {
             let unreadable = self.state.backlog.0.advance(Instant::now());
-            self.give_up_all(unreadable, |_| Reason::Unreadable);
+            self.give_up_all(unreadable, &Reason::Unreadable);
         }
+
+        // A hash slot stays with a draining lane until its messages there are settled, so keyed messages may have been
+        // assigned to a receiver that accepts no more. Their receivers are looked for again.
         let State { backlog, lanes, .. } = &mut *self.state;
-        // A slot stays with a draining lane until its messages there are settled.
         if backlog.keyed().demand().any(|(receiver, _)| !lanes.contains_key(&receiver)) {
             backlog.0.on_receivers_changed(&[]);
         }
         self.assign_keys();
     }
 
+    /// Finds the receivers of the keyed messages in the backlog that have none.
     fn assign_keys(&mut self) {
-        let (router, State { backlog, lanes, slot_lanes, .. }) = (self.router, &mut *self.state);
-        let mut find = |key| router.keys.find_lane(key, slot_lanes, lanes, &router.routes);
-        backlog.0.assign_keys(|key| find(key).map(|route| route.receiver()));
+        let router = self.router;
+        let State { backlog, lanes, slot_lanes, .. } = &mut *self.state;
+        backlog.0.assign_keys(|key| {
+            let route = router.keys.find_lane(key, slot_lanes, lanes, &router.routes)?;
+            Some(route.receiver())
+        });
     }
 
     /// Moves messages from the backlog into lanes.
     fn place(&mut self) {
-        let (router, State { backlog, lanes, flushes, .. }) = (self.router, &mut *self.state);
+        let router = self.router;
+        let State { backlog, lanes, flushes, .. } = &mut *self.state;
         let mut placement = Placement::new(router, flushes.are_waiting());
         let unreadable = placement.run(&mut backlog.0, lanes);
-        let Placement { spent, unsendable, has_placed, .. } = placement;
-        self.effects.spent = spent;
-        self.effects.has_progressed |= has_placed;
-        self.give_up_all(unsendable, |_| Reason::Unsendable);
+
+        self.effects.spent = placement.spent;
+        self.effects.has_progressed |= placement.has_placed;
+        self.give_up_all(placement.unsendable, &Reason::Unsendable);
+
+        // A message that no receiver can decode waits a while for a new receiver. It does not wait if a caller or a
+        // queue handles that outcome, or if the node stops.
         for message in unreadable {
             if router.namespace.is_service() || router.choice.takes_back() || router.is_closed() {
                 self.give_up(message, Reason::Unreadable);
@@ -381,13 +460,16 @@ impl Dispatch<'_> {
 
     /// Tells senders and lanes how much credit the backlog needs, and reserves its memory.
     fn publish_backlog(&mut self) {
-        let (router, State { backlog, memory, .. }) = (self.router, &mut *self.state);
+        let router = self.router;
+        let State { backlog, memory, .. } = &mut *self.state;
+
         if router.has_workers.load(Ordering::Relaxed) || backlog.delayed_len() > 0 {
             // Jobs may wait for long, and other messages must not wait for that memory.
             memory.0.move_to(&router.peers.shared.job_budget);
         }
         memory.0.cover(backlog.held());
         memory.0.shrink_to(backlog.held());
+
         router.demand.publish_keyed(backlog);
         router.keys.publish(backlog);
         router.demand.publish_unkeyed(backlog);
@@ -397,33 +479,46 @@ impl Dispatch<'_> {
     /// Returns when the budget must be checked again.
     fn update_gate(&mut self) -> Option<Instant> {
         let is_large = self.state.backlog.held() > Allowance::MINIMUM;
-        let is_full = is_large && self.router.peers.shared.job_budget.is_used_up();
-        self.effects.wakes_line |= self.router.gate.set_full(is_full);
-        is_full.then(|| Instant::now() + BUDGET_CHECK_INTERVAL)
+        if is_large && self.router.peers.shared.job_budget.is_used_up() {
+            self.router.gate.set_full();
+            return Some(Instant::now() + BUDGET_CHECK_INTERVAL);
+        }
+
+        let was_full = self.router.gate.clear_full();
+        self.effects.wakes_line |= was_full;
+        None
     }
 }
 
 impl Effects {
-    /// `needs_credit`: messages without a key are left in the backlog.
+    /// Does the work. With `needs_credit`, messages without a key are left in the backlog, and lanes must ask for
+    /// credit.
     fn run(self, router: &Router, needs_credit: bool) {
-        self.stopped.iter().for_each(Route::stop);
-        self.opened
-            .iter()
-            .chain(&*router.routes.load())
-            .for_each(Route::run_deferred_effects);
+        for route in &self.stopped {
+            route.stop();
+        }
+        // A lane that was just opened need not be among the routes: a queue adds only the lanes to workers.
+        for route in self.opened.iter().chain(router.routes.load().iter()) {
+            route.run_deferred_effects();
+        }
+
         if needs_credit {
             router.ask_for_credit();
         }
         if router.has_workers.load(Ordering::Relaxed) {
             // Slots may have been kept for messages that have gone elsewhere.
-            router.release_places();
+            router.return_unneeded_slots();
         }
-        self.paused.inspect(|(receiver, pause)| router.log_pause(*receiver, *pause));
+
+        if let Some((receiver, pause)) = self.paused {
+            router.log_pause(receiver, pause);
+        }
         settle(router, self.given_up);
         drop(self.spent);
         if self.have_lanes_changed {
-            router.give_kept();
+            router.deliver_retained();
         }
+
         if self.wakes_line {
             router.line.wake_first();
         }
@@ -441,10 +536,11 @@ fn settle(router: &Router, given_up: Vec<(Message, Reason)>) {
     {
         warn!(namespace = %router.namespace, messages = unsendable, suppressed = held.lines(), "messages dropped: they are too large for the other receivers, or cannot be encoded");
     }
+
     for (message, reason) in given_up {
         reason.settle(&message);
-        if let Some(reason) = reason.for_letter() {
-            router.send_dead_letter(message, reason);
+        if let Some(text) = reason.for_letter() {
+            router.send_dead_letter(message, text);
         }
     }
 }

@@ -1,17 +1,16 @@
 //! Tracks the outcomes of a namespace's messages, and drains the router until all are settled.
 
-use std::time::Duration;
-
-use super::{Route, Router, State, fate::Reason};
+use super::{Route, Router, fate::Reason};
 use crate::lane::Ledger;
 
 impl Router {
     /// Returns the outcomes of the messages that this router has accepted.
     pub(crate) fn ledger(&self) -> Ledger {
         self.sync_local();
+
         let state = self.state.lock();
         let mut ledger = state.retired;
-        for route in state.all() {
+        for route in state.all_lanes() {
             ledger += route.ledger();
         }
         ledger.in_flight += state.backlog.len() as u64;
@@ -20,30 +19,27 @@ impl Router {
 
     /// Waits until nothing that was accepted here is in flight.
     pub(crate) async fn drain(&self) {
-        let look_again = self.peers.shared.config.times.heartbeat;
         while self.ledger().in_flight > 0 {
             self.settle_early();
-            self.wait_for_settling(look_again, |router| router.ledger().in_flight == 0)
-                .await;
+            self.wait_for_settling(|| self.ledger().in_flight == 0).await;
         }
     }
 
     /// Waits until nothing that was accepted here is in flight, while the node stops. Failed messages have their last
     /// attempt at once. Messages that need another receiver are dropped as soon as no lane leads to another process.
     pub(crate) async fn drain_or_drop(&self) {
-        let look_again = self.peers.shared.config.times.heartbeat;
         loop {
             let has_receivers = self.has_lanes_elsewhere();
             self.change(|dispatch| dispatch.end_delays(has_receivers));
             if !has_receivers {
                 self.abandon_backlog();
             }
+
             if self.ledger().in_flight == 0 {
                 return;
             }
             self.settle_early();
-            self.wait_for_settling(look_again, |router| router.ledger().in_flight == 0)
-                .await;
+            self.wait_for_settling(|| self.ledger().in_flight == 0).await;
         }
     }
 
@@ -57,31 +53,33 @@ impl Router {
         self.change(|dispatch| dispatch.clear(|_| Reason::NoReceiver));
     }
 
-    /// Waits until `done` returns `true`, which may be so after messages were settled, or for the time `at_most`.
-    pub(super) async fn wait_for_settling(&self, at_most: Duration, done: impl Fn(&Self) -> bool) {
-        let _later = tokio::time::timeout(at_most, self.changes.wait_until(|| done(self))).await;
+    /// Waits until `is_done` returns `true`, but for at most a heartbeat. A receiver in this process settles the
+    /// messages of its current batch only [when it is asked](Self::sync_local), so the caller must check again in a
+    /// loop.
+    pub(super) async fn wait_for_settling(&self, is_done: impl Fn() -> bool) {
+        let heartbeat = self.peers.shared.config.times.heartbeat;
+        let _timed_out = tokio::time::timeout(heartbeat, self.changes.wait_until(is_done)).await;
     }
 
     /// Makes receivers of this process settle what they have taken of their current batch.
     pub(super) fn sync_local(&self) {
-        let local = |route: &Route| match route {
-            Route::Local(lane) => Some(lane.clone()),
-            Route::Remote(_) => None,
-        };
-        // Includes draining lanes. The lock is free again when receivers are asked, as they notify this router.
-        let lanes: Vec<_> = self.state.lock().all().filter_map(local).collect();
-        lanes.iter().for_each(|lane| lane.sync());
+        let mut lanes = Vec::new();
+        for route in self.state.lock().all_lanes() {
+            if let Route::Local(lane) = route {
+                lanes.push(lane.clone());
+            }
+        }
+
+        // The receivers are asked after the lock is released, because they notify this router.
+        for lane in &lanes {
+            lane.sync();
+        }
     }
 
     /// Asks all receivers in other processes to report taken messages at once, as a task waits for that.
     fn settle_early(&self) {
-        self.state.lock().all().for_each(Route::settle_early);
-    }
-}
-
-impl State {
-    /// All lanes, including those that are draining.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Route> {
-        self.lanes.values().chain(&*self.draining)
+        for route in self.state.lock().all_lanes() {
+            route.settle_early();
+        }
     }
 }

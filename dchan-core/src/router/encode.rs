@@ -1,4 +1,8 @@
 //! Encodes the user's values into a locked lane, and detects reentrant sends from `Serialize`.
+//!
+//! Each call of a user's `Serialize` marks its thread with a [`Purpose`]. A `Serialize` gets no argument from dchan, so
+//! the senders inside a value also use thread-local variables to report themselves. ARCHITECTURE.md defines *schema*,
+//! *shape*, *names* and *trace*, under "Types".
 
 use std::{
     any::TypeId,
@@ -22,7 +26,7 @@ use crate::{
 /// The reason why this thread is calling a user's `Serialize`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// It is not called.
+    /// The thread is not in a `Serialize`.
     None,
     /// To measure or describe the value, or to encode it for several lanes.
     Inspecting,
@@ -32,7 +36,7 @@ enum Purpose {
 
 thread_local! {
     static PURPOSE: Cell<Purpose> = const { Cell::new(Purpose::None) };
-    /// Whether `PASSED` has an entry.
+    /// Whether `PASSED` has an entry. It is cheaper to read, because it has no destructor.
     static HAS_PASSED: Cell<bool> = const { Cell::new(false) };
     /// Whether a value had the sender of a private channel, since this was last reset.
     static HAS_PRIVATE_SENDER: Cell<bool> = const { Cell::new(false) };
@@ -85,9 +89,10 @@ pub(super) fn encode(
     value: &dyn Encodable,
     writer: &mut RecordWriter<'_>,
 ) -> Result<Encoded, EncodeError> {
-    let _encoding = Encoding::begin(Purpose::Sending);
+    let _encoding = EncodingGuard::begin(Purpose::Sending);
     let encoded = value.encode_into(writer);
-    // Also if the value could not be encoded: they must not belong to the next one.
+
+    // The objects are taken even if the value could not be encoded, or they would belong to the next message.
     let passed = take_passed();
     encoded.map(|shape| Encoded { shape, passed })
 }
@@ -100,15 +105,22 @@ pub(super) fn encode_for_all(
     is_named: bool,
     writer: &mut RecordWriter<'_>,
 ) -> Result<Option<u64>, EncodeError> {
-    let _encoding = Encoding::begin(Purpose::Inspecting);
+    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     HAS_PRIVATE_SENDER.set(false);
+
     let shape = if is_named {
         writer.write(&schema::named_prefix());
-        value.write_named(writer).map(|()| 0)?
+        value.write_named(writer)?;
+        0
     } else {
         value.encode_into(writer)?
     };
-    Ok((!HAS_PRIVATE_SENDER.get()).then_some(shape))
+
+    if HAS_PRIVATE_SENDER.get() {
+        Ok(None)
+    } else {
+        Ok(Some(shape))
+    }
 }
 
 /// Appends a value to a lane, preceded by its schema, and written with names if its type needs them. Returns the
@@ -126,7 +138,8 @@ pub(super) fn encode_described(
             Err(why) => return Err(why),
         }
     }
-    let _encoding = Encoding::begin(Purpose::Sending);
+
+    let _encoding = EncodingGuard::begin(Purpose::Sending);
     writer.write(&schema::named_prefix());
     let encoded = value.write_named(writer);
     let passed = take_passed();
@@ -135,9 +148,10 @@ pub(super) fn encode_described(
 
 /// Extends a schema by what a value shows, and returns the shape of the value.
 fn learn(value: &dyn Encodable, schema: &SentSchema) -> Result<u64, EncodeError> {
-    let _encoding = Encoding::begin(Purpose::Inspecting);
+    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     let shape = value.write_plain(&mut ByteCount::default())?;
-    schema.needs(value, shape).map(|_| shape)
+    schema.needs(value, shape)?;
+    Ok(shape)
 }
 
 /// Appends a schema, and a value whose `shape` it describes.
@@ -148,26 +162,29 @@ fn encode_behind_schema(
     writer: &mut RecordWriter<'_>,
 ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
     writer.write(&schema.prefix());
-    let _encoding = Encoding::begin(Purpose::Sending);
+    let _encoding = EncodingGuard::begin(Purpose::Sending);
     let encoded = value.encode_into(writer);
     let passed = take_passed();
+
     if encoded? != shape {
+        // The schema was learnt from other calls than these bytes show. Names describe any calls, so later messages of
+        // this type use them.
         schema.begin_names();
         return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
     }
     Ok(passed)
 }
 
-/// How much of the schema of its type a receiver must know for a value of this shape. Learns from the value if the shape
-/// is new.
+/// Returns how much of a type's schema a receiver must know to decode a value of this shape. Extends the schema by the
+/// value if the shape is new.
 #[cold]
 pub(super) fn needs(value: &dyn Encodable, shape: u64) -> Result<usize, EncodeError> {
-    let _encoding = Encoding::begin(Purpose::Inspecting);
+    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     SentSchema::of(value.sent_type()).needs(value, shape)
 }
 
-/// A writer for messages of one type. The compiler inlines what writes a number only if it has few callers: without this
-/// type, those of all messages that a program sends would share it.
+/// A writer that is a distinct type for each message type `M`. The compiler inlines the function that writes a number
+/// only if it has few callers. Without this type, all message types of a program would share that function.
 struct OfType<'a, 'w, M> {
     writer: &'a mut RecordWriter<'w>,
     message: PhantomData<M>,
@@ -194,7 +211,7 @@ impl<M> Flavor for OfType<'_, '_, M> {
 /// Describes the type of a value, so that the receiver can compare it with its own.
 #[cold]
 pub(super) fn trace(value: &dyn Encodable) -> Vec<u8> {
-    let _encoding = Encoding::begin(Purpose::Inspecting);
+    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     value.record_trace()
 }
 
@@ -202,7 +219,7 @@ pub(super) fn trace(value: &dyn Encodable) -> Vec<u8> {
 /// processes could not get it.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn size(value: &dyn Encodable) -> Result<u64, EncodeError> {
-    let _encoding = Encoding::begin(Purpose::Inspecting);
+    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     match value.plain_size() {
         Err(why) if why.needs_names() => size_with_names(value),
         size => size,
@@ -227,6 +244,7 @@ impl<T: Serialize + 'static> Encodable for T {
         // A debug build inlines nothing, so all types can share the code.
         #[cfg(debug_assertions)]
         let message = PhantomData::<()>;
+
         match codec::encode_shaped(self, OfType { writer, message }) {
             Ok(((), shape)) => Ok(shape),
             Err(why) => Err(why),
@@ -235,14 +253,14 @@ impl<T: Serialize + 'static> Encodable for T {
 }
 
 impl dyn Encodable + '_ {
-    /// Encodes the value, and describes its type. Keep the value until the encoding is decoded: nothing else keeps the
-    /// senders in it. Returns `None` if it cannot be encoded.
+    /// Encodes the value, and describes its type. Returns `None` if the value cannot be encoded, or its `Serialize`
+    /// panics. Keep the value until the encoding is decoded, because nothing else keeps the senders in it alive.
     pub(crate) fn describe(&self) -> Option<Described> {
-        let encode = || {
-            let _encoding = Encoding::begin(Purpose::Inspecting);
+        let described = catch_unwind(AssertUnwindSafe(|| {
+            let _encoding = EncodingGuard::begin(Purpose::Inspecting);
             Described::new(self, &SentSchema::of(self.sent_type())).ok()
-        };
-        catch_unwind(AssertUnwindSafe(encode)).ok().flatten()
+        }));
+        described.unwrap_or_default()
     }
 
     /// Describes the type of the value for a receiver that knows no schemas.
@@ -262,10 +280,10 @@ impl ByteSink for RecordWriter<'_> {
 }
 
 /// Marks the thread as encoding until it is dropped, also by a panic.
-struct Encoding;
+struct EncodingGuard;
 
-impl Encoding {
-    /// Marks the thread until the returned value is dropped. `purpose`: what the value is encoded for.
+impl EncodingGuard {
+    /// Marks the thread as encoding for this `purpose`, until the returned value is dropped.
     #[inline]
     fn begin(purpose: Purpose) -> Self {
         PURPOSE.set(purpose);
@@ -273,7 +291,7 @@ impl Encoding {
     }
 }
 
-impl Drop for Encoding {
+impl Drop for EncodingGuard {
     #[inline]
     fn drop(&mut self) {
         PURPOSE.set(Purpose::None);

@@ -1,4 +1,7 @@
 //! The events that lanes report to their router.
+//!
+//! A lane to another process reports through the trait [`LaneOwner`]. A lane within this process calls the router's
+//! methods directly.
 
 use std::{
     collections::BTreeSet,
@@ -6,7 +9,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use super::{LocalLane, Route, Router, fate::Reason};
+use super::{LocalLane, Route, Router, dispatch::RemovedLane, fate::Reason};
 use crate::{
     ReceiverId,
     inbox::Body,
@@ -20,36 +23,47 @@ impl Router {
     /// senders in line. The caller holds no lock.
     pub(super) fn on_lane_changed(&self, route: &Route) {
         self.on_jobs_done(route);
-        self.dispatch();
+        self.dispatch_if_needed();
         if self.admits_demand_or_asks(route) {
             self.line.wake_first();
         }
+
+        // A lane that has had no broadcast gets the retained one as soon as its receiver has answered.
         if route.ahead().next_copy.load(Ordering::Relaxed) == 0 {
-            self.give_kept();
+            self.deliver_retained();
         }
         if route.ahead().has_missed.load(Ordering::Acquire) {
             self.catch_up(route);
         }
+
         self.changes.on_change();
     }
 
     /// Whether messages wait for this lane and it may accept one. If it lacks anything for them, requests that.
     fn admits_demand_or_asks(&self, route: &Route) -> bool {
-        let is_needed = || self.credit_needed_at(route.receiver()) > 0;
+        let receiver = route.receiver();
         match route {
-            Route::Local(lane) => is_needed() && lane.admit_or_ask(),
+            Route::Local(lane) => self.credit_needed_at(receiver) > 0 && lane.admit_or_ask(),
             Route::Remote(lane) => lane.update(|out| {
                 if out.lane.leads_to_worker() {
-                    self.has_workers.store(true, Ordering::Relaxed);
-                    out.hold_as_jobs(&self.peers.shared.job_budget);
-                    // A burst reaches only the workers that have lent slots before it. Once another lane has needed
-                    // them, they are requested only for jobs that wait.
-                    if self.choice.is_fenced() && !out.lane.has_returned_credit() {
-                        out.lane.request_credit();
-                    }
+                    self.on_lane_to_worker(out);
                 }
-                is_needed() && out.admit_or_ask()
+                self.credit_needed_at(receiver) > 0 && out.admit_or_ask()
             }),
+        }
+    }
+
+    /// Treats a lane to another process as a lane to a worker, which only the receiver's answer reveals. Called at each
+    /// change of such a lane.
+    fn on_lane_to_worker(&self, out: &mut OutLaneState) {
+        self.has_workers.store(true, Ordering::Relaxed);
+        out.hold_as_jobs(&self.peers.shared.job_budget);
+
+        // A replicated queue asks for slots in advance, because a burst reaches only the workers that have lent some
+        // before it. Once the worker has reclaimed slots for another lane, they are requested only for jobs that wait
+        // (protocol rule 27).
+        if self.choice.is_fenced() && !out.lane.has_returned_credit() {
+            out.lane.request_credit();
         }
     }
 
@@ -64,13 +78,15 @@ impl Router {
     /// Removes a lane within this process that has ended, and takes back the messages that its receiver has returned.
     pub(super) fn remove_local(&self, lane: &Arc<LocalLane>, mut returned: Vec<Returned>) {
         self.change(|dispatch| {
-            if dispatch.remove_lane(&Route::Local(lane.clone())).is_some() {
+            let removed = dispatch.remove_lane(&Route::Local(lane.clone()));
+            if removed.is_some() {
                 let ledger = lane.end(returned.len() as u64);
                 dispatch.state.retired += ledger;
                 dispatch.take_back(std::mem::take(&mut returned), lane.receiver(), ledger.taken);
             }
         });
-        // If any are left, the lane was given up before, and these messages with it.
+
+        // Messages are left here if the lane was given up before. The ledger has counted them then.
         for Returned { message, .. } in returned {
             message.meta.settle(message.outcome_if_dropped());
         }
@@ -80,14 +96,17 @@ impl Router {
 impl LaneOwner for Router {
     fn changed(&self, lane: &Arc<OutLane>) {
         let route = Route::Remote(lane.clone());
-        if self.choice.is_for_queue() && !self.has_found_worker(&route) {
-            return self.changes.on_change();
+        if self.choice.is_for_queue() && !self.try_add_worker(&route) {
+            // The queue does not use this lane, but `wait_for_workers` may wait for the answer of its receiver.
+            self.changes.on_change();
+            return;
         }
         self.on_lane_changed(&route);
     }
 
     fn take_back(&self, lane: &Arc<OutLane>, take: TakeBack<'_>, ended: bool) {
-        let was_draining = self.change(|dispatch| {
+        let removed = self.change(|dispatch| {
+            // The messages move under both locks, so that they are always counted either in the lane or in the backlog.
             let ledger = lane.update(|out| {
                 let returned = take(&mut out.lane);
                 let ledger = out.lane.ledger();
@@ -95,10 +114,16 @@ impl LaneOwner for Router {
                 out.on_less();
                 ledger
             });
-            let removed = ended.then(|| dispatch.remove_lane(&Route::Remote(lane.clone())))?;
-            removed.inspect(|_| dispatch.state.retired += ledger)
+            if !ended {
+                return None;
+            }
+
+            let removed = dispatch.remove_lane(&Route::Remote(lane.clone()))?;
+            dispatch.state.retired += ledger;
+            Some(removed)
         });
-        if was_draining == Some(true) {
+
+        if removed == Some(RemovedLane::Draining) {
             // The receiver may have come back into the view meanwhile.
             self.reopen(lane.receiver);
         }
@@ -115,20 +140,20 @@ impl LaneOwner for Router {
         }
     }
 
-    /// Abandons the lane if its messages are requests, whose callers then learn that the server is lost, or if they can
-    /// be redelivered. Messages that cannot would become unknown, so they keep the lane unless the process is certainly
-    /// lost. A private channel keeps its lane, because its only receiver would mistake this for the end of the channel.
+    /// Gives up the lane for a fast failover, where protocol rule 30 allows that.
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
         let is_lost = lane.is_lost();
-        let can_move = |out: &OutLaneState| {
-            let messages = || out.lane.redeliverable();
-            out.lane.unsettled() > 0
-                && (messages().all(identity) || is_lost && messages().any(identity))
-        };
-        let may_give_up = self.only_receiver().is_none() && lane.read(can_move);
-        if self.namespace.is_service() || may_give_up {
-            lane.peer().inspect(|peer| peer.give_up_lane(lane));
+        // A private channel keeps its lane, because its only receiver would mistake this for the end of the channel.
+        let may_give_up =
+            self.only_receiver().is_none() && lane.read(|out| can_fail_over(out, is_lost));
+
+        // A lane with requests is always given up, so that their callers learn that the server is lost.
+        if (self.namespace.is_service() || may_give_up)
+            && let Some(peer) = lane.peer()
+        {
+            peer.give_up_lane(lane);
         }
+
         // The keys of an idle worker move to others, and broadcasts do not wait for a process that is lost.
         self.change(|dispatch| dispatch.on_lanes_changed());
     }
@@ -142,8 +167,10 @@ impl LaneOwner for Router {
     fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool> {
         let done: BTreeSet<_> = receipts.iter().map(Arc::as_ptr).collect();
         let is_done = |message: &Message| {
-            message.meta.receipt.as_ref().is_some_and(|it| done.contains(&Arc::as_ptr(it)))
+            let receipt = message.meta.receipt.as_ref();
+            receipt.is_some_and(|receipt| done.contains(&Arc::as_ptr(receipt)))
         };
+
         self.change(|dispatch| {
             dispatch.remove(is_done, &Reason::Done);
             receipts.iter().map(|receipt| receipt.try_settle(Outcome::Taken)).collect()
@@ -158,4 +185,15 @@ impl LaneOwner for Router {
     fn lost(&self, lane: &OutLane) {
         self.reopen(lane.receiver);
     }
+}
+
+/// Whether the messages of a lane to a process that is presumed gone should go to other receivers at once.
+///
+/// A message that must not be delivered twice would end as unknown. So it keeps the lane, unless the process `is_lost`
+/// for certain and other messages can be redelivered.
+fn can_fail_over(out: &OutLaneState, is_lost: bool) -> bool {
+    if out.lane.unsettled() == 0 {
+        return false;
+    }
+    out.lane.redeliverable().all(identity) || (is_lost && out.lane.redeliverable().any(identity))
 }

@@ -12,6 +12,7 @@ use crate::{
     wire::Flags,
 };
 
+// The flags of a message count its attempts, so they must be able to reach the limit.
 const _: () = assert!(RetryPolicy::MAX_ATTEMPTS == Flags::MAX_ATTEMPTS as u32);
 
 /// The default backoff. With it, 15 attempts outlast an outage of five minutes.
@@ -33,7 +34,7 @@ pub(crate) struct AttemptRules {
 pub(super) struct Circumstances<'a> {
     pub(super) rules: AttemptRules,
     pub(super) choice: &'a Choice,
-    /// The router is closed, because the node is shutting down.
+    /// The router is closed, because the node is shutting down or the queue has [resigned](Self::has_resigned).
     pub(super) is_closed: bool,
     /// The receiver whose lane the message has left.
     pub(super) from: ReceiverId,
@@ -65,8 +66,8 @@ pub(super) enum Reason {
     Done,
     /// No worker has begun it, and its queue will send it again.
     Recalled,
-    /// Its worker is lost, and its queue will send it again. The receipt stays open, because the worker may still report
-    /// the job as done.
+    /// Its worker is lost, and its queue will send it again. The receipt stays open, because the worker may still
+    /// report the job as done.
     WorkerLost,
 }
 
@@ -77,8 +78,11 @@ impl Circumstances<'_> {
         if let Some(reason) = self.reason_to_end(&message, failure.as_ref()) {
             return Fate::GiveUp(message, reason);
         }
+
         match failure {
+            // The receiver has not begun the message.
             None => Fate::Reroute(message),
+            // A receiver with another version of the type may decode it. This uses no attempt.
             Some(Failure::Unreadable) => {
                 let others = message.meta.destination.unreadable_by(self.from);
                 message.meta.destination = others.unwrap_or_default();
@@ -99,27 +103,38 @@ impl Circumstances<'_> {
     /// Returns why the message cannot have another receiver, however many attempts it has left.
     fn reason_to_end(&self, message: &Message, failure: Option<&Failure>) -> Option<Reason> {
         let Message { flags, meta, .. } = message;
+        if flags.is_copy() {
+            // A copy of a broadcast belongs to one receiver (protocol rule 41).
+            return Some(Reason::Left);
+        }
+        if meta.is_taken() {
+            // A worker that was considered lost has finished the job meanwhile.
+            return Some(Reason::Done);
+        }
+
+        // No other receiver may get a request that its caller has withdrawn, or that names its server.
         let is_bound = flags.is_withdrawn()
             || meta.receipt.as_ref().is_some_and(|receipt| receipt.is_withdrawn())
             || matches!(meta.destination, Destination::Only(_));
-        // Once the node stops, workers keep their jobs, and the next process of the queue asks for them.
-        let goes_back = self.choice.takes_back() && !self.is_closed;
-        Some(match failure {
-            _ if flags.is_copy() => Reason::Left,
-            _ if meta.is_taken() => Reason::Done,
+        let takes_back = self.choice.takes_back();
+
+        match failure {
+            // A queue schedules the next attempt itself.
             Some(failure @ (Failure::Failed(..) | Failure::Refused(_)))
                 if is_bound || self.choice.is_for_queue() =>
             {
-                Reason::Failed(failure.clone())
+                Some(Reason::Failed(failure.clone()))
             }
-            Some(Failure::Unreadable) if is_bound => Reason::Unreadable,
-            _ if is_bound => Reason::NoReceiver,
-            None | Some(Failure::Lost) if self.has_resigned() => Reason::NoReceiver,
-            Some(Failure::Lost) if self.choice.takes_back() && self.is_closed => Reason::NoReceiver,
-            None if goes_back => Reason::Recalled,
-            Some(Failure::Lost) if goes_back => Reason::WorkerLost,
-            _ => return None,
-        })
+            Some(Failure::Unreadable) if is_bound => Some(Reason::Unreadable),
+            None | Some(Failure::Lost) if is_bound || self.has_resigned() => {
+                Some(Reason::NoReceiver)
+            }
+            // Once the node stops, workers keep their jobs, and the next process of the queue asks for them.
+            Some(Failure::Lost) if takes_back && self.is_closed => Some(Reason::NoReceiver),
+            Some(Failure::Lost) if takes_back => Some(Reason::WorkerLost),
+            None if takes_back && !self.is_closed => Some(Reason::Recalled),
+            _ => None,
+        }
     }
 
     /// Counts the failed attempt, and applies the retry policy.
@@ -131,26 +146,44 @@ impl Circumstances<'_> {
         jitter: f64,
     ) -> Fate {
         let policy = self.policy(message.flags, &failure, was_at_worker);
-        if policy.counts(&failure, u32::from(message.flags.attempts()) + 1) {
+        let this_attempt = u32::from(message.flags.attempts()) + 1;
+        if policy.counts(&failure, this_attempt) {
             message.flags = message.flags.after_attempt();
         }
         let attempts = message.flags.attempts().into();
-        let delay = match (policy.decide(&failure, attempts, jitter), &failure) {
-            (Retry::After(_), Failure::Lost) => return Fate::Reroute(message),
-            (Retry::After(delay), _) if !self.is_closed => delay,
+        let retry = policy.decide(&failure, attempts, jitter);
+
+        if failure == Failure::Lost {
+            // The receiver is gone, so there is nothing to wait for and no receiver to avoid.
+            return match retry {
+                Retry::After(_) => Fate::Reroute(message),
+                Retry::GiveUp => {
+                    let last_failure = Failure::Failed(failure.reason().into(), None);
+                    Fate::GiveUp(message, Reason::Failed(last_failure))
+                }
+            };
+        }
+
+        let delay = match retry {
+            Retry::After(delay) if !self.is_closed => delay,
             // During a shutdown, the message gets one last attempt at once.
-            (Retry::After(_), _) if !message.meta.is_last_attempt => Duration::ZERO,
-            (_, Failure::Lost) => {
-                let failure = Failure::Failed(failure.reason().into(), None);
+            Retry::After(_) if !message.meta.is_last_attempt => Duration::ZERO,
+            Retry::After(_) | Retry::GiveUp => {
                 return Fate::GiveUp(message, Reason::Failed(failure));
             }
-            _ => return Fate::GiveUp(message, Reason::Failed(failure)),
         };
         message.meta.is_last_attempt = self.is_closed;
-        let (reason, avoid_for) = (failure.reason().into(), DEFAULT_BACKOFF.after(attempts));
-        Fate::Retry(FailedAttempt { message, at: self.from, reason, avoid_for }, delay)
+
+        let attempt = FailedAttempt {
+            message,
+            receiver: self.from,
+            reason: failure.reason().into(),
+            avoid_for: DEFAULT_BACKOFF.after(attempts),
+        };
+        Fate::Retry(attempt, delay)
     }
 
+    /// Returns the retry policy for a message with these flags, after this failure.
     fn policy(&self, flags: Flags, failure: &Failure, was_at_worker: bool) -> RetryPolicy {
         let attempts = match self.rules.attempts {
             // The message may have had effects already, and must not be delivered twice.
@@ -160,6 +193,7 @@ impl Circumstances<'_> {
             None if *failure == Failure::Lost && !was_at_worker => u32::MAX,
             None => RetryPolicy::MAX_ATTEMPTS,
         };
+
         let backoff = self.rules.backoff.unwrap_or(DEFAULT_BACKOFF);
         RetryPolicy { attempts, backoff, max_delay: MAX_DELAY }
     }
@@ -178,6 +212,7 @@ impl Reason {
             Self::Recalled | Self::WorkerLost => {
                 ledger.accepted = ledger.accepted.saturating_sub(1)
             }
+            // A queue also keeps a job that has failed or cannot be sent, and decides its outcome itself.
             _ if message.meta.queued.is_some() => {
                 ledger.accepted = ledger.accepted.saturating_sub(1);
             }
@@ -197,6 +232,7 @@ impl Reason {
             Self::Failed(failure) => receipt.fail(failure.clone()),
             Self::Unreadable | Self::Unsendable => receipt.settle(Outcome::Undecodable),
             Self::Recalled => receipt.settle(Outcome::NoReceiver),
+            // The late report of the worker settles the receipt.
             Self::Done | Self::WorkerLost => {}
         }
     }

@@ -7,6 +7,7 @@ use super::selection::Unassigned;
 const OPEN: u8 = 0;
 /// Jobs that are waiting for their key, or for a retry, have exhausted the memory budget.
 const FULL: u8 = 1;
+/// The router is closed. The gate never leaves this state.
 const CLOSED: u8 = 2;
 
 /// Whether a router accepts new messages. It is read for every message.
@@ -28,10 +29,15 @@ impl Gate {
         self.0.load(SeqCst) == FULL
     }
 
-    /// Sets whether messages must wait for memory. Returns whether they need not any more.
-    pub(super) fn set_full(&self, is_full: bool) -> bool {
-        let (from, to) = if is_full { (OPEN, FULL) } else { (FULL, OPEN) };
-        self.0.compare_exchange(from, to, SeqCst, SeqCst).is_ok() && !is_full
+    /// Makes messages wait for memory, unless the gate is closed.
+    pub(super) fn set_full(&self) {
+        let _was_open = self.0.compare_exchange(OPEN, FULL, SeqCst, SeqCst);
+    }
+
+    /// Ends the wait for memory. Returns whether the gate was full, so that the caller must wake waiting senders.
+    #[must_use]
+    pub(super) fn clear_full(&self) -> bool {
+        self.0.compare_exchange(FULL, OPEN, SeqCst, SeqCst).is_ok()
     }
 
     /// Whether a message may be accepted now, or else why not.

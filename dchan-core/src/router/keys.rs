@@ -10,6 +10,9 @@
 //!
 //! # Moving a slot
 //!
+//! In this module, a *slot* is always a hash slot. The router records the lane of each in [`SlotLanes`], under the lock
+//! of its state, and publishes it in [`Keys`] for the senders.
+//!
 //! A slot may leave a lane only when its messages there are settled. Senders add messages without the lock of the
 //! router's state, so the lane's own lock guards both steps: a sender checks under it that the slot is still in the
 //! lane, and the router releases the slot under it.
@@ -30,6 +33,7 @@ use super::{
     admission::Claim,
     backlog::Backlog,
     receivers::Routes,
+    route::Progress,
     selection::{Outgoing, Unassigned},
 };
 use crate::{
@@ -37,32 +41,58 @@ use crate::{
     lane::{Key, ReceiptCell, SettledKeys},
 };
 
-/// How many bits of [`Slot::known`] are the position of the lane.
+/// How many of the low bits of [`HashSlot::known`] are the position of the lane.
 const POSITION_BITS: u32 = 16;
+
+/// The address of no lane.
+const NO_LANE: usize = 0;
+
+/// A version of the lanes that is never the current one, because [`Keys::lanes_version`] starts at 1.
+const NO_VERSION: u64 = 0;
 
 /// A cache of the lanes of the hash slots, which senders read without locking the router's state.
 pub(super) struct Keys {
     /// Counts the changes of the lanes, from 1 on.
     lanes_version: AtomicU64,
     /// Created by the first message with a key.
-    slots: OnceLock<Box<[Slot]>>,
+    slots: OnceLock<Box<[HashSlot]>>,
     /// Keyed messages wait in the backlog, besides those behind a job with their key.
     are_waiting: AtomicBool,
     /// Jobs block their keys. Such a key may have moved to a plain receiver meanwhile.
     are_blocked: AtomicBool,
+    /// The keys whose blocking jobs have been settled since the last dispatch.
     settled: Arc<SettledKeys>,
 }
 
+/// The slot of a key whose lane senders can find without the lock of the router's state.
+pub(super) struct KnownSlot<'a> {
+    pub(super) key_slot: KeySlot<'a>,
+    /// The position of its lane among the [`Routes`].
+    position: usize,
+}
+
+/// The result of offering a keyed message to its lane without the lock of the router's state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FastPath {
+    /// The lane has accepted the message, or the message has a [fault](Outgoing::fault).
+    Done,
+    /// The lane has no credit, or the slot has just left it.
+    Refused,
+    /// No lane was tried: it is not known without the lock, or other messages must go first.
+    NotTried,
+}
+
 impl Router {
-    /// Puts a message into the lane to the receiver of its key, or into the backlog. Jobs are always accepted while there
-    /// is memory, so that a job may send others with its own key. Returns `Full` if the receiver is a plain one for
-    /// which another message waits, or if there is none.
+    /// Puts a message into the lane to the receiver of its key, or into the backlog. Jobs are always accepted while
+    /// there is memory, so that a job may send others with its own key. Returns `Full` if the receiver is a plain one
+    /// for which another message waits, or if there is none.
     pub(crate) fn assign_by_key(&self, key: Key, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
         self.gate.check()?;
-        match self.put_known(key, message) {
-            Some(put @ Some(())) => message.result(put),
-            tried => self.assign_under_lock(key, message, tried.is_none()),
+
+        match self.put_in_known_lane(key, message) {
+            FastPath::Done => message.result(Some(())),
+            fast_path => self.assign_under_lock(key, message, fast_path),
         }
     }
 
@@ -73,66 +103,87 @@ impl Router {
         message: &mut Outgoing,
     ) -> Result<(), Unassigned> {
         let mut assigned = Err(Unassigned::Full);
-        let is_over = || {
-            assigned = self.assign_by_key(key, message);
-            assigned != Err(Unassigned::Full)
-        };
-        self.changes.wait_until(is_over).await;
+        self.changes
+            .wait_until(|| {
+                assigned = self.assign_by_key(key, message);
+                assigned != Err(Unassigned::Full)
+            })
+            .await;
         assigned
     }
 
-    /// Waits until there is a receiver and no message with a key waits for credit, so that the next one can be accepted.
-    /// `None` if the router is closed.
+    /// Waits until there is a receiver and no message with a key waits for credit, so that the next one can be
+    /// accepted. `None` if the router is closed.
     pub(crate) async fn wait_for_keyed(&self) -> Option<()> {
-        let is_free = || self.gate.check().is_ok() && self.has_lanes() && !self.keys.have_work();
-        self.changes.wait_until(|| self.is_closed() || is_free()).await;
-        (!self.is_closed()).then_some(())
+        self.changes.wait_until(|| self.is_closed() || self.can_accept_keyed()).await;
+        if self.is_closed() { None } else { Some(()) }
     }
 
-    /// Puts a message into the lane to the plain receiver of its key, as [`put`](Self::put). `None` if that lane is not
-    /// known without the lock of the router's state, or if other messages must go first.
+    /// Whether a keyed message would be accepted now, into a lane or into the backlog.
+    fn can_accept_keyed(&self) -> bool {
+        self.gate.check().is_ok() && self.has_lanes() && !self.keys.have_work()
+    }
+
+    /// Puts a message into the lane to the plain receiver of its key, without the lock of the router's state.
     #[inline]
-    fn put_known(&self, key: Key, message: &mut Outgoing) -> Option<Option<()>> {
-        let (slot, position) = self.keys.known(key)?;
+    fn put_in_known_lane(&self, key: Key, message: &mut Outgoing) -> FastPath {
+        let Some(KnownSlot { key_slot, position }) = self.keys.known(key) else {
+            return FastPath::NotTried;
+        };
+
         let claim = Claim::Beyond(self.demand.total());
-        self.routes.look(|routes| {
-            let route = routes.get(position)?;
-            Some(self.put_in_slot(route, message, claim, Some(slot)))
+        self.routes.with_snapshot(|routes| {
+            // If the snapshot has another lane at this position, that lane finds that the slot is not in it.
+            let Some(route) = routes.get(position) else {
+                return FastPath::NotTried;
+            };
+            match self.put_in_slot(route, message, claim, Some(key_slot)) {
+                Some(()) => FastPath::Done,
+                None => FastPath::Refused,
+            }
         })
     }
 
-    /// The slow path of [`assign_by_key`](Self::assign_by_key). With `tries_lane`, a message for a plain receiver goes
-    /// straight into the lane if that has credit, so that the sender learns if it is too large for that receiver.
+    /// The slow path of [`assign_by_key`](Self::assign_by_key), after the `fast_path` has not taken the message.
     #[cold]
     fn assign_under_lock(
         &self,
         key: Key,
         message: &mut Outgoing,
-        tries_lane: bool,
+        fast_path: FastPath,
     ) -> Result<(), Unassigned> {
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
-        let lane = self.change(|dispatch| {
+
+        let lane_to_try = self.change(|dispatch| {
             let lane = dispatch.lane_for(key).ok_or(Unassigned::Full)?;
             let keyed = dispatch.state.backlog.keyed();
-            // The job that blocks the key may be the sender, even if the key has moved to a plain receiver.
-            if !lane.leads_to_worker() && !keyed.is_blocked(key) {
-                if !lane.has_answered() || keyed.must_precede(key, lane.receiver()) {
-                    return Err(Unassigned::Full);
-                }
-                if tries_lane {
-                    return Ok(Some(lane));
-                }
+
+            // A message whose key is blocked is accepted like a job, even if the key has moved to a plain receiver. The
+            // job that blocks the key may be the sender, which would otherwise wait for itself.
+            let is_plain = !lane.leads_to_worker() && !keyed.is_blocked(key);
+            if is_plain && (!lane.has_ever_answered() || keyed.must_precede(key, lane.receiver())) {
+                return Err(Unassigned::Full);
             }
-            dispatch.accept(message.take_message(bytes).ok_or(Unassigned::Full)?);
+            if is_plain && fast_path == FastPath::NotTried {
+                // Only if the message goes straight into the lane does the sender learn that it is too large there.
+                return Ok(Some(lane));
+            }
+
+            let accepted = message.take_message(bytes).ok_or(Unassigned::Full)?;
+            dispatch.accept(accepted);
             Ok(None)
         })?;
-        let Some((lane, slot)) = lane.zip(self.keys.slot(key)) else {
+        let Some((lane, key_slot)) = lane_to_try.zip(self.keys.slot(key)) else {
+            // The message is in the backlog.
             return Ok(());
         };
-        match self.put_in_slot(&lane, message, Claim::Beyond(self.demand.total()), Some(slot)) {
-            None => self.assign_under_lock(key, message, false),
-            put => message.result(put),
+
+        let claim = Claim::Beyond(self.demand.total());
+        let put = self.put_in_slot(&lane, message, claim, Some(key_slot));
+        if put.is_none() {
+            return self.assign_under_lock(key, message, FastPath::Refused);
         }
+        message.result(put)
     }
 }
 
@@ -149,14 +200,15 @@ impl Default for Keys {
 }
 
 impl Keys {
-    /// Whether any messages with keys can be placed now.
+    /// Whether a dispatch has work with keys: keyed messages wait for a lane, or settled jobs have keys to unblock.
     pub(super) fn have_work(&self) -> bool {
         self.are_waiting.load(Ordering::Acquire) || self.settled.exist()
     }
 
     /// Records whether new messages may have to wait behind those in the backlog, or behind running jobs.
     pub(super) fn publish(&self, backlog: &Backlog) {
-        // In the opposite order to `known`, so that a message is seen when it turns from one kind into the other.
+        // `known` reads the flags in the opposite order. When a waiting job enters a lane and blocks its key, a sender
+        // therefore sees at least one of them set.
         self.are_blocked.store(backlog.keyed().has_blocked_keys(), Ordering::Release);
         self.are_waiting.store(backlog.keyed().unblocked_len() > 0, Ordering::Release);
     }
@@ -177,7 +229,9 @@ impl Keys {
 
     /// Records that a message from the backlog has entered the lane to a plain receiver.
     pub(super) fn on_placed(&self, key: Key, route: &Route) {
-        self.slot(key).inspect(|slot| slot.on_placed(route));
+        if let Some(key_slot) = self.slot(key) {
+            key_slot.on_placed(route);
+        }
     }
 
     /// Invalidates all slots, because lanes were added, removed or reordered. The caller holds the lock of the router's
@@ -189,25 +243,30 @@ impl Keys {
     /// The slot of a key.
     #[inline]
     fn slot(&self, key: Key) -> Option<KeySlot<'_>> {
-        let slots = self.slots.get_or_init(|| (0..Key::SLOTS).map(|_| Slot::default()).collect());
+        let slots = self
+            .slots
+            .get_or_init(|| (0..Key::SLOTS).map(|_| HashSlot::default()).collect());
         slots.get(key.slot()).map(|slot| KeySlot { key, slot })
     }
 
-    /// Returns the slot of a key and the position of its lane, if that leads to a plain receiver and is known without
-    /// the lock of the router's state, and no other messages must go first.
+    /// Returns the slot of a key, if its lane leads to a plain receiver and is known without the lock of the router's
+    /// state, and no other messages must go first.
     #[inline]
-    pub(super) fn known(&self, key: Key) -> Option<(KeySlot<'_>, usize)> {
+    pub(super) fn known(&self, key: Key) -> Option<KnownSlot<'_>> {
         if self.are_waiting.load(Ordering::Acquire) || self.are_blocked.load(Ordering::Acquire) {
             return None;
         }
-        let found = self.slot(key)?;
-        let position = found.slot.position(self.lanes_version.load(Ordering::Acquire))?;
-        Some((found, position))
+
+        let key_slot = self.slot(key)?;
+        let position = key_slot.slot.position(self.lanes_version.load(Ordering::Acquire))?;
+        Some(KnownSlot { key_slot, position })
     }
 
-    /// Finds the lane for the next message with that key. `None` if there is no receiver, or if messages with the key
-    /// may come back from a lane that is ending, and must go first. The caller holds the lock of the router's state,
-    /// which has these `lanes`; `routes` are the same.
+    /// Finds the lane for the next message with this key, and moves the key's slot if that is due. Returns `None` if
+    /// there is no receiver, or if messages with the key may come back from a lane that is ending, and must go first.
+    ///
+    /// The caller holds the lock of the router's state, which has these `lanes`. `routes` is the list that senders
+    /// read.
     pub(super) fn find_lane(
         &self,
         key: Key,
@@ -216,69 +275,86 @@ impl Keys {
         routes: &Routes,
     ) -> Option<Route> {
         let version = self.lanes_version.load(Ordering::Acquire);
-        let (found, known) = (self.slot(key)?, slot_lanes.get_mut(key)?);
-        if known.version == version {
-            return known.lane.clone();
+        let published = self.slot(key)?.slot;
+        let slot_lane = slot_lanes.get_mut(key)?;
+        if slot_lane.version == version {
+            return slot_lane.lane.clone();
         }
-        let (owner, is_final) = owner_of(key.slot(), lanes);
-        if let Some(lane) = &known.lane
-            && owner.is_none_or(|owner| !owner.is(lane))
-            && !known.may_leave(found.slot)
-        {
-            return known.lane.clone().filter(Route::is_open);
+
+        let is_final = are_owners_final(lanes);
+        let owner = owner_of(key.slot(), lanes);
+
+        // A slot that belongs to another receiver by now stays in its lane until its messages there are settled.
+        let must_move = slot_lane
+            .lane
+            .as_ref()
+            .is_some_and(|lane| owner.is_none_or(|owner| !owner.is(lane)));
+        if must_move && !slot_lane.try_leave(published) {
+            return slot_lane.lane.clone().filter(Route::is_open);
         }
-        let is_plain = owner.is_some_and(|owner| owner.has_answered() && !owner.leads_to_worker());
-        let position =
-            || routes.load().iter().position(|route| owner.is_some_and(|it| it.is(route)));
-        let position = if is_final && is_plain { position() } else { None };
-        found.slot.set(owner, position.map(|position| (version, position)));
-        known.set(owner.cloned(), if is_final { version } else { 0 });
-        known.lane.clone()
+
+        // Senders may bypass the router only for a plain receiver, because jobs must block their keys in the backlog.
+        let position = match owner {
+            Some(owner) if is_final && owner.has_ever_answered() && !owner.leads_to_worker() => {
+                routes.load().iter().position(|route| route.is(owner))
+            }
+            _ => None,
+        };
+        published.set(owner, version, position);
+        slot_lane.set(owner.cloned(), if is_final { version } else { NO_VERSION });
+        slot_lane.lane.clone()
     }
 }
 
 /// The state of a hash slot that senders read.
 #[derive(Default)]
-struct Slot {
-    /// The version of the lanes, and the position that the slot's lane has among them. 0: the router must be asked.
+struct HashSlot {
+    /// A version of the lanes in the high bits, and the position of the slot's lane in that version in the
+    /// [low bits](POSITION_BITS). With any version but the current one, senders must ask the router.
     known: AtomicU64,
-    /// The [address](Route::address) of the lane that accepts messages of the slot. 0: none does.
+    /// The [address](Route::address) of the lane that accepts messages of the slot, or [`NO_LANE`].
     lane: AtomicUsize,
-    /// How many messages that lane had accepted with the last one of the slot.
+    /// The number that follows the last message of the slot in that lane.
     end: AtomicU64,
 }
 
-impl Slot {
+impl HashSlot {
     /// The position of the slot's lane in this version of the lanes.
     #[inline]
     fn position(&self, version: u64) -> Option<usize> {
         let known = self.known.load(Ordering::Acquire);
-        let position = usize::try_from(known % (1 << POSITION_BITS)).ok();
-        position.filter(|_| known >> POSITION_BITS == version)
+        if known >> POSITION_BITS != version {
+            return None;
+        }
+        usize::try_from(known % (1 << POSITION_BITS)).ok()
     }
 
-    /// Gives the slot a lane. It had none, the same one, or has [left](Self::leave) the other. `known`: the version of
-    /// the lanes and the position in it, if senders may rely on that.
-    fn set(&self, lane: Option<&Route>, known: Option<(u64, usize)>) {
-        let address = lane.map_or(0, Route::address);
+    /// Gives the slot a lane. If the slot had another lane, it must have [left](Self::try_leave) that. `position` is
+    /// that of the lane in this `version` of the lanes, or `None` if senders must ask the router for each message.
+    fn set(&self, lane: Option<&Route>, version: u64, position: Option<usize>) {
+        let address = lane.map_or(NO_LANE, Route::address);
         if self.lane.load(Ordering::Relaxed) != address {
             self.end.store(0, Ordering::Relaxed);
             self.lane.store(address, Ordering::Release);
         }
-        let known = known.filter(|(_, position)| *position < 1 << POSITION_BITS);
-        let known =
-            known.map_or(0, |(version, position)| version << POSITION_BITS | position as u64);
+
+        let known = match position {
+            Some(position) if position < 1 << POSITION_BITS => {
+                (version << POSITION_BITS) | position as u64
+            }
+            _ => NO_VERSION,
+        };
         self.known.store(known, Ordering::Release);
     }
 
-    /// Releases the slot from its lane if all its messages there are settled. The caller holds the lock of the lane, in
-    /// which all messages below `settled` are settled and `open` messages are not.
-    fn leave(&self, settled: u64, open: u64) -> bool {
-        let may_leave = open == 0 || settled >= self.end.load(Ordering::Relaxed);
-        if may_leave {
-            self.lane.store(0, Ordering::Relaxed);
+    /// Releases the slot from its lane if all its messages there are settled, and returns whether it did. The caller
+    /// holds the lock of the lane, which has made this `progress`.
+    fn try_leave(&self, progress: Progress) -> bool {
+        let is_settled = progress.has_reached(self.end.load(Ordering::Relaxed));
+        if is_settled {
+            self.lane.store(NO_LANE, Ordering::Relaxed);
         }
-        may_leave
+        is_settled
     }
 }
 
@@ -286,7 +362,7 @@ impl Slot {
 #[derive(Clone, Copy)]
 pub(super) struct KeySlot<'a> {
     key: Key,
-    slot: &'a Slot,
+    slot: &'a HashSlot,
 }
 
 impl KeySlot<'_> {
@@ -300,8 +376,8 @@ impl KeySlot<'_> {
         self.slot.lane.load(Ordering::Acquire) == address
     }
 
-    /// Records that the slot's lane has accepted a message with this key. `end`: how many it has accepted. The caller
-    /// holds the lock of that lane.
+    /// Records that the slot's lane has accepted a message with this key. `end` is the number of messages that the lane
+    /// has accepted, including this one. The caller holds the lock of that lane.
     #[inline]
     pub(super) fn on_accepted(&self, end: u64) {
         self.slot.end.store(end, Ordering::Relaxed);
@@ -331,9 +407,9 @@ impl SlotLanes {
 /// The lane of a slot, as the router knows it.
 #[derive(Clone, Default)]
 struct SlotLane {
-    /// Kept as long as [`Slot::lane`] has its address, which no other lane may have.
+    /// Keeps the lane alive while [`HashSlot::lane`] has its address, so that no other lane can get that address.
     lane: Option<Route>,
-    /// The version of the lanes for which `lane` is right. 0: it must be looked for again.
+    /// The version of the lanes for which `lane` is right. With [`NO_VERSION`], the lane is looked for each time.
     version: u64,
     /// The slot belongs to another receiver by now, and moves there once its messages are settled.
     is_leaving: bool,
@@ -344,35 +420,43 @@ impl SlotLane {
         *self = Self { lane, version, is_leaving: false };
     }
 
-    /// Whether the slot may get another lane. Then no message of it gets into this one any more. Jobs have no order
-    /// that a move could break: one of each key is at a worker at a time.
-    fn may_leave(&mut self, slot: &Slot) -> bool {
-        let Some(lane) = self.lane.as_ref().filter(|lane| !lane.leads_to_worker()) else {
+    /// Releases the slot from its lane if the order of its messages allows that, and returns whether it did. Senders
+    /// can then put no more messages of the slot into that lane.
+    fn try_leave(&mut self, slot: &HashSlot) -> bool {
+        let Some(lane) = &self.lane else {
             return true;
         };
-        if !std::mem::replace(&mut self.is_leaving, true) {
+        if lane.leads_to_worker() {
+            // A move cannot break the order of jobs, because only one job of each key is at a worker at a time.
+            return true;
+        }
+
+        if !self.is_leaving {
+            self.is_leaving = true;
             // Otherwise the receiver may report the last messages a heartbeat later.
             lane.settle_early();
         }
+
         match lane {
-            Route::Remote(lane) => {
-                lane.read(|out| slot.leave(out.lane.settled(), out.lane.unsettled()))
-            }
-            Route::Local(lane) => lane.look_at_settled(|settled, open| slot.leave(settled, open)),
+            Route::Remote(lane) => lane.read(|out| slot.try_leave(Progress::of(out))),
+            Route::Local(lane) => lane.with_progress(|progress| slot.try_leave(progress)),
         }
     }
 }
 
-/// Returns the lane to the receiver that a slot belongs to, and whether that stays so until the lanes change. Receivers
-/// that have never answered and cannot be reached do not count, and a worker that is presumed gone comes last.
-fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> (Option<&Route>, bool) {
-    let is_final = lanes.values().all(|route| route.has_answered() && !route.is_gone_worker());
-    let can_answer = |route: &&Route| match route {
-        Route::Remote(lane) => route.has_answered() || !lane.is_unreachable(),
-        Route::Local(_) => true,
-    };
-    let claim = |route: &&Route| (!route.is_gone_worker(), rank(slot, route.receiver()));
-    (lanes.values().filter(can_answer).max_by_key(claim), is_final)
+/// Whether each slot keeps its [owner](owner_of) until the lanes change. That is not so while a receiver may yet give
+/// its first answer, or a worker that is presumed gone may come back.
+fn are_owners_final(lanes: &BTreeMap<ReceiverId, Route>) -> bool {
+    lanes.values().all(|route| route.has_ever_answered() && !route.is_gone_worker())
+}
+
+/// Returns the lane to the receiver that a slot belongs to. Receivers that have never answered and cannot be reached do
+/// not count, and a worker that is presumed gone comes last.
+fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> Option<&Route> {
+    lanes
+        .values()
+        .filter(|route| route.has_ever_answered() || !route.is_unreachable())
+        .max_by_key(|route| (!route.is_gone_worker(), rank(slot, route.receiver())))
 }
 
 /// Returns the rendezvous hash of a slot and a receiver. It is the same in all processes.
@@ -385,8 +469,8 @@ fn rank(slot: usize, receiver: ReceiverId) -> u64 {
 }
 
 impl Route {
-    /// Whether the lane leads to a worker whose process is presumed gone. Its keys can move at once, because the backlog
-    /// keeps the order of jobs.
+    /// Whether the lane leads to a worker whose process is presumed gone. Its keys can move at once, because the
+    /// backlog keeps the order of jobs.
     fn is_gone_worker(&self) -> bool {
         let Self::Remote(lane) = self else {
             return false;

@@ -1,4 +1,13 @@
 //! In-process lanes. They pass values without network or encoding, but have the same semantics as remote lanes.
+//!
+//! A local lane has no buffer: it puts each message straight into the receiver's inbox, which also keeps the lane's
+//! credit. The lane itself keeps only the [`account`] of its messages. The inbox reports back through a [`Handle`].
+//!
+//! # Locks
+//!
+//! The inbox is locked before the account. When the inbox changes, it notifies its lanes, and these call their routers.
+//! A method that runs under the lock of the router's state therefore *defers* these notifications, and its caller sends
+//! them with [`LocalLane::run_deferred_effects`] once that lock is released.
 
 mod account;
 mod handle;
@@ -14,10 +23,14 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-pub(super) use self::account::TrackedMessage;
-use self::{account::Account, handle::Handle, types::LocalTypes};
+use self::{
+    account::{Account, TrackedMessage},
+    handle::Handle,
+    types::LocalTypes,
+};
 use super::{
-    LocalItem, Route, Router, admission::Claim, keys::KeySlot, selection::Outgoing, values::Payload,
+    LocalItem, Route, Router, admission::Claim, keys::KeySlot, route::Progress,
+    selection::Outgoing, values::Payload,
 };
 use crate::{
     NodeId, ReceiverId,
@@ -31,23 +44,25 @@ use crate::{
 /// The lane from all senders of a channel to a receiver in the same process.
 pub(crate) struct LocalLane {
     inbox: Arc<Inbox>,
-    slot: SlotId,
+    /// Identifies the lane in its inbox.
+    id: SlotId,
     /// The origin from which the ids of its jobs are derived.
     job_origin: JobOrigin,
     router: Weak<Router>,
     /// Messages of credit that permits hold.
     reserved: AtomicU64,
+    /// The receiver has begun to close, or the router has ended the lane.
     stopped: AtomicBool,
     kind: ReceiverKind,
     /// Lock it with [`account`](Self::account).
     account: Mutex<Account>,
-    /// How many plain messages were put into the inbox without the lock of the account. Changed under the lock of the
-    /// inbox.
+    /// How many messages were put into the inbox without the lock of the account, which counts them later. These are
+    /// the messages without a receipt for a plain receiver. Changed under the lock of the inbox.
     appended: AtomicU64,
-    /// How many calls in it are not answered.
+    /// How many calls in the lane are not answered.
     pub(super) open_calls: AtomicUsize,
     pub(super) ahead: Ahead,
-    /// Changed under the lock of the inbox.
+    /// Where the last copies of broadcasts are in the lane. Changed under the lock of the inbox.
     copied: Mutex<Copied>,
     types: LocalTypes,
 }
@@ -62,27 +77,29 @@ pub(super) enum CreditSource {
 }
 
 impl LocalLane {
-    /// Opens a lane. `None` if the receiver accepts no new ones. The caller holds the lock of the router's state, and
-    /// calls [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
+    /// Opens a lane. Returns `None` if the receiver accepts no new lanes. Defers the notifications of the inbox.
     pub(super) fn open(inbox: Arc<Inbox>, router: Weak<Router>, node: NodeId) -> Option<Arc<Self>> {
         let mut opened = None;
         let lane = Arc::new_cyclic(|me: &Weak<Self>| {
-            let sender: Arc<dyn LocalSender> = Arc::new(Handle(me.clone()));
-            // Notifications are deferred until the lane exists, as the handle would ignore them before.
+            let handle: Arc<dyn LocalSender> = Arc::new(Handle(me.clone()));
+
+            // The notifications must also wait until the lane exists, because the handle would ignore them before.
             let mut job_origin = JobOrigin::default();
             let kind = inbox.with_deferred_effects(|core| {
-                opened = core.open_local(node, sender);
-                if let Some(slot) = opened {
-                    job_origin = JobOrigin::new(inbox.id.boot, &[inbox.id.counter, slot]);
-                    core.set_job_origin(slot, job_origin);
+                opened = core.open_local(node, handle);
+                if let Some(id) = opened {
+                    job_origin = JobOrigin::new(inbox.id.boot, &[inbox.id.counter, id]);
+                    core.set_job_origin(id, job_origin);
                 }
                 core.kind()
             });
+
+            // `new_cyclic` cannot fail, so a lane is built even if the inbox has refused it.
             Self {
                 job_origin,
                 kind,
                 inbox,
-                slot: opened.unwrap_or_default(),
+                id: opened.unwrap_or_default(),
                 router,
                 reserved: AtomicU64::new(0),
                 stopped: AtomicBool::new(opened.is_none()),
@@ -94,7 +111,7 @@ impl LocalLane {
                 types: LocalTypes::default(),
             }
         });
-        opened.map(|_| lane)
+        opened.is_some().then_some(lane)
     }
 
     /// Sends the notifications that the inbox has deferred while the router's state was locked.
@@ -114,6 +131,11 @@ impl LocalLane {
         self.inbox.id
     }
 
+    /// Returns the kind of receiver.
+    pub(super) fn kind(&self) -> ReceiverKind {
+        self.kind
+    }
+
     /// Whether neither the receiver has begun to close nor the router has ended the lane. An open lane may lack credit.
     pub(super) fn is_open(&self) -> bool {
         !self.stopped.load(Ordering::Acquire)
@@ -121,30 +143,29 @@ impl LocalLane {
 
     /// How many messages the lane may accept now, besides those for which permits hold credit.
     pub(super) fn credit(&self) -> u64 {
-        self.inbox.with_deferred_effects(|core| self.free(core))
+        self.inbox.with_deferred_effects(|core| self.credit_in(core))
     }
 
     /// Whether the lane may accept a message now. If not, requests credit from its receiver.
     pub(super) fn admit_or_ask(&self) -> bool {
         let admits = self.credit() > 0;
         if !admits {
-            self.inbox.with(|core| core.request_local_credit(self.slot));
+            self.inbox.with(|core| core.request_local_credit(self.id));
         }
         admits
     }
 
     /// The credit that no permit has reserved, or 0 if the lane is closed.
     #[inline]
-    fn free(&self, core: &Core) -> u64 {
+    fn credit_in(&self, core: &Core) -> u64 {
         if !self.is_open() {
             return 0;
         }
-        core.local_credit(self.slot)
-            .saturating_sub(self.reserved.load(Ordering::Acquire))
+        core.local_credit(self.id).saturating_sub(self.reserved.load(Ordering::Acquire))
     }
 
-    /// Whether the lane may accept a message that only this receiver may get. If not, requests credit. The caller holds
-    /// the lock of the router's state, and calls [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
+    /// Whether the lane may accept a message that only this receiver may get. If not, requests credit. Defers the
+    /// notifications of the inbox.
     pub(super) fn may_put_ahead_or_ask(&self) -> bool {
         self.inbox
             .with_deferred_effects(|core| self.may_claim_in(core, Claim::OneAhead))
@@ -155,38 +176,40 @@ impl LocalLane {
         self.inbox.with(|core| self.may_claim_in(core, claim))
     }
 
-    /// Whether a sender may use credit of the lane now, according to its claim. If the lane has none, requests some.
-    /// `core`: the state of the inbox, which is locked.
+    /// As [`may_claim_or_ask`](Self::may_claim_or_ask), for a caller that has locked the inbox, whose state is `core`.
     fn may_claim_in(&self, core: &mut Core, claim: Claim) -> bool {
-        let free = self.free(core);
+        let credit = self.credit_in(core);
         match claim {
-            Claim::FirstInLine if free == 0 => {
-                // The receiver may have some that it would grant with more, or later.
-                core.request_local_credit(self.slot);
-                self.free(core) > 0
+            Claim::FirstInLine if credit == 0 => {
+                // The inbox is in this process, so it may grant the request at once.
+                core.request_local_credit(self.id);
+                self.credit_in(core) > 0
             }
             Claim::FirstInLine => true,
             Claim::OneAhead => {
-                let admits = free > 0 || (self.is_open() && !core.is_local_overdrawn(self.slot));
+                let admits = credit > 0 || (self.is_open() && !core.is_local_overdrawn(self.id));
                 if !admits {
-                    core.request_local_credit(self.slot);
+                    core.request_local_credit(self.id);
                 }
                 admits
             }
-            Claim::Beyond(_) if free == 0 => {
-                core.request_local_credit_if_idle(self.slot);
+            Claim::Beyond(_) if credit == 0 => {
+                // This sender moves on to another lane. The request is for later messages.
+                core.request_local_credit_if_idle(self.id);
                 false
             }
-            Claim::Beyond(others) => free > others,
+            Claim::Beyond(others) => credit > others,
         }
     }
 
     /// Reserves one message of credit for a permit. If the lane has none, requests some. Returns `false` if there is
     /// none for this claim.
-    pub(super) fn reserve(&self, claim: Claim) -> bool {
+    pub(super) fn try_reserve(&self, claim: Claim) -> bool {
         self.inbox.with(|core| {
             let admits = self.may_claim_in(core, claim);
-            self.reserved.fetch_add(admits.into(), Ordering::AcqRel);
+            if admits {
+                self.reserved.fetch_add(1, Ordering::AcqRel);
+            }
             admits
         })
     }
@@ -204,64 +227,76 @@ impl LocalLane {
     }
 
     /// Puts a message of `bytes` bytes into the inbox, and counts it in the same step. Returns `None` and leaves the
-    /// message if there is no credit, if the receiver accepts no more messages, or if the `slot` of its key has another
-    /// lane.
+    /// message if there is no credit, if the receiver accepts no more messages, or if the hash slot of its key has
+    /// another lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn put(
         &self,
         message: &mut Outgoing,
         bytes: u32,
         credit: CreditSource,
-        slot: Option<KeySlot<'_>>,
+        key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
         let address = std::ptr::from_ref(self).addr();
         self.inbox.with(
             #[cfg_attr(not(debug_assertions), inline(always))]
             |core| {
+                if key_slot.is_some_and(|key_slot| !key_slot.is_in(address)) {
+                    return None;
+                }
                 let admits = match credit {
-                    _ if slot.is_some_and(|slot| !slot.is_in(address)) => false,
-                    CreditSource::Lane(Claim::Beyond(others)) if self.free(core) > others => true,
+                    // The common case is decided here, without the call of `may_claim_in`.
+                    CreditSource::Lane(Claim::Beyond(others)) if self.credit_in(core) > others => {
+                        true
+                    }
                     CreditSource::Lane(claim) => self.may_claim_in(core, claim),
                     CreditSource::Permit => {
                         self.unreserve();
                         self.is_open()
                     }
                 };
-                if !admits || !core.takes_local(self.slot) {
+                if !admits || !core.takes_local(self.id) {
                     return None;
                 }
+
                 let Outgoing { value, flags, meta, .. } = message;
                 let flags = meta.as_ref().map_or(*flags, |meta| meta.flags(*flags));
+                // Most messages have no metadata, and the check spares them the move of a large `None`.
                 let meta = if meta.is_some() {
                     meta.take().map(Box::new)
                 } else {
                     None
                 };
                 self.append(core, value, LocalItem { value: (), bytes, flags, meta });
-                if let Some(slot) = slot {
+
+                if let Some(key_slot) = key_slot {
                     let mut account = self.account();
-                    account.hold_key(slot.key());
-                    slot.on_accepted(account.next);
+                    account.hold_key(key_slot.key());
+                    key_slot.on_accepted(account.next);
                 }
                 Some(())
             },
         )
     }
 
-    /// Puts a value into the inbox, which accepts it, and counts it. `core`: the state of the inbox, which is locked.
+    /// Moves a value into the inbox, and counts it as accepted. `item` has everything of the message but the value, and
+    /// `core` is the state of the inbox, which is locked.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn append(&self, core: &mut Core, value: &mut dyn Payload, item: LocalItem<()>) {
         let receipt = item.meta.as_ref().and_then(|meta| meta.receipt.as_ref());
         if receipt.is_none() && !self.leads_to_worker() {
-            self.appended
-                .store(self.appended.load(Ordering::Relaxed) + 1, Ordering::Release);
+            // The lock of the inbox guards this counter, so the message needs neither a second lock nor an atomic
+            // addition.
+            let appended = self.appended.load(Ordering::Relaxed);
+            self.appended.store(appended + 1, Ordering::Release);
         } else {
             let mut account = self.account();
             account.ledger.accepted += 1;
             account.add(self.leads_to_worker(), Outcome::NoReceiver, receipt);
         }
+
         core.put_local(
-            self.slot,
+            self.id,
             item.bytes.into(),
             None,
             #[cfg_attr(not(debug_assertions), inline(always))]
@@ -275,47 +310,57 @@ impl LocalLane {
         );
     }
 
-    /// Puts a message from the backlog into the inbox. Returns it if the receiver accepts no more messages. The caller
-    /// has checked that there is [`credit`](Self::credit), holds the lock of the router's state, and wakes the receiver
-    /// with [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
+    /// Puts a message from the backlog into the inbox. Returns the message if the receiver accepts no more. The caller
+    /// has checked that there is [`credit`](Self::credit). Defers the notifications of the inbox.
     pub(super) fn adopt(&self, message: Message) -> Result<(), Box<Message>> {
         self.inbox.with_deferred_effects(|core| self.adopt_in(core, message))
     }
 
-    /// As [`adopt`](Self::adopt). `core`: the state of the inbox, which is locked.
+    /// As [`adopt`](Self::adopt), for a caller that has locked the inbox, whose state is `core`.
     fn adopt_in(&self, core: &mut Core, mut message: Message) -> Result<(), Box<Message>> {
-        if !core.takes_local(self.slot) {
+        if !core.takes_local(self.id) {
             return Err(Box::new(message));
         }
+
         let mut account = self.account();
-        let (outcome, receipt) = (message.outcome_if_dropped(), message.meta.receipt.as_ref());
-        account.add(self.leads_to_worker(), outcome, receipt);
-        if let Some(key) = message.meta.key.take_if(|_| !self.leads_to_worker()) {
+        account.add(
+            self.leads_to_worker(),
+            message.outcome_if_dropped(),
+            message.meta.receipt.as_ref(),
+        );
+        if !self.leads_to_worker()
+            && let Some(key) = message.meta.key.take()
+        {
             account.hold_key(key);
         }
         drop(account);
+
+        // A message that was encoded for another process is checked against the receiver's type, as it would be there.
         message.content.prepend_schema();
-        let (bytes, announced_type) = (message.size(), self.describe(core, &message.content));
+        let bytes = message.size();
+        let announced_type = self.describe(core, &message.content);
+
+        // The message begins a batch of its own, instead of joining the last one.
         let mut body = Some(into_body(message));
-        core.put_local(self.slot, bytes, announced_type, |_, _| body.take());
+        core.put_local(self.id, bytes, announced_type, |_, _| body.take());
         Ok(())
     }
 
     /// Ends the lane: it accepts no more messages, and is removed when all are settled.
     pub(super) fn stop_sending(self: &Arc<Self>) {
         self.stopped.store(true, Ordering::Release);
-        self.inbox.with(|core| core.finish_local(self.slot));
+        self.inbox.with(|core| core.finish_local(self.id));
         self.forget_if_settled();
     }
 
     /// Removes the lane from the router if it accepts no more messages and all are settled.
     fn forget_if_settled(self: &Arc<Self>) {
-        // Checked under the lock of the inbox, so that a message counts which a sender began to put in while the lane
-        // was open.
-        let settled = self
+        // The check holds the lock of the inbox, because a sender that has found the lane open may still be putting a
+        // message in.
+        let is_settled = self
             .inbox
             .with_deferred_effects(|_| !self.is_open() && self.account().ledger.in_flight == 0);
-        if settled && let Some(router) = self.router.upgrade() {
+        if is_settled && let Some(router) = self.router.upgrade() {
             router.remove_local(self, Vec::new());
         }
     }
@@ -327,10 +372,14 @@ impl LocalLane {
     }
 
     /// Closes the account of a lane that was removed, and returns its last ledger. Jobs without an outcome end as
-    /// unknown. `returned`: how many messages the receiver has returned.
+    /// unknown. `returned` is the number of messages that the receiver has returned.
     pub(super) fn end(&self, returned: u64) -> Ledger {
         let mut account = self.account();
-        account.lose_jobs().for_each(|message| message.settle_receipt());
+        for job in account.lose_jobs() {
+            job.settle_receipt();
+        }
+
+        // All other messages in flight were returned, and take their receipts with them.
         let Account { ledger, tracked, .. } = &mut *account;
         tracked.clear();
         ledger.rerouted += returned;
@@ -342,13 +391,17 @@ impl LocalLane {
     /// last ledger, and the messages whose receipts the caller must settle.
     pub(super) fn give_up(&self) -> (Ledger, VecDeque<TrackedMessage>) {
         let mut account = self.account();
-        let lost = account.lose_jobs();
+        let lost_jobs = account.lose_jobs();
         let Account { ledger, tracked, .. } = &mut *account;
+
+        // A message that an earlier receiver may have taken ends as unknown. All others have had no receiver.
         let unknown =
             tracked.iter().filter(|message| message.outcome == Outcome::Unknown).count() as u64;
         ledger.unknown += unknown;
-        ledger.dropped.no_receiver += std::mem::take(&mut ledger.in_flight) - unknown;
-        tracked.extend(lost);
+        ledger.dropped.no_receiver += ledger.in_flight - unknown;
+        ledger.in_flight = 0;
+
+        tracked.extend(lost_jobs);
         (std::mem::take(ledger), std::mem::take(tracked))
     }
 
@@ -362,15 +415,16 @@ impl LocalLane {
         self.account().next
     }
 
-    /// Returns a number below which all messages are settled, and how many messages are not settled.
-    pub(super) fn settled_and_open(&self) -> (u64, u64) {
+    /// How far the receiver has got with the lane's messages.
+    pub(super) fn progress(&self) -> Progress {
         let account = self.account();
         let settled = match account.jobs.first_key_value() {
+            // A worker settles in any order, so only the jobs before its oldest open one are known to be settled.
             Some((oldest, _)) => *oldest,
             None if self.leads_to_worker() => account.next,
             None => account.settled,
         };
-        (settled, account.ledger.in_flight)
+        Progress { settled, unsettled: account.ledger.in_flight }
     }
 
     /// The number of messages that the receiver holds at most.
@@ -378,13 +432,9 @@ impl LocalLane {
         self.inbox.read(|core| core.slots())
     }
 
-    /// Calls `look` with what [`settled_and_open`](Self::settled_and_open) returns, while no message can get into the
-    /// lane.
-    pub(super) fn look_at_settled<R>(&self, look: impl FnOnce(u64, u64) -> R) -> R {
-        self.inbox.with_deferred_effects(|_| {
-            let (settled, open) = self.settled_and_open();
-            look(settled, open)
-        })
+    /// Calls `read` with the lane's [progress](Self::progress), while no message can get into the lane.
+    pub(super) fn with_progress<R>(&self, read: impl FnOnce(Progress) -> R) -> R {
+        self.inbox.with_deferred_effects(|_| read(self.progress()))
     }
 
     // ---- lanes to workers, which settle jobs individually ----
@@ -395,18 +445,18 @@ impl LocalLane {
     }
 
     /// Returns unused slots to the worker if other lanes are waiting for some, and cancels this lane's request for
-    /// more. The caller has checked that no waiting message of this node may go to this worker. The result is whether
-    /// other lanes are waiting.
-    pub(super) fn return_unneeded_places(&self) -> bool {
-        let reserved = self.reserved.load(Ordering::Acquire);
-        self.leads_to_worker()
-            && self.inbox.with(|core| core.return_local_places(self.slot, reserved))
+    /// more. The caller has checked that no waiting message of this node may go to this worker.
+    pub(super) fn return_unneeded_slots(&self) {
+        if self.leads_to_worker() {
+            let reserved = self.reserved.load(Ordering::Acquire);
+            self.inbox.with(|core| core.return_local_places(self.id, reserved));
+        }
     }
 
     /// Records the final outcome of a job, which no other worker gets, and settles its receipt.
     fn finish_job(&self, number: u64, outcome: Outcome) {
         let mut account = self.account();
-        let Some(receipt) = account.settle_job(number) else {
+        let Some(job) = account.remove_job(number) else {
             return;
         };
         match outcome {
@@ -417,93 +467,97 @@ impl LocalLane {
             }
         }
         drop(account);
-        receipt.inspect(|receipt| receipt.settle(outcome));
+
+        if let Some(receipt) = job.receipt {
+            receipt.settle(outcome);
+        }
     }
 
-    /// Removes the job `number`, which its worker has returned unfinished, and returns it for another receiver. `why`:
-    /// the reason that the worker gave. `value`: the content of the job. Empty if the job was given up before.
+    /// Removes the job `number`, which its worker has returned unfinished for the reason `why`, and returns it for
+    /// another receiver. `value` is the content of the job. The result is empty if the job was given up before.
     pub(super) fn take_back_job(&self, number: u64, why: NackReason, value: Body) -> Vec<Returned> {
         let mut account = self.account();
-        if account.settle_job(number).is_none() {
+        let was_open = account.remove_job(number).is_some();
+        if !was_open {
             return Vec::new();
         }
         account.ledger.rerouted += 1;
         drop(account);
+
         let mut jobs = into_messages(value);
-        for job in jobs.iter_mut().filter(|_| !self.inbox.namespace.is_service()) {
-            // The worker has seen this id, so later attempts must have the same.
-            job.meta.job.get_or_insert(self.job_origin.job(number));
+        if !self.inbox.namespace.is_service() {
+            // The worker has seen the id that this lane derives for the job, so later attempts must have the same id.
+            for job in &mut jobs {
+                job.meta.job.get_or_insert(self.job_origin.job(number));
+            }
         }
         jobs.into_iter().map(|job| Returned::nacked(job, why.clone())).collect()
     }
 
     // ---- copies of broadcasts ----
 
-    /// Returns the kind of receiver.
-    pub(super) fn kind(&self) -> ReceiverKind {
-        self.kind
-    }
-
     /// Whether the receiver has buffer capacity for a copy that it may miss. Requests credit if the lane has none,
-    /// because other lanes may hold all of it unused. For the lock, see [`admit_copy_or_ask`](Self::admit_copy_or_ask).
+    /// because other lanes may hold all of it unused. Defers the notifications of the inbox.
     pub(super) fn admit_missable_or_ask(&self) -> bool {
         self.inbox.with_deferred_effects(|core| {
-            if self.free(core) == 0 {
-                core.request_local_credit(self.slot);
+            if self.credit_in(core) == 0 {
+                core.request_local_credit(self.id);
             }
-            self.free(core) > 0 || (self.is_open() && core.has_room())
+            self.credit_in(core) > 0 || (self.is_open() && core.has_room())
         })
     }
 
     /// Whether the lane may accept a copy, which may go ahead of the credit once the copy before it is covered. If not,
-    /// requests credit. The caller holds the lock of the router's state, and calls
-    /// [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
+    /// requests credit. Defers the notifications of the inbox.
     pub(super) fn admit_copy_or_ask(&self) -> bool {
         self.inbox.with_deferred_effects(|core| {
-            let is_covered = core.covers_local(self.slot, self.copied.lock().end());
-            let admits = self.free(core) > 0 || is_covered;
+            let is_covered = core.covers_local(self.id, self.copied.lock().end());
+            let admits = self.credit_in(core) > 0 || is_covered;
             if !admits {
-                core.request_local_credit(self.slot);
+                core.request_local_credit(self.id);
             }
             admits
         })
     }
 
-    /// Puts a copy into the inbox, and counts it. Returns it if the receiver accepts no more messages. For the lock,
-    /// see [`admit_copy_or_ask`](Self::admit_copy_or_ask).
+    /// Puts a copy into the inbox, and counts it. Returns the item if the receiver accepts no more messages. Defers the
+    /// notifications of the inbox.
     pub(super) fn put_copy(
         &self,
         value: &mut dyn Payload,
         item: LocalItem<()>,
     ) -> Result<(), LocalItem<()>> {
         self.inbox.with_deferred_effects(|core| {
-            if !self.is_open() || !core.takes_local(self.slot) {
+            if !self.is_open() || !core.takes_local(self.id) {
                 return Err(item);
             }
+
             self.append(core, value, item);
-            self.copied.lock().on_copy(core.local_received(self.slot));
+            self.copied.lock().on_copy(core.local_received(self.id));
             Ok(())
         })
     }
 
-    /// As [`put_copy`](Self::put_copy), for the kept broadcast.
-    pub(super) fn put_kept(&self, copy: Message) -> Result<(), Box<Message>> {
+    /// As [`put_copy`](Self::put_copy), for the retained broadcast.
+    pub(super) fn put_retained(&self, copy: Message) -> Result<(), Box<Message>> {
         self.inbox.with_deferred_effects(|core| {
             self.adopt_in(core, copy)?;
-            self.copied.lock().on_copy(core.local_received(self.slot));
+            self.copied.lock().on_copy(core.local_received(self.id));
             Ok(())
         })
     }
 
     /// Returns the number that follows the last message other than a broadcast copy.
     pub(super) fn end_of_others(&self) -> u64 {
-        self.inbox
-            .read(|core| self.copied.lock().end_of_others(core.local_received(self.slot).messages))
+        self.inbox.read(|core| {
+            let accepted = core.local_received(self.id).messages;
+            self.copied.lock().end_of_others(accepted)
+        })
     }
 
     /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`.
-    /// Returns
-    /// `false`, and does nothing, while messages are unsettled: the receiver must have counted its last one.
+    /// Does nothing, and returns `false`, while messages are unsettled: the receiver must have counted its last
+    /// broadcast.
     pub(super) fn tell_missed(&self, stream: Stream, next: u64) -> bool {
         let is_settled = self.ledger().in_flight == 0;
         if is_settled {
@@ -520,6 +574,7 @@ fn into_body(Message { flags, content, meta }: Message) -> Body {
     } else {
         flags
     };
+
     match content {
         Content::Encoded { pieces, .. } => Body::Single { flags, pieces, meta: meta.into_boxed() },
         Content::Value(value) => Body::Values(value.into_queue(flags, meta.into_boxed())),
@@ -531,22 +586,22 @@ fn into_messages(body: Body) -> Vec<Message> {
     match body {
         Body::Values(queue) => queue.into_messages(),
         Body::Single { flags, pieces, meta } => {
-            let is_described = flags.has(Flags::DESCRIBED);
-            let encoding = if is_described {
+            let encoding = if flags.has(Flags::DESCRIBED) {
                 Encoding::SelfDescribing
             } else {
                 Encoding::Unknown
             };
-            let (flags, meta) = (flags.without(Flags::DESCRIBED), Meta::from_boxed(meta));
-            let mut message = Message::encoded(flags, pieces, encoding, meta);
+            let flags = flags.without(Flags::DESCRIBED);
+            let mut message = Message::encoded(flags, pieces, encoding, Meta::from_boxed(meta));
+            // The next receiver may be of an earlier version, which can read the message only without its schema.
             message.content.detach_schema();
             vec![message]
         }
-        Body::Records(records) => {
-            let (encoding, meta) = (|| Encoding::Unknown, Meta::default);
-            records
-                .map(|it| Message::encoded(it.flags, vec![it.body], encoding(), meta()))
-                .collect()
-        }
+        Body::Records(records) => records
+            .map(|record| {
+                let pieces = vec![record.body];
+                Message::encoded(record.flags, pieces, Encoding::Unknown, Meta::default())
+            })
+            .collect(),
     }
 }

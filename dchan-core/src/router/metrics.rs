@@ -8,7 +8,9 @@ use crate::metrics::NamespaceMetrics;
 impl Router {
     /// The metrics of the senders. The node adds those of the receivers.
     pub(crate) fn metrics(&self) -> NamespaceMetrics {
+        // `ledger` locks the state itself.
         let ledger = self.ledger();
+
         let state = self.state.lock();
         NamespaceMetrics {
             ledger,

@@ -41,8 +41,8 @@
 //! # Words
 //!
 //! - A *plain* receiver is one that is not a worker. It settles its messages in order.
-//! - A *slot* is one unit of a worker's concurrency, and so one message of its credit. A *hash slot* is a group of keys.
-//! - A function named `…_or_ask` returns whether a lane may accept a message, and requests what the lane lacks if not.
+//! - A *slot* is one unit of a worker's concurrency: one message of its credit. A *hash slot* is a group of keys.
+//! - A function named `…_or_ask` checks whether a lane may accept a message, and requests what the lane lacks if not.
 //!   The lane reports to [`events`] when the request is met.
 //!
 //! # Locks
@@ -148,7 +148,7 @@ pub(crate) struct Router {
     /// A lane has led to a worker, to which unneeded slots must be returned.
     has_workers: AtomicBool,
     /// A broadcast is retained for new receivers. Lanes read this to avoid the lock of `state`.
-    has_kept: AtomicBool,
+    has_retained: AtomicBool,
     /// The router has logged that it drops dead letters.
     has_dropped_letters: AtomicBool,
     /// A lane has ended although its receiver may still exist.
@@ -245,7 +245,7 @@ impl Router {
             only_receiver: OnceLock::new(),
             policy: OnceLock::new(),
             has_workers: AtomicBool::new(false),
-            has_kept: AtomicBool::new(false),
+            has_retained: AtomicBool::new(false),
             has_dropped_letters: AtomicBool::new(false),
             has_given_up: AtomicBool::new(false),
             line: Line::new(),

@@ -6,7 +6,7 @@
 mod routes;
 
 use std::{
-    sync::{Arc, Weak, atomic::Ordering},
+    sync::{Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -14,39 +14,45 @@ use tokio::time::sleep;
 use tracing::debug;
 
 pub(super) use self::routes::Routes;
-use super::{LocalLane, Route, Router, State, dispatch::Dispatch, local::TrackedMessage};
+use super::{LocalLane, Route, Router, State, dispatch::Dispatch};
 use crate::{NodeId, Pick, ReceiverId, View, peers::Shared};
 
 /// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
 const REORDER_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Router {
-    /// Opens lanes to receivers that were added to the view, and ends those to receivers that were removed. Does nothing
-    /// for those that the senders do not choose from.
+    /// Opens lanes to the receivers that were added to the view, and stops the lanes to those that were removed.
+    /// Ignores added receivers that the senders do not choose from.
     pub(crate) fn update(
         &self,
         view: &View,
         added: &[(ReceiverId, NodeId)],
         removed: &[ReceiverId],
     ) {
-        // Counted first, or a sender that fills a new lane at once would be told that there is no receiver.
+        // The count comes first. Otherwise a sender that fills a new lane at once would be told that there is no
+        // receiver.
         self.listed_receivers.store(self.chosen(view).count(), Ordering::Relaxed);
         self.mark_unlisted(removed);
+
         self.change(|dispatch| {
-            for (receiver, node) in
-                added.iter().filter(|(_, node)| self.choice.includes(view, *node))
-            {
-                self.add_lane(dispatch, view, *receiver, *node);
+            for &(receiver, node) in added {
+                if self.choice.includes(view, node) {
+                    self.add_lane(dispatch, view, receiver, node);
+                }
             }
-            removed.iter().for_each(|receiver| dispatch.stop_lane(*receiver));
+            for &receiver in removed {
+                dispatch.stop_lane(receiver);
+            }
         });
     }
 
-    /// Has the lanes to these receivers say why they end, while senders may have more for them.
+    /// Makes the lanes to these receivers tell them that they end because the receivers have left the view. Does
+    /// nothing if the router is closed, because its senders have no more messages anyway.
     fn mark_unlisted(&self, removed: &[ReceiverId]) {
         if self.is_closed() {
             return;
         }
+
         let state = self.state.lock();
         for receiver in removed {
             if let Some(Route::Remote(lane)) = state.lanes.get(receiver) {
@@ -63,24 +69,32 @@ impl Router {
 
     /// Opens or ends the lanes to receivers on a node whose tags have changed, if the senders choose by tags.
     pub(crate) fn on_tags_changed(&self, view: &View, node: NodeId) {
-        let here = view.receivers_on(node).filter(|(name, _)| *name == self.namespace);
-        let here: Vec<_> = here.map(|(_, id)| (*id, node)).collect();
+        let receivers: Vec<_> = view
+            .receivers_on(node)
+            .filter(|(namespace, _)| *namespace == self.namespace)
+            .map(|(_, receiver)| (*receiver, node))
+            .collect();
+
         if self.choice.includes(view, node) {
-            self.update(view, &here, &[]);
+            self.update(view, &receivers, &[]);
         } else {
-            let gone: Vec<_> = here.iter().map(|(id, _)| *id).collect();
-            self.update(view, &[], &gone);
+            let removed: Vec<_> = receivers.iter().map(|(receiver, _)| *receiver).collect();
+            self.update(view, &[], &removed);
         }
     }
 
     /// Opens the lane to the receiver of a private channel, which is not in the membership view and the only one of
     /// this router. If that lane ends, the receiver counts as gone (protocol rule 37).
     pub(crate) fn connect(&self, receiver: ReceiverId, node: NodeId) {
-        if self.only_receiver.set((receiver, node)).is_ok() {
-            self.open_lane(receiver, |_| Some(node));
-            if let Some(Route::Remote(lane)) = self.routes.load().first() {
-                lane.give_up_without_connection();
-            }
+        let is_first_call = self.only_receiver.set((receiver, node)).is_ok();
+        if !is_first_call {
+            return;
+        }
+
+        self.open_lane(receiver, |_| Some(node));
+        // No change of the view will end this lane if its receiver is gone already.
+        if let Some(Route::Remote(lane)) = self.routes.load().first() {
+            lane.give_up_without_connection();
         }
     }
 
@@ -92,7 +106,7 @@ impl Router {
     /// Whether the router has a lane to any receiver, also to one that is closing. Lanes that the router has ended
     /// itself do not count, even if they have unsettled messages.
     pub(crate) fn has_lanes(&self) -> bool {
-        self.routes.look(|routes| !routes.is_empty())
+        self.routes.with_snapshot(|routes| !routes.is_empty())
     }
 
     /// Waits until the router has no lanes, except ones that it has ended itself.
@@ -105,18 +119,20 @@ impl Router {
     pub(super) fn reopen(&self, receiver: ReceiverId) {
         let key = (self.namespace.clone(), receiver);
         self.open_lane(receiver, |view| {
-            let node = view.receivers.get(&key).copied();
-            node.filter(|node| self.choice.includes(view, *node))
+            let node = *view.receivers.get(&key)?;
+            self.choice.includes(view, node).then_some(node)
         });
     }
 
-    /// Opens a lane to a receiver that has none, unless the router is closed. `node` finds the receiver's node, given
+    /// Opens a lane to a receiver that has none, unless the router is closed. `find_node` finds the receiver's node in
     /// the membership view, or returns `None` if no lane must be opened.
-    fn open_lane(&self, receiver: ReceiverId, node: impl FnOnce(&View) -> Option<NodeId>) {
+    fn open_lane(&self, receiver: ReceiverId, find_node: impl FnOnce(&View) -> Option<NodeId>) {
         self.change(|dispatch| {
-            // Read under the lock, so that `update` applies any later change of the view after this.
+            // The view is read under the lock, so that `update` applies any later change of it after this one.
             let view = self.peers.shared.view.borrow().clone();
-            if let Some(node) = node(&view).filter(|_| !self.is_closed()) {
+            if let Some(node) = find_node(&view)
+                && !self.is_closed()
+            {
                 self.add_lane(dispatch, &view, receiver, node);
             }
         });
@@ -130,17 +146,20 @@ impl Router {
         receiver: ReceiverId,
         node: NodeId,
     ) {
-        if dispatch.state.may_open(receiver)
-            && let Some(route) = self.open(view, receiver, node)
-        {
-            debug!(namespace = %self.namespace, %receiver, peer = %node, "lane opened");
-            dispatch.add_lane(route);
+        if !dispatch.state.may_open(receiver) {
+            return;
         }
+        let Some(route) = self.create_lane(view, receiver, node) else {
+            return;
+        };
+
+        debug!(namespace = %self.namespace, %receiver, peer = %node, "lane opened");
+        dispatch.add_lane(route);
     }
 
     /// Creates the lane to a receiver, in this process or through the peer `node`. `None` if the receiver is in this
     /// process and accepts no lanes.
-    fn open(&self, view: &View, receiver: ReceiverId, node: NodeId) -> Option<Route> {
+    fn create_lane(&self, view: &View, receiver: ReceiverId, node: NodeId) -> Option<Route> {
         if receiver.boot == self.peers.shared.me.boot {
             let inbox = self.peers.shared.inbox(&receiver)?;
             let lane = LocalLane::open(inbox, self.me.clone(), node)?;
@@ -149,6 +168,7 @@ impl Router {
             }
             return Some(Route::Local(lane));
         }
+
         let addr = view.nodes.get(&node).map(|entry| &entry.addr);
         let peer = self.peers.peer(node, addr);
         let lane = peer.open(&self.namespace, receiver, self.me.clone());
@@ -162,7 +182,9 @@ impl Router {
         self.change(|dispatch| {
             dispatch.state.ended = true;
             let receivers: Vec<_> = dispatch.state.lanes.keys().copied().collect();
-            receivers.into_iter().for_each(|receiver| dispatch.stop_lane(receiver));
+            for receiver in receivers {
+                dispatch.stop_lane(receiver);
+            }
         });
     }
 
@@ -170,14 +192,18 @@ impl Router {
     /// receivers may never do so.
     pub(crate) fn give_up_local(&self) {
         self.change(|dispatch| {
-            for route in dispatch.state.all().cloned().collect::<Vec<_>>() {
+            let routes: Vec<_> = dispatch.state.all_lanes().cloned().collect();
+            for route in routes {
                 let Route::Local(lane) = &route else {
                     continue;
                 };
+
                 dispatch.remove_lane(&route);
                 let (ledger, given_up) = lane.give_up();
                 dispatch.state.retired += ledger;
-                given_up.iter().for_each(TrackedMessage::settle_receipt);
+                for message in &given_up {
+                    message.settle_receipt();
+                }
             }
         });
     }
@@ -186,19 +212,23 @@ impl Router {
 
     /// The lanes that accept new messages, in the order in which senders see them.
     pub(super) fn ordered(&self, state: &State) -> Vec<Route> {
-        let mut routes: Vec<Route> = state.usable(self).cloned().collect();
+        let mut routes: Vec<Route> =
+            state.lanes.values().filter(|route| self.may_use(route)).cloned().collect();
         if self.choice.pick == Some(Pick::Nearest) {
             routes.sort_by_cached_key(Route::distance);
         }
         routes
     }
 
-    /// Puts the lanes in order again if the round trips have changed that, or if one can be used by now.
+    /// Publishes the lanes again if their order by round trips has changed, or if a queue may use other lanes than
+    /// before.
     pub(super) fn reorder(&self) {
         self.change(|dispatch| {
-            let (routes, before) = (self.ordered(&dispatch.state), self.routes.load());
-            let is_same = routes.iter().zip(&*before).all(|(new, old)| new.is(old));
-            if !is_same || routes.len() != before.len() {
+            let routes = self.ordered(&dispatch.state);
+            let before = self.routes.load();
+            let is_same = routes.len() == before.len()
+                && routes.iter().zip(before.iter()).all(|(new, old)| new.is(old));
+            if !is_same {
                 dispatch.on_lanes_changed();
             }
         });
@@ -209,38 +239,53 @@ impl Router {
     /// Waits until at least `count` receivers have answered this node. They may lack credit. Goes on waiting if the
     /// router is closed.
     pub(crate) async fn wait_for_receivers(&self, count: usize) {
-        let are_enough = || {
-            let routes = self.routes.load();
-            routes.iter().filter(|route| route.is_answered_or_ask()).count() >= count
-        };
-        self.changes.wait_until(are_enough).await;
+        self.changes
+            .wait_until(|| {
+                let routes = self.routes.load();
+                routes.iter().filter(|route| route.is_answered_or_ask()).count() >= count
+            })
+            .await;
     }
 
     /// Waits until there are lanes to at least `listed` receivers, and each has answered or its node could not be
     /// reached. Use a timeout: if receivers leave the membership view, there may never be so many.
     pub(crate) async fn wait_for_listed(&self, listed: usize) {
-        let is_open = |route: &&Route| !route.is_answered_or_ask() && !route.is_unreachable();
-        let are_done = || {
-            let routes = self.routes.load();
-            // Counted, so that all receivers are asked at once.
-            routes.iter().filter(is_open).count() == 0 && routes.len() >= listed
-        };
-        self.changes.wait_until(are_done).await;
+        self.changes
+            .wait_until(|| {
+                let routes = self.routes.load();
+                // The loop does not end early, so that all receivers are asked at once.
+                let mut are_all_known = true;
+                for route in routes.iter() {
+                    are_all_known &= route.is_answered_or_ask() || route.is_unreachable();
+                }
+                are_all_known && routes.len() >= listed
+            })
+            .await;
     }
 }
 
 impl State {
-    /// Whether a lane to this receiver may be opened: it has none, and the router has not ended. A receiver in another
-    /// process that has left the view and come back gets a new one after its old lane has ended, so that earlier
-    /// messages arrive first. Jobs have no order, and one may take an hour: a worker gets a new lane at once.
+    /// Whether a lane to this receiver may be opened.
     fn may_open(&self, receiver: ReceiverId) -> bool {
-        let leads = |route: &Route| match route {
+        if self.ended || self.lanes.contains_key(&receiver) {
+            return false;
+        }
+
+        // A receiver in another process that has left the view and come back gets a new lane only after its old lane
+        // has ended, so that earlier messages arrive first. A worker gets one at once: jobs have no order, and one job
+        // may take an hour.
+        let has_earlier_messages = self.draining.iter().any(|route| match route {
             Route::Remote(lane) => {
                 lane.receiver == receiver && !lane.read(|out| out.lane.leads_to_worker())
             }
             Route::Local(_) => false,
-        };
-        !self.ended && !self.lanes.contains_key(&receiver) && !self.draining.iter().any(leads)
+        });
+        !has_earlier_messages
+    }
+
+    /// All lanes, including those that are draining.
+    pub(super) fn all_lanes(&self) -> impl Iterator<Item = &Route> {
+        self.lanes.values().chain(&*self.draining)
     }
 }
 
@@ -275,6 +320,8 @@ pub(crate) async fn follow_round_trips(router: Weak<Router>, shared: &Shared) {
             return;
         };
         router.reorder();
+
+        // The task must not keep the router alive while it waits.
         drop(router);
         sleep(REORDER_INTERVAL).await;
     }

@@ -8,7 +8,7 @@ use super::LocalLane;
 use crate::{
     ReceiverId,
     lane::Ledger,
-    peers::{Ahead, OutLane, stop_lane},
+    peers::{Ahead, OutLane, OutLaneState, stop_lane},
     wire::ReceiverKind,
 };
 
@@ -19,6 +19,28 @@ pub(crate) enum Route {
     Remote(Arc<OutLane>),
     /// The receiver is in this process.
     Local(Arc<LocalLane>),
+}
+
+/// How far the receiver of a lane has got with its messages.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    /// All messages with a lower number are settled.
+    pub(super) settled: u64,
+    /// How many messages are not settled.
+    pub(super) unsettled: u64,
+}
+
+impl Progress {
+    /// The progress of a lane to another process.
+    pub(super) fn of(out: &OutLaneState) -> Self {
+        Self { settled: out.lane.settled(), unsettled: out.lane.unsettled() }
+    }
+
+    /// Whether none of the messages with a number below `end` is in flight in the lane any more.
+    pub(super) fn has_reached(self, end: u64) -> bool {
+        // Unsent messages may have left the lane, so that `settled` never gets to `end`.
+        self.unsettled == 0 || self.settled >= end
+    }
 }
 
 impl Route {
@@ -41,7 +63,7 @@ impl Route {
         }
     }
 
-    /// Tells lanes apart while both exist.
+    /// The address of the lane in memory. It identifies the lane for as long as the lane exists.
     #[inline]
     pub(super) fn address(&self) -> usize {
         match self {
@@ -60,12 +82,13 @@ impl Route {
         }
     }
 
+    /// Whether the receiver is known to be a worker. `false` until it has responded.
     pub(super) fn leads_to_worker(&self) -> bool {
         self.kind() == Some(ReceiverKind::Worker)
     }
 
     /// Whether the receiver has ever responded, so that its kind is known.
-    pub(super) fn has_answered(&self) -> bool {
+    pub(super) fn has_ever_answered(&self) -> bool {
         self.kind().is_some()
     }
 
@@ -108,11 +131,11 @@ impl Route {
         }
     }
 
-    /// Returns a number below which all messages of the lane are settled, and how many messages are not settled.
-    pub(super) fn settled(&self) -> (u64, u64) {
+    /// How far the receiver has got with the lane's messages.
+    pub(super) fn progress(&self) -> Progress {
         match self {
-            Self::Remote(lane) => lane.read(|out| (out.lane.settled(), out.lane.unsettled())),
-            Self::Local(lane) => lane.settled_and_open(),
+            Self::Remote(lane) => lane.read(Progress::of),
+            Self::Local(lane) => lane.progress(),
         }
     }
 
@@ -141,6 +164,7 @@ impl Route {
 
     // ---- the end of the lane ----
 
+    /// Whether the lane accepts new messages, because neither side has begun to close it. It may lack credit.
     pub(super) fn is_open(&self) -> bool {
         match self {
             Self::Remote(lane) => lane.read(|out| out.lane.is_open()),

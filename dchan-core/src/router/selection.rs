@@ -1,4 +1,8 @@
-//! Chooses the lane for each message. The default is round robin over the lanes that [admit](super::admission) it.
+//! The entry points through which senders and clients put a message without a key into a lane.
+//!
+//! A sender first tries without waiting, and then calls the variant `_in_line`, which waits for credit. The
+//! [`balancer`] decides the order in which lanes are tried, [`admission`](super::admission) decides whether a lane may
+//! accept the message, and [`outgoing`] puts it there.
 
 mod balancer;
 mod open_call;
@@ -7,7 +11,7 @@ mod reserved;
 
 pub(super) use self::{
     balancer::Balancer,
-    outgoing::{begin_type, is_named},
+    outgoing::{is_named, try_begin_type},
 };
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
 use super::{Route, Router, admission::Claim};
@@ -29,6 +33,7 @@ impl Router {
     pub(crate) fn assign(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
         self.gate.check()?;
+
         let found = self.first_lane(|route, claim| self.put(route, message, claim));
         message.result(found)
     }
@@ -38,14 +43,13 @@ impl Router {
     pub(crate) async fn assign_in_line(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let found = self.first_lane_in_line(|route, claim| self.put(route, message, claim)).await;
         if found.is_none() {
-            Err(Unassigned::Closed)
-        } else {
-            message.result(found)
+            return Err(Unassigned::Closed);
         }
+        message.result(found)
     }
 
-    /// As [`assign`](Self::assign), for a sender that does not wait in line if it gets [`Unassigned::Full`]. Then also
-    /// requests what lanes lack to accept the messages that wait.
+    /// As [`assign`](Self::assign), for a sender that does not wait in line if it gets [`Unassigned::Full`]. In that
+    /// case, this also requests what lanes lack to accept the messages that wait.
     pub(crate) fn assign_now(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let assigned = self.assign(message);
         if assigned == Err(Unassigned::Full) {
@@ -54,8 +58,8 @@ impl Router {
         assigned
     }
 
-    /// Puts a message into a lane to a receiver of `destination` that has credit. Returns `Full` whenever other messages
-    /// wait: one task may have sent both, and rely on their order.
+    /// Puts a request into a lane to a receiver of `destination` that has credit. Returns `Full` whenever other
+    /// messages wait: one task may have sent both, and rely on their order.
     pub(crate) fn assign_to(
         &self,
         destination: &Destination,
@@ -68,22 +72,23 @@ impl Router {
         if self.demand.total() > 0 {
             return Err(Unassigned::Full);
         }
+
         let claim = Claim::Beyond(0);
-        let found = self.routes.look(|routes| {
-            let has_own_choice = self.balancer.has_pick()
-                || self.breaker.has_pauses()
-                || *destination != Destination::Any;
-            let idle = if has_own_choice {
-                None
-            } else {
-                self.balancer.less_busy_of_two(routes)
-            };
-            idle.and_then(|route| self.put_to(destination, route, message, claim))
-                .or_else(|| {
-                    self.balancer.visit(routes, &self.breaker, |route| {
-                        self.put_to(destination, route, message, claim)
-                    })
-                })
+        let found = self.routes.with_snapshot(|routes| {
+            // The default strategy of clients compares any two servers, so it applies only if all may get the request.
+            let compares_two = !self.balancer.has_pick()
+                && !self.breaker.has_pauses()
+                && *destination == Destination::Any;
+            if compares_two
+                && let Some(route) = self.balancer.less_busy_of_two(routes)
+                && let Some(call) = self.put_request(destination, route, message, claim)
+            {
+                return Some(call);
+            }
+
+            self.balancer.visit(routes, &self.breaker, |route| {
+                self.put_request(destination, route, message, claim)
+            })
         });
         message.result(found)
     }
@@ -96,17 +101,24 @@ impl Router {
         destination: &Destination,
         message: &mut Outgoing,
     ) -> Result<OpenCall, Unassigned> {
-        let mut put = |route: &Route, claim| self.put_to(destination, route, message, claim);
+        let mut put = |route: &Route, claim| self.put_request(destination, route, message, claim);
         let found = match destination {
             Destination::Any => self.first_lane_in_line(put).await,
             Destination::Only(receiver) => {
-                // Only the receiver's first answer tells whether it understands schemas and headers.
-                let put =
-                    |route: &Route| route.has_answered().then(|| put(route, Claim::OneAhead))?;
-                self.put_ahead(*receiver, put).await
+                self.put_ahead(*receiver, |route| {
+                    // Only the receiver's first answer tells whether it understands schemas and headers.
+                    if !route.has_ever_answered() {
+                        return None;
+                    }
+                    put(route, Claim::OneAhead)
+                })
+                .await
             }
-            _ => self.first_lane_beside_line(destination, put).await,
+            Destination::Except(_) | Destination::Unreadable(_) => {
+                self.first_lane_beside_line(destination, put).await
+            }
         };
+
         if found.is_none() && self.is_closed() {
             return Err(Unassigned::Closed);
         }
@@ -131,27 +143,30 @@ impl Router {
         Target { node, receiver: route.receiver() }
     }
 
-    /// Puts a message into a lane if that leads to a receiver of `destination` and has credit. Returns the call, which
-    /// counts as open in this lane until it is dropped.
-    fn put_to(
+    /// Puts a request into a lane if the lane leads to a receiver of `destination` and has credit. Returns the call,
+    /// which counts as open in this lane until it is dropped.
+    fn put_request(
         &self,
         destination: &Destination,
         route: &Route,
         message: &mut Outgoing,
         claim: Claim,
     ) -> Option<OpenCall> {
-        let may_have = destination.includes(route.receiver());
-        let put = may_have.then(|| self.put(route, message, claim)).flatten();
-        put.map(|()| OpenCall::begin(route, self.target(route)))
+        if !destination.includes(route.receiver()) {
+            return None;
+        }
+        self.put(route, message, claim)?;
+        Some(OpenCall::begin(route, self.target(route)))
     }
 
-    /// Calls `visit` with each lane, the next in turn first, until it returns something. A lane that was added a moment
-    /// ago may be missing, but senders in line find it.
+    /// Calls `visit` with each lane, the preferred one first, until it returns something. A lane that was added a
+    /// moment ago may be missing, but senders in line find it.
     #[inline]
     fn first_lane<R>(&self, mut visit: impl FnMut(&Route, Claim) -> Option<R>) -> Option<R> {
         let claim = Claim::Beyond(self.demand.total());
-        self.routes
-            .look(|routes| self.balancer.visit(routes, &self.breaker, |route| visit(route, claim)))
+        self.routes.with_snapshot(|routes| {
+            self.balancer.visit(routes, &self.breaker, |route| visit(route, claim))
+        })
     }
 
     /// Waits in line, and calls `visit` with each lane until it returns something. `None` if the router is closed.
@@ -159,43 +174,59 @@ impl Router {
         &self,
         mut visit: impl FnMut(&Route, Claim) -> Option<R>,
     ) -> Option<R> {
-        self.wait_in_line(|| {
-            self.balancer
-                .visit(&self.routes.load(), &self.breaker, |route| visit(route, Claim::FirstInLine))
-        })
-        .await
+        self.wait_in_line(|| self.first_lane_or_ask(&mut visit)).await
     }
 
-    /// Waits beside the line, and calls `visit` with each lane until it returns something. `None` if the router is
-    /// closed. For messages that only some lanes may accept, as these would hold up the line.
+    /// Waits beside the line, and calls `visit` with each lane until it returns something. Returns `None` if the router
+    /// is closed. This is for messages that only some lanes may accept, which would hold up the line.
     async fn first_lane_beside_line<R>(
         &self,
         destination: &Destination,
         mut visit: impl FnMut(&Route, Claim) -> Option<R>,
     ) -> Option<R> {
         let _waiting = self.begin_waiting_for(destination);
+
         let mut found = None;
-        let is_over = || {
-            found = self.balancer.visit(&self.routes.load(), &self.breaker, |route| {
-                visit(route, Claim::FirstInLine)
-            });
-            found.is_some() || self.is_closed()
-        };
-        self.changes.wait_until(is_over).await;
+        self.changes
+            .wait_until(|| {
+                found = self.first_lane_or_ask(&mut visit);
+                found.is_some() || self.is_closed()
+            })
+            .await;
         found
+    }
+
+    /// As [`first_lane`](Self::first_lane), for a sender that waits. It sees all present lanes, may use any credit, and
+    /// requests what each lane lacks.
+    fn first_lane_or_ask<R>(
+        &self,
+        visit: &mut impl FnMut(&Route, Claim) -> Option<R>,
+    ) -> Option<R> {
+        let routes = self.routes.load();
+        self.balancer
+            .visit(&routes, &self.breaker, |route| visit(route, Claim::FirstInLine))
     }
 
     // ---- the credit of all lanes, for queues ----
 
-    /// Asks each worker for slots, and waits until all have lent some, unless there is no choice.
+    /// Asks each worker for slots, and waits until all have lent some. Does not wait if there are fewer than two
+    /// workers, and so nothing to balance.
     pub(crate) async fn wait_for_places(&self) {
-        let have_all_lent = || {
-            let routes = self.routes.load();
-            // Counted, so that all are asked at once.
-            routes.len() < 2
-                || routes.iter().filter(|route| route.load_or_ask(false).is_none()).count() == 0
-        };
-        self.changes.wait_until(have_all_lent).await;
+        self.changes.wait_until(|| self.have_all_lent_or_ask()).await;
+    }
+
+    fn have_all_lent_or_ask(&self) -> bool {
+        let routes = self.routes.load();
+        if routes.len() < 2 {
+            return true;
+        }
+
+        // The loop does not end early, so that all workers are asked at once.
+        let mut have_all_lent = true;
+        for route in routes.iter() {
+            have_all_lent &= route.load_or_ask(false).is_some();
+        }
+        have_all_lent
     }
 
     /// Returns the number of messages that all lanes may accept now.

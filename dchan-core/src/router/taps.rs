@@ -21,7 +21,7 @@ use crate::{
 /// Whether a channel is tapped, and the router for the copies.
 #[derive(Default)]
 pub(super) struct Taps {
-    /// Read for each message.
+    /// Whether `router` is set. It is read without the lock, for each message.
     exist: AtomicBool,
     router: Mutex<Option<Arc<Router>>>,
 }
@@ -55,11 +55,12 @@ impl Router {
         self.taps.router.lock().clone()
     }
 
-    /// Sets the router that gets copies of all messages. Returns the one before, which the caller must release.
+    /// Sets the router that gets copies of all messages. Returns the previous router, which the caller must release.
     pub(crate) fn set_tap(&self, to: Option<Arc<Router>>) -> Option<Arc<Router>> {
         let exist = to.is_some();
         let before = std::mem::replace(&mut *self.taps.router.lock(), to);
         self.taps.exist.store(exist, Ordering::Relaxed);
+
         self.changes.on_change();
         before
     }
@@ -74,8 +75,8 @@ impl Router {
         }
     }
 
-    /// Encodes a copy of a message that is about to be sent, if the channel is tapped. If it cannot be encoded, the taps
-    /// miss it.
+    /// Encodes a copy of a message that is about to be sent, if the channel is tapped. If it cannot be encoded, the
+    /// taps miss it.
     #[inline]
     pub(crate) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<TapCopy>> {
         if self.is_tapped() { encode_copy(message) } else { None }
@@ -84,30 +85,37 @@ impl Router {
     /// Sends the copy of an accepted message to all taps. A tap with a full buffer misses it.
     #[inline]
     pub(crate) fn send_to_taps(&self, copy: Option<Box<TapCopy>>) {
-        if let Some(copy) = copy {
-            self.tap().inspect(|router| router.copy_to_all(&copy));
+        if let Some(copy) = copy
+            && let Some(router) = self.tap()
+        {
+            router.copy_to_all(&copy);
         }
     }
 
-    /// Puts a copy into the lane of each receiver that has buffer capacity.
+    /// Broadcasts a copy on the channel of the taps, without waiting: it goes into the lane of each receiver that has
+    /// buffer capacity.
     #[cold]
     fn copy_to_all(&self, TapCopy { pieces, headers }: &TapCopy) {
         let mut state = self.state.lock();
         let mark = state.broadcasts.next_mark(None);
         state.broadcasts.on_sent();
+
         let mut accepted = 0;
         for route in state.lanes.values() {
             let meta = Meta { headers: headers.clone(), copy: route.mark(mark), ..Meta::default() };
             let encoding = Encoding::SelfDescribing;
             let message = Message::encoded(Flags::COPY, pieces.clone(), encoding, meta);
-            if route.copy_if_free(message, self.max_message) {
+            let is_put = route.try_put_tap_copy(message, self.max_message);
+            if is_put {
                 route.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
                 accepted += 1;
             }
         }
+        // A lane does not count a message that it adopts as accepted.
         state.retired.accepted += accepted;
+
         drop(state);
-        self.routes.load().iter().for_each(Route::run_deferred_effects);
+        self.routes.run_deferred_effects();
     }
 }
 
@@ -119,18 +127,20 @@ fn encode_copy(message: &Outgoing) -> Option<Box<TapCopy>> {
 }
 
 impl Route {
-    /// Puts a copy into the lane if that has credit. Returns whether it did.
-    fn copy_if_free(&self, mut message: Message, most: u64) -> bool {
+    /// Puts a copy into the lane if its receiver has buffer capacity. Returns whether it did.
+    fn try_put_tap_copy(&self, mut message: Message, max_message: u64) -> bool {
         if !self.admit_missable_or_ask() {
             return false;
         }
+
         match self {
             Self::Remote(lane) => lane.update(|out| {
-                // The receiver may not have answered yet, and each node that has taps understands these.
+                // The lane need not wait for the first answer: each node that has taps supports these three features.
                 out.lane.announce_types(true);
                 out.lane.announce_schemas(true);
                 out.lane.send_headers(true);
-                let is_put = out.lane.adopt(&mut message, most).is_ok();
+
+                let is_put = out.lane.adopt(&mut message, max_message).is_ok();
                 out.on_more();
                 is_put
             }),

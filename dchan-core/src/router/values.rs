@@ -1,7 +1,7 @@
 //! Stores unencoded values in an inbox, for delivery within one process.
 //!
-//! The generic functions here are compiled for each message type, so they use loops and patterns instead of the adapters
-//! of iterators and `Option`.
+//! The generic functions here are compiled for each message type, so they use loops and patterns instead of the
+//! adapters of iterators and `Option`.
 
 #![expect(clippy::question_mark, reason = "each `?` is two more functions for each message type")]
 
@@ -29,7 +29,7 @@ pub(crate) struct Values<T>(pub(crate) VecDeque<LocalItem<T>>);
 /// A value that stays in its process.
 pub(crate) struct LocalItem<T> {
     pub(crate) value: T,
-    /// The encoded size, or the largest number if that is too small for it.
+    /// The encoded size in bytes, or `u32::MAX` if it is larger.
     pub(crate) bytes: u32,
     pub(crate) flags: Flags,
     pub(crate) meta: Option<Box<Meta>>,
@@ -72,9 +72,11 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
     }
 
     fn bytes(&self) -> u64 {
-        let (mut bytes, mut at) = (0, 0);
-        while let Some(item) = self.0.get(at) {
-            (bytes, at) = (bytes + u64::from(item.bytes), at + 1);
+        let mut bytes = 0;
+        let mut index = 0;
+        while let Some(item) = self.0.get(index) {
+            bytes += u64::from(item.bytes);
+            index += 1;
         }
         bytes
     }
@@ -106,13 +108,14 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
     }
 }
 
-/// The value of an [`Outgoing`](super::Outgoing) message. It is the only part of sending that depends on the type, so the
-/// router is compiled once.
+/// The value of an [`Outgoing`](super::Outgoing) message. It is the only part of sending that depends on the type, so
+/// the router is compiled once.
 pub(crate) trait Payload: Send {
     /// Returns the value, or `None` once it has been moved out.
     fn get(&self) -> Option<&dyn Encodable>;
-    /// Moves the value to the end of the queue `last`, if that has its type. Otherwise returns another queue with the
-    /// value, which is `spare` if possible. `rest` is the value's item.
+    /// Moves the value to the end of the queue `last`, if that queue holds values of its type. Otherwise returns
+    /// another queue with the value, which is the empty queue `spare` if possible. `rest` has the other fields of its
+    /// item.
     fn enqueue(
         &mut self,
         rest: LocalItem<()>,
@@ -142,18 +145,22 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
             unreachable!("a value goes into one lane only")
         };
         let item = LocalItem { value, bytes, flags, meta };
+
         if let Some(last) = last
             && let Some(Values(values)) = Values::of_mut(last)
         {
             values.push_back(item);
             return None;
         }
+
+        // A spare queue of another type is dropped.
         if let Some(mut spare) = spare.take()
             && let Some(Values(values)) = Values::of_mut(&mut *spare)
         {
             values.push_back(item);
             return Some(spare);
         }
+
         Some(Values::with_one(item))
     }
 
@@ -167,40 +174,44 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
 
 /// Hides the type of a value whose encoded size is `bytes`.
 pub(super) fn erase<T: Serialize + Send + 'static>(value: T, bytes: u32) -> Box<dyn ErasedValue> {
-    Box::new(Value(value, bytes))
+    Box::new(Value { value, bytes })
 }
 
-/// A value without a lane, and its encoded size.
-struct Value<T>(T, u32);
+/// A value without a lane.
+struct Value<T> {
+    value: T,
+    /// The encoded size.
+    bytes: u32,
+}
 
 impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
     fn value(&self) -> &dyn Encodable {
-        &self.0
+        &self.value
     }
 
     /// Encodes the value into a lane. A panic of the user's `Serialize` becomes an error: the task that sent the value
     /// is not on this thread, and other tasks must not suffer from it.
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError> {
-        catch(encode, &self.0, writer)
+        catch(encode, &self.value, writer)
     }
 
     fn needs(&self, shape: u64) -> Result<usize, EncodeError> {
-        catch(needs, &self.0, shape)
+        catch(needs, &self.value, shape)
     }
 
     fn encode_described(
         &self,
         writer: &mut RecordWriter<'_>,
     ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
-        catch(encode_described, &self.0, writer)
+        catch(encode_described, &self.value, writer)
     }
 
     fn size(&self) -> u64 {
-        self.1.into()
+        self.bytes.into()
     }
 
     fn into_queue(self: Box<Self>, flags: Flags, meta: Option<Box<Meta>>) -> Box<dyn ErasedQueue> {
-        let Self(value, bytes) = *self;
+        let Self { value, bytes } = *self;
         Values::with_one(LocalItem { value, bytes, flags, meta })
     }
 }

@@ -14,20 +14,21 @@ use parking_lot::Mutex;
 
 use crate::{ReceiverId, lane::Destination};
 
+/// The waiting messages that may go to only some of the receivers.
 #[derive(Default)]
 pub(super) struct Restricted {
-    /// There may be such messages. Read for each message, without the lock.
+    /// Whether `messages` has any. It is read without the lock.
     any: AtomicBool,
     messages: Mutex<Messages>,
 }
 
 #[derive(Default)]
 struct Messages {
-    /// Where each request may go that waits beside the line.
+    /// The destination of each request that waits beside the line.
     requests: Vec<Destination>,
     /// How many messages in the backlog must not go to a receiver.
     excluded: BTreeMap<ReceiverId, u64>,
-    /// How many messages with a key wait for a receiver. They do not count among the others.
+    /// How many messages with a key wait for each receiver. They are not part of the total demand.
     keyed: BTreeMap<ReceiverId, u64>,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct RestrictedAt {
     pub(super) excluded: u64,
     /// How many requests may go only there.
     pub(super) only_there: u64,
-    /// How many with a key may go only there. They do not count among the others.
+    /// How many messages with a key may go only there. They are not part of the total demand.
     pub(super) keyed: u64,
 }
 
@@ -48,14 +49,18 @@ impl Restricted {
         if !self.exist() {
             return RestrictedAt::default();
         }
+
         let messages = self.messages.lock();
-        let count = |of: &BTreeMap<_, u64>| of.get(&receiver).copied().unwrap_or_default();
-        let (mut excluded, mut only_there) = (count(&messages.excluded), 0);
-        for request in &messages.requests {
-            excluded += u64::from(!request.includes(receiver));
-            only_there += u64::from(*request == Destination::Only(receiver));
+        let mut counts = RestrictedAt {
+            excluded: messages.excluded.get(&receiver).copied().unwrap_or_default(),
+            only_there: 0,
+            keyed: messages.keyed.get(&receiver).copied().unwrap_or_default(),
+        };
+        for destination in &messages.requests {
+            counts.excluded += u64::from(!destination.includes(receiver));
+            counts.only_there += u64::from(*destination == Destination::Only(receiver));
         }
-        RestrictedAt { excluded, only_there, keyed: count(&messages.keyed) }
+        counts
     }
 
     /// Whether any message that waits for credit is restricted to some of the receivers.
@@ -67,7 +72,7 @@ impl Restricted {
     /// dropped.
     pub(super) fn begin<'a>(&'a self, destination: &'a Destination) -> RestrictedRequest<'a> {
         self.change(|messages| messages.requests.push(destination.clone()));
-        RestrictedRequest(self, destination)
+        RestrictedRequest { restricted: self, destination }
     }
 
     /// Sets how many messages with keys wait for which receivers.
@@ -87,6 +92,7 @@ impl Restricted {
     fn change(&self, change: impl FnOnce(&mut Messages)) {
         let mut messages = self.messages.lock();
         change(&mut messages);
+
         let any = !messages.requests.is_empty()
             || !messages.excluded.is_empty()
             || !messages.keyed.is_empty();
@@ -95,13 +101,18 @@ impl Restricted {
 }
 
 /// A request that waits beside the line.
-pub(super) struct RestrictedRequest<'a>(&'a Restricted, &'a Destination);
+pub(super) struct RestrictedRequest<'a> {
+    restricted: &'a Restricted,
+    destination: &'a Destination,
+}
 
 impl Drop for RestrictedRequest<'_> {
     fn drop(&mut self) {
-        self.0.change(|messages| {
-            if let Some(at) = messages.requests.iter().position(|request| request == self.1) {
-                messages.requests.swap_remove(at);
+        self.restricted.change(|messages| {
+            // Requests with equal destinations are interchangeable, so any of their entries will do.
+            let position = messages.requests.iter().position(|other| other == self.destination);
+            if let Some(position) = position {
+                messages.requests.swap_remove(position);
             }
         });
     }

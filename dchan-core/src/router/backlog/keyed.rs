@@ -1,4 +1,7 @@
 //! The part of the backlog whose receivers are decided by keys, with the order of each key preserved.
+//!
+//! A job *blocks* its key from the moment when it is first offered to a worker until it is settled. Later messages with
+//! that key wait *behind* it, and the first of them inherits the block (protocol rule 43).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
 
@@ -15,12 +18,19 @@ pub(in crate::router) struct Keyed {
     unassigned: VecDeque<Waiting>,
     /// Messages that wait for credit, by receiver. Returned jobs come first.
     by_receiver: BTreeMap<ReceiverId, VecDeque<Waiting>>,
-    /// The hash slots of these messages: the receiver of each, and how many wait for it. The next ones must follow them.
-    slots: BTreeMap<usize, (ReceiverId, u64)>,
+    /// The hash slots of the messages in `by_receiver`. A later message of such a slot must go to the same receiver.
+    slots: BTreeMap<usize, AssignedSlot>,
     /// The keys that an unsettled job blocks, and the messages behind each of these jobs.
     blocked: BTreeMap<Key, VecDeque<Waiting>>,
     /// How many messages are in `blocked`.
     blocked_len: usize,
+}
+
+/// A hash slot whose messages wait for credit.
+struct AssignedSlot {
+    receiver: ReceiverId,
+    /// How many of its messages wait.
+    messages: u64,
 }
 
 impl Keyed {
@@ -50,7 +60,7 @@ impl Keyed {
 
     /// Returns the receiver that messages in the slot of this key wait for. `None` if there are none.
     pub(in crate::router) fn receiver_of(&self, key: Key) -> Option<ReceiverId> {
-        self.slots.get(&key.slot()).map(|(receiver, _)| *receiver)
+        self.slots.get(&key.slot()).map(|slot| slot.receiver)
     }
 
     /// Whether messages wait that the next one with this key must not overtake on its way to `receiver`.
@@ -66,14 +76,17 @@ impl Keyed {
 
     /// Adds messages that were sent before all others with their keys.
     pub(super) fn push_returned(&mut self, returned: Vec<Waiting>) {
-        // A job that blocks its key cannot be overtaken, wherever it is.
-        let (jobs, mut first): (VecDeque<_>, VecDeque<_>) =
+        let (jobs, mut others): (VecDeque<_>, VecDeque<_>) =
             returned.into_iter().partition(Waiting::blocks_key);
-        if !first.is_empty() {
+
+        // Messages that block no key keep their order only by going before all that wait, also those with a receiver.
+        if !others.is_empty() {
             self.forget_receivers();
-            first.append(&mut self.unassigned);
-            self.unassigned = first;
+            others.append(&mut self.unassigned);
+            self.unassigned = others;
         }
+
+        // A job that blocks its key cannot be overtaken, wherever it is.
         self.unassigned
             .extend(jobs.into_iter().map(|job| Waiting { role: Role::ReturnedJob, ..job }));
     }
@@ -81,32 +94,45 @@ impl Keyed {
     /// Makes [`assign`](Self::assign) determine the receiver of each message again.
     pub(super) fn forget_receivers(&mut self) {
         self.slots.clear();
+
+        // A message with a receiver is older than the unassigned messages of its hash slot, so it goes before them.
         let assigned = std::mem::take(&mut self.by_receiver).into_values().flatten();
-        assigned.rev().for_each(|waiting| self.unassigned.push_front(waiting));
+        for waiting in assigned.rev() {
+            self.unassigned.push_front(waiting);
+        }
     }
 
     /// See [`Backlog::assign_keys`](super::Backlog::assign_keys).
     pub(super) fn assign(&mut self, mut find: impl FnMut(Key) -> Option<ReceiverId>) {
-        // A slot may get a receiver at any moment. The messages that were passed over must then still be the first.
+        // A hash slot may get a receiver at any moment of this pass. Once a message of the slot has found none, the
+        // later ones are passed over too, or they would overtake it.
         let mut passed_over = BTreeSet::new();
+
+        // Messages without a receiver go to the back again, so one round keeps their order.
         for _ in 0..self.unassigned.len() {
             let Some(waiting) = self.unassigned.pop_front() else {
                 break;
             };
-            let key = waiting.message.meta.key.filter(|key| !passed_over.contains(&key.slot()));
-            match key.and_then(|key| self.receiver_of(key).or_else(|| find(key))) {
-                Some(receiver) if waiting.role == Role::ReturnedJob => {
-                    let queue = self.queue_of(receiver, waiting.slot());
-                    queue.insert(
-                        queue.partition_point(|other| other.role == Role::ReturnedJob),
-                        waiting,
-                    );
+
+            let receiver = match waiting.message.meta.key {
+                Some(key) if !passed_over.contains(&key.slot()) => {
+                    self.receiver_of(key).or_else(|| find(key))
                 }
-                Some(receiver) => self.queue_of(receiver, waiting.slot()).push_back(waiting),
-                None => {
-                    passed_over.extend(waiting.slot());
-                    self.unassigned.push_back(waiting);
-                }
+                _ => None,
+            };
+            let Some(receiver) = receiver else {
+                passed_over.extend(waiting.slot());
+                self.unassigned.push_back(waiting);
+                continue;
+            };
+
+            let queue = self.count_and_get_queue(receiver, waiting.slot());
+            if waiting.role == Role::ReturnedJob {
+                let behind_returned =
+                    queue.partition_point(|other| other.role == Role::ReturnedJob);
+                queue.insert(behind_returned, waiting);
+            } else {
+                queue.push_back(waiting);
             }
         }
     }
@@ -119,12 +145,15 @@ impl Keyed {
         mut offer: impl FnMut(Waiting) -> Offered,
     ) -> Vec<Waiting> {
         let mut unreadable = Vec::new();
-        while let Some(waiting) = self.pop(receiver) {
-            match self.first_of_key(waiting, is_worker).map(&mut offer) {
-                None | Some(Offered::Taken) => {}
-                Some(Offered::Unreadable(waiting)) => unreadable.push(waiting),
-                Some(Offered::NoCredit(waiting)) => {
-                    self.queue_of(receiver, waiting.slot()).push_front(waiting);
+        while let Some(next) = self.pop(receiver) {
+            let Some(waiting) = self.pass_or_block(next, is_worker) else {
+                continue;
+            };
+            match offer(waiting) {
+                Offered::Removed => {}
+                Offered::Unreadable(waiting) => unreadable.push(waiting),
+                Offered::NoCredit(waiting) => {
+                    self.count_and_get_queue(receiver, waiting.slot()).push_front(waiting);
                     break;
                 }
             }
@@ -142,19 +171,22 @@ impl Keyed {
                 self.blocked_len -= 1;
                 self.unassigned.push_back(Waiting { role: Role::BlocksKey, ..next });
             }
-            None => drop(behind.remove()),
+            None => {
+                behind.remove();
+            }
         }
     }
 
-    /// Removes the messages for which `is` returns true, except those behind a job.
-    pub(super) fn remove(&mut self, is: impl Fn(&Message) -> bool) -> Vec<Waiting> {
+    /// Removes the messages for which `matches` returns true, except those behind a job.
+    pub(super) fn remove(&mut self, matches: impl Fn(&Message) -> bool) -> Vec<Waiting> {
         let mut unblocked = self.unassigned.iter().chain(self.by_receiver.values().flatten());
-        if !unblocked.any(|waiting| is(&waiting.message)) {
+        if !unblocked.any(|waiting| matches(&waiting.message)) {
             return Vec::new();
         }
+
         self.forget_receivers();
         let all = std::mem::take(&mut self.unassigned).into_iter();
-        let (removed, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| is(&waiting.message));
+        let (removed, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| matches(&waiting.message));
         self.unassigned = rest.into();
         removed
     }
@@ -169,12 +201,17 @@ impl Keyed {
         self.unassigned.into_iter().chain(queues.flatten())
     }
 
-    /// Returns the message unless a job blocks its key, behind which it then waits. A job for a worker blocks its key
-    /// from now on.
-    fn first_of_key(&mut self, waiting: Waiting, is_worker: bool) -> Option<Waiting> {
-        let Some(key) = waiting.message.meta.key.filter(|_| !waiting.blocks_key()) else {
+    /// Returns the message if it may be offered. If a job blocks its key, the message waits behind that job instead. A
+    /// job for a worker blocks its key from here on.
+    fn pass_or_block(&mut self, waiting: Waiting, is_worker: bool) -> Option<Waiting> {
+        if waiting.blocks_key() {
+            // The job that blocks the key is this message itself.
+            return Some(waiting);
+        }
+        let Some(key) = waiting.message.meta.key else {
             return Some(waiting);
         };
+
         match self.blocked.entry(key) {
             Entry::Vacant(_) if !is_worker => Some(waiting),
             Entry::Vacant(free) => {
@@ -190,9 +227,14 @@ impl Keyed {
     }
 
     /// Counts one more message of `slot` for a receiver, and returns the queue that the caller must add it to.
-    fn queue_of(&mut self, receiver: ReceiverId, slot: Option<usize>) -> &mut VecDeque<Waiting> {
+    fn count_and_get_queue(
+        &mut self,
+        receiver: ReceiverId,
+        slot: Option<usize>,
+    ) -> &mut VecDeque<Waiting> {
         if let Some(slot) = slot {
-            self.slots.entry(slot).or_insert((receiver, 0)).1 += 1;
+            let assigned = self.slots.entry(slot).or_insert(AssignedSlot { receiver, messages: 0 });
+            assigned.messages += 1;
         }
         self.by_receiver.entry(receiver).or_default()
     }
@@ -204,10 +246,13 @@ impl Keyed {
         if queue.is_empty() {
             self.by_receiver.remove(&receiver);
         }
-        if let Some(Entry::Occupied(mut slot)) = waiting.slot().map(|slot| self.slots.entry(slot)) {
-            slot.get_mut().1 -= 1;
-            if slot.get().1 == 0 {
-                slot.remove();
+
+        if let Some(slot) = waiting.slot()
+            && let Entry::Occupied(mut assigned) = self.slots.entry(slot)
+        {
+            assigned.get_mut().messages -= 1;
+            if assigned.get().messages == 0 {
+                assigned.remove();
             }
         }
         Some(waiting)
@@ -215,6 +260,7 @@ impl Keyed {
 }
 
 impl Waiting {
+    /// The hash slot of the message's key.
     fn slot(&self) -> Option<usize> {
         self.message.meta.key.map(Key::slot)
     }

@@ -23,7 +23,7 @@ fn id(message: &Message) -> u128 {
 }
 
 fn failed_at(at: ReceiverId, message: Message) -> FailedAttempt {
-    FailedAttempt { message, at, reason: String::new(), avoid_for: SECOND }
+    FailedAttempt { message, receiver: at, reason: String::new(), avoid_for: SECOND }
 }
 
 /// A lane to `receiver` that takes up to `credit` messages, and adds them to `taken`.
@@ -37,7 +37,7 @@ fn lane(
             return Offered::NoCredit(waiting);
         }
         taken.push(waiting);
-        Offered::Taken
+        Offered::Removed
     }
 }
 
@@ -85,7 +85,7 @@ fn an_unreadable_message_waits_for_a_new_receiver_until_its_time_is_over() {
 fn only_the_oldest_dead_letters_are_dropped() {
     let mut backlog = Backlog::default();
     backlog.push(message(0, None));
-    let letters = 1..=MAX_LETTERS.0 as u128 + 2;
+    let letters = 1..=MAX_LETTERS as u128 + 2;
     let dropped: Vec<_> = letters.flat_map(|id| backlog.push_letter(message(id, None))).collect();
     assert_eq!(dropped.iter().map(id).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(unkeyed_for(&mut backlog, A, 2), [0, 3]);

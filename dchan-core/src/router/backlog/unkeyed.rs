@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
 use tokio::time::Instant;
 
-use super::{MAX_LETTERS, Offered, Role, Waiting};
+use super::{MAX_LETTER_BYTES, MAX_LETTERS, Offered, Role, Waiting};
 use crate::{
     ReceiverId,
     lane::{Destination, Message},
@@ -46,17 +46,22 @@ impl Unkeyed {
 
     pub(super) fn push(&mut self, waiting: Waiting) {
         self.has_changed = true;
-        self.count(&waiting);
+        self.count_exclusions(&waiting);
         self.queue.push_back(waiting);
     }
 
+    /// Makes the next dispatch offer the messages again, even if no lane has gained credit.
     pub(super) fn reconsider(&mut self) {
         self.has_changed = true;
     }
 
+    /// Sets the time. A message that stops avoiding a receiver by then is worth another offer.
     pub(super) fn advance(&mut self, now: Instant) {
         self.now = Some(now);
-        self.has_changed |= self.next_deadline.take_if(|deadline| *deadline <= now).is_some();
+        if self.next_deadline.is_some_and(|deadline| deadline <= now) {
+            self.next_deadline = None;
+            self.has_changed = true;
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -65,71 +70,101 @@ impl Unkeyed {
 
     /// See [`Backlog::offer_unkeyed`](super::Backlog::offer_unkeyed).
     pub(super) fn offer(&mut self, mut offer: impl FnMut(Waiting) -> Offered) -> Vec<Waiting> {
-        let (mut skipped, mut unreadable) = (Vec::new(), Vec::new());
-        // A skipped message will describe its type to its receiver, which can then check the messages behind it.
+        let mut skipped = Vec::new();
+        let mut unreadable = Vec::new();
+        // The types that a skipped message will describe to its receiver. The receiver can then check later messages of
+        // these types, so they do not count as unreadable yet.
         let mut soon_described = Vec::new();
         self.has_changed = false;
+
         while let Some(mut waiting) = self.queue.pop_front() {
-            self.uncount(&waiting);
-            waiting.avoids.take_if(|(_, until)| Some(*until) <= self.now);
-            let of = waiting.message.content.rust_type();
+            self.uncount_exclusions(&waiting);
+            if let Some(avoidance) = waiting.avoids
+                && self.now.is_some_and(|now| avoidance.until <= now)
+            {
+                waiting.avoids = None;
+            }
+
+            let rust_type = waiting.message.content.rust_type();
             match offer(waiting) {
-                Offered::Taken => {}
+                Offered::Removed => {}
+                // The lanes that this message excludes may have credit for the messages behind it.
                 Offered::NoCredit(waiting) if waiting.is_restricted() => {
-                    let describes = waiting.message.content.describes_itself();
-                    soon_described
-                        .extend(of.filter(|of| describes && !soon_described.contains(of)));
+                    if waiting.message.content.describes_itself()
+                        && let Some(rust_type) = rust_type
+                        && !soon_described.contains(&rust_type)
+                    {
+                        soon_described.push(rust_type);
+                    }
                     skipped.push(waiting);
                 }
                 Offered::NoCredit(waiting) => {
-                    // The messages behind it were not offered.
+                    // No lane has credit. The messages behind this one were not offered.
                     self.has_changed = true;
                     skipped.push(waiting);
                     break;
                 }
-                Offered::Unreadable(waiting)
-                    if of.is_some_and(|of| soon_described.contains(&of)) =>
-                {
-                    skipped.push(waiting);
+                Offered::Unreadable(waiting) => {
+                    if rust_type.is_some_and(|rust_type| soon_described.contains(&rust_type)) {
+                        skipped.push(waiting);
+                    } else {
+                        unreadable.push(waiting);
+                    }
                 }
-                Offered::Unreadable(waiting) => unreadable.push(waiting),
             }
         }
-        self.next_deadline = skipped.iter().filter_map(|waiting| Some(waiting.avoids?.1)).min();
+
+        // The skipped messages return to the front, in their order.
+        self.next_deadline = skipped.iter().filter_map(|waiting| Some(waiting.avoids?.until)).min();
         for waiting in skipped.into_iter().rev() {
-            self.count(&waiting);
+            self.count_exclusions(&waiting);
             self.queue.push_front(waiting);
         }
         unreadable
     }
 
-    /// Removes the oldest dead letters until there are fewer than [`MAX_LETTERS`] allows. One more of any size may then
-    /// be added.
-    pub(super) fn make_room_for_letter(&mut self) -> Vec<Waiting> {
-        let letters = self.queue.iter().filter(|waiting| waiting.role == Role::Letter);
-        let add = |(count, bytes), letter: &Waiting| (count + 1, bytes + letter.message.held());
-        let (mut count, mut bytes) = letters.fold((0, 0), add);
+    /// Removes the oldest dead letters until the rest are below [`MAX_LETTERS`] and [`MAX_LETTER_BYTES`]. One more
+    /// letter of any size may then be added.
+    pub(super) fn remove_excess_letters(&mut self) -> Vec<Waiting> {
+        let mut count = 0;
+        let mut bytes = 0;
+        for letter in self.queue.iter().filter(|waiting| waiting.role == Role::Letter) {
+            count += 1;
+            bytes += letter.message.held();
+        }
+
         let mut dropped = Vec::new();
-        while (count >= MAX_LETTERS.0 || bytes >= MAX_LETTERS.1)
-            && let Some(at) = self.queue.iter().position(|waiting| waiting.role == Role::Letter)
-            && let Some(letter) = self.queue.remove(at)
-        {
-            self.uncount(&letter);
-            (count, bytes) = (count - 1, bytes - letter.message.held());
+        while count >= MAX_LETTERS || bytes >= MAX_LETTER_BYTES {
+            let Some(letter) = self.remove_oldest_letter() else {
+                break;
+            };
+            count -= 1;
+            bytes -= letter.message.held();
             dropped.push(letter);
         }
         dropped
     }
 
-    pub(super) fn remove(&mut self, is: impl Fn(&Message) -> bool) -> Vec<Waiting> {
-        if !self.queue.iter().any(|waiting| is(&waiting.message)) {
+    fn remove_oldest_letter(&mut self) -> Option<Waiting> {
+        let position = self.queue.iter().position(|waiting| waiting.role == Role::Letter)?;
+        let letter = self.queue.remove(position)?;
+        self.uncount_exclusions(&letter);
+        Some(letter)
+    }
+
+    /// Removes the messages for which `matches` returns true.
+    pub(super) fn remove(&mut self, matches: impl Fn(&Message) -> bool) -> Vec<Waiting> {
+        if !self.queue.iter().any(|waiting| matches(&waiting.message)) {
             return Vec::new();
         }
+
         let all = std::mem::take(&mut self.queue).into_iter();
-        let (removed, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| is(&waiting.message));
+        let (removed, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| matches(&waiting.message));
         self.queue = rest.into();
         self.has_changed = true;
-        removed.iter().for_each(|waiting| self.uncount(waiting));
+        for waiting in &removed {
+            self.uncount_exclusions(waiting);
+        }
         removed
     }
 
@@ -137,13 +172,15 @@ impl Unkeyed {
         self.queue.iter_mut()
     }
 
-    fn count(&mut self, waiting: &Waiting) {
-        waiting
-            .excluded()
-            .for_each(|receiver| *self.excluded.entry(receiver).or_default() += 1);
+    /// Adds a message that enters the queue to the counts in `excluded`.
+    fn count_exclusions(&mut self, waiting: &Waiting) {
+        for receiver in waiting.excluded() {
+            *self.excluded.entry(receiver).or_default() += 1;
+        }
     }
 
-    fn uncount(&mut self, waiting: &Waiting) {
+    /// Subtracts a message that leaves the queue from the counts in `excluded`.
+    fn uncount_exclusions(&mut self, waiting: &Waiting) {
         for receiver in waiting.excluded() {
             if let Entry::Occupied(mut excluded) = self.excluded.entry(receiver) {
                 *excluded.get_mut() -= 1;
@@ -156,14 +193,16 @@ impl Unkeyed {
 }
 
 impl Waiting {
+    /// Whether some receivers may not get the message now.
     fn is_restricted(&self) -> bool {
         self.avoids.is_some() || self.message.meta.destination != Destination::Any
     }
 
     /// Returns each receiver that must not get the message now, once.
     fn excluded(&self) -> impl Iterator<Item = ReceiverId> {
-        let lasting = self.message.meta.destination.excluded();
-        let avoided = self.avoids.map(|(receiver, _)| receiver).filter(|it| !lasting.contains(it));
-        lasting.iter().copied().chain(avoided)
+        let always = self.message.meta.destination.excluded();
+        let avoided = self.avoids.map(|avoidance| avoidance.receiver);
+        let only_now = avoided.filter(|receiver| !always.contains(receiver));
+        always.iter().copied().chain(only_now)
     }
 }

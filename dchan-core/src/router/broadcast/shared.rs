@@ -1,34 +1,50 @@
 //! Encodes a broadcast once for all lanes to other nodes.
+//!
+//! Each lane then holds only a slice of the shared bytes. The router's [`Source`] decides whether those travel directly
+//! or through a tree of relays (protocol rules 70 to 75).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::marked;
 use crate::{
-    LaneId,
+    LaneId, ReceiverId,
     lane::{CopyMark, Encodable, Outbound, SharedEncoder, SharedMessage},
     peers::{OutLane, OutLaneState, Source},
     router::{
         Route, Router, State,
         admission::on_filled_frame,
         encode::{encode_for_all, needs},
-        selection::{Outgoing, begin_type, is_named},
+        selection::{Outgoing, is_named, try_begin_type},
     },
     wire::CHUNK,
 };
 
-/// Below this size and up to this many nodes, an encoding for each node is cheaper than the locks of a shared one.
-const CHEAP_COPIES: (u32, usize) = (4096, 8);
+/// Below this size in bytes, and for up to [`MAX_CHEAP_NODES`], an encoding for each node is cheaper than the locks of
+/// a shared one.
+const CHEAP_COPY_BYTES: u32 = 4096;
+const MAX_CHEAP_NODES: usize = 8;
 
 /// What a router needs to share broadcasts among its lanes. It is created by the first broadcast to several.
 pub(super) struct Sharing {
     pub(super) source: Arc<Source>,
     encoder: SharedEncoder,
-    /// The number of lanes that the source knows, and their highest id. Each change of the lanes changes one of them.
-    lanes: (usize, Option<LaneId>),
+    /// The lanes that the source knows.
+    lanes: LaneSet,
     /// The lanes are few, and each leads to another node.
     has_few_nodes: bool,
     /// The bytes that were encoded since the yield budget was charged.
     uncharged: u64,
+}
+
+/// Identifies a set of lanes to other nodes. A new lane has a higher id than all before it, so each change of the set
+/// changes one of the two fields.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct LaneSet {
+    count: usize,
+    highest_id: Option<LaneId>,
 }
 
 /// An encoded broadcast.
@@ -47,57 +63,83 @@ impl Router {
         state: &mut State,
         lanes: &[Route],
         message: &Outgoing,
-        (bytes, mark): (u32, CopyMark),
+        bytes: u32,
+        mark: CopyMark,
     ) -> Option<SharedCopy> {
-        let remote = || lanes.iter().filter(|route| matches!(route, Route::Remote(_)));
-        let (count, value) = (remote().count(), message.value.get()?);
-        if count < 2 && !(count == 1 && self.peers.shared.config.broadcasts.eager) {
+        let value = message.value.get()?;
+        let mut remote = lanes.iter().filter(|route| matches!(route, Route::Remote(_)));
+        let count = remote.clone().count();
+        let min_lanes = if self.peers.shared.config.broadcasts.eager {
+            1
+        } else {
+            2
+        };
+        if count < min_lanes {
             return None;
         }
+
         let sharing = self.sharing(state);
-        let is_cheap = sharing.has_few_nodes && bytes < CHEAP_COPIES.0;
+        let is_cheap = sharing.has_few_nodes && bytes < CHEAP_COPY_BYTES;
         if is_cheap && !sharing.source.needs_stream(bytes.into(), count) {
             return None;
         }
-        // A mark does no harm in the lanes that need none.
-        let meta = marked(message, remote().find_map(|route| route.mark(mark)));
-        let (is_described, mut encoded_as) = (is_named(value.sent_type()), None);
-        let sizes = (bytes.into(), self.max_message);
-        let encoded = sharing.encoder.encode(meta.as_ref(), sizes, |writer| {
-            encoded_as = encode_for_all(value, is_described, writer)?;
-            Ok(())
-        });
-        let (encoded, shape) = (encoded.ok()?, encoded_as?);
+
+        // All lanes get the same bytes. If any lane needs a mark, all get it, which does no harm in the others.
+        let meta = marked(message, remote.find_map(|route| route.mark(mark)));
+        let is_described = is_named(value.sent_type());
+        let mut shape = None;
+        let encoded =
+            sharing
+                .encoder
+                .encode(meta.as_ref(), (bytes.into(), self.max_message), |writer| {
+                    shape = encode_for_all(value, is_described, writer)?;
+                    Ok(())
+                });
+        let encoded = encoded.ok()?;
+        // A value with a private sender has no shape here.
+        let shape = shape?;
+
+        // These bytes fill no frame of a lane, which is what charges the yield budget for other messages.
         sharing.uncharged += u64::from(bytes);
         if sharing.uncharged >= CHUNK as u64 {
             sharing.uncharged = 0;
             on_filled_frame();
         }
+
         let source = sharing.source.clone();
-        let shape = (!is_described).then_some(shape);
-        Some(SharedCopy { message: source.append(encoded, count), shape, source })
+        Some(SharedCopy {
+            message: source.append(encoded, count),
+            shape: if is_described { None } else { Some(shape) },
+            source,
+        })
     }
 
-    /// Returns the state for sharing, whose source knows the present lanes.
+    /// Returns the state for sharing, after it has told the source of any change of the lanes.
     fn sharing<'a>(&self, state: &'a mut State) -> &'a mut Sharing {
         let stream = state.broadcasts.stream;
         let sharing = state.broadcasts.sharing.get_or_insert_with(|| {
-            let source = self.peers.new_source(self.namespace.clone(), stream);
-            let (encoder, lanes) = Default::default();
-            Box::new(Sharing { source, encoder, lanes, has_few_nodes: false, uncharged: 0 })
-        });
-        let remote = || {
-            state.lanes.values().filter_map(|route| match route {
-                Route::Remote(lane) => Some::<&Arc<OutLane>>(lane),
-                Route::Local(_) => None,
+            Box::new(Sharing {
+                source: self.peers.new_source(self.namespace.clone(), stream),
+                encoder: SharedEncoder::default(),
+                lanes: LaneSet::default(),
+                has_few_nodes: false,
+                uncharged: 0,
             })
-        };
-        let lanes =
-            remote().fold((0, None), |(count, id), lane| (count + 1, id.max(Some(lane.id))));
-        if std::mem::replace(&mut sharing.lanes, lanes) != lanes {
-            let nodes = remote().map(|lane| lane.node).collect::<BTreeSet<_>>().len();
-            sharing.has_few_nodes = nodes == lanes.0 && nodes <= CHEAP_COPIES.1;
-            sharing.source.set_lanes(remote().map(Arc::downgrade).collect());
+        });
+
+        let mut lanes = LaneSet::default();
+        for lane in remote_lanes(&state.lanes) {
+            lanes.count += 1;
+            lanes.highest_id = lanes.highest_id.max(Some(lane.id));
+        }
+
+        if sharing.lanes != lanes {
+            sharing.lanes = lanes;
+            let nodes: BTreeSet<_> = remote_lanes(&state.lanes).map(|lane| lane.node).collect();
+            sharing.has_few_nodes = nodes.len() == lanes.count && nodes.len() <= MAX_CHEAP_NODES;
+            sharing
+                .source
+                .set_lanes(remote_lanes(&state.lanes).map(Arc::downgrade).collect());
         }
         sharing
     }
@@ -106,32 +148,47 @@ impl Router {
 impl SharedCopy {
     /// Adds the broadcast to a lane. Returns `false` if the lane needs an encoding of its own, because its receiver has
     /// an earlier version or it has no number left for the type.
-    pub(super) fn put(&self, out: &mut OutLaneState, value: &dyn Encodable) -> bool {
+    pub(super) fn try_put(&self, out: &mut OutLaneState, value: &dyn Encodable) -> bool {
         if !out.lane.can_share() {
             return false;
         }
-        let of = self.shape.map_or_else(Outbound::described_type, |_| value.sent_type());
-        let is_new = !out.lane.is_of_last_type(of);
-        if is_new && self.shape.is_none() {
-            out.lane.begin_type(of, Vec::new);
-        } else if is_new && !begin_type(out, value) {
-            return false;
-        }
-        if out
-            .lane
-            .accept_shared(&self.message, self.shape, |shape| needs(value, shape))
-            .is_err()
-        {
-            return false;
-        }
+
+        let sent_type = match self.shape {
+            Some(_) => value.sent_type(),
+            None => Outbound::described_type(),
+        };
+        let is_new = !out.lane.is_of_last_type(sent_type);
         if is_new {
-            out.lane.on_type_begun(of);
+            if self.shape.is_none() {
+                out.lane.begin_type(sent_type, Vec::new);
+            } else if !try_begin_type(out, value) {
+                return false;
+            }
+        }
+
+        let accepted =
+            out.lane.accept_shared(&self.message, self.shape, |shape| needs(value, shape));
+        if accepted.is_err() {
+            return false;
+        }
+
+        if is_new {
+            out.lane.on_type_begun(sent_type);
         }
         if out.lane.has_news() {
             out.lane.announce_news();
         }
         out.on_more();
-        out.source.get_or_insert_with(|| self.source.clone());
+        if out.source.is_none() {
+            out.source = Some(self.source.clone());
+        }
         true
     }
+}
+
+fn remote_lanes(lanes: &BTreeMap<ReceiverId, Route>) -> impl Iterator<Item = &Arc<OutLane>> {
+    lanes.values().filter_map(|route| match route {
+        Route::Remote(lane) => Some(lane),
+        Route::Local(_) => None,
+    })
 }

@@ -18,22 +18,33 @@ pub(super) struct Stalls(BTreeMap<ReceiverId, Stall>);
 #[derive(Clone, Copy)]
 struct Stall {
     since: Instant,
-    progress: Progress,
+    position: Position,
 }
 
-/// How many messages of a lane are settled. `None` before its receiver has answered.
-type Progress = Option<u64>;
+/// How far a receiver has got that holds up a broadcast.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Unanswered,
+    /// It has settled this many messages of its lane.
+    Settled(u64),
+}
 
 impl Stalls {
     /// Records the lanes for which a broadcast waits now.
     pub(super) fn update<'a>(&mut self, blocking: impl Iterator<Item = &'a Route>) {
         let before = std::mem::take(&mut self.0);
-        self.0.extend(blocking.filter_map(|route| {
-            let progress = progress_if_busy(route)?;
-            let known = before.get(&route.receiver()).filter(|known| known.progress == progress);
-            let since = known.map_or_else(Instant::now, |known| known.since);
-            Some((route.receiver(), Stall { since, progress }))
-        }));
+        for route in blocking {
+            let Some(position) = position_if_busy(route) else {
+                continue;
+            };
+
+            // A stall lasts only while the receiver makes no progress.
+            let since = match before.get(&route.receiver()) {
+                Some(stall) if stall.position == position => stall.since,
+                _ => Instant::now(),
+            };
+            self.0.insert(route.receiver(), Stall { since, position });
+        }
     }
 }
 
@@ -41,20 +52,26 @@ impl Router {
     /// The receivers that hold up broadcasts, and for how long each has taken nothing meanwhile.
     pub(crate) fn stalls(&self) -> Vec<(Target, Duration)> {
         let state = self.state.lock();
-        let lasting = |(receiver, stall): (&ReceiverId, &Stall)| {
-            let route = state.lanes.get(receiver).filter(|route| route.is_open())?;
-            let lasts = progress_if_busy(route) == Some(stall.progress);
-            lasts.then(|| (self.target(route), stall.since.elapsed()))
-        };
-        state.broadcasts.stalls.0.iter().filter_map(lasting).collect()
+        let mut stalls = Vec::new();
+        for (receiver, stall) in &state.broadcasts.stalls.0 {
+            // The record is that of the last attempt to broadcast, and the receiver may have left or moved on since.
+            if let Some(route) = state.lanes.get(receiver)
+                && route.is_open()
+                && position_if_busy(route) == Some(stall.position)
+            {
+                stalls.push((self.target(route), stall.since.elapsed()));
+            }
+        }
+        stalls
     }
 }
 
-/// The progress of a lane. `None` if its receiver has taken everything: the lane lacks memory or room in its connection.
-fn progress_if_busy(route: &Route) -> Option<Progress> {
-    if !route.has_answered() {
-        return Some(None);
+/// How far the receiver of a lane has got. Returns `None` if it has taken everything, and so is not to blame: the lane
+/// lacks memory, or space in its connection.
+fn position_if_busy(route: &Route) -> Option<Position> {
+    if !route.has_ever_answered() {
+        return Some(Position::Unanswered);
     }
-    let (settled, open) = route.settled();
-    (open > 0).then_some(Some(settled))
+    let progress = route.progress();
+    (progress.unsettled > 0).then_some(Position::Settled(progress.settled))
 }

@@ -20,6 +20,7 @@ pub(super) struct Placement<'a> {
     router: &'a Router,
     /// A flush is waiting, so receivers must acknowledge these messages at once.
     is_flushing: bool,
+    /// Any message has entered a lane.
     pub(super) has_placed: bool,
     /// Messages whose bytes are in a lane to another process.
     pub(super) spent: Vec<Message>,
@@ -27,12 +28,21 @@ pub(super) struct Placement<'a> {
     pub(super) unsendable: Vec<Message>,
 }
 
-/// Which lanes may accept a message.
+/// Which credit a lane needs to accept a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Needs {
-    Credit,
-    /// Also one without credit, if no other message waits there: for messages that only one receiver may get.
-    NoOverdraft,
+enum CreditRule {
+    /// The lane must have credit for the message.
+    Covered,
+    /// The message may go ahead of the credit, if no other message in the lane waits for credit. This is for messages
+    /// that only one receiver may get.
+    OneAhead,
+}
+
+/// What a lane to another process has done with a message.
+enum Adoption {
+    Adopted,
+    NoCredit,
+    Faulty(EncodeFault),
 }
 
 impl<'a> Placement<'a> {
@@ -47,18 +57,30 @@ impl<'a> Placement<'a> {
         lanes: &BTreeMap<ReceiverId, Route>,
     ) -> Vec<Message> {
         let mut unreadable = Vec::new();
-        let wanted = backlog.keyed().demand().filter_map(|(receiver, _)| lanes.get(&receiver));
-        for route in wanted.filter(|route| route.has_answered()).collect::<Vec<_>>() {
+
+        // Keyed messages wait for the first answer of their receiver, which tells whether it is a worker.
+        let wanted: Vec<&Route> = backlog
+            .keyed()
+            .demand()
+            .filter_map(|(receiver, _)| lanes.get(&receiver))
+            .filter(|route| route.has_ever_answered())
+            .collect();
+        for route in wanted {
             let is_worker = route.leads_to_worker();
-            let offer = |waiting| self.offer_keyed(waiting, route, is_worker);
-            unreadable.extend(backlog.offer_keyed(route.receiver(), is_worker, offer));
+            let refused = backlog.offer_keyed(route.receiver(), is_worker, |waiting| {
+                self.offer_keyed(waiting, route, is_worker)
+            });
+            unreadable.extend(refused);
         }
+
         if backlog.unkeyed().len() > 0 {
+            // Offering the messages again is in vain, unless they or the lanes have changed, or a lane has credit.
             let routes = self.router.routes.load();
-            if backlog.unkeyed().has_changed()
-                || has_credit(backlog, &self.router.breaker.usable(&routes))
-            {
-                unreadable.extend(backlog.offer_unkeyed(|it| self.offer_unkeyed(it, &routes)));
+            let has_chance = backlog.unkeyed().has_changed()
+                || has_credit(backlog, &self.router.breaker.usable(&routes));
+            if has_chance {
+                let refused = backlog.offer_unkeyed(|waiting| self.offer_unkeyed(waiting, &routes));
+                unreadable.extend(refused);
             }
         }
         unreadable
@@ -66,156 +88,187 @@ impl<'a> Placement<'a> {
 
     /// Offers a message to the lane of its key, taking turns with the senders in line.
     fn offer_keyed(&mut self, mut waiting: Waiting, route: &Route, is_worker: bool) -> Offered {
-        let (router, key) = (self.router, waiting.message.meta.key);
-        if let Some(key) = key.filter(|_| waiting.blocks_key()) {
+        let router = self.router;
+        let key = waiting.message.meta.key;
+        let blocks_key = waiting.blocks_key();
+        if blocks_key && let Some(key) = key {
+            // The receipt unblocks the key when the job is settled, wherever that happens.
             router.keys.block(key, waiting.message.meta.ensure_receipt());
         }
+
         if !router.line.lets_go_ahead(route.ahead(), &router.gate) {
             return Offered::NoCredit(waiting);
         }
-        let is_awaited = waiting.blocks_key() && !is_worker;
-        let offered = self.offer(waiting, slice::from_ref(route), Needs::NoOverdraft);
-        if !matches!(offered, Offered::NoCredit(_)) {
-            if is_awaited {
-                // Otherwise the next message with this key would wait for a delayed acknowledgement.
+        let offered = self.offer(waiting, slice::from_ref(route), CreditRule::OneAhead);
+        if matches!(offered, Offered::NoCredit(_)) {
+            return offered;
+        }
+
+        if !is_worker {
+            if blocks_key {
+                // A plain receiver may delay its acknowledgement, for which the next message with this key waits.
                 route.settle_early();
             }
-            key.filter(|_| !is_worker).inspect(|key| router.keys.on_placed(*key, route));
-            router.line.on_gone_ahead(route.ahead());
+            if let Some(key) = key {
+                router.keys.on_placed(key, route);
+            }
         }
+        router.line.on_gone_ahead(route.ahead());
         offered
     }
 
+    /// Offers a message to all lanes that the circuit breaker does not skip.
     fn offer_unkeyed(&mut self, mut waiting: Waiting, routes: &[Route]) -> Offered {
-        // Evaluated for each message, because the one before may have been the trial of a paused receiver.
+        // The breaker is asked for each message, because the message before may have been the trial of a paused
+        // receiver.
         let mut usable = self.router.breaker.usable(routes);
+
         if usable.len() == 1 {
+            // Without another receiver, the message may return to the one at which it has failed.
             waiting.avoids = None;
         } else if self.router.choice.is_fenced()
-            && let Some(at @ 1..) = least_occupied(&usable)
+            && let Some(position) = least_occupied(&usable)
+            && position > 0
         {
-            usable.to_mut().swap(0, at);
+            // All jobs of a replicated queue pass through the backlog, so they are spread over the workers here.
+            usable.to_mut().swap(0, position);
         }
-        self.offer(waiting, &usable, Needs::Credit)
+        self.offer(waiting, &usable, CreditRule::Covered)
     }
 
     /// Puts a message into the first of these lanes that may have it and accepts it.
-    fn offer(&mut self, mut waiting: Waiting, routes: &[Route], needs: Needs) -> Offered {
-        let Message { content, meta, .. } = &waiting.message;
-        // Another receiver could not decode it, and the next one must not take it for something else.
-        let must_describe = matches!(meta.destination, Destination::Unreadable(_))
-            || !routes.is_empty() && !routes.iter().any(|route| route.understands(content));
-        let (mut is_too_large, mut is_readable) = (false, false);
+    fn offer(&mut self, mut waiting: Waiting, routes: &[Route], rule: CreditRule) -> Offered {
+        let must_check_type = may_be_unreadable(&waiting.message, routes);
+        let mut is_readable = false;
+        let mut is_too_large = false;
+
         for route in routes {
-            let Message { content, meta, .. } = &waiting.message;
-            let can_read = meta.destination.includes(route.receiver())
-                && route.understands(content)
-                && (!must_describe || route.can_describe(content));
-            is_readable |= can_read;
-            if !can_read || !waiting.may_go_to(route.receiver()) {
+            if !route.can_read(&waiting.message, must_check_type) {
                 continue;
             }
+            is_readable = true;
+            if !waiting.may_go_to(route.receiver()) {
+                continue;
+            }
+
             match route {
                 Route::Remote(lane) => {
                     let message = &mut waiting.message;
-                    match lane.update(|out| self.adopt(out, route, message, needs)) {
-                        Some(Ok(())) => {
+                    match lane.update(|out| self.adopt(out, route, message, rule)) {
+                        Adoption::Adopted => {
                             self.spent.push(waiting.message);
-                            return self.taken();
+                            return self.on_placed();
                         }
-                        // Another receiver may take larger ones.
-                        Some(Err(EncodeFault::TooLarge { .. })) => is_too_large = true,
-                        Some(Err(EncodeFault::Encode(_))) => return self.give_up(waiting),
-                        None => {}
+                        Adoption::NoCredit => {}
+                        // Another receiver may take larger messages.
+                        Adoption::Faulty(EncodeFault::TooLarge { .. }) => is_too_large = true,
+                        Adoption::Faulty(EncodeFault::Encode(_)) => return self.give_up(waiting),
                     }
                 }
-                Route::Local(lane) if needs.is_met_locally(lane) => {
+                Route::Local(lane) => {
+                    if !rule.admits_locally(lane) {
+                        continue;
+                    }
                     self.router.on_moved(&waiting.message, route);
                     match lane.adopt(waiting.message) {
-                        Ok(()) => return self.taken(),
+                        Ok(()) => return self.on_placed(),
                         Err(refused) => waiting.message = *refused,
                     }
                 }
-                Route::Local(_) => {}
             }
         }
+
         if is_too_large {
-            // A message that waited for a receiver of larger ones would hold up all others.
+            // If the message waited for a receiver that takes larger ones, it would hold up all others.
             self.give_up(waiting)
-        } else if must_describe && !is_readable {
+        } else if must_check_type && !is_readable {
             Offered::Unreadable(waiting)
         } else {
             Offered::NoCredit(waiting)
         }
     }
 
-    /// Encodes a message into a lane to another process. Returns `None` if the lane lacks credit.
+    /// Encodes a message into a lane to another process, if the lane has the credit that `rule` asks for.
     fn adopt(
         &self,
         out: &mut OutLaneState,
         route: &Route,
         message: &mut Message,
-        needs: Needs,
-    ) -> Option<Result<(), EncodeFault>> {
-        // The lane needs no memory for it, because this node holds the message anyway. A queue is different: it reads
+        rule: CreditRule,
+    ) -> Adoption {
+        // The lane needs no memory for the message, because this node holds it anyway. A queue is different: it reads
         // another job from its disk whenever any lane has memory, so the job must go to such a lane.
-        let is_admitted = match needs {
-            Needs::Credit if self.router.choice.is_for_queue() => {
+        let is_admitted = match rule {
+            CreditRule::Covered if self.router.choice.is_for_queue() => {
                 !matches!(out.admission(), Err(Missing::Credit | Missing::Memory))
             }
-            Needs::Credit => out.admission() != Err(Missing::Credit),
-            Needs::NoOverdraft => out.admit_ahead_or_ask(),
+            CreditRule::Covered => out.admission() != Err(Missing::Credit),
+            CreditRule::OneAhead => out.admit_ahead_or_ask(),
         };
-        is_admitted.then(|| {
-            self.router.on_moved(message, route);
-            let adopted = out.lane.adopt(message, self.router.max_message);
-            if self.is_flushing {
-                out.lane.request_flush();
-            }
-            out.on_more();
-            adopted
-        })
+        if !is_admitted {
+            return Adoption::NoCredit;
+        }
+
+        self.router.on_moved(message, route);
+        let adopted = out.lane.adopt(message, self.router.max_message);
+        if self.is_flushing {
+            out.lane.request_flush();
+        }
+        out.on_more();
+
+        match adopted {
+            Ok(()) => Adoption::Adopted,
+            Err(fault) => Adoption::Faulty(fault),
+        }
     }
 
-    fn taken(&mut self) -> Offered {
+    fn on_placed(&mut self) -> Offered {
         self.has_placed = true;
-        Offered::Taken
+        Offered::Removed
     }
 
     fn give_up(&mut self, waiting: Waiting) -> Offered {
         self.unsendable.push(waiting.message);
-        Offered::Taken
+        Offered::Removed
     }
 }
 
-impl Needs {
-    fn is_met_locally(self, lane: &LocalLane) -> bool {
+impl CreditRule {
+    /// Whether a lane within this process may accept a message under this rule.
+    fn admits_locally(self, lane: &LocalLane) -> bool {
         match self {
-            Self::Credit => lane.credit() > 0,
-            Self::NoOverdraft => lane.may_put_ahead_or_ask(),
+            Self::Covered => lane.credit() > 0,
+            Self::OneAhead => lane.may_put_ahead_or_ask(),
         }
     }
 }
 
+/// Whether there is a sign that no receiver can decode the message: one has failed to, or the message needs schemas and
+/// none of these lanes supports them.
+fn may_be_unreadable(message: &Message, routes: &[Route]) -> bool {
+    if matches!(message.meta.destination, Destination::Unreadable(_)) {
+        return true;
+    }
+    !routes.is_empty() && !routes.iter().any(|route| route.understands(&message.content))
+}
+
 /// Whether one of these lanes has credit that a message without a key may use.
 fn has_credit(backlog: &Backlog, routes: &[Route]) -> bool {
-    // Without another receiver, a message may return to the one that it avoids.
-    let may_go = |route: &Route| routes.len() == 1 || backlog.unkeyed().may_go_to(route.receiver());
-    routes.iter().any(|route| may_go(route) && route.has_credit())
+    routes.iter().any(|route| {
+        // Without another receiver, a message may return to the one that it avoids.
+        let may_go = routes.len() == 1 || backlog.unkeyed().may_go_to(route.receiver());
+        may_go && route.has_credit()
+    })
 }
 
 /// Returns the position of the worker with the smallest share of busy slots, among those that have lent a free one.
 fn least_occupied(routes: &[Route]) -> Option<usize> {
-    let share = |route: &Route| {
-        let (busy, slots) = match route {
-            Route::Remote(lane) => (lane.load()?, lane.slots()),
-            Route::Local(lane) if lane.credit() > 0 => (lane.settled_and_open().1, lane.slots()),
-            Route::Local(_) => return None,
-        };
-        Some(busy as f64 / slots.max(1) as f64)
-    };
-    let shares = routes.iter().enumerate().filter_map(|(at, route)| Some((at, share(route)?)));
-    shares.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(at, _)| at)
+    let (position, _) = routes
+        .iter()
+        .enumerate()
+        .filter_map(|(position, route)| Some((position, route.occupancy()?)))
+        .min_by(|(_, one), (_, other)| one.total_cmp(other))?;
+    Some(position)
 }
 
 impl Route {
@@ -227,7 +280,26 @@ impl Route {
         }
     }
 
-    /// Whether the receiver may understand the message: older ones do not support schemas.
+    /// The share of the worker's slots that jobs of this lane occupy. `None` if the worker has lent no free slot.
+    fn occupancy(&self) -> Option<f64> {
+        let (busy, slots) = match self {
+            Self::Remote(lane) => (lane.load()?, lane.slots()),
+            Self::Local(lane) if lane.credit() > 0 => (lane.progress().unsettled, lane.slots()),
+            Self::Local(_) => return None,
+        };
+        Some(busy as f64 / slots.max(1) as f64)
+    }
+
+    /// Whether the message may go to this receiver, as far as its destination and its encoding are concerned. With
+    /// `must_check_type`, the receiver must also be able to compare the message's type with its own, or it might decode
+    /// the bytes as something else (protocol rule 29).
+    fn can_read(&self, message: &Message, must_check_type: bool) -> bool {
+        message.meta.destination.includes(self.receiver())
+            && self.understands(&message.content)
+            && (!must_check_type || self.can_describe(&message.content))
+    }
+
+    /// Whether the receiver may understand the encoding. Older receivers do not support schemas.
     fn understands(&self, content: &Content) -> bool {
         match self {
             Self::Remote(lane) if content.needs_schemas() => {

@@ -1,4 +1,8 @@
 //! Outcome accounting for in-process lanes.
+//!
+//! The messages of a lane are numbered from 0. A plain receiver settles them in that order, so the account needs
+//! entries only for the few messages that are *tracked*. A worker settles its jobs in any order, so each job has an
+//! entry.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,12 +21,17 @@ pub(super) struct Account {
     pub(super) tracked: VecDeque<TrackedMessage>,
     /// The number of the next message.
     pub(super) next: u64,
-    /// See [`catch_up`](Self::catch_up).
+    /// How many of the messages that the lane has accepted without this account are [counted](Self::catch_up).
     appended: u64,
     /// Messages at a worker, by number.
-    pub(super) jobs: BTreeMap<u64, Option<Arc<ReceiptCell>>>,
+    pub(super) jobs: BTreeMap<u64, OpenJob>,
     /// The keys of messages in flight, if the receiver is no worker.
     pub(super) keys: ByNumber<Key>,
+}
+
+/// A job that its worker has not settled.
+pub(super) struct OpenJob {
+    pub(super) receipt: Option<Arc<ReceiptCell>>,
 }
 
 /// A message in flight that has a receipt, or that another receiver may have taken.
@@ -45,13 +54,15 @@ impl TrackedMessage {
 impl Account {
     /// Counts the new plain messages that the lane has accepted without this account. `appended` is their total.
     pub(super) fn catch_up(&mut self, appended: u64) {
-        let new = appended - std::mem::replace(&mut self.appended, appended);
+        let new = appended - self.appended;
+        self.appended = appended;
+
         self.ledger.accepted += new;
         self.ledger.in_flight += new;
         self.next += new;
     }
 
-    /// Counts one more message in flight. `outcome`: the one that it gets if the receiver does not take it.
+    /// Counts one more message in flight, which gets this `outcome` if the receiver does not take it.
     #[inline]
     pub(super) fn add(
         &mut self,
@@ -60,12 +71,13 @@ impl Account {
         receipt: Option<&Arc<ReceiptCell>>,
     ) {
         if to_worker {
-            self.jobs.insert(self.next, receipt.cloned());
+            self.jobs.insert(self.next, OpenJob { receipt: receipt.cloned() });
         } else if outcome == Outcome::Unknown || receipt.is_some() {
             let number = self.settled + self.ledger.in_flight;
             self.tracked
                 .push_back(TrackedMessage { number, outcome, receipt: receipt.cloned() });
         }
+
         self.ledger.in_flight += 1;
         self.next += 1;
     }
@@ -76,7 +88,7 @@ impl Account {
         self.keys.push(self.next.saturating_sub(1), key);
     }
 
-    /// Gives the newest messages their keys, which their receiver has returned.
+    /// Gives their keys back to messages that the receiver has returned. These are the newest messages of the lane.
     pub(super) fn restore_keys(&mut self, returned: &mut [Message]) {
         let first = self.next.saturating_sub(returned.len() as u64);
         for (number, message) in (first..).zip(returned) {
@@ -84,12 +96,12 @@ impl Account {
         }
     }
 
-    /// Removes a job from those in flight, and returns its receipt, if it has one. The caller must count the outcome
-    /// and settle the receipt, or requeue the job. `None`: the job was given up before.
-    pub(super) fn settle_job(&mut self, number: u64) -> Option<Option<Arc<ReceiptCell>>> {
-        let receipt = self.jobs.remove(&number)?;
+    /// Removes a job from those in flight. The caller must count its outcome and settle its receipt, or requeue the
+    /// job. Returns `None` if the job was given up before.
+    pub(super) fn remove_job(&mut self, number: u64) -> Option<OpenJob> {
+        let job = self.jobs.remove(&number)?;
         self.ledger.in_flight -= 1;
-        Some(receipt)
+        Some(job)
     }
 
     /// Gives up the jobs that the worker will not settle any more: counts their outcome as unknown, and returns them,
@@ -98,9 +110,12 @@ impl Account {
         let jobs = std::mem::take(&mut self.jobs);
         self.ledger.unknown += jobs.len() as u64;
         self.ledger.in_flight -= jobs.len() as u64;
-        let lost =
-            |(number, receipt)| TrackedMessage { number, outcome: Outcome::Unknown, receipt };
-        jobs.into_iter().map(lost)
+
+        jobs.into_iter().map(|(number, job)| TrackedMessage {
+            number,
+            outcome: Outcome::Unknown,
+            receipt: job.receipt,
+        })
     }
 
     /// Counts messages that a receiver has settled. Returns their receipts that have no outcome yet, for the caller to
@@ -111,11 +126,16 @@ impl Account {
         self.ledger += settled;
         self.settled += count;
         self.keys.forget(0..self.settled);
-        let mut open = Vec::new();
+
+        let mut receipts = Vec::new();
         while self.tracked.front().is_some_and(|message| message.number < self.settled) {
             let receipt = self.tracked.pop_front().and_then(|message| message.receipt);
-            open.extend(receipt.filter(|receipt| receipt.outcome().is_none()));
+            if let Some(receipt) = receipt
+                && receipt.outcome().is_none()
+            {
+                receipts.push(receipt);
+            }
         }
-        Some(open)
+        Some(receipts)
     }
 }

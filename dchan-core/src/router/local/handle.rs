@@ -15,7 +15,9 @@ pub(super) struct Handle(pub(super) Weak<LocalLane>);
 
 impl LocalSender for Handle {
     fn granted(&self) {
-        self.0.upgrade().into_iter().for_each(report_change);
+        if let Some(lane) = self.0.upgrade() {
+            report_change(lane);
+        }
     }
 
     fn reserved(&self) -> u64 {
@@ -23,11 +25,13 @@ impl LocalSender for Handle {
     }
 
     fn is_waiting(&self) -> bool {
-        let waits = |lane: &Arc<LocalLane>| {
-            let router = lane.router.upgrade();
-            router.is_some_and(|router| router.credit_needed_at(lane.receiver()) > 0)
+        let Some(lane) = self.0.upgrade() else {
+            return false;
         };
-        self.0.upgrade().as_ref().is_some_and(waits)
+        let Some(router) = lane.router.upgrade() else {
+            return false;
+        };
+        router.credit_needed_at(lane.receiver()) > 0
     }
 
     /// Closes the lane to new messages, and removes it once all others are settled.
@@ -43,9 +47,11 @@ impl LocalSender for Handle {
         let Some(lane) = self.0.upgrade() else {
             return;
         };
+
         let mut messages: Vec<_> =
-            batches.into_iter().flat_map(|it| into_messages(it.body)).collect();
+            batches.into_iter().flat_map(|batch| into_messages(batch.body)).collect();
         lane.account().restore_keys(&mut messages);
+
         if let Some(router) = lane.router.upgrade() {
             let returned = messages.into_iter().map(|message| Returned::new(message, None));
             router.remove_local(&lane, returned.collect());
@@ -57,30 +63,36 @@ impl LocalSender for Handle {
         let Some(lane) = self.0.upgrade() else {
             return;
         };
-        let Some(open) = lane.account().count_settled(settled) else {
+        let Some(receipts) = lane.account().count_settled(settled) else {
             return;
         };
+
+        // The inbox reports an undecodable message by itself, so all of these messages have the same outcome.
         let outcome = if settled.taken > 0 {
             Outcome::Taken
         } else {
             Outcome::Undecodable
         };
-        open.iter().for_each(|receipt| receipt.settle(outcome));
+        for receipt in &receipts {
+            receipt.settle(outcome);
+        }
+
         lane.forget_if_settled();
         report_change(lane);
     }
 
-    /// Settles a job that is done or has failed for good. One that its worker has returned may get another lane.
-    fn job_settled(&self, number: u64, undone: Option<NackReason>, value: Option<Body>) {
+    /// Settles a job that is done or has failed for good. A job that its worker has returned may get another lane.
+    fn job_settled(&self, number: u64, nack: Option<NackReason>, value: Option<Body>) {
         let Some(lane) = self.0.upgrade() else {
             return;
         };
-        match (undone, value) {
+
+        match (nack, value) {
             (None, _) => lane.finish_job(number, Outcome::Taken),
             (Some(NackReason::Undecodable), None) => {
                 lane.finish_job(number, Outcome::Undecodable);
             }
-            // The handler of a call had begun.
+            // Without its value, the job cannot go to another worker. That is so once the handler of a call has begun.
             (Some(_), None) => lane.finish_job(number, Outcome::Failed),
             (Some(why), Some(value)) => {
                 if let Some(router) = lane.router.upgrade() {
@@ -88,11 +100,13 @@ impl LocalSender for Handle {
                 }
             }
         }
+
         lane.forget_if_settled();
         report_change(lane);
     }
 }
 
+/// Tells the router that the lane may have settled messages or gained credit.
 fn report_change(lane: Arc<LocalLane>) {
     if let Some(router) = lane.router.upgrade() {
         router.on_lane_changed(&Route::Local(lane));

@@ -12,40 +12,55 @@ use crate::{
     wire::MessageType,
 };
 
-/// The types that were compared in a lane within a process, or soon will be. `None` stands for all messages that begin
-/// with their schema.
+/// The types that were compared in a lane within a process, or soon will be. The newest comes first.
 #[derive(Default)]
-pub(super) struct LocalTypes(Mutex<VecDeque<(Option<TypeId>, Arc<AnnouncedType>)>>);
+pub(super) struct LocalTypes(Mutex<VecDeque<LocalType>>);
+
+struct LocalType {
+    /// `None` stands for all messages that begin with their schema.
+    rust_type: Option<TypeId>,
+    announced: Arc<AnnouncedType>,
+}
 
 impl LocalLane {
     /// Whether the type of a message can be compared with that of the receiver. A value needs no description.
     pub(in crate::router) fn can_describe(&self, content: &Content) -> bool {
-        let is_known = |of| self.types.0.lock().iter().any(|(known, _)| *known == Some(of));
-        content.describes_itself() || content.rust_type().is_some_and(is_known)
+        if content.describes_itself() {
+            return true;
+        }
+        let Some(rust_type) = content.rust_type() else {
+            return false;
+        };
+        // An earlier message of this type may have described it.
+        self.types.0.lock().iter().any(|known| known.rust_type == Some(rust_type))
     }
 
     /// The type of an encoded message, for the receiver. `None` if it is not known.
     pub(super) fn describe(&self, core: &Core, content: &Content) -> Option<Arc<AnnouncedType>> {
-        let (of, trace) = match content {
+        let (rust_type, trace) = match content {
             Content::Encoded { encoding: Encoding::SelfDescribing, .. } => (None, None),
             Content::Encoded { encoding: Encoding::Typed { of, trace }, .. } => {
                 (Some(*of), trace.as_ref())
             }
             Content::Encoded { .. } | Content::Value(_) => return None,
         };
+
         let mut types = self.types.0.lock();
-        if let Some((_, known)) = types.iter().find(|(known, _)| *known == of) {
-            return Some(known.clone());
+        if let Some(known) = types.iter().find(|known| known.rust_type == rust_type) {
+            return Some(known.announced.clone());
         }
-        let described = if of.is_none() {
-            // The router is putting the message.
-            let here = self.router.upgrade()?.peers.shared.me.id;
-            Arc::new(AnnouncedType::with_schema(&self.inbox.namespace, here, false))
+
+        let announced = if rust_type.is_none() {
+            // The upgrade succeeds, because the router is the caller.
+            let this_node = self.router.upgrade()?.peers.shared.me.id;
+            Arc::new(AnnouncedType::with_schema(&self.inbox.namespace, this_node, false))
         } else {
-            core.describe_local(self.slot, trace?)?
+            core.describe_local(self.id, trace?)?
         };
+
+        // The lane remembers as many types as a lane to another process can announce, and forgets the oldest.
         types.truncate(usize::from(MessageType::MAX_TYPES) - 1);
-        types.push_front((of, described.clone()));
-        Some(described)
+        types.push_front(LocalType { rust_type, announced: announced.clone() });
+        Some(announced)
     }
 }

@@ -12,7 +12,10 @@ use std::{
 use parking_lot::Mutex;
 use thread_local::ThreadLocal;
 
-use crate::router::{LocalLane, Route};
+use crate::{
+    ReceiverId,
+    router::{LocalLane, Route},
+};
 
 /// The lanes that accept new messages. They are read for each message, and changed when receivers are added or removed.
 ///
@@ -23,7 +26,7 @@ pub(in crate::router) struct Routes {
     has_only_first: AtomicBool,
     /// Whether the only lane stays within this process.
     has_only_local: AtomicBool,
-    /// The first lane to another process that was ever added.
+    /// The first lane to another process that was ever the only lane. It stays here after it has ended.
     first: OnceLock<Route>,
     /// Counts the changes.
     version: AtomicU64,
@@ -32,6 +35,7 @@ pub(in crate::router) struct Routes {
     routes: Mutex<Arc<[Route]>>,
 }
 
+/// A thread's copy of the lanes, which is current while its version is that of the [`Routes`].
 struct Snapshot {
     version: u64,
     routes: Arc<[Route]>,
@@ -52,14 +56,14 @@ impl Routes {
     /// Replaces the lanes. The caller holds the lock of the router's state, so that changes do not overlap.
     pub(in crate::router) fn store(&self, routes: Arc<[Route]>) {
         let has_only_first = match &routes[..] {
-            // It stays here after it has ended. A lane within this process would keep its receiver's inbox in memory,
-            // so it never gets here.
+            // A lane within this process never becomes `first`, where it would keep its receiver's inbox in memory.
             [only @ Route::Remote(_)] => self.first.get_or_init(|| only.clone()).is(only),
             _ => false,
         };
-        self.has_only_local
-            .store(matches!(routes[..], [Route::Local(_)]), Ordering::Relaxed);
-        // Dropped after the lock is free, as lanes may be dropped with it.
+        let has_only_local = matches!(routes[..], [Route::Local(_)]);
+
+        self.has_only_local.store(has_only_local, Ordering::Relaxed);
+        // The old list is dropped after the lock is released, because it may have the last references to lanes.
         let _before = std::mem::replace(&mut *self.routes.lock(), routes);
         self.version.fetch_add(1, Ordering::Release);
         self.has_only_first.store(has_only_first, Ordering::Release);
@@ -68,6 +72,19 @@ impl Routes {
     /// The lanes as they are now.
     pub(in crate::router) fn load(&self) -> Arc<[Route]> {
         self.routes.lock().clone()
+    }
+
+    /// Returns the lane to a receiver, as it is now.
+    pub(in crate::router) fn find(&self, receiver: ReceiverId) -> Option<Route> {
+        self.load().iter().find(|route| route.receiver() == receiver).cloned()
+    }
+
+    /// Makes the inboxes in this process send the notifications that they have deferred while the router's state was
+    /// locked.
+    pub(in crate::router) fn run_deferred_effects(&self) {
+        for route in self.load().iter() {
+            route.run_deferred_effects();
+        }
     }
 
     /// Returns the only lane, if that is known at no cost. It may have ended a moment ago.
@@ -80,31 +97,31 @@ impl Routes {
         }
     }
 
-    /// Calls `look` with the lanes as they are now or were a moment ago: a new lane may be missing, and one that has
+    /// Calls `read` with the lanes as they are now or were a moment ago: a new lane may be missing, and one that has
     /// ended may still be there.
     #[inline]
-    pub(in crate::router) fn look<R>(&self, look: impl FnOnce(&[Route]) -> R) -> R {
+    pub(in crate::router) fn with_snapshot<R>(&self, read: impl FnOnce(&[Route]) -> R) -> R {
         if let Some(only) = self.only() {
-            return look(slice::from_ref(only));
+            return read(slice::from_ref(only));
         }
         match self.borrow_snapshot() {
-            Some(snapshot) => look(&snapshot.routes),
-            // A function further up the stack of this thread is in `look`.
-            None => look(&self.load()),
+            Some(snapshot) => read(&snapshot.routes),
+            // A function further up the stack of this thread is using the snapshot.
+            None => read(&self.load()),
         }
     }
 
-    /// Calls `look` with the only lane if that stays within this process. It may have ended a moment ago.
+    /// Calls `read` with the only lane if that stays within this process. It may have ended a moment ago.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::router) fn look_at_only_local<R>(
+    pub(in crate::router) fn with_only_local<R>(
         &self,
-        look: impl FnOnce(&LocalLane) -> Option<R>,
+        read: impl FnOnce(&LocalLane) -> Option<R>,
     ) -> Option<R> {
         if !self.has_only_local.load(Ordering::Relaxed) {
             return None;
         }
         match &self.borrow_snapshot()?.routes[..] {
-            [Route::Local(lane)] => look(lane),
+            [Route::Local(lane)] => read(lane),
             _ => None,
         }
     }
@@ -112,8 +129,8 @@ impl Routes {
     /// Returns this thread's copy of the lanes, or `None` if it is in use.
     #[inline]
     fn borrow_snapshot(&self) -> Option<RefMut<'_, Snapshot>> {
-        let mut snapshot =
-            self.snapshots.get_or(|| RefCell::new(self.snapshot())).try_borrow_mut().ok()?;
+        let cell = self.snapshots.get_or(|| RefCell::new(self.snapshot()));
+        let mut snapshot = cell.try_borrow_mut().ok()?;
         if snapshot.version != self.version.load(Ordering::Acquire) {
             *snapshot = self.snapshot();
         }
@@ -123,8 +140,8 @@ impl Routes {
     /// Copies the lanes and their version.
     #[cold]
     fn snapshot(&self) -> Snapshot {
-        // Read before the lanes: if these change in between, they are read again the next time. In the other order, an
-        // old list could be taken for the new one.
+        // The version is read before the lanes. If they change in between, they are read again the next time. In the
+        // other order, an old list could be taken for the new one.
         let version = self.version.load(Ordering::Acquire);
         Snapshot { version, routes: self.load() }
     }

@@ -149,8 +149,8 @@ impl Balancer {
         }
     }
 
-    /// Returns the position of the lane whose turn it is, among so many `lanes`, and passes the turn on. Two threads may
-    /// get the same position: an exact count would cost each message more than it is worth.
+    /// Returns the position of the lane whose turn it is, among so many `lanes`, and passes the turn on. Two threads
+    /// may get the same position: an exact count would cost each message more than it is worth.
     fn take_turn(&self, lanes: usize) -> usize {
         let next = self.next.load(Ordering::Relaxed);
         self.next.store(next.wrapping_add(1), Ordering::Relaxed);
@@ -193,7 +193,7 @@ fn local_load_or_ask(lane: &LocalLane) -> Option<u64> {
     if !lane.may_claim_or_ask(Claim::FirstInLine) {
         return None;
     }
-    Some(lane.settled_and_open().1)
+    Some(lane.progress().unsettled)
 }
 
 /// Mixes the bits of a number, so that numbers in a row seem random (splitmix64).

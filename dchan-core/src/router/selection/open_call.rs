@@ -11,7 +11,7 @@ use crate::{
     router::{Route, Router, encode::is_encoding, fate::Reason},
 };
 
-/// A request that is in a lane. Its call counts as open there until this is dropped.
+/// A request that is in a lane. Its call counts as open there until this value is dropped.
 pub(crate) struct OpenCall {
     pub(crate) target: Target,
     route: Route,
@@ -32,25 +32,40 @@ impl Drop for OpenCall {
 }
 
 impl Router {
-    /// Tries to withdraw the request with that receipt, which works only while no receiver has it. `None`: no receiver
-    /// runs it. Otherwise returns the receiver that may run it, which the caller must notify. If that one returns the
-    /// request, no other gets it. `first`: the receiver to which the request went at first.
+    /// Tries to withdraw the request with this receipt, which works only while no receiver has it. `first` is the
+    /// receiver to which the request went at first.
+    ///
+    /// Returns `None` if no receiver will run the request. Otherwise returns the receiver that may run it, which the
+    /// caller must notify. If that receiver returns the request, no other receiver gets it.
     pub(crate) fn withdraw(&self, receipt: &Arc<ReceiptCell>, first: Target) -> Option<Target> {
         if is_encoding() {
-            // This thread may hold the lock of the lane.
+            // This thread may hold the lock of the lane, so only the receiver can stop the request.
             return Some(first);
         }
+
         self.change(|dispatch| {
             let target = receipt.target().unwrap_or(first);
             receipt.withdraw();
-            let has_withdrawn = |route: &Route| match route {
-                Route::Remote(lane) if lane.receiver == target.receiver => {
-                    lane.update(|state| state.lane.withdraw(receipt))
+
+            // A request that a server has returned may wait in the backlog for another one.
+            let removed =
+                dispatch.remove(|message| message.meta.has_receipt(receipt), &Reason::NoReceiver);
+            if removed > 0 {
+                return None;
+            }
+
+            // Only a lane to another process has unsent requests. A local lane puts them straight into the inbox.
+            for route in dispatch.state.all_lanes() {
+                if let Route::Remote(lane) = route
+                    && lane.receiver == target.receiver
+                {
+                    let is_withdrawn = lane.update(|out| out.lane.withdraw(receipt));
+                    if is_withdrawn {
+                        return None;
+                    }
                 }
-                Route::Remote(_) | Route::Local(_) => false,
-            };
-            let removed = dispatch.remove(|it| it.meta.has_receipt(receipt), &Reason::NoReceiver);
-            (removed == 0 && !dispatch.state.all().any(has_withdrawn)).then_some(target)
+            }
+            Some(target)
         })
     }
 }

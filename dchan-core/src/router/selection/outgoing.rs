@@ -1,6 +1,11 @@
 //! A new message on its way from a sender into a lane, where it is encoded if the lane leads to another process.
 //!
-//! This is the hot path of `send`. Optimised builds inline the functions named `_inlined` into the caller.
+//! This is the hot path of `send`. Optimised builds inline the functions named `…_inlined` into the caller, where the
+//! type of the value is known. Their namesakes without the suffix are compiled once, for all other callers.
+//!
+//! The functions named `put…` return `None` if the lane has not taken the message, so that another lane may be tried.
+//! `Some` ends the search: either the lane has accepted the message, or no lane can, and the message has a
+//! [fault](Outgoing::fault). [`Outgoing::result`] tells these cases apart.
 
 use std::{any::TypeId, sync::Arc};
 
@@ -31,9 +36,9 @@ pub(crate) struct Outgoing<V: ?Sized = dyn Payload> {
     pub(super) bytes: Option<u32>,
     pub(in crate::router) flags: Flags,
     pub(crate) meta: Option<Meta>,
-    /// Which messages go to the same receiver, in order.
+    /// Messages with equal keys go to the same receiver, in order.
     pub(crate) key: Option<Key>,
-    /// Why no lane can take it.
+    /// Why no lane can accept the message.
     pub(crate) fault: Option<EncodeFault>,
     /// Empty once the message is in a lane of this process.
     pub(crate) value: V,
@@ -48,8 +53,9 @@ impl<T> Outgoing<Option<T>> {
 }
 
 impl<V: Payload + ?Sized> Outgoing<V> {
-    /// Adds the trace that this task works for to the headers of the message. Returns the span for sending it, if it has
-    /// one. Without traces, this is a single comparison. `operation`: what the application does, in a word.
+    /// Adds the trace that this task works for to the headers of the message, and returns the span for sending it, if
+    /// there is one. Without traces, this is a single comparison. `operation` names what the application does, in a
+    /// word.
     #[inline]
     pub(crate) fn begin_span(&mut self, operation: &'static str, channel: &Namespace) -> OpenSpan {
         if trace_context::is_used() {
@@ -82,7 +88,7 @@ impl<V: Payload + ?Sized> Outgoing<V> {
         if self.bytes.is_none() {
             let headers = self.meta.as_ref().map_or(0, Meta::headers_size);
             match size(self.value.get()?).map(|len| len + headers) {
-                // A larger size than this type holds is as good as the largest.
+                // A size beyond `u32` is counted as the largest one that fits.
                 Ok(len) if len <= max => self.bytes = Some(len.try_into().unwrap_or(u32::MAX)),
                 Ok(len) => self.fail(EncodeFault::TooLarge { len, max }),
                 Err(error) => self.fail(EncodeFault::Encode(error)),
@@ -102,11 +108,10 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     /// Turns what a lane has returned into a result. Without a fault, `None` means that no lane has credit.
     #[inline]
     pub(in crate::router) fn result<R>(&self, found: Option<R>) -> Result<R, Unassigned> {
-        match found {
-            _ if self.fault.is_some() => Err(Unassigned::Faulty),
-            Some(found) => Ok(found),
-            None => Err(Unassigned::Full),
+        if self.fault.is_some() {
+            return Err(Unassigned::Faulty);
         }
+        found.ok_or(Unassigned::Full)
     }
 }
 
@@ -115,9 +120,13 @@ impl Router {
     /// common case inlined, where the compiler knows the type of the value. That is a single lane, which has credit.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn assign_inlined(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
-        if !is_encoding() && self.gate.check().is_ok() && self.put_in_only_lane(message).is_some() {
-            return message.result(Some(()));
+        if !is_encoding() && self.gate.check().is_ok() {
+            let put = self.put_in_only_lane(message);
+            if put.is_some() {
+                return message.result(put);
+            }
         }
+
         match message.key {
             Some(key) => self.assign_by_key(key, message),
             None => self.assign(message),
@@ -128,22 +137,22 @@ impl Router {
     /// not known yet.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn put_in_only_lane(&self, message: &mut Outgoing) -> Option<()> {
-        let slot = match message.key {
-            Some(key) => Some(self.keys.known(key)?.0),
+        let key_slot = match message.key {
+            Some(key) => Some(self.keys.known(key)?.key_slot),
             None => None,
         };
         let claim = Claim::Beyond(self.demand.total());
+
         if let Some(Route::Remote(lane)) = self.routes.only() {
-            return self.put_remote_inlined(lane, message, claim, slot);
+            return self.put_remote_inlined(lane, message, claim, key_slot);
         }
-        self.routes.look_at_only_local(
+        self.routes.with_only_local(
             #[cfg_attr(not(debug_assertions), inline(always))]
-            |lane| self.put_local_inlined(lane, message, claim, slot),
+            |lane| self.put_local_inlined(lane, message, claim, key_slot),
         )
     }
 
-    /// Puts a message without a key into the lane `route`. Returns `None` if the lane has no credit for it. If no lane
-    /// can accept the message, returns `Some`, and the message has a [fault](Outgoing::fault).
+    /// Puts a message without a key into the lane `route`, if the lane has the credit that `claim` allows.
     #[inline]
     pub(in crate::router) fn put(
         &self,
@@ -154,19 +163,19 @@ impl Router {
         self.put_in_slot(route, message, claim, None)
     }
 
-    /// As [`put`](Self::put), for a message whose key has this `slot`. Also returns `None` if the slot has another
-    /// lane.
+    /// As [`put`](Self::put), for a message whose key has this hash slot. Also returns `None` if the hash slot has
+    /// moved to another lane.
     #[inline]
     pub(in crate::router) fn put_in_slot(
         &self,
         route: &Route,
         message: &mut Outgoing,
         claim: Claim,
-        slot: Option<KeySlot<'_>>,
+        key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
         match route {
-            Route::Remote(lane) => self.put_remote(lane, message, claim, slot),
-            Route::Local(lane) => self.put_local(lane, message, claim, slot),
+            Route::Remote(lane) => self.put_remote(lane, message, claim, key_slot),
+            Route::Local(lane) => self.put_local(lane, message, claim, key_slot),
         }
     }
 
@@ -176,9 +185,9 @@ impl Router {
         lane: &LocalLane,
         message: &mut Outgoing,
         claim: Claim,
-        slot: Option<KeySlot<'_>>,
+        key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
-        self.put_local_inlined(lane, message, claim, slot)
+        self.put_local_inlined(lane, message, claim, key_slot)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -187,12 +196,14 @@ impl Router {
         lane: &LocalLane,
         message: &mut Outgoing,
         claim: Claim,
-        slot: Option<KeySlot<'_>>,
+        key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
         let Some(bytes) = message.measure(self.max_message) else {
+            // The message has a fault.
             return Some(());
         };
-        lane.put(message, bytes, CreditSource::Lane(claim), slot)?;
+
+        lane.put(message, bytes, CreditSource::Lane(claim), key_slot)?;
         self.on_used(lane.receiver());
         Some(())
     }
@@ -203,9 +214,9 @@ impl Router {
         lane: &Arc<OutLane>,
         message: &mut Outgoing,
         claim: Claim,
-        slot: Option<KeySlot<'_>>,
+        key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
-        self.put_remote_inlined(lane, message, claim, slot)
+        self.put_remote_inlined(lane, message, claim, key_slot)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -214,29 +225,38 @@ impl Router {
         lane: &Arc<OutLane>,
         message: &mut Outgoing,
         claim: Claim,
-        slot: Option<KeySlot<'_>>,
+        key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
         let is_accepted = lane.send_with_credit(
             #[cfg_attr(not(debug_assertions), inline(always))]
             |out| {
-                let is_here = slot.is_none_or(|slot| slot.is_in(Arc::as_ptr(lane).addr()));
+                // The hash slot is checked under the lock of the lane, because the router moves it under that lock.
+                let is_here =
+                    key_slot.is_none_or(|key_slot| key_slot.is_in(Arc::as_ptr(lane).addr()));
                 let has_credit = is_here && may_claim_or_ask(out, claim);
                 lane.on_offered(has_credit);
+                if !has_credit {
+                    return None;
+                }
+
                 let Outgoing { value, flags, meta, .. } = message;
-                let value = value.get().filter(|_| has_credit)?;
-                if let Err(fault) = self.accept_inlined(out, value, *flags, meta.as_mut()) {
+                let accepted = self.accept_inlined(out, value.get()?, *flags, meta.as_mut());
+                if let Err(fault) = accepted {
                     message.fail(fault);
+                    // The load of the lane was raised above, for a message that it does not have.
                     lane.on_offered(false);
                     return Some(false);
                 }
+
                 out.on_credit_used();
-                if let Some(slot) = slot {
-                    out.lane.hold_key(slot.key());
-                    slot.on_accepted(out.lane.accepted().messages);
+                if let Some(key_slot) = key_slot {
+                    out.lane.hold_key(key_slot.key());
+                    key_slot.on_accepted(out.lane.accepted().messages);
                 }
                 Some(true)
             },
         )?;
+
         if is_accepted {
             self.on_used(lane.receiver);
         }
@@ -262,11 +282,12 @@ impl Router {
         flags: Flags,
         mut meta: Option<&mut Meta>,
     ) -> Result<(), EncodeFault> {
-        let of = value.sent_type();
-        let is_new = !out.lane.is_of_last_type(of);
-        if is_new && !begin_type(out, value) {
+        let sent_type = value.sent_type();
+        let is_new = !out.lane.is_of_last_type(sent_type);
+        if is_new && !try_begin_type(out, value) {
             return self.accept_described(out, value, flags, meta);
         }
+
         let mut passed = None;
         let accepted = out.lane.accept_shaped(
             flags,
@@ -284,11 +305,13 @@ impl Router {
             if !needs_names(&why) || !out.lane.takes_schemas() {
                 return Err(why);
             }
-            SentSchema::of(of).begin_names();
+            // postcard cannot represent this value, so its type is written with names from here on.
+            SentSchema::of(sent_type).begin_names();
             return self.accept_described(out, value, flags, meta);
         }
+
         if is_new {
-            out.lane.on_type_begun(of);
+            out.lane.on_type_begun(sent_type);
         }
         on_accepted(out, passed);
         Ok(())
@@ -304,33 +327,38 @@ impl Router {
         flags: Flags,
         meta: Option<&mut Meta>,
     ) -> Result<(), EncodeFault> {
-        let of = Outbound::described_type();
-        let is_new = !out.lane.is_of_last_type(of);
+        let sent_type = Outbound::described_type();
+        let is_new = !out.lane.is_of_last_type(sent_type);
         if is_new {
-            out.lane.begin_type(of, Vec::new);
+            out.lane.begin_type(sent_type, Vec::new);
         }
+
         let mut passed = None;
         out.lane.accept(flags, meta, self.max_message, |writer| {
             passed = encode_described(value, writer)?;
             Ok(())
         })?;
+
         if is_new {
-            out.lane.on_type_begun(of);
+            out.lane.on_type_begun(sent_type);
         }
         on_accepted(out, passed);
         Ok(())
     }
 }
 
-/// Completes a message that a lane has accepted. `passed`: objects that learn its outcome.
+/// Does what is due after a lane has accepted a message. `passed` has the objects in the message that learn its
+/// outcome.
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn on_accepted(out: &mut OutLaneState, passed: Option<Box<PassedObjects>>) {
     if let Some(passed) = passed {
         hold_passed(out, passed);
     }
     if out.lane.has_news() {
+        // The value has shown a part of its schema that the receiver may lack.
         out.lane.announce_news();
     }
+
     out.on_more();
     if out.lane.has_filled_frame() {
         on_filled_frame();
@@ -345,19 +373,20 @@ fn hold_passed(out: &mut OutLaneState, passed: Box<PassedObjects>) {
 
 /// Announces the type of a value. Returns `false` if the message must bring its schema instead.
 #[inline(never)]
-pub(in crate::router) fn begin_type(out: &mut OutLaneState, value: &dyn Encodable) -> bool {
-    let of = value.sent_type();
-    if out.lane.lacks_number_for(of) || (out.lane.takes_schemas() && is_named(of)) {
+pub(in crate::router) fn try_begin_type(out: &mut OutLaneState, value: &dyn Encodable) -> bool {
+    let sent_type = value.sent_type();
+    if out.lane.lacks_number_for(sent_type) || (out.lane.takes_schemas() && is_named(sent_type)) {
         return false;
     }
-    out.lane.begin_type(of, || trace(value));
+
+    out.lane.begin_type(sent_type, || trace(value));
     true
 }
 
 /// Whether this process writes the values of a type with names.
 #[cold]
-pub(in crate::router) fn is_named(of: TypeId) -> bool {
-    SentSchema::find(of).is_some_and(|schema| schema.is_named())
+pub(in crate::router) fn is_named(sent_type: TypeId) -> bool {
+    SentSchema::find(sent_type).is_some_and(|schema| schema.is_named())
 }
 
 #[cold]
@@ -371,6 +400,7 @@ fn begin_span(meta: &mut Option<Meta>, operation: &'static str, channel: &Namesp
     if let Some(meta) = meta {
         return begin_sending(operation, channel, &mut meta.headers);
     }
+
     let mut headers = Headers::default();
     let span = begin_sending(operation, channel, &mut headers);
     *meta = Meta::with_headers(headers);

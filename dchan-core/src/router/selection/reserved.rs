@@ -8,11 +8,14 @@ use crate::{
     peers::{LaneOwner, OutLane},
     router::{
         Route, Router,
-        admission::{Claim, Waiting, may_claim_or_ask},
+        admission::{Claim, WaitingSender, may_claim_or_ask},
         encode::is_encoding,
         local::CreditSource,
     },
 };
+
+/// The epoch of credit in a lane within this process, which has no connection.
+const NO_CONNECTION: Epoch = 0;
 
 /// The reservation behind a permit, which guarantees that one message will be accepted.
 #[derive(Clone)]
@@ -32,6 +35,7 @@ impl Router {
             return Err(Unassigned::Faulty);
         }
         self.gate.check()?;
+
         self.first_lane(|route, claim| self.reserve_on(route, claim))
             .ok_or(Unassigned::Full)
     }
@@ -44,34 +48,39 @@ impl Router {
     /// Waits in line until a worker has a free slot, which this node keeps until the result is dropped. Returns `None`
     /// if the router is closed.
     pub(crate) async fn keep_place(&self) -> Option<impl Send + '_> {
-        let keep =
-            |route: &Route, claim| self.reserve_on(route, claim).map(|_| Waiting::begin(self));
-        self.first_lane_in_line(keep).await
+        self.first_lane_in_line(|route, claim| {
+            self.reserve_on(route, claim)?;
+            // As long as a sender counts as waiting, the router returns no slots to workers.
+            Some(WaitingSender::begin(self))
+        })
+        .await
     }
 
     /// Reserves credit of this lane, or only checks that there is some if the lane leads to a worker. `None` if there
     /// is none for this claim.
     fn reserve_on(&self, route: &Route, claim: Claim) -> Option<Reserved> {
-        let epoch = match route {
+        match route {
             Route::Remote(lane) => lane.update(|out| {
                 if !may_claim_or_ask(out, claim) {
                     return None;
                 }
                 if out.lane.leads_to_worker() {
-                    return Some(None);
+                    return Some(Reserved::Nothing);
                 }
+
                 out.on_credit_used();
-                Some(Some(out.lane.reserve()))
-            })?,
+                let epoch = out.lane.reserve();
+                Some(Reserved::Credit { route: route.clone(), epoch })
+            }),
             Route::Local(lane) if lane.leads_to_worker() => {
-                lane.may_claim_or_ask(claim).then_some(None)?
+                let has_slot = lane.may_claim_or_ask(claim);
+                has_slot.then_some(Reserved::Nothing)
             }
-            Route::Local(lane) => lane.reserve(claim).then_some(Some(0))?,
-        };
-        Some(match epoch {
-            Some(epoch) => Reserved::Credit { route: route.clone(), epoch },
-            None => Reserved::Nothing,
-        })
+            Route::Local(lane) => {
+                let is_reserved = lane.try_reserve(claim);
+                is_reserved.then(|| Reserved::Credit { route: route.clone(), epoch: NO_CONNECTION })
+            }
+        }
     }
 
     /// Sends a message with reserved credit, which is used up or released in any case. If the lane that granted it has
@@ -83,46 +92,61 @@ impl Router {
         reserved: &Reserved,
         message: &mut Outgoing,
     ) -> Result<(), Unassigned> {
-        let checked = message.check_not_encoding();
-        if checked.is_err() || self.is_closed() {
+        if let Err(why) = message.check_not_encoding() {
             self.unreserve(reserved);
-            return checked.and(Err(Unassigned::Closed));
+            return Err(why);
+        }
+        if self.is_closed() {
+            self.unreserve(reserved);
+            return Err(Unassigned::Closed);
         }
         let Reserved::Credit { route, epoch } = reserved else {
             return self.assign_or_keep(message);
         };
-        let sent = match route {
-            Route::Remote(lane) => self.send_on(lane, *epoch, message),
+
+        let put = match route {
+            Route::Remote(lane) => self.put_with_permit(lane, *epoch, message),
             Route::Local(lane) => match message.measure(self.max_message) {
                 Some(bytes) => lane.put(message, bytes, CreditSource::Permit, None),
                 None => {
+                    // The message has a fault, and does not use the credit.
                     lane.release(self);
                     Some(())
                 }
             },
         };
-        if sent.is_some() {
-            message.result(sent)
-        } else {
-            self.assign_now(message)
+
+        if put.is_none() {
+            // The lane has ended since the permit reserved its credit.
+            return self.assign_now(message);
         }
+        message.result(put)
     }
 
-    /// Sends a message with credit of this lane that a permit has reserved in connection `epoch`. If that has ended,
-    /// the message waits in the lane for new credit. `None` if the lane accepts no more messages. If the message cannot
-    /// be encoded or is too large, this sets its `fault`.
-    fn send_on(&self, lane: &Arc<OutLane>, epoch: Epoch, message: &mut Outgoing) -> Option<()> {
+    /// Puts a message into a lane with the credit that a permit has reserved in connection `epoch`. If that connection
+    /// has ended, the message waits in the lane for new credit. Returns `None` if the lane accepts no more messages. If
+    /// the message cannot be encoded or is too large, this sets its `fault`.
+    fn put_with_permit(
+        &self,
+        lane: &Arc<OutLane>,
+        epoch: Epoch,
+        message: &mut Outgoing,
+    ) -> Option<()> {
         lane.send_with_permit(|out| {
             out.lane.unreserve(epoch);
+            if !out.lane.is_open() {
+                return None;
+            }
+
             let Outgoing { value, flags, meta, .. } = message;
-            let value = value.get().filter(|_| out.lane.is_open())?;
-            if let Err(fault) = self.accept(out, value, *flags, meta.as_mut()) {
+            if let Err(fault) = self.accept(out, value.get()?, *flags, meta.as_mut()) {
                 message.fail(fault);
             }
             Some(())
         })?;
+
         if message.fault.is_some() {
-            // The message was not accepted, so its credit is free.
+            // The message was not accepted, so its credit is free for the messages that wait.
             self.changed(lane);
         }
         Some(())
@@ -131,13 +155,17 @@ impl Router {
     /// Releases the credit of a permit that has sent no message, so that others can use it.
     pub(crate) fn unreserve(&self, reserved: &Reserved) {
         if is_encoding() {
-            // This thread may hold the lock of that lane, so another one releases the credit.
-            let (router, reserved) = (self.me.clone(), reserved.clone());
+            // This thread may hold the lock of the permit's lane, so a task releases the credit.
+            let router = self.me.clone();
+            let reserved = reserved.clone();
             self.peers.shared.spawn(async move {
-                router.upgrade().inspect(|router| router.unreserve(&reserved));
+                if let Some(router) = router.upgrade() {
+                    router.unreserve(&reserved);
+                }
             });
             return;
         }
+
         match reserved {
             Reserved::Credit { route: Route::Remote(lane), epoch } => {
                 lane.update(|out| out.lane.unreserve(*epoch));
@@ -157,6 +185,7 @@ impl Router {
         if assigned != Err(Unassigned::Full) {
             return assigned;
         }
+
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
         let message = message.take_message(bytes).ok_or(Unassigned::Faulty)?;
         self.change(|dispatch| dispatch.accept(message));
