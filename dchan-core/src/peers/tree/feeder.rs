@@ -20,7 +20,7 @@ use crate::{
 pub(super) struct Feeder {
     me: Weak<Feeder>,
     state: Mutex<State>,
-    /// `None` on the origin, which relays nothing.
+    /// Counts the relayed bytes. `None` on the origin, which relays nothing.
     counters: Option<Arc<StreamCounters>>,
 }
 
@@ -30,6 +30,7 @@ struct State {
     children: BTreeMap<NodeId, Child>,
 }
 
+/// A node that has subscribed to the stream here.
 #[derive(Debug)]
 struct Child {
     outbox: Weak<Outbox>,
@@ -40,7 +41,7 @@ struct Child {
     is_queued: bool,
 }
 
-/// Takes the turns of one child in its connection, like a lane.
+/// Stands in the outbox of a child like a lane, so that the stream shares the connection fairly with the lanes.
 struct Feed {
     feeder: Weak<Feeder>,
     child: NodeId,
@@ -65,36 +66,45 @@ impl Feeder {
 
     /// Sends the stream to a node from the offset `from` on, or from the oldest part if that is later.
     pub(super) fn subscribe(&self, node: NodeId, outbox: &Arc<Outbox>, from: u64) {
-        let (mut state, epoch) = (self.state.lock(), outbox.epoch);
+        let epoch = outbox.epoch;
         let outbox = Arc::downgrade(outbox);
-        let is_queued = state
-            .children
-            .get(&node)
-            .is_some_and(|it| it.outbox.ptr_eq(&outbox) && it.is_queued);
-        state
-            .children
-            .insert(node, Child { outbox, epoch, next: Some(from), is_queued });
+
+        // The feed of an earlier subscription in the same connection may still be queued, and then serves this one.
+        let mut state = self.state.lock();
+        let earlier = state.children.get(&node);
+        let is_queued =
+            earlier.is_some_and(|child| child.outbox.ptr_eq(&outbox) && child.is_queued);
+
+        let child = Child { outbox, epoch, next: Some(from), is_queued };
+        state.children.insert(node, child);
         self.queue_children(&mut state);
     }
 
+    /// Sends no more parts to a node, unless it has subscribed in another connection than `epoch`.
     pub(super) fn unsubscribe(&self, node: NodeId, epoch: Epoch) {
-        if let Some(child) =
-            self.state.lock().children.get_mut(&node).filter(|it| it.epoch == epoch)
+        let mut state = self.state.lock();
+        if let Some(child) = state.children.get_mut(&node)
+            && child.epoch == epoch
         {
             child.next = None;
         }
     }
 
-    /// Also forgets the children that are gone.
+    /// Queues a feed for each child that lacks parts. Forgets the children that have unsubscribed or lost their
+    /// connection.
     fn queue_children(&self, State { log, children }: &mut State) {
         children.retain(|node, child| {
             let Some(outbox) = child.outbox.upgrade() else {
                 return false;
             };
-            if child.next.is_some_and(|next| next < log.head()) && !child.is_queued {
+
+            let lacks_parts = child.next.is_some_and(|next| next < log.head());
+            if lacks_parts && !child.is_queued {
                 child.is_queued = true;
                 outbox.ready(Arc::new(Feed { feeder: self.me.clone(), child: *node }));
             }
+
+            // A child that has unsubscribed is kept while its feed is queued, so that it cannot get a second one.
             child.next.is_some() || child.is_queued
         });
     }
@@ -106,19 +116,23 @@ impl ReadyLane for Feed {
             return Polled::default();
         };
         let State { log, children } = &mut *feeder.state.lock();
-        let Some(child) = children.get_mut(&self.child).filter(|it| it.epoch == epoch) else {
+        let Some(child) = children.get_mut(&self.child).filter(|child| child.epoch == epoch) else {
             return Polled::default();
         };
-        let (before, mut more) = (batch.bytes(), false);
+
+        // No part ends after `u64::MAX`, so a child that has unsubscribed gets none.
+        let before = batch.bytes();
+        let mut more = false;
         for part in log.parts_from(child.next.unwrap_or(u64::MAX)) {
-            more = batch.bytes() >= budget;
-            if more {
+            if batch.bytes() >= budget {
+                more = true;
                 break;
             }
             batch.push(Frame::new(LaneId::STREAMS, part.payload().clone()));
             child.next = Some(part.end());
         }
         child.is_queued = more;
+
         if let Some(counters) = &feeder.counters {
             counters.relayed.fetch_add((batch.bytes() - before) as u64, Relaxed);
         }

@@ -1,5 +1,9 @@
 //! The origin's side of one stream: turns broadcasts into parts, checks confirmations, and tells each lane whether to
 //! send bytes or a reference.
+//!
+//! A broadcast first waits among the [pending](Pending) pieces, and is *released* into the stream when the window
+//! allows. The *head* is the end of the stream, and the *floor* is the offset up to which all followers have confirmed
+//! it. The head stays at most one window above the floor (protocol rule 74).
 
 mod pending;
 mod supervisor;
@@ -29,7 +33,7 @@ use crate::{
 /// Without a stream, the demand for one is checked whenever the lanes together have accepted this many more bytes.
 const CHECK_INTERVAL_BYTES: u64 = 64 * 1024;
 
-/// The broadcasts of one router.
+/// The broadcasts of one router. They form a stream only while that pays, and a supervisor task runs for that time.
 #[derive(Debug)]
 pub(crate) struct Source {
     stream: StreamId,
@@ -49,20 +53,22 @@ struct State {
     lanes: Arc<[Weak<OutLane>]>,
     pending: Pending,
     /// The bytes that the lanes have accepted since the demand was checked.
-    unchecked: u64,
+    unchecked_bytes: u64,
     /// The size of the largest broadcast since the stream began.
     largest: u64,
     demand: Demand,
     plan: Plan,
     followers: BTreeMap<NodeId, Follower>,
-    next_serial: u64,
+    /// The serial of the last ticket that was issued.
+    last_serial: u64,
+    /// There is a stream, and its supervisor runs.
     is_supervised: bool,
     /// A follower has answered or left, and the plan has not been arranged since.
     is_unarranged: bool,
     /// The floor at the last tick.
     checked_floor: u64,
-    /// Lanes to wake once the lock is released.
-    woken: Vec<Weak<OutLane>>,
+    /// Lanes to wake once the lock is released, as the lock of a lane comes before that of the source.
+    to_wake: Vec<Weak<OutLane>>,
 }
 
 /// What the origin keeps for a follower besides the plan.
@@ -77,6 +83,7 @@ struct Follower {
 }
 
 impl Follower {
+    /// Sends an order to the follower, unless its connection has ended.
     fn order(&self, order: Order) {
         if let Some(outbox) = self.outbox.upgrade() {
             outbox.control(Control::Tree(TreeNote::Order(self.ticket, order)));
@@ -85,28 +92,32 @@ impl Follower {
 }
 
 impl Source {
+    /// Creates a source without a stream. `number` must differ among the routers of this process.
     pub(in crate::peers) fn new(
         shared: Arc<Shared>,
         peers: Weak<dyn OtherPeers>,
         namespace: Namespace,
         number: u64,
     ) -> Arc<Self> {
-        let (origin, rules) = (shared.me.id, Rules::of(&shared.config));
+        let origin = shared.me.id;
+        let rules = Rules::of(&shared.config);
         let state = State {
             lanes: Arc::default(),
             pending: Pending::default(),
-            unchecked: 0,
+            unchecked_bytes: 0,
             largest: 0,
             demand: Demand::new(rules),
             plan: Plan::new(origin, rules),
             followers: BTreeMap::new(),
-            next_serial: 0,
+            last_serial: 0,
             is_supervised: false,
             is_unarranged: false,
             checked_floor: 0,
-            woken: Vec::new(),
+            to_wake: Vec::new(),
         };
+
         Arc::new(Self {
+            // With the boot id, the streams of a restarted node differ from those of its previous process.
             stream: StreamId { origin, number: number ^ shared.me.boot.0 },
             namespace,
             rules,
@@ -129,11 +140,12 @@ impl Source {
         let mut state = self.state.lock();
         let message = state.pending.push(encoded);
         state.largest = state.largest.max(message.size());
-        state.unchecked += message.size() * lanes as u64;
+        state.unchecked_bytes += message.size() * lanes as u64;
+
         if state.is_supervised {
             self.changed.notify_one();
-        } else if state.unchecked >= CHECK_INTERVAL_BYTES || self.rules.is_eager {
-            state.unchecked = 0;
+        } else if state.unchecked_bytes >= CHECK_INTERVAL_BYTES || self.rules.is_eager {
+            state.unchecked_bytes = 0;
             drop(state);
             self.start_if_needed(0);
         }
@@ -147,12 +159,14 @@ impl Source {
         if state.is_supervised || self.rules.is_eager {
             return true;
         }
-        state.unchecked += size * lanes as u64;
-        if state.unchecked < CHECK_INTERVAL_BYTES {
+
+        state.unchecked_bytes += size * lanes as u64;
+        if state.unchecked_bytes < CHECK_INTERVAL_BYTES {
             return false;
         }
-        state.unchecked = 0;
+        state.unchecked_bytes = 0;
         drop(state);
+
         self.start_if_needed(size);
         self.state.lock().is_supervised
     }
@@ -171,13 +185,16 @@ impl Source {
         self.feeder.clone()
     }
 
-    /// Handles a status from a node. One with an earlier ticket is ignored.
+    /// Handles a status from a follower. It is ignored if its ticket is from an earlier time as a follower.
     pub(super) fn on_status(&self, node: NodeId, ticket: Ticket, status: Status) {
         self.update(|state| {
-            let Some(follower) = state.followers.get_mut(&node).filter(|it| it.ticket == ticket)
-            else {
+            let Some(follower) = state.followers.get_mut(&node) else {
                 return;
             };
+            if follower.ticket != ticket {
+                return;
+            }
+
             match status {
                 Status::Joined { may_relay } => {
                     follower.order(state.plan.pace());
@@ -193,22 +210,30 @@ impl Source {
         });
     }
 
-    /// Accepts a confirmation if the follower has the same bytes as this node, whoever has relayed them.
+    /// Accepts a confirmation if the follower has the same bytes as this node, whoever has relayed them (protocol rule
+    /// 72).
     fn on_have(&self, state: &mut State, node: NodeId, offset: u64, digest: Digest) {
-        if state.plan.have(node).is_none_or(|have| offset <= have) {
+        let is_progress = state.plan.have(node).is_some_and(|have| offset > have);
+        if !is_progress {
             return;
         }
-        if self.feeder.with_log(|log| log.digest_at(offset)) != Some(digest) {
+
+        let expected = self.feeder.with_log(|log| log.digest_at(offset));
+        if expected != Some(digest) {
             if let Some(held) = self.shared.log.pass("altered broadcast") {
                 let relay = state.plan.parent(node).unwrap_or(self.stream.origin);
-                let (namespace, suppressed) = (&self.namespace, held.lines());
+                let namespace = &self.namespace;
+                let suppressed = held.lines();
                 warn!(%namespace, peer = %node, %relay, suppressed, "a relayed broadcast was altered: the peer gets direct copies");
             }
             return self.dismiss(state, node, Exit::Altered);
         }
+
+        // The lanes to the follower can refer to the confirmed bytes, and the floor may have risen.
         state.plan.on_have(node, offset);
         if let Some(follower) = state.followers.get_mut(&node) {
-            state.woken.extend(std::mem::take(&mut follower.waiting).into_values());
+            let waiting = std::mem::take(&mut follower.waiting);
+            state.to_wake.extend(waiting.into_values());
         }
         self.release(state);
         if state.is_trim_due() {
@@ -216,14 +241,22 @@ impl Source {
         }
     }
 
-    /// Moves pending pieces into the stream, as far as the window allows.
+    /// Drops the parts that all followers have confirmed, and moves pending pieces into the stream as far as the window
+    /// allows.
     fn release(&self, state: &mut State) {
-        let (floor, window) = (state.plan.floor(), state.plan.window());
+        let floor = state.plan.floor();
+        let window = state.plan.window();
         self.feeder.with_log(|log| {
-            log.trim(floor.unwrap_or(u64::MAX));
-            while floor.is_some_and(|floor| log.head() < floor + window)
+            let Some(floor) = floor else {
+                // Without followers, nobody needs the stream.
+                return log.trim(u64::MAX);
+            };
+
+            log.trim(floor);
+            while log.head() < floor + window
                 && let Some(piece) = state.pending.pop()
             {
+                // By this offset, the lanes refer to their slices of the piece.
                 piece.offset.get_or_init(|| log.head());
                 for body in piece.bytes().chunks(Part::MAX) {
                     log.push(Part::new(self.stream, log.head(), body));
@@ -237,10 +270,13 @@ impl Source {
         let Some(mut follower) = state.followers.remove(&node) else {
             return;
         };
-        state.woken.extend(std::mem::take(&mut follower.waiting).into_values());
+
+        let waiting = std::mem::take(&mut follower.waiting);
+        state.to_wake.extend(waiting.into_values());
         follower.order(follower.references.leave());
         state.plan.remove(node, exit, self.now());
         state.is_unarranged = true;
+
         if exit != Exit::Unneeded {
             self.shared.counters.streams.evictions.count(exit.word());
             debug!(namespace = %self.namespace, peer = %node, reason = exit.word(), "the peer gets direct copies of broadcasts");
@@ -252,14 +288,16 @@ impl Source {
     fn update<R>(&self, update: impl FnOnce(&mut State) -> R) -> R {
         let mut state = self.state.lock();
         let result = update(&mut state);
-        let woken = std::mem::take(&mut state.woken);
+        let to_wake = std::mem::take(&mut state.to_wake);
         drop(state);
-        for lane in woken.iter().filter_map(Weak::upgrade) {
+
+        for lane in to_wake.iter().filter_map(Weak::upgrade) {
             lane.update(|out| out.lane.on_carried());
         }
         result
     }
 
+    /// The time for the plan and the demand, which have no clock of their own.
     fn now(&self) -> Duration {
         self.shared.started.elapsed()
     }
@@ -280,13 +318,20 @@ impl State {
     fn is_trim_due(&self) -> bool {
         self.plan
             .floor()
-            .is_some_and(|floor| floor >= self.checked_floor + self.plan.window() / 4)
+            .is_some_and(|floor| floor >= self.checked_floor + self.trim_step())
+    }
+
+    /// The number of bytes for which it is worth telling a follower to drop parts.
+    fn trim_step(&self) -> u64 {
+        self.plan.window() / 4
     }
 }
 
+/// Decides for one lane whether its next frame has the bytes, has a reference, or waits (protocol rule 71).
 struct LaneCarrier<'a> {
     source: &'a Source,
     lane: &'a OutLane,
+    /// Wakes the lane if it has to wait.
     handle: &'a Weak<OutLane>,
     epoch: Epoch,
 }
@@ -294,13 +339,25 @@ struct LaneCarrier<'a> {
 impl Carrier for LaneCarrier<'_> {
     fn carry(&mut self, slices: &mut dyn Iterator<Item = &Slice>) -> Carriage {
         let State { followers, pending, plan, .. } = &mut *self.source.state.lock();
+
+        // Without followers, what a lane sends is left out of any stream that begins later.
         if followers.is_empty() {
-            return Carriage::Direct(slices.inspect(|it| pending.skip_through(&it.piece)).count());
+            let mut count = 0;
+            for slice in slices {
+                pending.skip_through(&slice.piece);
+                count += 1;
+            }
+            return Carriage::Direct(count);
         }
-        let follower = followers.get_mut(&self.lane.node).filter(|it| it.epoch == self.epoch);
-        let Some((follower, have)) = follower.zip(plan.have(self.lane.node)) else {
+
+        // A node gets references only if it follows the stream in the connection that polls the lane.
+        let node = self.lane.node;
+        let follower = followers.get_mut(&node).filter(|follower| follower.epoch == self.epoch);
+        let (Some(follower), Some(have)) = (follower, plan.have(node)) else {
             return Carriage::Direct(slices.count());
         };
+
+        // Even a follower needs the bytes that it does not keep, and those that will never enter the stream.
         let kept_from = follower.references.kept_from();
         let is_direct = |slice: &&Slice| match slice.in_stream() {
             Some(range) => range.start < kept_from,
@@ -310,19 +367,34 @@ impl Carrier for LaneCarrier<'_> {
         if slices.peek().is_some_and(is_direct) {
             return Carriage::Direct(slices.take_while(is_direct).count());
         }
-        let mut confirmed = slices.map_while(Slice::in_stream).take_while(|it| it.end <= have);
+
+        // The other slices are on their way through the stream, and the lane waits until the first is confirmed.
+        let mut confirmed =
+            slices.map_while(Slice::in_stream).take_while(|range| range.end <= have);
         let Some(mut range) = confirmed.next() else {
             follower.waiting.insert(self.lane.id, self.handle.clone());
             return Carriage::Wait;
         };
+
+        // One reference covers as many slices as follow each other in the stream.
         let mut count = 1;
-        while let Some(next) = confirmed.next().filter(|next| next.start == range.end) {
-            (range.end, count) = (next.end, count + 1);
+        for next in confirmed {
+            if next.start != range.end {
+                break;
+            }
+            range.end = next.end;
+            count += 1;
         }
+
         let len = range.end - range.start;
         self.source.shared.counters.streams.referred.fetch_add(len, Relaxed);
-        let (ticket, is_odd_round) = (follower.ticket, follower.references.count());
-        let reference = Reference { ticket, is_odd_round, offset: range.start, len: len as u32 };
+        let is_odd_round = follower.references.count();
+        let reference = Reference {
+            ticket: follower.ticket,
+            is_odd_round,
+            offset: range.start,
+            len: len as u32,
+        };
         Carriage::Referred(count, reference)
     }
 }

@@ -16,6 +16,7 @@ pub(super) struct Pending {
     pieces: VecDeque<(Weak<Piece>, usize)>,
     /// The number of the first piece.
     first: u64,
+    /// The length of all pieces together.
     bytes: u64,
 }
 
@@ -24,21 +25,25 @@ impl Pending {
         self.bytes
     }
 
+    /// Whether a piece of this channel is still in the queue.
     pub(super) fn has(&self, piece: &Piece) -> bool {
         piece.number >= self.first
     }
 
     /// Adds a broadcast. A small one joins the last piece if nobody has read that.
     pub(super) fn push(&mut self, encoded: EncodedOnce) -> SharedMessage {
+        // Pieces that all lanes have dropped must not count as waiting.
         while self.pieces.front().is_some_and(|(piece, _)| piece.strong_count() == 0) {
             self.remove_first();
         }
+
         match encoded {
             EncodedOnce::Small(record) => SharedMessage::Record(self.push_small(&record)),
             EncodedOnce::Medium(record) => SharedMessage::Record(self.push_sealed(record)),
             EncodedOnce::Large(chunks) => {
-                let shared = |(header, body)| (header, self.push_sealed(body));
-                SharedMessage::Chunks(chunks.into_iter().map(shared).collect())
+                let slices =
+                    chunks.into_iter().map(|(header, body)| (header, self.push_sealed(body)));
+                SharedMessage::Chunks(slices.collect())
             }
         }
     }
@@ -51,6 +56,7 @@ impl Pending {
             self.bytes += record.len() as u64;
             return slice;
         }
+
         self.push_piece(Piece::open(self.next_number(), record), record.len())
     }
 
@@ -69,19 +75,27 @@ impl Pending {
         self.first + self.pieces.len() as u64
     }
 
-    /// Removes the oldest piece that a lane still has.
+    /// Removes and returns the oldest piece that a lane still has. The pieces before it are removed too.
     pub(super) fn pop(&mut self) -> Option<Arc<Piece>> {
-        std::iter::from_fn(|| self.remove_first()).find_map(|piece| piece.upgrade())
+        loop {
+            let first = self.remove_first()?;
+            if let Some(piece) = first.upgrade() {
+                return Some(piece);
+            }
+        }
     }
 
     /// Removes a piece that a lane sends directly, and all before it. A stream that begins later leaves them out.
     pub(super) fn skip_through(&mut self, piece: &Piece) {
-        while self.has(piece) && self.remove_first().is_some() {}
+        while self.has(piece) && !self.pieces.is_empty() {
+            self.remove_first();
+        }
     }
 
     fn remove_first(&mut self) -> Option<Weak<Piece>> {
         let (piece, len) = self.pieces.pop_front()?;
-        (self.first, self.bytes) = (self.first + 1, self.bytes - len as u64);
+        self.first += 1;
+        self.bytes -= len as u64;
         Some(piece)
     }
 }

@@ -1,6 +1,9 @@
 //! The task that runs while a source has a stream: it admits, judges, arranges and dismisses the followers.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use tokio::time::{Instant, timeout_at};
 use tracing::{debug, warn};
@@ -23,18 +26,27 @@ impl Source {
         let Some(peers) = self.peers.upgrade() else {
             return;
         };
+
         let survey = self.survey();
         let mut state = self.state.lock();
         let load = survey.load(state.pending.bytes() + coming);
-        if state.is_supervised || state.demand.update(&load, self.now()) == Mode::Direct {
+        if state.is_supervised {
+            // Another sender has started the stream during the survey.
             return;
         }
+        let mode = state.demand.update(&load, self.now());
+        if mode == Mode::Direct {
+            return;
+        }
+
         state.is_supervised = true;
         peers.streams().sources.lock().insert(self.stream.number, Arc::downgrade(self));
         self.admit_followers(&mut state, &survey);
         self.shared.spawn_until_stopped(self.clone().supervise());
     }
 
+    /// Runs until the stream ends. Releases pieces whenever something has changed, and checks the followers at each
+    /// tick.
     async fn supervise(self: Arc<Self>) {
         let mut next_tick = Instant::now() + self.rules.tick();
         loop {
@@ -43,13 +55,19 @@ impl Source {
                 self.release(state);
                 state.is_trim_due() || Instant::now() >= next_tick
             });
+
             if is_check_due {
                 let survey = self.survey();
-                if !self.update(|state| self.check(state, &survey)) {
+                let continues = self.update(|state| {
+                    self.check(state, &survey);
+                    state.is_supervised
+                });
+                if !continues {
                     return;
                 }
                 next_tick = Instant::now() + self.rules.tick();
             }
+
             let _tick = timeout_at(next_tick, self.changed.notified()).await;
         }
     }
@@ -59,83 +77,108 @@ impl Source {
         Survey::of(&lanes)
     }
 
-    /// Does the work of one tick. Returns `false` if the stream has ended.
-    fn check(&self, state: &mut State, survey: &Survey) -> bool {
-        let (now, head) = (self.now(), self.feeder.with_log(|log| log.head()));
+    /// Does the work of one tick. Ends the stream if direct copies are good enough again.
+    fn check(&self, state: &mut State, survey: &Survey) {
+        let now = self.now();
+        let head = self.feeder.with_log(|log| log.head());
         let floor = state.plan.floor().unwrap_or(head);
-        let needed = self.trim_followers(state, survey, floor);
-        let load = survey.load(head - needed + state.pending.bytes());
+
+        // The bytes that are still on their way decide whether the stream is still worth it.
+        let needed_from = self.trim_followers(state, survey, floor);
+        let load = survey.load(head - needed_from + state.pending.bytes());
         let mode = state.demand.update(&load, now);
         self.dismiss_followers(state, survey);
-        let flow =
-            Flow { head, is_held_up: head >= floor + state.plan.window(), rate: load.rate() };
+
+        // The plan finds the edges that are stalled or slow (protocol rule 75).
+        let is_held_up = head >= floor + state.plan.window();
+        let flow = Flow { head, is_held_up, rate: load.rate() };
         for event in state.plan.judge(flow, now) {
             self.apply(state, event);
         }
+
+        // The plan is arranged at each tick, as the mode and the verdicts may have changed.
         self.admit_followers(state, survey);
         state.is_unarranged = true;
         self.arrange(state);
         self.release(state);
         state.checked_floor = state.plan.floor().unwrap_or(head);
+
         if mode == Mode::Direct {
-            (state.is_supervised, state.largest) = (false, 0);
+            state.is_supervised = false;
+            state.largest = 0;
             if let Some(peers) = self.peers.upgrade() {
                 peers.streams().sources.lock().remove(&self.stream.number);
             }
         }
-        state.is_supervised
     }
 
     /// Lets each follower drop what neither its lanes nor a possible child needs. Returns the lowest offset that is
     /// still needed.
     fn trim_followers(&self, state: &mut State, survey: &Survey, floor: u64) -> u64 {
-        let (oldest, step) =
-            (floor.saturating_sub(KEPT_FOR_LANES + state.largest), state.plan.window() / 4);
+        let oldest_kept = floor.saturating_sub(KEPT_FOR_LANES + state.largest);
+        let step = state.trim_step();
+
         let mut lowest = floor;
         for (node, follower) in &mut state.followers {
+            // Any other follower may become its child, and then needs the stream from the floor on.
             let kept_from = follower.references.kept_from();
-            let needs = survey.nodes.get(node).map_or(floor, |node| node.needs);
-            let below = needs.clamp(oldest, floor).max(kept_from);
+            let lanes_need = survey.nodes.get(node).map_or(floor, |surveyed| surveyed.needs);
+            let below = lanes_need.clamp(oldest_kept, floor).max(kept_from);
             lowest = lowest.min(below);
-            if (below >= kept_from + step || (self.rules.is_eager && below > kept_from))
-                && let Some(trim) = follower.references.trim(below)
-            {
+
+            let is_worth_it =
+                below >= kept_from + step || (self.rules.is_eager && below > kept_from);
+            if is_worth_it && let Some(trim) = follower.references.trim(below) {
                 follower.order(trim);
             }
         }
         lowest
     }
 
+    /// Dismisses the followers that have no use for the stream, or have lost the connection in which they joined. Tells
+    /// the plan which of the others may miss broadcasts.
     fn dismiss_followers(&self, state: &mut State, survey: &Survey) {
         let mut exits = Vec::new();
         for (node, follower) in &state.followers {
-            let surveyed = survey.nodes.get(node).filter(|it| self.is_wanted(state, it.lanes));
-            match surveyed {
-                None => exits.push((*node, Exit::Unneeded)),
-                Some(it) if it.outbox.as_ref().is_none_or(|it| it.epoch != follower.epoch) => {
-                    exits.push((*node, Exit::Lost));
-                }
-                Some(it) => state.plan.set_may_miss(*node, it.may_miss),
+            let surveyed = survey.nodes.get(node);
+            let Some(surveyed) = surveyed.filter(|surveyed| self.is_wanted(state, surveyed.lanes))
+            else {
+                exits.push((*node, Exit::Unneeded));
+                continue;
+            };
+
+            if surveyed.outbox.as_ref().is_some_and(|outbox| outbox.epoch == follower.epoch) {
+                state.plan.set_may_miss(*node, surveyed.may_miss);
+            } else {
+                exits.push((*node, Exit::Lost));
             }
         }
-        exits.into_iter().for_each(|(node, exit)| self.dismiss(state, node, exit));
+
+        for (node, exit) in exits {
+            self.dismiss(state, node, exit);
+        }
     }
 
-    /// Asks nodes to join in an order that is random for each stream, so that several senders have different relays, and
-    /// a tree that begins again can use its old connections.
+    /// Asks the nodes to join that should follow the stream, and do not yet.
     fn admit_followers(&self, state: &mut State, survey: &Survey) {
         let mut admitted = Vec::new();
         for (node, surveyed) in &survey.nodes {
             if !state.followers.contains_key(node)
                 && self.is_wanted(state, surveyed.lanes)
                 && state.plan.admits(*node, self.now())
+                && let Some(outbox) = &surveyed.outbox
             {
-                admitted.extend(surveyed.outbox.as_ref().map(|outbox| (*node, outbox)));
+                admitted.push((*node, outbox));
             }
         }
-        let rank = |node: NodeId| fastrand::Rng::with_seed(node.0 ^ self.stream.number).u64(..);
-        admitted.sort_by_key(|(node, _)| rank(*node));
-        admitted.into_iter().for_each(|(node, outbox)| self.admit(state, node, outbox));
+
+        // The order is random, so that several senders have different relays. It is fixed for each stream, so that a
+        // tree that begins again can use its old connections.
+        admitted
+            .sort_by_key(|(node, _)| fastrand::Rng::with_seed(node.0 ^ self.stream.number).u64(..));
+        for (node, outbox) in admitted {
+            self.admit(state, node, outbox);
+        }
     }
 
     /// Whether a node with so many lanes should follow the stream.
@@ -147,34 +190,44 @@ impl Source {
         }
     }
 
+    /// Asks a node to follow the stream from its head on.
     fn admit(&self, state: &mut State, node: NodeId, outbox: &Arc<Outbox>) {
         let (from, digest) = self.feeder.with_log(|log| (log.head(), log.digest()));
-        state.next_serial += 1;
+        state.last_serial += 1;
         let follower = Follower {
-            ticket: Ticket { stream: self.stream.number, serial: state.next_serial },
+            ticket: Ticket { stream: self.stream.number, serial: state.last_serial },
             epoch: outbox.epoch,
             outbox: Arc::downgrade(outbox),
             references: SentReferences::new(from),
-            waiting: Default::default(),
+            waiting: BTreeMap::new(),
         };
+
         follower.order(Order::Join { from, digest });
         state.followers.insert(node, follower);
         state.plan.add(node, from, self.now());
     }
 
+    /// Gives the followers their parents, if anything has changed since the last time.
     fn arrange(&self, state: &mut State) {
-        if std::mem::take(&mut state.is_unarranged) {
-            for event in state.plan.arrange(state.demand.mode() == Mode::Tree, self.now()) {
-                self.apply(state, event);
-            }
+        if !state.is_unarranged {
+            return;
+        }
+        state.is_unarranged = false;
+
+        let has_relays = state.demand.mode() == Mode::Tree;
+        for event in state.plan.arrange(has_relays, self.now()) {
+            self.apply(state, event);
         }
     }
 
+    /// Carries out a decision of the plan.
     fn apply(&self, state: &mut State, event: Event) {
         let namespace = &self.namespace;
         match event {
             Event::Parent { node, parent, is_move } => {
-                state.followers.get(&node).inspect(|it| it.order(Order::Parent(parent)));
+                if let Some(follower) = state.followers.get(&node) {
+                    follower.order(Order::Parent(parent));
+                }
                 self.shared.counters.streams.moves.fetch_add(is_move.into(), Relaxed);
                 debug!(%namespace, peer = %node, %parent, is_move, "the peer has a new parent for broadcasts");
             }
