@@ -13,16 +13,16 @@ use tokio_util::sync::CancellationToken;
 /// others, while a burst of normal connections is served in turn.
 #[derive(Debug)]
 pub(super) struct HandshakeLimiter {
-    most: usize,
-    /// Longer than a regular handshake takes.
+    slots: usize,
+    /// How long a handshake keeps its slot although others need one. It is longer than a regular handshake takes.
     evict_after: Duration,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    next: u64,
-    /// Oldest first.
+    next_number: u64,
+    /// Oldest first, and therefore sorted by number.
     active: VecDeque<ActiveHandshake>,
 }
 
@@ -43,17 +43,19 @@ pub(super) struct HandshakeSlot {
 }
 
 impl HandshakeLimiter {
-    /// Allows `most` handshakes at a time. `evict_after`: how long a handshake keeps its slot although others need one.
-    pub(super) fn new(most: usize, evict_after: Duration) -> Arc<Self> {
-        Arc::new(Self { most, evict_after, state: Mutex::default() })
+    /// Allows `slots` handshakes at a time.
+    pub(super) fn new(slots: usize, evict_after: Duration) -> Arc<Self> {
+        Arc::new(Self { slots, evict_after, state: Mutex::default() })
     }
 
     /// Returns a free slot, or that of a slow handshake, which is cancelled. `None` if there is neither. Cancelling
     /// `parent` cancels the slot, too.
     pub(super) fn acquire(self: &Arc<Self>, parent: &CancellationToken) -> Option<HandshakeSlot> {
-        let (now, cancel) = (Instant::now(), parent.child_token());
+        let now = Instant::now();
+        let cancel = parent.child_token();
+
         let mut state = self.state.lock();
-        if state.active.len() >= self.most {
+        if state.active.len() >= self.slots {
             let oldest = state.active.front()?;
             if now.duration_since(oldest.since) < self.evict_after {
                 return None;
@@ -61,8 +63,9 @@ impl HandshakeLimiter {
             oldest.cancel.cancel();
             state.active.pop_front();
         }
-        let number = state.next;
-        state.next += 1;
+
+        let number = state.next_number;
+        state.next_number += 1;
         state
             .active
             .push_back(ActiveHandshake { number, since: now, cancel: cancel.clone() });
@@ -73,7 +76,8 @@ impl HandshakeLimiter {
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         let mut state = self.limiter.state.lock();
-        if let Ok(at) = state.active.binary_search_by_key(&self.number, |held| held.number) {
+        // A handshake that was evicted has been removed already.
+        if let Ok(at) = state.active.binary_search_by_key(&self.number, |active| active.number) {
             state.active.remove(at);
         }
     }

@@ -43,7 +43,9 @@ pub(crate) struct Shared {
     membership: Weak<dyn Membership>,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) view_sync: Arc<ViewSync>,
+    /// The state of the connection to each peer, which the membership watches.
     pub(crate) links: watch::Sender<Links>,
+    /// Takes the requests of other nodes to the membership.
     pub(crate) questions: mpsc::Sender<Question>,
     pub(crate) timers: Timers,
     /// The tasks of the node. A shutdown waits until all of them have ended, so spawn tasks with
@@ -59,20 +61,23 @@ pub(crate) struct Shared {
     /// Peers about which log lines were suppressed.
     pub(crate) noisy: Mutex<BTreeSet<NodeId>>,
     pub(crate) counters: NodeCounters,
-    /// The [violations](crate::Breach::is_violation) among the breaches. Test clusters read them after the node is gone.
+    /// The [violations](crate::Breach::is_violation) among the breaches. Test clusters read them after the node is
+    /// gone.
     pub(crate) violations: Arc<Tally>,
     pub(crate) span: Span,
     /// The name of a critical task that has ended before the node stopped.
     ended: Mutex<Option<&'static str>>,
     /// The memory that all lanes may use.
     pub(crate) budget: Arc<Budget>,
-    /// The memory for jobs of workers. Other messages must not wait for it, as jobs may take long.
+    /// The memory for lanes to workers. It is separate because jobs may take long, and other messages must not wait for
+    /// them.
     pub(crate) job_budget: Arc<Budget>,
     pub(crate) in_place: InPlace,
     /// Notified when a peer is presumed gone, or another process of it is connected.
     pub(crate) process_lost: Notify,
     /// Notified when it may be possible to remove a peer.
     pub(crate) idle: Notify,
+    /// The inboxes of the receivers in this process.
     pub(crate) inboxes: Mutex<BTreeMap<ReceiverId, Arc<Inbox>>>,
     /// Locked after `inboxes`.
     pub(crate) undecodable: Mutex<UndecodableIndex>,
@@ -82,6 +87,7 @@ pub(crate) struct Shared {
     on_demand: OnceLock<OnDemand>,
     /// The features that this node announces. Tests set those of older nodes.
     pub(crate) features: OnceLock<Features>,
+    /// The id of the next outgoing lane. [`random`](Self::random) uses up numbers too.
     next_lane: AtomicU64,
     /// Another node has dialled this one, so that its port is reachable.
     pub(crate) was_dialled: AtomicBool,
@@ -90,11 +96,14 @@ pub(crate) struct Shared {
 }
 
 /// A receiver that is opened when another node first asks for it, and the function that opens it.
-struct OnDemand(ReceiverId, Box<dyn Fn() + Send + Sync>);
+struct OnDemand {
+    receiver: ReceiverId,
+    open: Box<dyn Fn() + Send + Sync>,
+}
 
 impl fmt::Debug for OnDemand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("OnDemand").field(&self.0).finish_non_exhaustive()
+        f.debug_tuple("OnDemand").field(&self.receiver).finish_non_exhaustive()
     }
 }
 
@@ -159,16 +168,19 @@ impl Shared {
     /// Arranges that `open` is called when another node asks for the receiver `id`, and there is none. Only the first
     /// call has an effect.
     pub(crate) fn start_on_demand(&self, id: ReceiverId, open: impl Fn() + Send + Sync + 'static) {
-        self.on_demand.get_or_init(|| OnDemand(id, Box::new(open)));
+        self.on_demand.get_or_init(|| OnDemand { receiver: id, open: Box::new(open) });
     }
 
-    /// Returns the inbox of a receiver that another node asks for.
+    /// Returns the inbox of a receiver that another node asks for. Opens the receiver first if it
+    /// [starts on demand](Self::start_on_demand).
     pub(super) fn demand_inbox(&self, id: &ReceiverId) -> Option<Arc<Inbox>> {
-        self.inbox(id).or_else(|| {
-            let OnDemand(_, open) = self.on_demand.get().filter(|it| it.0 == *id)?;
-            open();
-            self.inbox(id)
-        })
+        if let Some(inbox) = self.inbox(id) {
+            return Some(inbox);
+        }
+
+        let on_demand = self.on_demand.get().filter(|on_demand| on_demand.receiver == *id)?;
+        (on_demand.open)();
+        self.inbox(id)
     }
 
     /// Runs a task for which no shutdown waits.
@@ -201,6 +213,7 @@ impl Shared {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        // The guard is created outside the task, so that it also notices a task that is dropped before its first poll.
         let guard = CriticalTaskGuard { shared: self.clone(), name };
         self.spawn(async move {
             let _guard = guard;
@@ -242,17 +255,26 @@ impl Shared {
 
     /// The leader and the other founders, as far as the membership knows them without waiting.
     pub(super) fn founders(&self) -> BTreeSet<NodeId> {
-        let membership = self.membership.upgrade();
+        let mut founders = BTreeSet::new();
         // A membership without votes returns an error.
-        let founders = membership.and_then(|it| it.founders().now_or_never()?.ok());
-        let leader = self.view.borrow().leader;
-        founders.into_iter().flatten().map(|founder| founder.id).chain(leader).collect()
+        if let Some(membership) = self.membership.upgrade()
+            && let Some(Ok(known)) = membership.founders().now_or_never()
+        {
+            founders.extend(known.into_iter().map(|founder| founder.id));
+        }
+
+        founders.extend(self.view.borrow().leader);
+        founders
     }
 
     /// This node's incarnation. The membership may have raised it since the start.
     fn incarnation(&self, view: &View) -> Incarnation {
-        let listed = view.nodes.get(&self.me.id).filter(|entry| entry.boot == self.me.boot);
-        listed.map_or(self.me.incarnation, |entry| entry.incarnation.max(self.me.incarnation))
+        match view.nodes.get(&self.me.id) {
+            Some(listed) if listed.boot == self.me.boot => {
+                listed.incarnation.max(self.me.incarnation)
+            }
+            _ => self.me.incarnation,
+        }
     }
 
     /// The inbox of a receiver in this process.
@@ -275,13 +297,16 @@ impl Shared {
         lane.is_data() && lane.0 < self.next_lane.load(Ordering::Relaxed)
     }
 
-    /// Returns a generator of random numbers for one task. Each call derives another seed from the configured one. The
-    /// latter repeats a run only if peers, channels and receivers are visited in the same order, so the maps that hold
-    /// them are sorted.
+    /// Returns a generator of random numbers for one task. Each call derives another seed from the configured one.
+    ///
+    /// A configured seed repeats a run only if the calls come in the same order. The maps that hold peers, channels and
+    /// receivers are therefore sorted.
     pub(crate) fn random(&self) -> fastrand::Rng {
-        // Each task gets its own seed, in whatever order they start.
+        /// 2⁶⁴ divided by the golden ratio. Multiplying by it spreads consecutive numbers over all bits.
+        const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
         let salt = self.next_lane.fetch_add(1, Ordering::Relaxed);
-        fastrand::Rng::with_seed(self.config.seed ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        fastrand::Rng::with_seed(self.config.seed ^ salt.wrapping_mul(SPREAD))
     }
 
     /// Publishes the state of the connection to a peer to the membership.

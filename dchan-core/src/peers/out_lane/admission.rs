@@ -9,18 +9,20 @@ const BACKLOG_UPDATE_BYTES: u64 = 4096;
 /// How many broadcast copies may wait for credit in a lane to a receiver that is allowed to miss broadcasts.
 const MAX_MISSABLE_COPIES: Volume = Volume { messages: 1000, bytes: 64 * 1024 };
 
-/// The result of [`OutLaneState::count_credit`]. Valid until the lane changes, except by messages that use this credit.
+/// The result of [`OutLaneState::count_credit`], which lets most messages skip the full check. Messages that use this
+/// credit keep it up to date. Any other change of the lane clears it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CountedCredit {
+    /// How many more messages the lane may accept.
     pub(super) messages: u64,
-    /// Valid while the lane holds fewer bytes than this.
+    /// The count is valid only while the lane holds fewer bytes than this.
     pub(super) below: u64,
 }
 
 /// The resource that a lane lacks to accept a new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// Credit of the receiver, or its node is silent.
+    /// Credit of the receiver. A lane to a silent node counts as having none.
     Credit,
     /// Memory of this node.
     Memory,
@@ -66,15 +68,15 @@ impl OutLaneState {
     pub(crate) fn admit_ahead_or_ask(&mut self) -> bool {
         let lacks_credit = self.admission() == Err(Missing::Credit);
         if lacks_credit && self.lane.is_open() && !self.lane.is_overdrawn() {
-            // Sent as soon as there is credit, which the lane requests.
+            // The message waits in the lane until the requested credit covers it.
             self.lane.request_credit();
             return true;
         }
         self.admit_or_ask()
     }
 
-    /// As [`admit_ahead_or_ask`](Self::admit_ahead_or_ask), for a copy of a broadcast. It waits only until the copy
-    /// before it is covered: other messages may go ahead all the time.
+    /// As [`admit_ahead_or_ask`](Self::admit_ahead_or_ask), for a copy of a broadcast. A copy waits only until credit
+    /// covers the previous copy. Other messages may keep the lane overdrawn all the time, and must not starve it.
     pub(crate) fn admit_copy_or_ask(&mut self) -> bool {
         let lacks_credit = self.admission() == Err(Missing::Credit);
         if lacks_credit && self.lane.is_open() && self.lane.covers(self.copied.end()) {
@@ -84,18 +86,19 @@ impl OutLaneState {
         self.admit_or_ask()
     }
 
-    /// Returns whether the lane may hold a copy of a broadcast until it is attached again: its receiver had room for that
-    /// when the last connection ended, and this node has the memory. The copy is sent with the next connection's credit.
+    /// Returns whether the lane may hold a copy of a broadcast until it is attached again: the credit of its last
+    /// connection would have covered the copy, and this node has the memory. The copy is sent with the next
+    /// connection's credit.
     pub(crate) fn may_hold_copy(&self) -> bool {
-        let (accepted, limit) = (self.lane.accepted(), self.lapsed_limit);
+        let accepted = self.lane.accepted();
         !self.lane.is_attached()
-            && accepted.messages < limit.messages
-            && accepted.bytes < limit.bytes
+            && accepted.messages < self.lapsed_limit.messages
+            && accepted.bytes < self.lapsed_limit.bytes
             && self.allowance.has_room(self.lane.held())
     }
 
-    /// As [`admit_or_ask`](Self::admit_or_ask), for a copy that the receiver may miss. Some may wait for credit: another
-    /// lane may have all of it, and return it when asked.
+    /// As [`admit_or_ask`](Self::admit_or_ask), for a copy that the receiver may miss. A few such copies may wait for
+    /// credit, because the receiver need not be slow: another lane may hold all its credit, and return it when asked.
     pub(crate) fn admit_missable_or_ask(&mut self) -> bool {
         let lacks_credit = self.admission() == Err(Missing::Credit);
         if lacks_credit && self.lane.is_open() && self.lane.unsent().is_within(MAX_MISSABLE_COPIES)
@@ -116,8 +119,9 @@ impl OutLaneState {
         self.copied.end_of_others(self.lane.accepted().messages)
     }
 
-    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`. Does
-    /// nothing while messages are unsettled: the receiver must have counted its last one.
+    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`.
+    /// Does nothing while messages are unsettled, because the receiver must first have counted the last broadcast that
+    /// it got.
     pub(crate) fn tell_missed(&mut self, stream: u64, next: u64) {
         if self.lane.is_attached() && self.lane.is_open() && self.lane.unsettled() == 0 {
             self.slot.tell_missed(self.lane.id, Notice::Missed { stream, next });
@@ -133,12 +137,15 @@ impl OutLaneState {
 
     /// Counts the messages that the lane may accept, and remembers the result for the next ones.
     pub(crate) fn count_credit(&mut self) -> u64 {
-        let counted = self.slot.count_unsent(self.lane.unsent_bytes());
+        let in_backlog = self.slot.count_unsent(self.lane.unsent_bytes());
+
+        // The count holds until the lane runs out of credit in bytes or of memory, or must update the backlog.
         let held = self.lane.held();
-        let granted = held.saturating_add(self.lane.granted_bytes());
-        let below = granted
-            .min(self.allowance.limit())
-            .min(held + BACKLOG_UPDATE_BYTES.max(counted / 2));
+        let credit_bound = held.saturating_add(self.lane.granted_bytes());
+        let memory_bound = self.allowance.limit();
+        let backlog_bound = held + BACKLOG_UPDATE_BYTES.max(in_backlog / 2);
+        let below = credit_bound.min(memory_bound).min(backlog_bound);
+
         let messages = self.admission().unwrap_or(0);
         self.counted = CountedCredit { messages, below };
         messages

@@ -7,14 +7,15 @@ use tokio::sync::Semaphore;
 /// The state for messages that only this lane's receiver may get, and that may be accepted ahead of the lane's credit.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// Its single permit belongs to the next such message, so they are accepted in FIFO order.
+    /// The single permit belongs to the next such message, so that these messages are accepted in FIFO order.
     pub(crate) next: Semaphore,
-    /// How many senders that wait for any receiver had been served when the last message went ahead. 0: none did.
+    /// The router's count of served senders that had waited for any receiver, as of the last message that went ahead,
+    /// or 0 if none has. It lets the two kinds of message alternate (protocol rule 33).
     pub(crate) line_served: AtomicU64,
     /// One more than the number of the last broadcast that entered the lane, or 0 if there was none. It is changed
     /// under the lock of the router's state.
     pub(crate) next_copy: AtomicU64,
-    /// The receiver may have missed the last broadcast. Changed under the same lock.
+    /// The receiver may have missed the last broadcast. It is changed under the lock of the router's state too.
     pub(crate) has_missed: AtomicBool,
 }
 

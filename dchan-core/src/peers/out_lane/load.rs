@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::{Missing, OutLane};
 
-/// A cache of the lane's number of unsettled messages, plus one. 0 means that the lane has changed and must be read
-/// again. It saves each send from locking every lane.
+/// A cache of a lane's load, which saves each send from locking every lane.
 #[derive(Debug, Default)]
 pub(super) struct KnownLoad {
+    /// The number of unsettled messages plus one, or 0 if the lane has changed and must be read again.
     load: AtomicU64,
     /// The unsettled messages and the credit together, when the lane was last read.
     slots: AtomicU64,
@@ -25,25 +25,31 @@ impl OutLane {
     /// How many messages are not settled. `None` if the lane has no credit for another one.
     #[inline]
     pub(crate) fn load(&self) -> Option<u64> {
-        self.known_load.load.load(Relaxed).checked_sub(1).or_else(|| self.count_load())
+        match self.known_load.load.load(Relaxed) {
+            0 => self.count_load(),
+            known => Some(known - 1),
+        }
     }
 
     /// How many messages the receiver has granted this lane at a time, as of the last [`load`](Self::load).
     pub(crate) fn slots(&self) -> u64 {
-        self.known_load
-            .slots
-            .load(Relaxed)
-            .max(self.known_load.most_credit.load(Relaxed))
+        let slots = self.known_load.slots.load(Relaxed);
+        slots.max(self.known_load.most_credit.load(Relaxed))
     }
 
+    /// Reads the [`load`](Self::load) under the lock of the lane, and caches it.
     #[cold]
     fn count_load(&self) -> Option<u64> {
         self.read(|out| {
-            let has_credit = out.admission() != Err(Missing::Credit);
-            let load = has_credit.then(|| out.lane.unsettled())?;
-            self.known_load.slots.store(load + out.lane.credit(), Relaxed);
-            self.known_load.most_credit.fetch_max(out.lane.credit(), Relaxed);
-            // Under the lock, so that no change comes in between.
+            if out.admission() == Err(Missing::Credit) {
+                return None;
+            }
+
+            // The cache is written under the lock, so that it cannot miss a change of the lane.
+            let load = out.lane.unsettled();
+            let credit = out.lane.credit();
+            self.known_load.slots.store(load + credit, Relaxed);
+            self.known_load.most_credit.fetch_max(credit, Relaxed);
             self.known_load.load.store(load + 1, Relaxed);
             Some(load)
         })
@@ -54,6 +60,7 @@ impl OutLane {
     pub(crate) fn on_offered(&self, has_accepted: bool) {
         let known = self.known_load.load.load(Relaxed);
         if known > 0 {
+            // A lane that has refused the message may have run out of credit, and must be read again.
             self.known_load.load.store(if has_accepted { known + 1 } else { 0 }, Relaxed);
         }
     }

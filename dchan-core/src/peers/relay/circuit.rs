@@ -26,6 +26,7 @@ pub(crate) struct Circuit {
     /// The node at the other end.
     pub(super) far: NodeId,
     arrived: Mutex<Arrived>,
+    /// Notified when a parcel arrives.
     changed: Notify,
     /// Cancelled when the connection is broken.
     broken: CancellationToken,
@@ -35,12 +36,13 @@ pub(crate) struct Circuit {
 struct Arrived {
     /// The number of the next parcel to read.
     next: u64,
-    /// Parcels by their numbers: the relay may change their order. Each is answered when it is read.
+    /// The frames of each parcel, and the reply that confirms it when it is read. They are kept by number, as the relay
+    /// may change the order.
     parcels: BTreeMap<u64, (Bytes, oneshot::Sender<Bytes>)>,
 }
 
 impl Circuit {
-    /// Adds a parcel. Its sender gets no answer, and the connection breaks, if the number is impossible.
+    /// Adds a parcel. If its number is outside the window, its sender gets no answer, which breaks the connection.
     pub(super) fn deliver(&self, parcel: Parcel, reply: oneshot::Sender<Bytes>) {
         let mut arrived = self.arrived.lock();
         if (arrived.next..arrived.next + WINDOW).contains(&parcel.number) {
@@ -48,6 +50,15 @@ impl Circuit {
             drop(arrived);
             self.changed.notify_one();
         }
+    }
+
+    /// Removes the next parcel in order, if it has arrived. Returns its frames, and the reply that confirms it.
+    fn take_next(&self) -> Option<(Bytes, oneshot::Sender<Bytes>)> {
+        let mut arrived = self.arrived.lock();
+        let number = arrived.next;
+        let parcel = arrived.parcels.remove(&number)?;
+        arrived.next += 1;
+        Some(parcel)
     }
 }
 
@@ -78,40 +89,51 @@ pub(super) fn connect(
     (circuit, Connection::new(sink, stream, addr.clone()))
 }
 
+/// Sends the frames of a relayed connection as parcels.
 struct RelaySink {
     id: CircuitId,
     far: NodeId,
     through: Arc<Peer>,
     /// The number of the next parcel.
     next: u64,
+    /// Each parcel holds a permit until the other end has read it.
     window: Arc<Semaphore>,
     broken: CancellationToken,
     addr: Addr,
 }
 
+/// Reads the frames of a relayed connection from its circuit.
 struct RelayStream {
     circuit: Arc<Circuit>,
     addr: Addr,
 }
 
 impl RelaySink {
-    /// Waits for space in the window, and then sends what `content` returns.
+    /// Waits for space in the window, and then sends what `content` returns. `content` is called only after the wait,
+    /// so a cancelled send has taken no frames.
     async fn post(&mut self, content: impl FnOnce() -> Bytes) -> Result<(), TransportError> {
-        let error =
-            || TransportError::new(ErrorKind::Broken, "send through a relay to", &self.addr);
-        let room = self.broken.run_until_cancelled(self.window.clone().acquire_owned());
-        let Some(Ok(room)) = room.await else {
-            return Err(error());
+        let acquiring = self.broken.run_until_cancelled(self.window.clone().acquire_owned());
+        let Some(Ok(permit)) = acquiring.await else {
+            return Err(TransportError::new(
+                ErrorKind::Broken,
+                "send through a relay to",
+                &self.addr,
+            ));
         };
+
         let parcel = Parcel { circuit: self.id, number: self.next, frames: content() };
         self.next += 1;
-        let (through, broken) = (self.through.clone(), self.broken.clone());
         let request = RelayRequest::Forward(self.far, parcel);
+
+        // A task waits for the answer, so that the next parcels can follow at once.
+        let through = self.through.clone();
+        let broken = self.broken.clone();
         self.through.shared.spawn_until_stopped(async move {
-            if !through.request_relay(request).await {
+            let was_read = through.request_relay(request).await;
+            if !was_read {
                 broken.cancel();
             }
-            drop(room);
+            drop(permit);
         });
         Ok(())
     }
@@ -131,10 +153,12 @@ impl FrameSink for RelaySink {
     }
 
     async fn close(mut self: Box<Self>) -> Result<(), TransportError> {
+        // An empty parcel ends the direction.
         self.post(Bytes::new).await?;
+
         // Everything has been read once the whole window is free again.
-        let all = self.window.acquire_many(WINDOW as u32);
-        match self.broken.run_until_cancelled(all).await {
+        let whole_window = self.window.acquire_many(WINDOW as u32);
+        match self.broken.run_until_cancelled(whole_window).await {
             Some(Ok(_)) => Ok(()),
             _ => {
                 Err(TransportError::new(ErrorKind::Broken, "close the relayed way to", &self.addr))
@@ -148,14 +172,7 @@ impl FrameStream for RelayStream {
     async fn recv(&mut self, batch: &mut FrameBatch) -> Result<Received, TransportError> {
         let error = |kind| TransportError::new(kind, "receive through a relay from", &self.addr);
         loop {
-            let next = {
-                let mut arrived = self.circuit.arrived.lock();
-                let next = arrived.next;
-                let parcel = arrived.parcels.remove(&next);
-                arrived.next += u64::from(parcel.is_some());
-                parcel
-            };
-            if let Some((frames, reply)) = next {
+            if let Some((frames, reply)) = self.circuit.take_next() {
                 // An error means that the other end does not wait any more.
                 let _gone = reply.send(answer(true));
                 if frames.is_empty() {
@@ -164,6 +181,7 @@ impl FrameStream for RelayStream {
                 take_frames(frames, batch).ok_or_else(|| error(ErrorKind::Protocol))?;
                 return Ok(Received::Frames);
             }
+
             let changed = self.circuit.changed.notified();
             if self.circuit.broken.run_until_cancelled(changed).await.is_none() {
                 return Err(error(ErrorKind::Broken));

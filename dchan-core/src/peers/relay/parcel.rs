@@ -20,8 +20,9 @@ pub(in crate::peers) struct Parcel {
     pub(super) frames: Bytes,
 }
 
-/// The length of a parcel without its frames, and of a frame without its payload.
+/// The length of a parcel without its frames: the dialler, the circuit's number and the parcel's number.
 const PARCEL_HEADER: usize = 24;
+/// The length of a frame without its payload: the lane, whether it is the lane's last frame, and the payload's length.
 const FRAME_HEADER: usize = 13;
 
 /// A parcel of this size accepts no further frame.
@@ -41,9 +42,11 @@ impl Parcel {
         if bytes.len() < PARCEL_HEADER {
             return None;
         }
+
         let dialler = NodeId(bytes.get_u64_le());
-        let circuit = CircuitId { dialler, number: bytes.get_u64_le() };
-        Some(Self { circuit, number: bytes.get_u64_le(), frames: bytes })
+        let circuit_number = bytes.get_u64_le();
+        let number = bytes.get_u64_le();
+        Some(Self { circuit: CircuitId { dialler, number: circuit_number }, number, frames: bytes })
     }
 }
 
@@ -68,12 +71,16 @@ pub(super) fn take_frames(mut content: Bytes, batch: &mut FrameBatch) -> Option<
         if content.len() < FRAME_HEADER {
             return None;
         }
-        let (lane, last, len) =
-            (LaneId(content.get_u64_le()), content.get_u8(), content.get_u32_le() as usize);
+
+        let lane = LaneId(content.get_u64_le());
+        let last = content.get_u8();
+        let len = content.get_u32_le() as usize;
         if last > 1 || len > Frame::MAX || len > content.len() {
             return None;
         }
-        batch.push(Frame { lane, payload: content.split_to(len), last: last == 1 });
+
+        let payload = content.split_to(len);
+        batch.push(Frame { lane, payload, last: last == 1 });
     }
     Some(())
 }

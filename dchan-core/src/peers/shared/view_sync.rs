@@ -32,18 +32,21 @@ pub(crate) struct ViewSync {
     opened: AtomicU64,
     /// The version that all routers have.
     applied: AtomicU64,
-    /// The same version, for tasks that wait for it.
+    /// A copy of `applied`, for tasks that wait for a version.
     changes: watch::Sender<Version>,
     /// The highest version that a peer has named. While the routers have it, a broadcast takes no lock here.
     highest_required: AtomicU64,
+    /// The versions that the routers may still lack, by the peer that has named them.
     required: Mutex<BTreeMap<NodeId, Required>>,
 }
 
 /// The versions that one peer has named and the routers lack.
 #[derive(Clone, Copy, Debug)]
 struct Required {
-    /// Once its deadline has passed, no broadcast waits for any version of this peer until this one is there.
+    /// Once the deadline of this version has passed, broadcasts wait for no version from this peer until the routers
+    /// have this one. A peer therefore cannot hold them up by naming ever newer versions.
     oldest: AwaitedView,
+    /// The version that broadcasts wait for.
     newest: AwaitedView,
 }
 
@@ -91,13 +94,20 @@ impl ViewSync {
         if version <= applied {
             return;
         }
-        let (new, mut required) = (AwaitedView::new(version), self.required.lock());
+        let awaited = AwaitedView::new(version);
+
+        // Otherwise only broadcasts remove entries, and this node may never send one.
+        let mut required = self.required.lock();
         if required.len() >= PURGE_AT {
-            required.retain(|_, known| known.advance(applied) && !known.is_overdue());
+            required.retain(|_, known| {
+                let is_pending = known.advance(applied);
+                is_pending && !known.is_overdue()
+            });
         }
-        let known = required.entry(peer).or_insert(Required { oldest: new, newest: new });
+
+        let known = required.entry(peer).or_insert(Required { oldest: awaited, newest: awaited });
         if version > known.newest.version {
-            known.newest = new;
+            known.newest = awaited;
         }
         self.highest_required.fetch_max(version.0, SeqCst);
     }
@@ -108,23 +118,30 @@ impl ViewSync {
         self.changes.send_replace(version);
     }
 
-    /// The version that a broadcast which begins now must wait for. `None` if the routers have it. `current`: the version
-    /// of this node's view.
+    /// The version that a broadcast which begins now must wait for. `None` if the routers have it. `current`: the
+    /// version of this node's view.
     pub(crate) fn awaited(&self, current: Version) -> Option<AwaitedView> {
         let applied = self.applied();
         if current.0.max(self.highest_required.load(SeqCst)) <= applied.0 {
             return None;
         }
+
         let mut required = self.required.lock();
         required.retain(|_, known| known.advance(applied));
-        let named = required.values().filter(|known| !known.is_overdue()).map(|known| known.newest);
-        named.chain((current > applied).then(|| AwaitedView::new(current))).max()
+        let in_time = required.values().filter(|known| !known.is_overdue());
+        let named_by_peers = in_time.map(|known| known.newest).max();
+
+        // The routers may also lag behind this node's own view.
+        if current > applied {
+            return named_by_peers.max(Some(AwaitedView::new(current)));
+        }
+        named_by_peers
     }
 
     /// Waits until the routers have this version. Returns `false` if its deadline passes before.
     pub(crate) async fn wait_for(&self, awaited: AwaitedView) -> bool {
-        let mut applied = self.changes.subscribe();
-        let applied = applied.wait_for(|version| *version >= awaited.version);
+        let mut changes = self.changes.subscribe();
+        let applied = changes.wait_for(|version| *version >= awaited.version);
         timeout_at(awaited.deadline, applied).await.is_ok()
     }
 
