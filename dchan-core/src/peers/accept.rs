@@ -5,7 +5,12 @@ use std::sync::{Arc, atomic::Ordering};
 use tokio::{sync::oneshot, time::timeout};
 use tracing::{debug, error, info, warn};
 
-use super::{Peers, Shared, handshake_limiter::HandshakeLimiter, peer::Role};
+use super::{
+    Peer, Peers, Shared,
+    dial::PROBE_ATTEMPT,
+    handshake_limiter::HandshakeLimiter,
+    peer::{Established, Role},
+};
 use crate::{
     Addr, Breach, Connection, ErrorKind, Incoming, Listener, NodeId, Question, TransportError,
     base::ADDRESS_CLAIM,
@@ -14,12 +19,21 @@ use crate::{
     wire::{Hello, Refusal},
 };
 
+/// How an incoming connection has reached this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Path {
+    Direct,
+    Relayed,
+}
+
 /// Accepts connections until the node stops or the listener fails. Each handshake runs in a task of its own. If too
 /// many run, the oldest is cancelled if it is slow, otherwise the new connection is closed.
 pub(crate) async fn serve_listener(peers: Arc<Peers>, mut listener: Box<dyn Listener>) {
     let config = &peers.shared.config;
-    let limiter = HandshakeLimiter::new(config.limits.handshakes, config.times.handshake / 5);
+    let evict_after = config.times.handshake / 5;
+    let limiter = HandshakeLimiter::new(config.limits.handshakes, evict_after);
     let stopping = peers.shared.stopping.clone();
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -34,6 +48,7 @@ pub(crate) async fn serve_listener(peers: Arc<Peers>, mut listener: Box<dyn List
                 return;
             }
         };
+
         // Over the limit the connection is dropped before its handshake, so that nothing waits for the peer.
         let Some(slot) = limiter.acquire(&stopping) else {
             peers.on_over_limit(&incoming.peer);
@@ -46,6 +61,7 @@ pub(crate) async fn serve_listener(peers: Arc<Peers>, mut listener: Box<dyn List
                 Some(Ok(())) => {}
                 Some(Err(error)) => peers.on_handshake_failed(&from, &error),
                 None if peers.shared.stopping.is_cancelled() => {}
+                // The limiter has given the slot to another connection.
                 None => peers.on_handshake_failed(&from, &timed_out(&from).into()),
             }
             drop(slot);
@@ -60,7 +76,8 @@ impl Peers {
         counters.handshakes_failed.count("crowded");
         counters.breaches.count(Breach::Crowded.name());
         if let Some(held) = log.pass("crowded") {
-            let (most, suppressed) = (config.limits.handshakes, held.lines());
+            let most = config.limits.handshakes;
+            let suppressed = held.lines();
             warn!(%from, most, suppressed, "connection closed: too many handshakes are in progress");
         }
     }
@@ -68,14 +85,17 @@ impl Peers {
     /// Counts and logs a failed handshake. Each kind has its own log limit, so that port scans do not hide a
     /// misconfigured node.
     fn on_handshake_failed(&self, from: &Addr, error: &HandshakeError) {
-        let (reason, kind) = (error.word(), error.breach().map(Breach::name));
+        let reason = error.word();
+        let kind = error.breach().map(Breach::name);
         self.shared.counters.handshakes_failed.count(reason);
         if let Some(kind) = kind {
             self.shared.counters.breaches.count(kind);
         }
+
         if let Some(held) = self.shared.log.pass(kind.unwrap_or("handshake")) {
-            let (suppressed, chain) = (held.lines(), ErrorChain(error));
-            // This is normal for a node that has found another founder first, and for a TCP health check.
+            let suppressed = held.lines();
+            let chain = ErrorChain(error);
+            // A broken handshake is normal for a node that has found another founder first, and for a TCP health check.
             if reason == ErrorKind::Broken.word() {
                 info!(%from, reason, kind, error = %chain, suppressed, "connection closed: its handshake failed");
             } else {
@@ -87,15 +107,19 @@ impl Peers {
     /// Waits for the hello of an incoming connection, for a limited time, and accepts or refuses the connection. A
     /// refusal is an error only if the peer has done something wrong.
     async fn handshake(self: &Arc<Self>, incoming: Incoming) -> Result<(), HandshakeError> {
-        let limit = self.shared.config.times.handshake;
         let from = incoming.peer.clone();
-        let timed_out = || timed_out(&from);
-        let heard = async {
+        // The connection is also returned with a bad hello, so that the peer can be told why it is refused.
+        let greeting = async {
             let mut connection = incoming.ready.await?;
             let theirs = expect_hello(&mut connection).await;
             Ok::<_, HandshakeError>((connection, theirs))
         };
-        let (connection, theirs) = timeout(limit, heard).await.map_err(|_| timed_out())??;
+        let limit = self.shared.config.times.handshake;
+        let (connection, theirs) = match timeout(limit, greeting).await {
+            Ok(greeted) => greeted?,
+            Err(_elapsed) => return Err(timed_out(&from).into()),
+        };
+
         let theirs = match theirs {
             Ok(theirs) => theirs,
             Err(error) => {
@@ -105,8 +129,9 @@ impl Peers {
                 return Err(error);
             }
         };
+
         self.shared.was_dialled.store(true, Ordering::Relaxed);
-        self.answer(connection, theirs, false).await
+        self.answer(connection, theirs, Path::Direct).await
     }
 
     /// Accepts a relayed connection from the node `from`. The relay has already verified that node's identity.
@@ -117,9 +142,12 @@ impl Peers {
     ) {
         let limit = self.shared.config.times.handshake;
         let answered = match timeout(limit, expect_hello(&mut connection)).await {
-            Ok(Ok(theirs)) if theirs.node == from => self.answer(connection, theirs, true).await,
+            Ok(Ok(theirs)) if theirs.node == from => {
+                self.answer(connection, theirs, Path::Relayed).await
+            }
             Ok(Err(error)) => Err(error),
-            _ => Err(timed_out(&connection.peer).into()),
+            // The hello of another node than the one that the relay has named counts as none.
+            Ok(Ok(_)) | Err(_) => Err(timed_out(&connection.peer).into()),
         };
         if let Err(error) = answered {
             debug!(peer = %from, %error, "no relayed connection");
@@ -139,47 +167,69 @@ impl Peers {
         self: &Arc<Self>,
         connection: Connection,
         theirs: Hello,
-        is_relayed: bool,
+        path: Path,
     ) -> Result<(), HandshakeError> {
         let mine = self.shared.hello(theirs.attempt);
-        let listed = self.shared.listed_at(theirs.node);
-        let identity = connection.identity.as_ref();
-        let let_in = mine.check(&theirs, identity, listed.as_ref()).and_then(|()| {
-            let peer = self.admit(theirs.node).ok_or(Refusal::Busy)?;
-            let rank = Rank { attempt: theirs.attempt, dialler: theirs.node };
-            Ok((peer.establish(&theirs, rank)?, peer))
-        });
-        let refusal = match let_in {
-            Ok((installed, peer)) => {
-                if is_relayed {
-                    peer.on_relayed(&installed);
+        let refusal = match self.check_and_establish(&connection, &mine, &theirs) {
+            Ok((peer, established)) => {
+                if path == Path::Relayed {
+                    peer.on_relayed(&established);
                 }
                 let role = Role::Listener(Box::new(mine));
-                peer.spawn(peer.clone().serve(installed, connection, role));
+                peer.spawn(peer.clone().serve(established, connection, role));
                 peer.send_waiting();
                 return Ok(());
             }
             Err(refusal) => refusal,
         };
-        if matches!(refusal, Refusal::Cluster { .. }) && theirs.wanted == Some(ADDRESS_CLAIM) {
-            let (body, reply) = (theirs.addr.to_string().into(), oneshot::channel().0);
-            // The claim is repeated, so it may be dropped if the membership is busy.
-            let _busy =
-                self.shared.questions.try_send(Question { from: ADDRESS_CLAIM, body, reply });
+
+        match refusal {
+            Refusal::Cluster { .. } if theirs.wanted == Some(ADDRESS_CLAIM) => {
+                self.on_address_claim(&theirs.addr);
+            }
+            Refusal::Outdated { .. } | Refusal::Duplicate { .. } => {
+                self.on_copy_refused(theirs.node, &theirs.addr);
+            }
+            _ => {}
         }
-        if matches!(refusal, Refusal::Outdated { .. } | Refusal::Duplicate { .. }) {
-            self.on_copy_refused(theirs.node, &theirs.addr);
-        }
+
         self.send_refusal(connection, &refusal, mine).await;
         if refusal.breach().is_some() {
             return Err(HandshakeError::Refused(refusal, Some(Box::new(theirs))));
         }
-        // A peer that only probes whether this node can be dialled needs nothing more.
-        if theirs.attempt > 0 {
+
+        // A probe is meant to be refused, and is no failed handshake.
+        if theirs.attempt != PROBE_ATTEMPT {
             self.shared.counters.handshakes_failed.count(refusal.word());
         }
         debug!(peer = %theirs.node, reason = refusal.word(), %refusal, "connection refused");
         Ok(())
+    }
+
+    /// Checks the hello of an incoming connection, and makes the connection the current one of its peer.
+    fn check_and_establish(
+        &self,
+        connection: &Connection,
+        mine: &Hello,
+        theirs: &Hello,
+    ) -> Result<(Arc<Peer>, Established), Refusal> {
+        // Nothing is allocated for the peer before this check (protocol rule 1).
+        let listed = self.shared.listed_at(theirs.node);
+        mine.check(theirs, connection.identity.as_ref(), listed.as_ref())?;
+
+        let peer = self.admit(theirs.node).ok_or(Refusal::Busy)?;
+        let rank = Rank { attempt: theirs.attempt, dialler: theirs.node };
+        let established = peer.establish(theirs, rank)?;
+        Ok((peer, established))
+    }
+
+    /// Tells the membership that the node at `from`, of another cluster, [claims](ADDRESS_CLAIM) this node's address.
+    fn on_address_claim(&self, from: &Addr) {
+        // A claim has no reply.
+        let (reply, _) = oneshot::channel();
+        let question = Question { from: ADDRESS_CLAIM, body: from.to_string().into(), reply };
+        // The claim is repeated, so it may be dropped if the membership is busy.
+        let _busy = self.shared.questions.try_send(question);
     }
 }
 

@@ -11,15 +11,19 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tracing::warn;
 
-use super::{Peer, peer::Port, relay::Circuits};
-use crate::{Addr, Ask, Backoff, Connection, NodeId, link::Outbox, wire::Features};
+use super::{Peer, relay::Circuits, tree::Streams};
+use crate::{Addr, Ask, Backoff, Connection, NodeId, wire::Features};
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";
+/// The byte after the prefix, which gives the kind of request.
+const FORWARD: u8 = 1;
+const DIAL: u8 = 2;
+
 /// The maximum number of nodes that are asked to forward a request, unless more founders are connected.
 const MAX_FORWARDERS: usize = 3;
 /// How long the peer has to dial this node, before the connection is relayed by the node that forwarded the request.
@@ -30,9 +34,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A request to establish a connection in the reverse direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallBackRequest {
-    /// Asks the receiving node to forward a `Dial` for the requesting node to this one.
+    /// Asks the receiving node to tell the named node that it should dial the requesting node.
     Forward(NodeId),
-    /// Asks the receiving node to dial this one.
+    /// Asks the receiving node to dial the named node.
     Dial(NodeId),
 }
 
@@ -41,9 +45,9 @@ impl CallBackRequest {
     pub(super) fn decode(question: &[u8]) -> Option<Self> {
         let (kind, node) = question.strip_prefix(REQUEST_PREFIX)?.split_first()?;
         let node = NodeId(u64::from_le_bytes(node.try_into().ok()?));
-        match kind {
-            1 => Some(Self::Forward(node)),
-            2 => Some(Self::Dial(node)),
+        match *kind {
+            FORWARD => Some(Self::Forward(node)),
+            DIAL => Some(Self::Dial(node)),
             _ => None,
         }
     }
@@ -51,8 +55,8 @@ impl CallBackRequest {
     /// Encodes the request. It begins with [`REQUEST_PREFIX`], which requests of the membership do not have.
     fn encode(self) -> Bytes {
         let (kind, node) = match self {
-            Self::Forward(node) => (1, node),
-            Self::Dial(node) => (2, node),
+            Self::Forward(node) => (FORWARD, node),
+            Self::Dial(node) => (DIAL, node),
         };
         [REQUEST_PREFIX, &[kind], &node.0.to_le_bytes()].concat().into()
     }
@@ -75,7 +79,7 @@ pub(super) trait OtherPeers: Send + Sync {
     /// The relayed connections of this node.
     fn circuits(&self) -> &Circuits;
     /// The streams of broadcasts that this node sends or follows.
-    fn streams(&self) -> &super::tree::Streams;
+    fn streams(&self) -> &Streams;
     /// Accepts a connection of the node `from` that `through` passes on, in a task of its own.
     fn accept_relayed(&self, connection: Connection, from: NodeId, through: Arc<Peer>);
 }
@@ -101,21 +105,29 @@ impl Peer {
         let Some(peers) = self.others.upgrade() else {
             return;
         };
+
+        // The last node that has reached the peer, which shows that the peer runs.
         let mut forwarder = None;
         for through in peers.possible_relays(self.id, MAX_FORWARDERS) {
-            if !through.request_call_back(CallBackRequest::Forward(self.id)).await {
+            let is_forwarded = through.request_call_back(CallBackRequest::Forward(self.id)).await;
+            if !is_forwarded {
                 continue;
             }
-            // It takes longer if packets are dropped without an answer, and messages wait.
+
+            // Messages wait meanwhile, so the peer gets little time. If a firewall drops its packets without an answer,
+            // its dial would take much longer to fail.
             let mut up = self.watch_up();
             if timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != 0)).await.is_ok() {
                 return self.log_call_back_result(&through).await;
             }
-            if self.connect_through(&through).await {
+
+            let is_connected = self.connect_through(&through).await;
+            if is_connected {
                 return;
             }
             forwarder = Some(through);
         }
+
         self.dial_founders(&*peers);
         if let Some(through) = forwarder {
             self.log_call_back_result(&through).await;
@@ -130,6 +142,7 @@ impl Peer {
         if founders.contains(&self.id) || self.is_lost() {
             return;
         }
+
         let until = Instant::now() + self.shared.config.times.handshake;
         for id in founders.into_iter().filter(|id| *id != self.shared.me.id) {
             let Some(at) = self.shared.listed_at(id) else {
@@ -138,7 +151,7 @@ impl Peer {
             let founder = peers.get_or_insert(id);
             if !founder.is_up() {
                 founder.set_addr(&at);
-                founder.state.lock().relay_wanted_until = Some(until);
+                founder.state.lock().wants.relay_until = Some(until);
                 founder.dial_if_wanted();
             }
         }
@@ -149,15 +162,13 @@ impl Peer {
     /// the peer again, and [logs](Self::warn_undialable) if that still fails.
     async fn log_call_back_result(&self, through: &Peer) {
         let mut up = self.watch_up();
-        let up = timeout(self.shared.config.times.handshake, up.wait_for(|up| *up != 0)).await;
-        if up.is_ok() {
-            let mut state = self.state.lock();
-            // Unless this node has dialled the peer after all.
-            if state.port != Port::Open {
-                state.port = Port::Doubtful;
-            }
+        let connected =
+            timeout(self.shared.config.times.handshake, up.wait_for(|up| *up != 0)).await;
+        if connected.is_ok() {
+            self.state.lock().detector.doubt_port();
         } else if let Some(held) = self.may_log("call back") {
-            let (addr, suppressed) = (self.addr(), held.lines());
+            let suppressed = held.lines();
+            let addr = self.addr();
             let addr = addr.as_ref().map(tracing::field::display);
             warn!(
                 peer = %self.id, addr, seen_by = %through.id, suppressed,
@@ -169,7 +180,8 @@ impl Peer {
     /// Logs that this node cannot dial the peer, which has dialled this node on its request.
     pub(super) fn warn_undialable(&self) {
         if let Some(held) = self.may_log("call back") {
-            let (addr, suppressed) = (self.addr(), held.lines());
+            let suppressed = held.lines();
+            let addr = self.addr();
             let addr = addr.as_ref().map(tracing::field::display);
             warn!(peer = %self.id, addr, suppressed, "cannot dial the peer: it has dialled this node instead");
         }
@@ -179,34 +191,42 @@ impl Peer {
     /// or never. Returns false at once if there is no connection or the peer lacks [`Features::CALL_BACK`]: it would
     /// pass the request to its membership.
     async fn request_call_back(self: &Arc<Self>, request: CallBackRequest) -> bool {
-        let knows = |outbox: Arc<Outbox>| outbox.features().has(Features::CALL_BACK);
-        let Some(at) = self.addr().filter(|_| self.outbox().is_some_and(knows)) else {
+        let Some(at) = self.addr() else {
             return false;
         };
+        if !self.outbox().is_some_and(|outbox| outbox.features().has(Features::CALL_BACK)) {
+            return false;
+        }
+
         let (reply, answered) = oneshot::channel();
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         self.send_request(Ask { to: self.id, at, body: request.encode(), deadline, reply });
-        let answered = tokio::time::timeout_at(deadline, answered).await;
-        matches!(answered, Ok(Ok(Ok(done))) if done == answer(true))
+
+        let response = timeout_at(deadline, answered).await;
+        matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
     }
 
     /// Dials the peer at `at` for a limited time, on its request. An existing connection stays, and the peer is dialled
     /// if that ends in this time.
     fn call_back(self: &Arc<Self>, at: &Addr) {
         self.set_addr(at);
-        // Also if there is a connection: the peer may know that it is broken, and this node will notice.
+
+        // The request is noted even if there is a connection. The peer may know that the connection is broken, which
+        // takes this node up to `times.silence` to notice.
         let times = self.shared.config.times;
-        self.state.lock().called_until = Some(Instant::now() + times.silence + times.handshake);
+        self.state.lock().wants.call_back_until =
+            Some(Instant::now() + times.silence + times.handshake);
         self.dial_if_wanted();
     }
 
     /// Called when a dial to this peer has succeeded. If the peer had requested it, logs a warning unless some node
     /// dials this one soon: the peer tries that now, as the network may have been down before.
     pub(super) fn warn_if_unreachable(self: &Arc<Self>) {
-        let was_called = self.state.lock().called_until.take().is_some();
-        if !was_called || self.shared.was_dialled.load(Relaxed) {
+        let request = self.state.lock().wants.call_back_until.take();
+        if request.is_none() || self.shared.was_dialled.load(Relaxed) {
             return;
         }
+
         let peer = self.clone();
         self.shared.spawn_until_stopped(async move {
             let shared = &peer.shared;
@@ -214,7 +234,8 @@ impl Peer {
             if !shared.was_dialled.load(Relaxed)
                 && let Some(held) = shared.log.pass("call back")
             {
-                let (own, suppressed) = (&shared.me.addr, held.lines());
+                let own = &shared.me.addr;
+                let suppressed = held.lines();
                 warn!(
                     peer = %peer.id, %own, suppressed,
                     "a peer cannot dial this node, which has dialled it instead: check that the port is open and that other machines can reach the advertised address"
@@ -233,13 +254,14 @@ impl Peer {
         let Some(peers) = self.others.upgrade() else {
             return;
         };
-        let from = self.id;
+
         match request {
             CallBackRequest::Forward(to) => {
+                let from = self.id;
                 self.spawn(async move {
-                    let to = peers.get(to);
-                    let passed_on = match &to {
-                        Some(to) => to.request_call_back(CallBackRequest::Dial(from)).await,
+                    let target = peers.get(to);
+                    let passed_on = match &target {
+                        Some(target) => target.request_call_back(CallBackRequest::Dial(from)).await,
                         None => false,
                     };
                     let _gone = reply.send(answer(passed_on));

@@ -7,8 +7,8 @@ use tracing::debug;
 
 use super::{
     Peers,
-    dial::{DialError, Found, dial_and_handshake},
-    peer::{Role, info_of},
+    dial::{DialError, Found, PROBE_ATTEMPT, dial_and_handshake},
+    peer::info_of,
 };
 use crate::{
     Addr, Call, ErrorKind, Identify, PeerInfo, RequestError, base::ADDRESS_CLAIM, link::Rank,
@@ -25,6 +25,7 @@ pub(crate) async fn serve_calls(peers: Arc<Peers>, mut calls: mpsc::Receiver<Cal
             }
             Call::Ask(ask) => {
                 let peer = peers.peer(ask.to, None);
+                // A connected peer has advertised its address itself.
                 if !peer.is_up() {
                     peer.set_addr(&ask.at);
                 }
@@ -40,7 +41,7 @@ pub(crate) async fn serve_calls(peers: Arc<Peers>, mut calls: mpsc::Receiver<Cal
 impl Peers {
     /// Sends an [address claim](ADDRESS_CLAIM).
     async fn claim_address(self: Arc<Self>, at: Addr) {
-        let claim = dial_and_handshake(&self.shared, &at, 0, Some(ADDRESS_CLAIM));
+        let claim = dial_and_handshake(&self.shared, &at, PROBE_ATTEMPT, Some(ADDRESS_CLAIM));
         let _refused = self.shared.stopping.run_until_cancelled(claim).await;
     }
 
@@ -49,6 +50,7 @@ impl Peers {
         let Identify { at, deadline, mut reply } = identify;
         let stopping = self.shared.stopping.clone();
         let mut identifying = pin!(self.identify_node_at(&at));
+
         let error = tokio::select! {
             biased;
             found = &mut identifying => {
@@ -56,17 +58,21 @@ impl Peers {
                 return;
             }
             () = tokio::time::sleep_until(deadline) => RequestError::TimedOut,
-            // The caller has the same deadline, and may notice it first.
-            () = reply.closed() => match Instant::now() < deadline {
-                true => return,
-                false => RequestError::TimedOut,
-            },
+            () = reply.closed() => {
+                if Instant::now() < deadline {
+                    return;
+                }
+                // The caller has the same deadline, and has noticed it first.
+                RequestError::TimedOut
+            }
             () = stopping.cancelled() => RequestError::Stopped,
         };
         let _gone = reply.send(Err(error));
+
         // One late dial to each address is finished, and the next request finds its connection. Otherwise, nodes that
         // start together would keep a slow founder busy with handshakes that they all abandon.
-        if self.late_dials.lock().insert(at.clone()) {
+        let is_only_late_dial = self.late_dials.lock().insert(at.clone());
+        if is_only_late_dial {
             let _found = stopping.run_until_cancelled(identifying).await;
             self.late_dials.lock().remove(&at);
         }
@@ -78,38 +84,44 @@ impl Peers {
         if let Some(info) = self.connected_at(at).and_then(|peer| peer.info()) {
             return Ok(info);
         }
+
+        // The node is not known yet, so neither are the attempts that earlier connections to it have used.
         let attempt = 1;
-        let unreachable = |failed: DialError| {
-            // Only a closed port shows that the process has ended: otherwise this node may be the one that is cut off.
-            let is_closed = matches!(failed.found, Found::ClosedPort);
-            let is_cut_off = failed.kind == ErrorKind::Unreachable && !is_closed;
-            let kind = if is_cut_off { ErrorKind::TimedOut } else { failed.kind };
-            RequestError::Unreachable { at: at.clone(), kind, reason: failed.reason }
-        };
         let (hello, connection) = match dial_and_handshake(&self.shared, at, attempt, None).await {
             Ok(connected) => connected,
             // A connection exists already, under another address, or is being established.
-            Err(DialError { found: Found::Node(hello), transient: true, .. }) => {
+            Err(DialError { found: Found::Node(hello), is_transient: true, .. }) => {
                 return Ok(info_of(&hello));
             }
             // The address leads to this node, or to a copy of it. The membership must know.
             Err(DialError { found: Found::Node(hello), .. }) if hello.node == self.shared.me.id => {
                 return Ok(info_of(&hello));
             }
-            Err(failed) => return Err(unreachable(failed)),
+            Err(failed) => return Err(request_error(at, failed)),
         };
+
         let info = info_of(&hello);
         let peer = self.peer(hello.node, None);
         let rank = Rank { attempt, dialler: self.shared.me.id };
         match peer.establish(&hello, rank) {
-            Ok(installed) => {
-                peer.send_waiting();
-                peer.spawn(peer.clone().serve(installed, connection, Role::Dialler));
-            }
+            Ok(established) => peer.start_dialled(established, connection),
             Err(refusal) => {
                 debug!(peer = %info.id, addr = %at, reason = refusal.word(), %refusal, "connection not needed: there is another one");
             }
         }
         Ok(info)
     }
+}
+
+/// Converts a failed dial of `at` into the error for the membership.
+fn request_error(at: &Addr, failed: DialError) -> RequestError {
+    // Only a closed port shows that the process has ended: otherwise this node may be the one that is cut off.
+    let is_closed = matches!(failed.found, Found::ClosedPort);
+    let may_be_cut_off = failed.kind == ErrorKind::Unreachable && !is_closed;
+    let kind = if may_be_cut_off {
+        ErrorKind::TimedOut
+    } else {
+        failed.kind
+    };
+    RequestError::Unreachable { at: at.clone(), kind, reason: failed.reason }
 }

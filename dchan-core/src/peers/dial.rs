@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use super::{Peer, Shared, peer::Role};
+use super::{Peer, Shared};
 use crate::{
-    Addr, Backoff, Breach, ErrorKind, NodeId,
+    Addr, Backoff, Breach, Connection, ErrorKind, NodeId,
     base::DNS_LOOKUP,
     lane::Epoch,
     link::{HandshakeError, Rank, exchange_hello},
@@ -16,19 +16,68 @@ use crate::{
     wire::{Hello, Refusal},
 };
 
+/// The attempt number of a dial that is not meant to connect. It has the lowest rank, so it replaces no connection.
+pub(super) const PROBE_ATTEMPT: u64 = 0;
+
+/// Where a peer is dialled, and how that goes.
+#[derive(Default)]
+pub(super) struct DialState {
+    /// Where the peer can be dialled, if this node knows that.
+    addr: Option<Addr>,
+    /// A task dials the peer. There is at most one.
+    is_dialling: bool,
+    /// The [label](DialError::label) of the last failed dial. `None` if a connection was established since.
+    last_failure: Option<&'static str>,
+}
+
+impl DialState {
+    /// Where the peer can be dialled, if this node knows that.
+    pub(super) fn addr(&self) -> Option<&Addr> {
+        self.addr.as_ref()
+    }
+
+    /// Whether a task dials the peer.
+    pub(super) fn is_dialling(&self) -> bool {
+        self.is_dialling
+    }
+
+    /// Whether a dial has failed, and no connection was established since.
+    pub(super) fn has_failed(&self) -> bool {
+        self.last_failure.is_some()
+    }
+
+    /// Records a new connection to a process that advertises `addr`, whichever node has dialled.
+    pub(super) fn on_connected(&mut self, addr: &Addr) {
+        self.addr = Some(addr.clone());
+        self.last_failure = None;
+    }
+}
+
+/// Makes a connection to a peer [wanted](Peer::is_wanted) until it is dropped, because the peer is this node's parent
+/// in a stream of broadcasts.
+pub(super) struct WantedAsParent(Arc<Peer>);
+
+impl Drop for WantedAsParent {
+    fn drop(&mut self) {
+        self.0.state.lock().wants.as_parent -= 1;
+    }
+}
+
 /// The reason why a dial failed.
 pub(super) struct DialError {
     pub(super) kind: ErrorKind,
     /// The label for metrics.
-    word: &'static str,
+    label: &'static str,
+    /// The description for logs and for the callers of failed requests.
     pub(super) reason: String,
-    pub(super) transient: bool,
+    /// Another attempt may succeed although nobody changes a setting.
+    pub(super) is_transient: bool,
     pub(super) found: Found,
 }
 
 /// What a failed dial found at the peer's address.
 pub(super) enum Found {
-    /// No answer, from the host or in place of it.
+    /// Neither the host nor anything in its place has answered.
     Nothing,
     /// No process listens on that port.
     ClosedPort,
@@ -39,21 +88,75 @@ pub(super) enum Found {
 }
 
 impl Peer {
+    /// The address to dial. `None` if it is not known yet.
+    pub(super) fn addr(&self) -> Option<Addr> {
+        self.state.lock().dial.addr.clone()
+    }
+
+    /// Sets the address to dial. Called when the membership view or a request of the membership names one, or when the
+    /// peer asks to be dialled.
+    pub(super) fn set_addr(&self, addr: &Addr) {
+        self.state.lock().dial.addr = Some(addr.clone());
+    }
+
+    /// Waits until the membership view has another address than `addr` for the peer.
+    async fn addr_changed(&self, addr: &Addr) {
+        while self.state.lock().dial.addr() == Some(addr) {
+            self.listed.notified().await;
+        }
+    }
+
+    /// Whether this node needs a connection to the peer: for lanes to it, for requests that wait, because the peer has
+    /// asked to be dialled or is needed as a relay or a parent, because a worker waits for its verdict, or because a
+    /// receiver here must know whether the peer's process has ended.
+    pub(super) fn is_wanted(&self) -> bool {
+        let state = self.state.lock();
+        let is_wanted =
+            state.wants.is_any() || !state.outgoing.is_empty() || self.must_notice_loss(&state);
+        drop(state);
+
+        is_wanted || self.requests.lock().has_waiting()
+    }
+
+    /// Makes a connection [wanted](Self::is_wanted) for as long as the result lives.
+    pub(super) fn want_as_parent(self: &Arc<Self>) -> WantedAsParent {
+        self.state.lock().wants.as_parent += 1;
+        WantedAsParent(self.clone())
+    }
+
+    /// The number of dials that have failed so far.
+    pub(super) fn failed_dials(&self) -> u64 {
+        self.counters.dials_failed.read().values().sum()
+    }
+
+    /// Whether a dial has failed, and there was no connection since.
+    pub(super) fn has_failed(&self) -> bool {
+        let state = self.state.lock();
+        // If both nodes dial at once, one dial may fail after the other has connected them.
+        state.dial.has_failed() && !state.link.is_connected()
+    }
+
     /// Starts a task that dials the peer, unless there is a connection, such a task, or no need for a connection.
     pub(crate) fn dial_if_wanted(self: &Arc<Self>) {
         if self.is_up() || !self.is_wanted() || self.shared.stopping.is_cancelled() {
             return;
         }
-        // If the task is running already, it checks again whether a connection is needed before it ends.
-        if std::mem::replace(&mut self.state.lock().dialling, true) {
+
+        let mut state = self.state.lock();
+        if state.dial.is_dialling {
+            // The running task checks again whether a connection is needed before it ends.
             return;
         }
+        state.dial.is_dialling = true;
+        drop(state);
+
         let peer = self.clone();
         self.spawn(async move {
             let stopping = peer.shared.stopping.clone();
             stopping.run_until_cancelled(peer.dial_until_up()).await;
-            peer.state.lock().dialling = false;
+            peer.state.lock().dial.is_dialling = false;
             peer.shared.idle.notify_one();
+
             // A connection may have become necessary just before the task ended.
             if !stopping.is_cancelled() && !peer.is_up() && peer.is_wanted() {
                 peer.dial_if_wanted();
@@ -65,7 +168,7 @@ impl Peer {
     /// this one.
     async fn dial_until_up(self: &Arc<Self>) {
         tokio::select! {
-            // Both draw random numbers: in this order, the same seed has the same pauses.
+            // Both branches draw random numbers. With a fixed order, the same seed gives the same pauses.
             biased;
             () = self.dial_with_backoff() => {}
             () = self.ask_for_call_back() => {}
@@ -74,25 +177,33 @@ impl Peer {
 
     /// Dials the peer until there is a connection or none is needed, with growing pauses.
     async fn dial_with_backoff(self: &Arc<Self>) {
-        let (first, most) = self.shared.config.times.redial;
-        let mut backoff = Backoff::new(first, most, self.shared.random());
+        let (first_pause, longest_pause) = self.shared.config.times.redial;
+        let mut backoff = Backoff::new(first_pause, longest_pause, self.shared.random());
         let mut up = self.watch_up();
-        // A broken connection is re-established at once. If the next ones break too, the backoff applies as for failed
-        // dials.
-        let brief = self.state.lock().brief_connections;
-        if let Some(pause) = (1..brief).map(|_| backoff.next_wait()).last() {
+
+        // A broken connection is re-established at once. If the next ones break immediately too, each advances the
+        // backoff like a failed dial.
+        let brief_connections = self.state.lock().link.brief_connections();
+        let mut initial_pause = None;
+        for _ in 1..brief_connections {
+            initial_pause = Some(backoff.next_wait());
+        }
+        if let Some(pause) = initial_pause {
             let _up = timeout(pause, up.wait_for(|up| *up != 0)).await;
         }
+
         while !self.is_up() && self.is_wanted() {
             let Some(addr) = self.addr() else {
                 // The node is not in the membership view yet, or any more.
+                let pause = backoff.next_wait();
                 tokio::select! {
                     biased;
-                    _ = timeout(backoff.next_wait(), up.wait_for(|up| *up != 0)) => {}
+                    _ = timeout(pause, up.wait_for(|up| *up != 0)) => {}
                     () = self.listed.notified() => {}
                 }
                 continue;
             };
+
             let dialled = tokio::select! {
                 biased;
                 dialled = self.dial_once(&addr) => dialled,
@@ -106,35 +217,44 @@ impl Peer {
                     self.requests.lock().on_unreachable(failed.kind, &failed.reason);
                 }
             }
+
+            // The pause ends early if the peer connects to this node, or gets another address.
+            let pause = self.pause_before_dial(backoff.next_wait());
             tokio::select! {
                 biased;
-                // A connection that the peer has established is as good.
-                _ = timeout(self.wait_to_dial(backoff.next_wait()), up.wait_for(|up| *up != 0)) => {}
+                _ = timeout(pause, up.wait_for(|up| *up != 0)) => {}
                 () = self.addr_changed(&addr) => {}
             }
         }
     }
 
-    /// Counts a failed dial. Logs it if it is the first, or if the reason has changed.
+    /// Counts a failed dial. Tells the routers of the lanes if it is the first since the last connection. Logs it above
+    /// the debug level only if it is the first, or if the reason has changed.
     fn on_dial_failed(&self, addr: &Addr, failed: &DialError) {
-        let DialError { word: reason, reason: error, transient, .. } = failed;
-        self.counters.dials_failed.count(reason);
+        self.counters.dials_failed.count(failed.label);
+
         let mut state = self.state.lock();
-        let before = state.dial_failed.replace(reason);
-        let lanes = if before.is_none() {
-            state.outs.values().cloned().collect()
+        let previous = state.dial.last_failure.replace(failed.label);
+        let lanes = if previous.is_none() {
+            state.outgoing.all()
         } else {
             Vec::new()
         };
         drop(state);
-        lanes.iter().for_each(|lane| {
-            lane.owner().inspect(|owner| owner.unreachable(lane));
-        });
-        if before == Some(*reason) {
+
+        for lane in &lanes {
+            if let Some(owner) = lane.owner() {
+                owner.unreachable(lane);
+            }
+        }
+
+        let reason = failed.label;
+        let error = &failed.reason;
+        if previous == Some(reason) {
             debug!(peer = %self.id, %addr, reason, error, "cannot connect yet");
         } else if let Some(held) = self.may_log("dial") {
             let suppressed = held.lines();
-            if *transient {
+            if failed.is_transient {
                 info!(peer = %self.id, %addr, reason, error, suppressed, "cannot connect yet");
             } else {
                 warn!(peer = %self.id, %addr, reason, error, suppressed, "cannot connect");
@@ -144,43 +264,45 @@ impl Peer {
 
     /// Dials the peer, performs the handshake, and starts to serve the connection.
     pub(super) async fn dial_once(self: &Arc<Self>, addr: &Addr) -> Result<(), DialError> {
-        let attempt = self.state.lock().ranks.next_attempt();
-        let (hello, connection) = dial_and_handshake(&self.shared, addr, attempt, Some(self.id))
-            .await
-            .inspect_err(|failed| {
+        let attempt = self.state.lock().link.ranks.next_attempt();
+        let dialled = dial_and_handshake(&self.shared, addr, attempt, Some(self.id)).await;
+        let (hello, connection) = match dialled {
+            Ok(connected) => connected,
+            Err(failed) => {
+                // The peer may have refused in favour of a connection that is dead. The next attempt must outrank it.
                 if let Found::Node(found) = &failed.found {
-                    self.state.lock().ranks.seen(found.attempt);
+                    self.state.lock().link.ranks.seen(found.attempt);
                 }
-            })?;
+                return Err(failed);
+            }
+        };
         if hello.node != self.id {
             let reason = format!("expected node {}, found {}", self.id, hello.node);
             return Err(DialError::new(ErrorKind::Broken, reason));
         }
+
         let rank = Rank { attempt, dialler: self.shared.me.id };
-        let installed = self
+        let established = self
             .establish(&hello, rank)
             .map_err(|refusal| DialError::new(ErrorKind::Broken, refusal.to_string()))?;
-        self.send_waiting();
-        self.spawn(self.clone().serve(installed, connection, Role::Dialler));
+        self.start_dialled(established, connection);
         Ok(())
     }
-}
 
-impl Peer {
-    /// Dials a silent peer whose connection `epoch` still exists, to find out whether a process listens on its port: if
-    /// repeatedly none does, the peer is presumed gone. The attempt has the lowest rank, so a peer that is alive
-    /// refuses it in favour of the existing connection. If the peer accepts it instead, it does not know the existing
-    /// connection, which is closed.
+    /// Dials a peer whose connection `epoch` still exists, to find out whether its process listens on its port. A peer
+    /// that is alive refuses the probe in favour of the existing connection.
     pub(super) async fn probe_once(self: &Arc<Self>, addr: &Addr, epoch: Epoch) {
         let mut up = self.watch_up();
         let probed = tokio::select! {
             biased;
             // The connection has ended meanwhile. The result must not affect the next one.
             _ = up.wait_for(|up| *up != epoch) => return,
-            probed = dial_and_handshake(&self.shared, addr, 0, Some(self.id)) => probed,
+            probed = dial_and_handshake(&self.shared, addr, PROBE_ATTEMPT, Some(self.id)) => probed,
         };
+
         match probed {
             Err(failed) => self.on_dialled(Some(&failed)),
+            // The peer has accepted the probe, so it does not know the existing connection.
             Ok(_) => self.disconnect(epoch),
         }
     }
@@ -190,35 +312,38 @@ impl DialError {
     /// Creates a transient error for a dial that did get some response. [`dial_error`] sets the other fields for more
     /// specific errors.
     fn new(kind: ErrorKind, reason: String) -> Self {
-        Self { kind, word: kind.word(), reason, transient: true, found: Found::Other }
+        Self { kind, label: kind.word(), reason, is_transient: true, found: Found::Other }
     }
 }
 
-/// Dials an address and performs the handshake. `attempt`: of two connections to a peer, the one with the higher number
-/// stays. `wanted`: fails if another node answers. That node may be connected already, and this connection would
-/// replace the existing one.
+/// Dials an address and performs the handshake.
+///
+/// Of two connections to a peer, the one with the higher `attempt` stays. If a node is `wanted`, any other node refuses
+/// the connection, which might otherwise replace a good one to that node.
 pub(super) async fn dial_and_handshake(
     shared: &Shared,
     addr: &Addr,
     attempt: u64,
     wanted: Option<NodeId>,
-) -> Result<(Hello, crate::Connection), DialError> {
+) -> Result<(Hello, Connection), DialError> {
     let mine = Hello { wanted, ..shared.hello(attempt) };
-    let connected = async {
+    let connecting = async {
         let connection = shared.transport.dial(addr).await?;
         exchange_hello(connection, &mine, |node| shared.listed_at(node)).await
     };
-    match timeout(shared.config.times.handshake, connected).await {
+
+    match timeout(shared.config.times.handshake, connecting).await {
         Ok(Ok(connected)) => Ok(connected),
         Ok(Err(error)) => {
-            // These peers are absent or slow, and have violated nothing.
-            let nobody = [Breach::Late, Breach::Unfinished];
-            if let Some(kind) = error.breach().filter(|kind| !nobody.contains(kind)) {
+            // A peer that is slow or absent has violated nothing.
+            if let Some(kind) = error.breach()
+                && !matches!(kind, Breach::Late | Breach::Unfinished)
+            {
                 shared.counters.breaches.count(kind.name());
             }
             Err(dial_error(error, shared.transport.name()))
         }
-        Err(_) => {
+        Err(_elapsed) => {
             let reason = if RESOLVER.holds_up(addr) {
                 format!("{DNS_LOOKUP} of {} takes too long", addr.host())
             } else {
@@ -232,39 +357,45 @@ pub(super) async fn dial_and_handshake(
 /// Converts a failed handshake. Adds a hint if nothing listens on the port.
 fn dial_error(error: HandshakeError, transport: &str) -> DialError {
     let mut reason = ErrorChain(&error).to_string();
-    let word = error.word();
+    let label = error.word();
+
     match error {
         HandshakeError::Transport(error) => {
-            let transient = error.kind.is_transient();
-            let found = match error.is_port_closed() {
-                true => Found::ClosedPort,
-                false if error.is_unanswered() => Found::Nothing,
-                false => Found::Other,
-            };
-            if let Found::ClosedPort = found {
+            let found = if error.is_port_closed() {
                 // A node with another transport may be running there: TCP and UDP ports are independent.
                 reason += &format!(
                     ": this node speaks {transport}, and nothing there does: is the peer running, with the same transport?"
                 );
-            }
-            DialError { kind: error.kind, word, reason, transient, found }
+                Found::ClosedPort
+            } else if error.is_unanswered() {
+                Found::Nothing
+            } else {
+                Found::Other
+            };
+            let is_transient = error.kind.is_transient();
+            DialError { kind: error.kind, label, reason, is_transient, found }
         }
         HandshakeError::Protocol(_) => DialError::new(ErrorKind::Protocol, reason),
-        HandshakeError::Refused(refusal, found) => {
-            let transient = refusal.is_transient();
-            let found = found.map_or(Found::Other, |mut hello| {
-                if let Refusal::Established { attempt, .. } = refusal {
-                    hello.attempt = hello.attempt.max(attempt);
+        HandshakeError::Refused(refusal, theirs) => {
+            let found = match theirs {
+                Some(mut hello) => {
+                    // The hello carries the highest attempt back to `dial_once`, whose next one must exceed it.
+                    if let Refusal::Established { attempt, .. } = refusal {
+                        hello.attempt = hello.attempt.max(attempt);
+                    }
+                    Found::Node(hello)
                 }
-                Found::Node(hello)
-            });
-            // Tells the caller whether another attempt may succeed.
-            let kind = if transient {
+                None => Found::Other,
+            };
+
+            // The kind tells the caller of a request whether another attempt may succeed.
+            let is_transient = refusal.is_transient();
+            let kind = if is_transient {
                 ErrorKind::Broken
             } else {
                 ErrorKind::Refused
             };
-            DialError { kind, word, reason, transient, found }
+            DialError { kind, label, reason, is_transient, found }
         }
     }
 }

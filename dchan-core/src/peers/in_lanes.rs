@@ -1,4 +1,7 @@
 //! The table of a peer's incoming lanes.
+//!
+//! A *tombstone* is what remains of a closed lane: the `Closed` message, which is sent again in each connection until
+//! the peer confirms it (protocol rule 20).
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -36,11 +39,11 @@ pub(super) struct InLanes {
     retired_epoch: Epoch,
     entries: BTreeMap<LaneId, InEntry>,
     /// The number of open lanes to each receiver.
-    live: HashMap<ReceiverId, usize>,
-    /// Their sum, which each heartbeat needs.
-    all_live: usize,
-    /// The size of the lists of closed lanes, in bytes.
-    listed: usize,
+    open_by_receiver: HashMap<ReceiverId, usize>,
+    /// The number of all open lanes, which each heartbeat needs.
+    open_count: usize,
+    /// The size of the lists of skipped messages in all tombstones.
+    skipped_bytes: usize,
     /// Lanes whose sending node has not answered a request.
     asked: BTreeMap<LaneId, Asked>,
     /// When this node last sent a heartbeat to the peer.
@@ -48,6 +51,7 @@ pub(super) struct InLanes {
     /// Lanes that this node removed on its own during this connection, newest first. Their frames may still be in
     /// flight.
     removed: VecDeque<LaneId>,
+    /// Jobs that workers here have finished after their lane was given up.
     pub(super) late: LateOutcomes,
     /// Workers have jobs in lanes that the peer must resume in this connection.
     pub(super) has_detached_jobs: bool,
@@ -62,33 +66,42 @@ struct Asked {
     request: PendingRequest,
 }
 
+/// What the sending node of a lane was asked to do. The order matters: a later variant supersedes an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PendingRequest {
     /// To return credit that it does not need.
     Credit,
     /// To close the lane, as the receiver takes no new messages.
     End,
-    /// Nothing: the sending node has closed the lane. A request may have crossed that.
+    /// The sending node has closed the lane, and owes nothing. This is recorded so that a request which crosses the
+    /// `Fin` does not count as unanswered.
     Nothing,
 }
 
+/// The state of one incoming lane.
 #[derive(Clone)]
 pub(super) enum InEntry {
-    Live(Arc<Inbox>, SlotId),
+    /// The lane delivers to this inbox, in which it has this slot.
+    Open(Arc<Inbox>, SlotId),
     /// The lane is closed. Kept until the sending node confirms it, its process is gone, or that node is not in the
     /// membership view and was unreachable for `times.lane`.
-    Over(Closed),
+    Tombstone(Closed),
 }
 
 impl InLanes {
-    /// Whether there are neither open lanes nor closed ones whose end is not confirmed.
+    /// Whether there are neither open lanes nor tombstones.
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The number of open lanes, and of closed ones.
-    pub(super) fn count(&self) -> (usize, usize) {
-        (self.all_live, self.entries.len() - self.all_live)
+    /// The number of open lanes.
+    pub(super) fn open_count(&self) -> usize {
+        self.open_count
+    }
+
+    /// The number of closed lanes whose end the peer has not confirmed.
+    pub(super) fn tombstone_count(&self) -> usize {
+        self.entries.len() - self.open_count
     }
 
     /// The entry of a lane that the peer names in the connection `epoch`. `None` if the lane was never opened, or was
@@ -98,15 +111,25 @@ impl InLanes {
         self.entries.get(&id).filter(|_| self.is_current(epoch))
     }
 
-    /// Checks that the peer may open another lane to this receiver. `most`: the limit for the peer's lanes to all
-    /// receivers, including closed ones whose end it has not confirmed.
-    pub(super) fn check_room(&self, to: ReceiverId, most: usize) -> Result<(), ProtocolError> {
-        let (all, there) = (self.entries.len(), self.live.get(&to).copied().unwrap_or(0));
-        if all < most && there < MAX_LANES_PER_RECEIVER {
+    /// The inbox and the slot of a lane that the peer names in the connection `epoch`, if that lane is open.
+    pub(super) fn open_lane(&self, epoch: Epoch, id: LaneId) -> Option<(Arc<Inbox>, SlotId)> {
+        match self.get(epoch, id)? {
+            InEntry::Open(inbox, slot) => Some((inbox.clone(), *slot)),
+            InEntry::Tombstone(_) => None,
+        }
+    }
+
+    /// Checks that the peer may open another lane to this receiver. `limit` applies to the peer's lanes to all
+    /// receivers, including tombstones.
+    pub(super) fn check_limits(&self, to: ReceiverId, limit: usize) -> Result<(), ProtocolError> {
+        let all = self.entries.len();
+        let to_receiver = self.open_by_receiver.get(&to).copied().unwrap_or(0);
+        if all < limit && to_receiver < MAX_LANES_PER_RECEIVER {
             return Ok(());
         }
+
         let what = format!(
-            "a lane more than {all}, {there} of them to one receiver: expected at most {most}, and \
+            "a lane more than {all}, {to_receiver} of them to one receiver: expected at most {limit}, and \
              {MAX_LANES_PER_RECEIVER} to one receiver"
         );
         Err(ProtocolError::new(Breach::TooManyLanes, what))
@@ -127,12 +150,14 @@ impl InLanes {
         inbox: Arc<Inbox>,
         slot: SlotId,
     ) -> bool {
-        if self.is_current(epoch) {
-            *self.live.entry(inbox.id).or_default() += 1;
-            self.all_live += 1;
-            self.put(id, Some(InEntry::Live(inbox, slot)));
+        if !self.is_current(epoch) {
+            return false;
         }
-        self.is_current(epoch)
+
+        *self.open_by_receiver.entry(inbox.id).or_default() += 1;
+        self.open_count += 1;
+        self.put(id, Some(InEntry::Open(inbox, slot)));
+        true
     }
 
     /// Marks a lane as closed. Returns `false` if the process that opened it is gone and need not be notified. If the
@@ -140,11 +165,17 @@ impl InLanes {
     /// then lost, the peer finds the lane unknown.
     #[must_use]
     pub(super) fn end(&mut self, epoch: Epoch, closed: Closed) -> bool {
-        if self.is_current(epoch) {
-            let fits = self.listed + closed.skipped.held() <= MAX_SKIPPED_LIST_BYTES;
-            self.put(closed.lane, fits.then_some(InEntry::Over(closed)));
+        if !self.is_current(epoch) {
+            return false;
         }
-        self.is_current(epoch)
+
+        let id = closed.lane;
+        if self.skipped_bytes + closed.skipped.held() <= MAX_SKIPPED_LIST_BYTES {
+            self.put(id, Some(InEntry::Tombstone(closed)));
+        } else {
+            self.put(id, None);
+        }
+        true
     }
 
     /// Removes a lane without keeping how it ended. Does nothing if the process that opened it is gone.
@@ -168,7 +199,7 @@ impl InLanes {
 
     /// Removes a closed lane whose end the sending node has confirmed.
     pub(super) fn confirm(&mut self, epoch: Epoch, id: LaneId) {
-        if self.is_current(epoch) && matches!(self.entries.get(&id), Some(InEntry::Over(_))) {
+        if self.is_current(epoch) && matches!(self.entries.get(&id), Some(InEntry::Tombstone(_))) {
             self.put(id, None);
         }
     }
@@ -180,10 +211,11 @@ impl InLanes {
         if !self.entries.contains_key(&id) {
             return;
         }
-        let now = Asked { epoch, since: Instant::now(), request };
-        let asked = self.asked.entry(id).or_insert(now);
+
+        let new = Asked { epoch, since: Instant::now(), request };
+        let asked = self.asked.entry(id).or_insert(new);
         if (asked.epoch, asked.request) < (epoch, request) {
-            *asked = now;
+            *asked = new;
         }
     }
 
@@ -193,8 +225,8 @@ impl InLanes {
         if let LaneFrame::Fin = frame {
             return self.add_request(epoch, id, PendingRequest::Nothing);
         }
-        let asked = self.asked.get_mut(&id).filter(|asked| asked.epoch == epoch);
-        let Some(asked) = asked else {
+
+        let Some(asked) = self.asked.get_mut(&id).filter(|asked| asked.epoch == epoch) else {
             return;
         };
         match (frame, asked.request) {
@@ -217,15 +249,23 @@ impl InLanes {
     /// frozen then, and may not have read the answers yet.
     pub(super) fn on_heartbeat(&mut self, pause: Duration) {
         let now = Instant::now();
-        if self.last_heartbeat.replace(now).is_some_and(|last| now - last > pause) {
-            self.asked.values_mut().for_each(|asked| asked.since = now);
+        let was_frozen = self.last_heartbeat.is_some_and(|last| now - last > pause);
+        self.last_heartbeat = Some(now);
+
+        if was_frozen {
+            for asked in self.asked.values_mut() {
+                asked.since = now;
+            }
         }
     }
 
     /// Checks that each request in the connection `epoch` was answered within `limit`.
     pub(super) fn check_answers(&self, epoch: Epoch, limit: Duration) -> Result<(), ProtocolError> {
-        let asked = self.asked.iter().filter(|(_, asked)| asked.epoch == epoch);
-        for (id, asked) in asked.filter(|(_, asked)| asked.since.elapsed() > limit) {
+        for (id, asked) in &self.asked {
+            if asked.epoch != epoch || asked.since.elapsed() <= limit {
+                continue;
+            }
+
             let what = match asked.request {
                 PendingRequest::Credit => "credit that was asked back did not come",
                 PendingRequest::End => "it was told to end, and did not",
@@ -240,54 +280,63 @@ impl InLanes {
     /// Removes all lanes of a process that is gone, and returns the open ones, which the caller must end. No lane can
     /// be added from now on in that process's last connection, `last`, or in older ones.
     pub(super) fn retire_epoch(&mut self, last: Epoch) -> Vec<(Arc<Inbox>, SlotId)> {
-        let live = self.live();
-        // `Bye` can overtake the frames of any lane. Open ones have frames in flight if the shutdown ran out of time.
-        let removed = self.entries.keys().rev().chain(&self.removed);
-        let removed = removed.copied().take(MAX_REMOVED_LANES).collect();
+        let open = self.open_lanes();
+
+        // The lanes count as removed, because their frames may still arrive: `Bye` can overtake the frames of any lane,
+        // and open lanes have frames in flight if the peer's shutdown ran out of time.
+        let newest_first = self.entries.keys().rev().chain(&self.removed);
+        let removed = newest_first.copied().take(MAX_REMOVED_LANES).collect();
+
         *self = Self { retired_epoch: last, removed, ..Self::default() };
-        live
+        open
     }
 
-    /// The lanes that are open, by their inbox and slot.
-    pub(super) fn live(&self) -> Vec<(Arc<Inbox>, SlotId)> {
-        let live = |entry: &InEntry| match entry {
-            InEntry::Live(inbox, slot) => Some((inbox.clone(), *slot)),
-            InEntry::Over(_) => None,
-        };
-        self.entries.values().filter_map(live).collect()
+    /// The inbox and the slot of each open lane.
+    pub(super) fn open_lanes(&self) -> Vec<(Arc<Inbox>, SlotId)> {
+        let mut lanes = Vec::new();
+        for entry in self.entries.values() {
+            if let InEntry::Open(inbox, slot) = entry {
+                lanes.push((inbox.clone(), *slot));
+            }
+        }
+        lanes
     }
 
     /// The ends of lanes that the sending node has not confirmed.
     pub(super) fn tombstones(&self) -> Vec<Closed> {
-        let over = |entry: &InEntry| match entry {
-            InEntry::Live(..) => None,
-            InEntry::Over(closed) => Some(closed.clone()),
-        };
-        self.entries.values().filter_map(over).collect()
+        let mut tombstones = Vec::new();
+        for entry in self.entries.values() {
+            if let InEntry::Tombstone(closed) = entry {
+                tombstones.push(closed.clone());
+            }
+        }
+        tombstones
     }
 
-    /// Replaces or removes the entry of a lane, and no longer counts the previous one. A new open lane must have been
-    /// counted before, by [`begin`](Self::begin).
+    /// Replaces or removes the entry of a lane, and takes the previous entry out of the counts. A new open lane must
+    /// have been counted before, by [`begin`](Self::begin).
     fn put(&mut self, id: LaneId, entry: Option<InEntry>) {
         self.asked.remove(&id);
-        if let Some(InEntry::Over(closed)) = &entry {
-            self.listed += closed.skipped.held();
+        if let Some(InEntry::Tombstone(closed)) = &entry {
+            self.skipped_bytes += closed.skipped.held();
         }
-        let before = match entry {
+
+        let previous = match entry {
             Some(entry) => self.entries.insert(id, entry),
             None => self.entries.remove(&id),
         };
-        match before {
-            Some(InEntry::Live(inbox, _)) => {
-                if let Some(live) = self.live.get_mut(&inbox.id) {
-                    *live -= 1;
-                    self.all_live -= 1;
-                    if *live == 0 {
-                        self.live.remove(&inbox.id);
+
+        match previous {
+            Some(InEntry::Open(inbox, _)) => {
+                if let Some(open) = self.open_by_receiver.get_mut(&inbox.id) {
+                    *open -= 1;
+                    self.open_count -= 1;
+                    if *open == 0 {
+                        self.open_by_receiver.remove(&inbox.id);
                     }
                 }
             }
-            Some(InEntry::Over(closed)) => self.listed -= closed.skipped.held(),
+            Some(InEntry::Tombstone(closed)) => self.skipped_bytes -= closed.skipped.held(),
             None => {}
         }
     }
@@ -306,7 +355,7 @@ mod tests {
         let end = |lanes: &mut InLanes, id| {
             let closed = Closed { lane: LaneId(id), settled, skipped: skipped.clone() };
             assert!(lanes.end(1, closed), "its sender hears of it in any case");
-            lanes.count().1
+            lanes.tombstone_count()
         };
         for id in 0..70 {
             assert_eq!(end(&mut lanes, id), 64.min(id as usize + 1));

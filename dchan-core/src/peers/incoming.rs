@@ -1,4 +1,5 @@
-//! Handles the frames of a peer's incoming lanes.
+//! Connects a peer's incoming lanes with the inboxes of this node's receivers. The frames of a lane go to its inbox,
+//! and the inbox answers the sending node through [`Upstream`].
 
 use std::sync::{Arc, Weak};
 
@@ -30,28 +31,30 @@ impl Peer {
         self.incoming.lock().check_answers(epoch, self.shared.config.times.lane)
     }
 
-    /// Ends all lanes from the peer's last process, which has left or is being evicted to make space for other peers.
-    /// No tombstones are kept.
+    /// Ends all lanes from the peer's last process, because that has left, or because the peer is evicted to make space
+    /// for others. No tombstones are kept.
     pub(super) fn retire_incoming(&self) {
         let last = self.epoch();
-        let live = self.incoming.lock().retire_epoch(last);
-        self.end_retired(live);
+        let lanes = self.incoming.lock().retire_epoch(last);
+        self.end_retired(lanes);
     }
 
     /// Ends the open lanes that `InLanes::retire_epoch` has returned. Complete messages that have arrived on them are
     /// still delivered.
-    pub(super) fn end_retired(&self, live: Vec<(Arc<Inbox>, SlotId)>) {
+    pub(super) fn end_retired(&self, lanes: Vec<(Arc<Inbox>, SlotId)>) {
         self.fewer_lanes.notify_waiters();
-        live.into_iter()
-            .for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, false)));
+        for (inbox, slot) in lanes {
+            inbox.with(|core| core.sender_lost(slot, false));
+        }
     }
 
     /// Ends all lanes from the peer, because it was unreachable for too long or this node is stopping. Tombstones are
     /// kept, because the peer may reconnect and ask for them.
-    pub(super) fn abandon_incoming(&self) {
-        let live = self.incoming.lock().live();
-        live.into_iter()
-            .for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, true)));
+    pub(super) fn give_up_incoming(&self) {
+        let lanes = self.incoming.lock().open_lanes();
+        for (inbox, slot) in lanes {
+            inbox.with(|core| core.sender_lost(slot, true));
+        }
     }
 
     /// Handles a frame of a data lane. Returns the number of messages that end in it.
@@ -64,6 +67,7 @@ impl Peer {
         let (reference, payload) = Reference::split(payload)?;
         let mut frame = LaneFrame::decode(payload)?;
         if let Some(reference) = reference {
+            // The body of the frame has come in a stream of broadcasts (protocol rule 70).
             let is_chunk = matches!(frame, LaneFrame::Chunk(..));
             let Some(body) = self.resolve(epoch, &reference, is_chunk)? else {
                 return Ok(0);
@@ -71,6 +75,8 @@ impl Peer {
             frame.fill(body);
         }
         let messages = frame.messages();
+
+        // These frames are valid without an open lane.
         match frame {
             LaneFrame::Attach(attach) => {
                 self.on_attach(epoch, id, &attach);
@@ -87,20 +93,23 @@ impl Peer {
             }
             _ => {}
         }
+
         let mut incoming = self.incoming.lock();
         incoming.on_sender_frame(epoch, id, &frame);
         let (inbox, slot) = match incoming.get(epoch, id) {
-            Some(InEntry::Live(inbox, slot)) => (inbox.clone(), *slot),
+            Some(InEntry::Open(inbox, slot)) => (inbox.clone(), *slot),
             // The lane was closed while this frame was in flight. The sending node still has the messages.
-            Some(InEntry::Over(_)) => return Ok(messages),
+            Some(InEntry::Tombstone(_)) => return Ok(messages),
             None => {
                 drop(incoming);
                 return self.on_unknown_lane(epoch, id, &frame).map(|()| messages);
             }
         };
         drop(incoming);
+
         if let LaneFrame::Want(_) = frame {
-            // The sending node may wait for messages of the batch that the receiver is processing.
+            // The sending node may be waiting for the acknowledgement of messages that the receiver has already taken
+            // from its current batch.
             inbox.record_taken(AckUrgency::None);
         }
         let handled = inbox.with(|core| match frame {
@@ -121,47 +130,54 @@ impl Peer {
                 core.on_schema(slot, epoch, &schema);
                 Ok(())
             }
+            // Handled above.
             LaneFrame::Attach(_) | LaneFrame::ClosedAck | LaneFrame::Notice(_) => Ok(()),
         });
+
         handled.map_err(|fault| self.fail_incoming(epoch, id, &inbox, slot, &fault))?;
         Ok(messages)
     }
 
-    /// Handles a notice in a lane. One for its receiver is ignored if the lane has ended.
+    /// Handles a notice in a lane. Notices that concern the lane's receiver are ignored if the lane has ended.
     fn on_notice(&self, epoch: Epoch, id: LaneId, notice: Notice) {
         match notice {
             Notice::View(version) => self.shared.view_sync.on_required(self.id, version),
             Notice::Missed { stream, next } => {
-                if let Some(InEntry::Live(inbox, _)) = self.incoming.lock().get(epoch, id) {
+                if let Some(InEntry::Open(inbox, _)) = self.incoming.lock().get(epoch, id) {
                     inbox.missed.record((self.id, stream), next);
                 }
             }
             Notice::Unlisted => {
-                let inbox = match self.incoming.lock().get(epoch, id) {
-                    Some(InEntry::Live(inbox, _)) => inbox.clone(),
-                    _ => return,
-                };
-                inbox.with(|core| core.on_unlisted(self.id));
+                let lane = self.incoming.lock().open_lane(epoch, id);
+                if let Some((inbox, _)) = lane {
+                    inbox.with(|core| core.on_unlisted(self.id));
+                }
             }
         }
     }
 
-    /// Ignores the `Fin` of a lane that was given up, and frames of an earlier connection or of a lane that this node
-    /// has just removed. It also ignores frames without messages after the peer's `Bye`, which can overtake them in a
-    /// transport with several streams. Any other frame of an unknown lane is a violation.
+    /// Handles a frame of a lane that is not in the table. That is a violation, unless the frame has merely come late.
     fn on_unknown_lane(
         &self,
         epoch: Epoch,
         id: LaneId,
         frame: &LaneFrame,
     ) -> Result<(), ProtocolError> {
-        let (incoming, has_data) =
-            (self.incoming.lock(), matches!(frame, LaneFrame::Data(..) | LaneFrame::Chunk(..)));
-        let is_late = incoming.was_removed(id) || !incoming.is_current(epoch) && !has_data;
+        let has_data = matches!(frame, LaneFrame::Data(..) | LaneFrame::Chunk(..));
+        let incoming = self.incoming.lock();
+        let was_removed = incoming.was_removed(id);
+        // In a transport with several streams, the peer's `Bye` can overtake other frames.
+        let is_overtaken_by_bye = !incoming.is_current(epoch) && !has_data;
         drop(incoming);
-        if is_late || self.outbox_of(epoch).is_none() || matches!(frame, LaneFrame::Fin) {
+
+        let is_of_old_connection = self.outbox_of(epoch).is_none();
+        // A `Fin` follows the `Attach` of each lane that the peer has given up, whether or not this node knows the
+        // lane.
+        let is_fin = matches!(frame, LaneFrame::Fin);
+        if was_removed || is_overtaken_by_bye || is_of_old_connection || is_fin {
             return Ok(());
         }
+
         let what = format!("data on lane {id}, which was never opened");
         Err(ProtocolError::new(Breach::UnknownLane, what))
     }
@@ -180,50 +196,35 @@ impl Peer {
             let suppressed = held.lines();
             warn!(peer = %self.id, lane = %id, namespace = %inbox.namespace, %fault, suppressed, "lane removed after a protocol error");
         }
+
         self.incoming.lock().forget(epoch, id);
         self.fewer_lanes.notify_waiters();
         inbox.with(|core| core.sender_lost(slot, false));
         ProtocolError::in_lane(id, fault)
     }
 
-    /// Attaches a lane of the peer to the connection `epoch`, or ends it if the peer has given it up. Opens it first if
-    /// it is new, unless the peer has too many lanes. The answer tells the peer if the lane has ended, or is unknown or
-    /// rejected.
+    /// Handles `Attach`, with which a lane begins in each connection (protocol rule 10). Resumes a known lane, and
+    /// opens a new one. Otherwise the answer tells the peer that the lane has ended, or is unknown or rejected.
     fn on_attach(self: &Arc<Self>, epoch: Epoch, id: LaneId, attach: &Attach) {
-        let incoming = self.incoming.lock();
-        let known = match incoming.get(epoch, id) {
-            Some(InEntry::Live(inbox, slot)) => Some((inbox.clone(), *slot)),
-            Some(InEntry::Over(closed)) => {
-                let closed = Control::Closed(closed.clone());
-                drop(incoming);
-                self.control_in(epoch, closed);
-                return;
-            }
-            None => None,
-        };
-        drop(incoming);
-        if let Some((inbox, slot)) = known {
-            inbox.with(|core| {
-                if attach.settled == Attach::GIVEN_UP {
-                    core.sender_lost(slot, true);
-                } else {
-                    core.attach(slot, epoch, attach);
-                }
-            });
-            if attach.settled == Attach::GIVEN_UP {
+        let entry = self.incoming.lock().get(epoch, id).cloned();
+        match entry {
+            Some(InEntry::Open(inbox, slot)) if attach.settled == Attach::GIVEN_UP => {
+                inbox.with(|core| core.sender_lost(slot, true));
                 self.repeat_late(epoch, id);
             }
-            return;
-        }
-        if !attach.fresh {
-            self.control_in(epoch, Control::NotFound(id));
-            return;
-        }
-        let most = self.shared.config.limits.lanes;
-        let room = self.incoming.lock().check_room(attach.receiver, most);
-        match room {
-            Ok(()) => self.open_incoming(epoch, id, attach),
-            Err(error) => self.reject_lane(epoch, id, &error),
+            Some(InEntry::Open(inbox, slot)) => {
+                inbox.with(|core| core.attach(slot, epoch, attach));
+            }
+            Some(InEntry::Tombstone(closed)) => self.control_in(epoch, Control::Closed(closed)),
+            None if attach.fresh => {
+                let limit = self.shared.config.limits.lanes;
+                let checked = self.incoming.lock().check_limits(attach.receiver, limit);
+                match checked {
+                    Ok(()) => self.open_incoming(epoch, id, attach),
+                    Err(error) => self.reject_lane(epoch, id, &error),
+                }
+            }
+            None => self.control_in(epoch, Control::NotFound(id)),
         }
     }
 
@@ -241,63 +242,74 @@ impl Peer {
     /// that the lane has ended.
     fn open_incoming(self: &Arc<Self>, epoch: Epoch, id: LaneId, attach: &Attach) {
         let inbox = self.shared.demand_inbox(&attach.receiver);
-        let inbox = inbox.filter(|inbox| inbox.namespace == attach.namespace);
-        let is_watched = inbox.as_ref().is_some_and(|inbox| inbox.tracks_senders());
+        let Some(inbox) = inbox.filter(|inbox| inbox.namespace == attach.namespace) else {
+            return self.send_never_opened(epoch, id);
+        };
+        let is_watched = inbox.tracks_senders();
         let upstream: Arc<dyn Upstream> = self.clone();
         let source = Source::Remote { node: self.id, lane: id, upstream };
-        let sender = self.boot().map(|sender| JobOrigin::new(sender, &[id.0])).unwrap_or_default();
-        let opened = inbox.is_some_and(|inbox| {
-            inbox.with(|core| {
-                // The last frames of an old connection may be handled while the next one exists already. If both bring
-                // the same lane, it must stay one lane: a second one would keep its credit for ever.
-                let known = match self.incoming.lock().get(epoch, id) {
-                    Some(InEntry::Live(there, slot)) if Arc::ptr_eq(there, &inbox) => Some(*slot),
-                    _ => None,
-                };
-                if let Some(slot) = known {
-                    core.attach(slot, epoch, attach);
-                    return true;
-                }
-                let Some(slot) = core.open(source, epoch, attach) else {
-                    return false;
-                };
-                core.set_job_origin(slot, sender);
-                // Before another task can learn of the lane or end it.
-                if !self.incoming.lock().begin(epoch, id, inbox.clone(), slot) {
-                    core.sender_lost(slot, false);
-                }
-                true
-            })
+        let origin = self.boot().map(|sender| JobOrigin::new(sender, &[id.0])).unwrap_or_default();
+
+        let is_open = inbox.with(|core| {
+            // The last frames of an old connection may be handled while the next one exists already. If both bring
+            // the same lane, it must stay one lane: a second one would keep its credit for ever.
+            let known = match self.incoming.lock().get(epoch, id) {
+                Some(InEntry::Open(there, slot)) if Arc::ptr_eq(there, &inbox) => Some(*slot),
+                _ => None,
+            };
+            if let Some(slot) = known {
+                core.attach(slot, epoch, attach);
+                return true;
+            }
+
+            let Some(slot) = core.open(source, epoch, attach) else {
+                return false;
+            };
+            core.set_job_origin(slot, origin);
+
+            // The lane enters the table under the lock of the inbox, before another task can learn of it or end it.
+            let is_current = self.incoming.lock().begin(epoch, id, inbox.clone(), slot);
+            if !is_current {
+                core.sender_lost(slot, false);
+            }
+            true
         });
-        if opened {
-            self.on_used();
+        drop(inbox);
+        if !is_open {
+            return self.send_never_opened(epoch, id);
         }
-        if opened && is_watched {
+
+        self.on_used();
+        if is_watched {
             self.watch_port();
         }
-        if !opened {
-            let (settled, skipped) = (0, Skipped::default());
-            self.control_in(epoch, Control::Closed(Closed { lane: id, settled, skipped }));
-        }
+    }
+
+    /// Tells the peer that a new lane has ended before its first message.
+    fn send_never_opened(&self, epoch: Epoch, id: LaneId) {
+        let closed = Closed { lane: id, settled: 0, skipped: Skipped::default() };
+        self.control_in(epoch, Control::Closed(closed));
     }
 
     /// Tells the inbox of a worker that the peer has received outcomes of jobs. A lane that has waited only for this is
     /// removed. Does nothing if the lane has ended.
-    pub(super) fn on_report_ack(&self, epoch: Epoch, heard: &ReportAck) {
-        let lane = self.incoming.lock().get(epoch, heard.lane).cloned();
-        if let Some(InEntry::Live(inbox, slot)) = lane {
-            inbox.with(|core| core.on_report_ack(slot, heard));
+    pub(super) fn on_report_ack(&self, epoch: Epoch, ack: &ReportAck) {
+        let lane = self.incoming.lock().open_lane(epoch, ack.lane);
+        if let Some((inbox, slot)) = lane {
+            inbox.with(|core| core.on_report_ack(slot, ack));
         }
     }
 
-    /// Tells the workers of this node the features of the peer, which determine how jobs from the peer are settled.
-    pub(super) fn announce_features(&self, epoch: Epoch) {
+    /// Sends what had to wait for the peer's features in the connection `epoch`: late jobs, the kinds of the receivers,
+    /// and the reports of workers. A lane can be attached before the first heartbeat arrives.
+    pub(super) fn on_features(&self, epoch: Epoch) {
         self.repeat_all_late(epoch);
+
         let Some(by_number) = self.settles_by_number(epoch) else {
             return;
         };
-        let live = self.incoming.lock().live();
-        for (inbox, slot) in live {
+        let lanes = self.incoming.lock().open_lanes();
+        for (inbox, slot) in lanes {
             inbox.with(|core| {
                 core.tell_kind(slot, epoch);
                 core.on_features(slot, epoch, by_number);
@@ -313,21 +325,28 @@ impl Peer {
         lanes: &[LaneId],
     ) -> impl Iterator<Item = Control> {
         let features = self.features_in(epoch);
-        let of_lane = move |id: &LaneId| {
-            let (inbox, slot) = match self.incoming.lock().get(epoch, *id)? {
-                InEntry::Live(inbox, slot) => (inbox.clone(), *slot),
-                InEntry::Over(_) => return None,
-            };
-            let due = inbox.with(|core| core.due(slot, *id, epoch));
-            if due.contains(&Control::Reclaim(*id)) {
-                self.incoming.lock().add_request(epoch, *id, PendingRequest::Credit);
-            }
-            Some(due.into_iter().map(move |control| match control {
-                Control::Report(report) => Control::Report(report.for_peer(features)),
-                other => other,
-            }))
+        let updates = lanes.iter().flat_map(move |id| self.take_updates(epoch, *id));
+
+        // An older peer does not understand everything that a report can say.
+        updates.map(move |control| match control {
+            Control::Report(report) => Control::Report(report.for_peer(features)),
+            other => other,
+        })
+    }
+
+    /// Takes the control messages that are due in one lane from its inbox. There are none if the lane has ended.
+    fn take_updates(&self, epoch: Epoch, id: LaneId) -> Vec<Control> {
+        let lane = self.incoming.lock().open_lane(epoch, id);
+        let Some((inbox, slot)) = lane else {
+            return Vec::new();
         };
-        lanes.iter().filter_map(of_lane).flatten()
+
+        let due = inbox.with(|core| core.due(slot, id, epoch));
+        if due.contains(&Control::Reclaim(id)) {
+            // The peer's time to return the credit begins now.
+            self.incoming.lock().add_request(epoch, id, PendingRequest::Credit);
+        }
+        due
     }
 }
 
@@ -393,17 +412,20 @@ impl Upstream for Peer {
         self.control_in(epoch, Control::NotFound(lane));
     }
 
-    /// Tells the sending node that the lane has ended. Keeps only its end, which is sent again in each connection until
-    /// that node confirms it.
+    /// Tells the sending node that the lane has ended, and keeps a tombstone until that node confirms it.
     fn closed(&self, epoch: Epoch, closed: Closed) {
-        let (mut incoming, lane) = (self.incoming.lock(), closed.lane);
-        if incoming.end(epoch, closed.clone()) {
-            // Under the lock, as in `stop`.
+        let lane = closed.lane;
+        let mut incoming = self.incoming.lock();
+        let is_current = incoming.end(epoch, closed.clone());
+        if is_current {
+            // Sent under the lock, so that the peer's next process gets no message about these lanes.
             self.control(Control::Closed(closed));
         }
         drop(incoming);
+
         self.repeat_late(epoch, lane);
         if !self.is_up() {
+            // This lane may have been the last reason to keep the peer.
             self.shared.idle.notify_one();
         }
     }

@@ -26,6 +26,12 @@ fn attach_to<T: Send + 'static>(receiver: &Receiver<T>) -> Attach {
     Attach { namespace, receiver, fresh: true, settled: 0, wanting: true }
 }
 
+/// The number of the peer's open incoming lanes, and of its tombstones.
+fn open_and_closed(peer: &Peer) -> (usize, usize) {
+    let incoming = peer.incoming.lock();
+    (incoming.open_count(), incoming.tombstone_count())
+}
+
 /// A data frame with messages of one byte each.
 fn frame(frame_no: u64, first_seq: u64, bodies: &[u8]) -> Bytes {
     let mut payload = vec![0; HEADER];
@@ -106,7 +112,7 @@ async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
     let peer = linked(&node);
     peer.open_incoming(1, LANE, &attach_old);
     peer.on_lane_frame(1, LANE, frame(0, 0, &[1])).unwrap();
-    assert_eq!(peer.incoming.lock().count(), (1, 0));
+    assert_eq!(open_and_closed(&peer), (1, 0));
     let mut hello = node.inner().shared.hello(1);
     (hello.boot, hello.incarnation) = (Boot(77), Incarnation(hello.incarnation.0 + 1));
     peer.establish(&hello, Rank { attempt: 1, dialler: NodeId(9) }).unwrap();
@@ -117,7 +123,7 @@ async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
     let closed = || Closed { lane: LANE, settled, skipped: skipped.clone() };
     peer.open_incoming(1, LANE, &attach_old);
     peer.closed(1, closed());
-    assert_eq!(peer.incoming.lock().count(), (0, 0));
+    assert_eq!(open_and_closed(&peer), (0, 0));
     let goodbye = |epoch| {
         let payload = Control::Bye.encode(Vec::new()).into();
         peer.on_frame(epoch, Frame::new(LaneId::CONTROL, payload)).unwrap();
@@ -133,12 +139,12 @@ async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
     let given_up = Attach { settled: Attach::GIVEN_UP, ..attach_old };
     peer.on_lane_frame(1, LANE, LaneFrame::Attach(given_up).encode_plain().unwrap())
         .unwrap();
-    assert_eq!(peer.incoming.lock().count(), (1, 0), "the new lane goes on");
+    assert_eq!(open_and_closed(&peer), (1, 0), "the new lane goes on");
     assert_eq!(outbox.metrics().control, 1, "its answer, and nothing of the old one");
     peer.on_lane_frame(2, LANE, frame(0, 0, &[2])).unwrap();
-    assert_eq!(peer.incoming.lock().count(), (1, 0));
+    assert_eq!(open_and_closed(&peer), (1, 0));
     goodbye(2);
-    assert_eq!(peer.incoming.lock().count(), (0, 0));
+    assert_eq!(open_and_closed(&peer), (0, 0));
     drop((node, new));
 }
 
@@ -242,7 +248,7 @@ async fn worker_with_peer() -> (Node, crate::Worker<u8>, Arc<Peer>, Attach) {
 /// The inbox of an incoming lane, and its slot there.
 fn live(peer: &Peer, lane: LaneId) -> (Arc<Inbox>, SlotId) {
     match peer.incoming.lock().get(1, lane) {
-        Some(InEntry::Live(inbox, slot)) => (inbox.clone(), *slot),
+        Some(InEntry::Open(inbox, slot)) => (inbox.clone(), *slot),
         _ => panic!("lane {lane} is not open"),
     }
 }

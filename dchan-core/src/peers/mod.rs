@@ -1,4 +1,7 @@
 //! Connection management: a node has one connection to each peer, which multiplexes all lanes between the two.
+//!
+//! Start with `peer`, which follows one peer through its life. `registry` holds all peers, and `shared` the state of
+//! the node that they need.
 
 mod accept;
 mod call_back;

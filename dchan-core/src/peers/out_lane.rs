@@ -53,7 +53,7 @@ pub(crate) trait LaneOwner: Send + Sync {
     /// Called on the first failed dial of the receiver's node since the last connection.
     fn unreachable(&self, lane: &OutLane);
     /// Called when the receiver's process is presumed gone (protocol rule 3). The presumption may be wrong, so the
-    /// owner abandons the lane only under the conditions of rule 30.
+    /// owner gives the lane up only under the conditions of rule 30.
     fn presumed_gone(&self, lane: &Arc<OutLane>);
     /// Whether the owner has sent broadcasts. The next one may then have to wait for any of its lanes.
     fn has_broadcast(&self) -> bool {
@@ -82,6 +82,7 @@ pub(crate) struct OutLane {
     pub(crate) open_calls: AtomicUsize,
     pub(crate) ahead: Ahead,
     known_load: KnownLoad,
+    /// Gives the version of the view that the lane announces before its next message (protocol rule 39).
     view_sync: Arc<ViewSync>,
 }
 
@@ -90,16 +91,19 @@ pub(crate) struct OutLane {
 pub(crate) struct OutLaneState {
     counted: CountedCredit,
     slot: ConnectionSlot,
+    /// The lane itself, as a state machine without I/O.
     pub(crate) lane: Outbound,
+    /// The part of the node's memory budget that the lane has reserved.
     allowance: Allowance,
     me: Weak<OutLane>,
+    /// Where the last copies of broadcasts are among the lane's messages.
     copied: Copied,
     /// The limit that the receiver had granted when the last connection ended.
     lapsed_limit: Volume,
     /// The source of the shared broadcasts in the lane, once it has had one.
     pub(crate) source: Option<Arc<Source>>,
-    /// The lane is in the list of idle lanes, whose memory is released at the next heartbeat.
-    pub(super) resting: bool,
+    /// The lane is in the peer's list of idle lanes, whose memory is released at the next heartbeat.
+    pub(super) is_in_idle_list: bool,
     /// The receiver has left the view, which is why the lane ends.
     pub(crate) is_unlisted: bool,
 }
@@ -118,7 +122,7 @@ impl OutLaneState {
     #[inline]
     pub(crate) fn on_more(&mut self) {
         let held = self.lane.held();
-        // Below this the allowance has room, and is not read: it is in another cache line.
+        // Below this bound the allowance is known to suffice. It is not read then, as it is in another cache line.
         if held >= self.counted.below {
             self.allowance.on_more(held);
         }
@@ -165,40 +169,29 @@ impl OutLaneState {
 impl OutLane {
     /// Creates a lane without a connection: [`attach`](Self::attach) attaches it.
     pub(super) fn new(lane: Outbound, peer: &Arc<Peer>, owner: Weak<dyn LaneOwner>) -> Arc<Self> {
-        let (id, receiver, node) = (lane.id, lane.receiver, peer.id);
         let shared = &peer.shared;
-        let peer = Arc::downgrade(peer);
-        Arc::new_cyclic(|me: &Weak<Self>| {
-            let allowance = Allowance::new(shared.budget.clone(), me.clone());
-            let (counted, slot) = (CountedCredit::default(), ConnectionSlot::default());
-            let (copied, source, resting) = Default::default();
-            let state = OutLaneState {
-                counted,
-                slot,
+        Arc::new_cyclic(|me: &Weak<Self>| Self {
+            id: lane.id,
+            receiver: lane.receiver,
+            node: peer.id,
+            peer: Arc::downgrade(peer),
+            owner,
+            open_calls: AtomicUsize::new(0),
+            ahead: Ahead::default(),
+            known_load: KnownLoad::default(),
+            view_sync: shared.view_sync.clone(),
+            state: Mutex::new(OutLaneState {
+                counted: CountedCredit::default(),
+                slot: ConnectionSlot::default(),
                 lane,
-                allowance,
+                allowance: Allowance::new(shared.budget.clone(), me.clone()),
                 me: me.clone(),
-                copied,
+                copied: Copied::default(),
                 lapsed_limit: Volume::default(),
-                source,
-                resting,
+                source: None,
+                is_in_idle_list: false,
                 is_unlisted: false,
-            };
-            let (state, open_calls) = (Mutex::new(state), AtomicUsize::new(0));
-            let (ahead, known_load) = Default::default();
-            let view_sync = shared.view_sync.clone();
-            Self {
-                id,
-                receiver,
-                node,
-                peer,
-                owner,
-                state,
-                open_calls,
-                ahead,
-                known_load,
-                view_sync,
-            }
+            }),
         })
     }
 
@@ -247,7 +240,7 @@ impl OutLane {
     /// Calls `update` with the state of the lane. Afterwards, queues the lane at its connection if it has frames to
     /// send.
     pub(crate) fn update<R>(self: &Arc<Self>, update: impl FnOnce(&mut OutLaneState) -> R) -> R {
-        let mut state = self.lock();
+        let mut state = self.lock_for_change();
         let result = update(&mut state);
         self.queue(&mut state);
         result
@@ -270,7 +263,7 @@ impl OutLane {
         self: &Arc<Self>,
         accept: impl FnOnce(&mut OutLaneState) -> R,
     ) -> R {
-        self.send(self.lock(), accept)
+        self.send(self.lock_for_change(), accept)
     }
 
     /// Calls `accept`. If the lane then has frames to send, queues it at its connection, or writes them on this thread.
@@ -288,31 +281,32 @@ impl OutLane {
     }
 
     /// Locks the state for a change after which the credit must be counted again.
-    fn lock(&self) -> MutexGuard<'_, OutLaneState> {
+    fn lock_for_change(&self) -> MutexGuard<'_, OutLaneState> {
         let mut state = self.state.lock();
         self.forget_credit(&mut state);
         state
     }
 
-    /// Like [`lock`](Self::lock), but gives up if a slow `Serialize` holds the lock. The tasks that send heartbeats
-    /// must not wait for that.
+    /// Like [`lock_for_change`](Self::lock_for_change), but gives up if a slow `Serialize` holds the lock. The tasks
+    /// that send heartbeats must not wait for that.
     fn lock_unless_encoding(&self) -> Option<MutexGuard<'_, OutLaneState>> {
         let mut state = self.state.try_lock_for(MAX_LOCK_WAIT)?;
         self.forget_credit(&mut state);
         Some(state)
     }
 
+    /// Clears the two caches that spare each message from counting the credit and the load.
     fn forget_credit(&self, state: &mut OutLaneState) {
         state.counted = CountedCredit::default();
         self.known_load.forget();
     }
 
     /// Releases the spare memory of an idle lane. Returns `false` if the lane is busy with encoding.
-    pub(super) fn release_memory(&self) -> bool {
+    pub(super) fn try_release_memory(&self) -> bool {
         let Some(mut state) = self.lock_unless_encoding() else {
             return false;
         };
-        state.resting = false;
+        state.is_in_idle_list = false;
         state.lane.release_memory();
         true
     }
@@ -333,18 +327,20 @@ impl OutLane {
         let Some(outbox) = state.slot.queue(unsent) else {
             return;
         };
-        let writes = outbox.ready_from_sender(self.clone(), state.lane.has_few_unsettled());
+        let must_write = outbox.ready_from_sender(self.clone(), state.lane.has_few_unsettled());
+
+        // The writer polls this lane, and needs its lock for that.
         drop(state);
-        if writes {
+        if must_write {
             outbox.drive();
         }
     }
 
     /// Attaches the lane to a connection of its peer.
     pub(super) fn attach(self: &Arc<Self>, outbox: &Arc<Outbox>) {
-        let mut state = self.lock();
+        let mut state = self.lock_for_change();
         if state.slot.epoch == outbox.epoch {
-            // The lane was opened while the connection was established.
+            // The lane was opened while the connection was being established, and both steps attach it.
             return;
         }
         state.move_to(ConnectionSlot::at(outbox));
@@ -355,12 +351,19 @@ impl OutLane {
     /// receiver that is not in the membership view: nothing else ends a lane whose process was gone before it was
     /// opened.
     pub(crate) fn give_up_without_connection(self: &Arc<Self>) {
-        let Some(peer) = self.peer.upgrade().filter(|_| self.lock().slot.epoch == 0) else {
+        let Some(peer) = self.peer.upgrade() else {
             return;
         };
-        let (lane, time) = (Arc::downgrade(self), peer.shared.config.times.lane);
+        let has_connection = self.lock_for_change().slot.epoch != 0;
+        if has_connection {
+            return;
+        }
+
+        let lane = Arc::downgrade(self);
+        let timeout = peer.shared.config.times.lane;
         peer.shared.spawn_until_stopped(async move {
-            sleep(time).await;
+            sleep(timeout).await;
+            // A lane that was announced has had a connection, whose end gives it up like any other lane.
             if let Some(lane) = lane.upgrade()
                 && let Some(peer) = lane.peer.upgrade()
                 && !lane.read(|out| out.lane.was_announced())

@@ -1,4 +1,7 @@
-//! The registry of a node's peers.
+//! The registry of a node's peers, and what it knows about the end of their processes.
+//!
+//! A *stranger* is a peer that is not in the membership view. A *copy* is a second process with the id of a connected
+//! node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +28,21 @@ pub(crate) struct Peers {
     streams: Streams,
     /// The addresses that are still being dialled for the membership, although it has stopped waiting.
     pub(super) late_dials: Mutex<BTreeSet<Addr>>,
-    /// For each peer, the address of the last process that was refused because another one has its identity, and when.
-    refused_copies: Mutex<BTreeMap<NodeId, (Addr, Instant)>>,
+    /// For each peer, the last copy that was refused.
+    refused_copies: Mutex<BTreeMap<NodeId, RefusedCopy>>,
+}
+
+/// A process that was refused because another one with its id is connected.
+#[derive(Debug)]
+struct RefusedCopy {
+    addr: Addr,
+    refused_at: Instant,
+}
+
+impl RefusedCopy {
+    fn is_recent(&self) -> bool {
+        self.refused_at.elapsed() < COPY_RETENTION
+    }
 }
 
 impl Peers {
@@ -46,15 +62,15 @@ impl Peers {
     /// Notes that a process at `addr` was refused, because another process of the node `id` is connected.
     pub(super) fn on_copy_refused(&self, id: NodeId, addr: &Addr) {
         let mut refused = self.refused_copies.lock();
-        refused.retain(|_, (_, at)| at.elapsed() < COPY_RETENTION);
-        refused.insert(id, (addr.clone(), Instant::now()));
+        refused.retain(|_, copy| copy.is_recent());
+        refused.insert(id, RefusedCopy { addr: addr.clone(), refused_at: Instant::now() });
     }
 
     /// Returns the ids and addresses of the processes that were [refused](Self::on_copy_refused) recently.
     pub(crate) fn refused_copies(&self) -> Vec<(NodeId, Addr)> {
         let refused = self.refused_copies.lock();
-        let recent = refused.iter().filter(|(_, (_, at))| at.elapsed() < COPY_RETENTION);
-        recent.map(|(id, (addr, _))| (*id, addr.clone())).collect()
+        let recent = refused.iter().filter(|(_, copy)| copy.is_recent());
+        recent.map(|(id, copy)| (*id, copy.addr.clone())).collect()
     }
 
     /// Creates the source of a router's broadcasts. `number` must differ among the routers of this process.
@@ -71,36 +87,36 @@ impl Peers {
             .or_insert_with(|| Peer::new(id, self.shared.clone(), self.me.clone()))
             .clone();
         drop(map);
+
         if let Some(addr) = addr {
             peer.set_addr(addr);
         }
         peer
     }
 
-    /// Returns the peer with this id, for a connection that it has established. Returns `None` if the peer is new and
-    /// not in the membership view, and too many such peers are connected. A disconnected peer is evicted if necessary,
-    /// which loses only the tombstones of its lanes.
+    /// Returns the peer with this id, for a connection that it has established. A new stranger beyond the limit takes
+    /// the place of one that is unused, which loses only the tombstones of its lanes. Returns `None` if none is unused.
     pub(crate) fn admit(&self, id: NodeId) -> Option<Arc<Peer>> {
         let view = self.shared.view.borrow().clone();
         let mut map = self.map.lock();
-        let strangers = || {
-            map.iter()
-                .filter(|entry: &(&NodeId, &Arc<Peer>)| !view.nodes.contains_key(entry.0))
-        };
-        let most = self.shared.config.limits.strangers;
-        if map.contains_key(&id) || view.nodes.contains_key(&id) || strangers().count() < most {
+        let strangers = map.iter().filter(|(id, _)| !view.nodes.contains_key(*id));
+        let is_new_stranger = !map.contains_key(&id) && !view.nodes.contains_key(&id);
+        if !is_new_stranger || strangers.clone().count() < self.shared.config.limits.strangers {
             drop(map);
             return Some(self.peer(id, None));
         }
-        let fell = |(id, peer): (&NodeId, &Arc<Peer>)| Some((peer.unused_since()?, *id));
-        let (_, gone) = strangers().filter_map(fell).min()?;
-        let peer = map.remove(&gone);
+
+        // The stranger that has been unused for the longest time is evicted.
+        let unused = strangers.filter_map(|(id, peer)| Some((peer.unused_since()?, *id)));
+        let (_, evicted_id) = unused.min()?;
+        let evicted = map.remove(&evicted_id);
         drop(map);
-        if let Some(peer) = peer {
-            peer.retire_incoming();
+
+        if let Some(evicted) = evicted {
+            evicted.retire_incoming();
         }
         self.shared.links.send_modify(|links| {
-            links.remove(&gone);
+            links.remove(&evicted_id);
         });
         Some(self.peer(id, None))
     }
@@ -108,11 +124,13 @@ impl Peers {
     /// Whether `process` is the last process of its node that this node was connected to, and is not presumed gone.
     /// Always `true` for this process, and `false` for a process that was never connected.
     pub(crate) fn may_live(&self, node: NodeId, process: Boot) -> bool {
-        let peer = self.map.lock().get(&node).cloned();
-        let may_live = |peer: Arc<Peer>| {
-            !peer.is_presumed_gone() && peer.info().is_some_and(|info| info.boot == process)
+        if process == self.shared.me.boot {
+            return true;
+        }
+        let Some(peer) = self.known(node) else {
+            return false;
         };
-        process == self.shared.me.boot || peer.is_some_and(may_live)
+        !peer.is_presumed_gone() && peer.boot() == Some(process)
     }
 
     /// Whether `process` is the last process of its node that this node was connected to, and is presumed gone.
@@ -120,44 +138,48 @@ impl Peers {
         let Some(peer) = self.known(node) else {
             return false;
         };
-        peer.is_presumed_gone() && peer.info().is_some_and(|info| info.boot == process)
+        peer.is_presumed_gone() && peer.boot() == Some(process)
     }
 
     /// Waits until a process is presumed gone or has been replaced. A process that was never connected may still start.
     pub(crate) async fn replaced_or_gone(&self, node: NodeId, process: Boot) {
-        let is_gone = |peer: Arc<Peer>| {
-            peer.info().is_some_and(|info| info.boot != process || peer.is_presumed_gone())
-        };
-        let peer = || self.map.lock().get(&node).cloned();
-        self.until(|| process != self.shared.me.boot && peer().is_some_and(is_gone))
-            .await;
+        self.wait_until(|| {
+            if process == self.shared.me.boot {
+                return false;
+            }
+            let Some(peer) = self.known(node) else {
+                return false;
+            };
+            peer.boot().is_some_and(|last| last != process || peer.is_presumed_gone())
+        })
+        .await;
     }
 
     /// Waits until this exact process is presumed gone. Unlike [`replaced_or_gone`](Self::replaced_or_gone), it keeps
     /// waiting if this node knows only an earlier process of the node.
     pub(crate) async fn found_gone(&self, node: NodeId, process: Boot) {
-        let is_gone = |peer: Arc<Peer>| {
-            peer.info().is_some_and(|info| info.boot == process) && peer.is_presumed_gone()
-        };
-        let peer = || self.map.lock().get(&node).cloned();
-        self.until(|| peer().is_some_and(is_gone)).await;
+        self.wait_until(|| {
+            let Some(peer) = self.known(node) else {
+                return false;
+            };
+            peer.boot() == Some(process) && peer.is_presumed_gone()
+        })
+        .await;
     }
 
     /// Waits until a process no longer [may live](Self::may_live).
     pub(crate) async fn presumed_gone(&self, node: NodeId, process: Boot) {
-        self.until(|| !self.may_live(node, process)).await;
+        self.wait_until(|| !self.may_live(node, process)).await;
     }
 
     /// Returns how long a node has been silent. Returns zero if it is not silent, or was never connected or dialled.
-    pub(crate) fn silence_of(&self, node: NodeId) -> std::time::Duration {
-        let peer = self.map.lock().get(&node).cloned();
-        peer.and_then(|peer| peer.silence()).unwrap_or_default()
+    pub(crate) fn silence_of(&self, node: NodeId) -> Duration {
+        self.known(node).and_then(|peer| peer.silence()).unwrap_or_default()
     }
 
     /// Whether this node knows that a process of another node has [ended](Peer::has_lost).
     pub(crate) fn has_lost(&self, node: NodeId, process: Boot) -> bool {
-        let peer = self.map.lock().get(&node).cloned();
-        peer.is_some_and(|peer| peer.has_lost(process))
+        self.known(node).is_some_and(|peer| peer.has_lost(process))
     }
 
     /// Whether this node knows that a process in the view has [ended](Peer::has_lost_listed).
@@ -167,19 +189,19 @@ impl Peers {
 
     /// Waits until this node [knows](Self::has_lost) that a process has ended.
     pub(crate) async fn lost(&self, node: NodeId, process: Boot) {
-        self.until(|| self.has_lost(node, process)).await;
+        self.wait_until(|| self.has_lost(node, process)).await;
     }
 
-    /// Waits until `is` returns `true`. It is called when a process was lost, and from time to time, as peers can be
-    /// forgotten, too.
-    async fn until(&self, is: impl Fn() -> bool) {
+    /// Waits until `condition` returns `true`. It is called when a process was lost, and also from time to time,
+    /// because nothing is notified when a peer is forgotten.
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
-            // Before the check, so that no notification is missed.
-            let changed = self.shared.process_lost.notified();
-            if is() {
+            // Created before the check, so that no notification is missed.
+            let process_lost = self.shared.process_lost.notified();
+            if condition() {
                 return;
             }
-            let _late = timeout(self.shared.config.times.suspect, changed).await;
+            let _late = timeout(self.shared.config.times.suspect, process_lost).await;
         }
     }
 
@@ -203,31 +225,33 @@ impl Peers {
         self.map.lock().values().cloned().collect()
     }
 
-    /// Removes peers that are neither in the membership view nor [in use](Peer::is_in_use). Peers that other tasks
-    /// still refer to are kept. Returns whether there are any, in which case the caller should retry soon.
+    /// Removes the strangers that are not [in use](Peer::is_in_use). One that another task still refers to is kept.
+    /// Returns whether any was kept only for that reason, in which case the caller should try again soon.
     pub(crate) fn forget_idle(&self) -> bool {
         let view = self.shared.view.borrow().clone();
-        let (mut gone, mut held) = (Vec::new(), false);
+        let mut forgotten = Vec::new();
+        let mut must_retry = false;
         self.map.lock().retain(|id, peer| {
             if view.nodes.contains_key(id) || peer.is_in_use() {
                 return true;
             }
             // No task can get another reference while the map is locked.
-            let idle = Arc::strong_count(peer) == 1;
-            held |= !idle;
-            if idle {
-                gone.push(*id);
+            if Arc::strong_count(peer) > 1 {
+                must_retry = true;
+                return true;
             }
-            !idle
+            forgotten.push(*id);
+            false
         });
-        if !gone.is_empty() {
+
+        if !forgotten.is_empty() {
             self.shared.links.send_modify(|links| {
-                for id in gone {
+                for id in forgotten {
                     links.remove(&id);
                 }
             });
         }
-        held
+        must_retry
     }
 }
 
@@ -264,13 +288,16 @@ impl OtherPeers for Peers {
     fn possible_relays(&self, to: NodeId, most: usize) -> Vec<Arc<Peer>> {
         let leader = self.shared.view.borrow().leader;
         let founders = self.shared.founders();
-        let mut linked = self.all();
-        linked.retain(|peer| peer.id != to && peer.is_up());
-        linked.sort_by_key(|peer| (!founders.contains(&peer.id), Some(peer.id) != leader, peer.id));
-        let linked_founders = linked.iter().filter(|peer| founders.contains(&peer.id)).count();
-        linked.truncate(most.max(linked_founders));
-        // A request to a silent peer would only time out.
-        linked.sort_by_cached_key(|peer| !peer.is_heard());
-        linked
+        let mut relays = self.all();
+        relays.retain(|peer| peer.id != to && peer.is_up());
+
+        // The leader sorts first, then the other founders, then the rest. No founder is cut off.
+        relays.sort_by_key(|peer| (!founders.contains(&peer.id), Some(peer.id) != leader, peer.id));
+        let founder_count = relays.iter().filter(|peer| founders.contains(&peer.id)).count();
+        relays.truncate(most.max(founder_count));
+
+        // Silent peers move to the end, as a request to them would only time out.
+        relays.sort_by_cached_key(|peer| !peer.is_heard());
+        relays
     }
 }

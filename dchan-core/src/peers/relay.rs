@@ -1,5 +1,9 @@
 //! Relayed connections, for two nodes that cannot dial each other. A third node that is connected to both forwards
 //! their frames.
+//!
+//! Frames travel in batches, called *parcels*. Each parcel is a request to the relay, which passes it on in a request
+//! of its own, and answers when the other end has read it. A *circuit* is the relayed connection that these parcels
+//! make up. To the peer, it is a connection like any other.
 
 mod circuit;
 mod parcel;
@@ -22,10 +26,7 @@ use self::{
     circuit::{Circuit, connect},
     parcel::{CircuitId, Parcel},
 };
-use super::{
-    Peer,
-    peer::{Port, Role},
-};
+use super::{Peer, peer::Port};
 use crate::{
     Ask, Backoff, NodeId,
     link::{Rank, exchange_hello},
@@ -34,9 +35,15 @@ use crate::{
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan relay";
+/// The byte after the prefix, which gives the kind of request.
+const FORWARD: u8 = 1;
+const DELIVER: u8 = 2;
+/// The length of the kind and the node id, which stand between the prefix and the parcel.
+const REQUEST_HEADER: usize = 9;
+
 /// The maximum number of one peer's parcels that this node forwards at a time, so that they do not delay the
 /// membership's requests.
-const MAX_RELAYED_PARCELS: usize = 64;
+pub(super) const MAX_RELAYED_PARCELS: usize = 64;
 /// The first and the longest pause between attempts to replace a relayed connection by a direct one.
 const DIRECT_RETRY_BACKOFF: (Duration, Duration) =
     (Duration::from_secs(2), Duration::from_secs(60));
@@ -44,9 +51,9 @@ const DIRECT_RETRY_BACKOFF: (Duration, Duration) =
 /// A request to relay frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RelayRequest {
-    /// Asks the receiving node to deliver a parcel to this one.
+    /// Asks the relay to deliver a parcel to the named node.
     Forward(NodeId, Parcel),
-    /// Brings a parcel of this node.
+    /// Comes from the relay, with a parcel that the named node has sent.
     Deliver(NodeId, Parcel),
 }
 
@@ -75,24 +82,26 @@ impl std::fmt::Debug for Circuits {
 }
 
 impl RelayRequest {
-    /// Decodes a request. `None` for requests of the membership, and for malformed ones, which it refuses.
+    /// Decodes a request. `None` for requests of the membership, and for malformed ones, which the membership refuses.
     pub(super) fn decode(question: &Bytes) -> Option<Self> {
         let rest = question.strip_prefix(REQUEST_PREFIX)?;
-        let (kind, node) = (rest.first()?, rest.get(1..9)?);
-        let node = NodeId(u64::from_le_bytes(node.try_into().ok()?));
-        let parcel = Parcel::decode(question.slice(REQUEST_PREFIX.len() + 9..))?;
+        let &[kind, node @ ..] = rest.first_chunk::<REQUEST_HEADER>()?;
+        let node = NodeId(u64::from_le_bytes(node));
+        let parcel = Parcel::decode(question.slice(REQUEST_PREFIX.len() + REQUEST_HEADER..))?;
+
         match kind {
-            1 => Some(Self::Forward(node, parcel)),
-            2 => Some(Self::Deliver(node, parcel)),
+            FORWARD => Some(Self::Forward(node, parcel)),
+            DELIVER => Some(Self::Deliver(node, parcel)),
             _ => None,
         }
     }
 
     fn encode(&self) -> Bytes {
         let (kind, node, parcel) = match self {
-            Self::Forward(to, parcel) => (1, to, parcel),
-            Self::Deliver(from, parcel) => (2, from, parcel),
+            Self::Forward(to, parcel) => (FORWARD, to, parcel),
+            Self::Deliver(from, parcel) => (DELIVER, from, parcel),
         };
+
         let mut bytes = BytesMut::from(REQUEST_PREFIX);
         bytes.put_u8(kind);
         bytes.put_u64_le(node.0);
@@ -107,19 +116,22 @@ fn answer(done: bool) -> Bytes {
 }
 
 impl Peer {
-    /// Sends a request to this peer. Returns whether the parcel in it was read at its destination. Returns false at once if
-    /// there is no connection or the peer lacks [`Features::RELAY`].
+    /// Sends a request to this peer. Returns whether the parcel in it was read at its destination. Returns false at
+    /// once if there is no connection or the peer lacks [`Features::RELAY`].
     async fn request_relay(self: &Arc<Self>, request: RelayRequest) -> bool {
-        let has_feature =
-            self.outbox().is_some_and(|outbox| outbox.features().has(Features::RELAY));
-        let Some(at) = self.addr().filter(|_| has_feature) else {
+        if !self.outbox().is_some_and(|outbox| outbox.features().has(Features::RELAY)) {
+            return false;
+        }
+        let Some(at) = self.addr() else {
             return false;
         };
+
         let (reply, answered) = oneshot::channel();
         let deadline = Instant::now() + self.shared.config.times.lane;
         self.send_request(Ask { to: self.id, at, body: request.encode(), deadline, reply });
-        let answered = timeout_at(deadline, answered).await;
-        matches!(answered, Ok(Ok(Ok(done))) if done == answer(true))
+
+        let response = timeout_at(deadline, answered).await;
+        matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
     }
 
     /// Whether this peer may relay frames of other nodes. A relay can read the frames and asserts who sent them. With
@@ -128,47 +140,61 @@ impl Peer {
         !self.shared.has_certificates.load(Relaxed) || self.shared.founders().contains(&self.id)
     }
 
-    /// Connects to this peer through another one. Returns whether there is a connection then.
+    /// Connects to this peer through another one. Returns whether there is a connection afterwards, which may also have
+    /// come about in another way.
     pub(super) async fn connect_through(self: &Arc<Self>, through: &Arc<Self>) -> bool {
-        let listed = self.shared.listed_at(self.id).filter(|_| through.may_relay());
-        let (Some(addr), Some(peers)) = (listed, self.others.upgrade()) else {
+        let Some(addr) = self.shared.listed_at(self.id) else {
             return false;
         };
+        if !through.may_relay() {
+            return false;
+        }
+        let Some(peers) = self.others.upgrade() else {
+            return false;
+        };
+
         let id = CircuitId { dialler: self.shared.me.id, number: self.shared.random().u64(..) };
         let (circuit, connection) = connect(id, self.id, &addr, through.clone());
         peers.circuits().add(id, &circuit);
-        drop((circuit, peers));
-        let attempt = self.state.lock().ranks.next_attempt();
+        // From here on, only the connection keeps the circuit alive.
+        drop(circuit);
+        drop(peers);
+
+        let attempt = self.state.lock().link.ranks.next_attempt();
         let mine = Hello { wanted: Some(self.id), ..self.shared.hello(attempt) };
-        let greeted = exchange_hello(connection, &mine, |_| None);
-        let greeted = timeout(self.shared.config.times.handshake, greeted).await;
+        let greeting = exchange_hello(connection, &mine, |_| None);
+        let greeted = timeout(self.shared.config.times.handshake, greeting).await;
         let (hello, connection) = match greeted {
-            Ok(Ok(greeted)) if greeted.0.node == self.id => greeted,
+            Ok(Ok((hello, connection))) if hello.node == self.id => (hello, connection),
             Ok(Err(error)) => {
                 debug!(peer = %self.id, through = %through.id, %error, "no connection through this node");
                 return self.is_up();
             }
-            _ => return self.is_up(),
+            // Another node has answered, or none in time.
+            Ok(Ok(_)) | Err(_) => return self.is_up(),
         };
+
         let rank = Rank { attempt, dialler: self.shared.me.id };
-        let Ok(installed) = self.establish(&hello, rank) else {
+        let Ok(established) = self.establish(&hello, rank) else {
             return self.is_up();
         };
-        // This node still cannot dial the peer: that its port is closed shows nothing.
-        self.state.lock().port = Port::Unreachable;
-        self.on_relayed(&installed);
+        // `establish` takes the port for open, as this node is the dialler. But it still cannot dial the peer directly,
+        // so a closed port shows nothing.
+        self.state.lock().detector.port = Port::Unreachable;
+        self.on_relayed(&established);
         self.log_relayed(through);
-        self.send_waiting();
-        self.spawn(self.clone().serve(installed, connection, Role::Dialler));
+        self.start_dialled(established, connection);
+
         let peer = self.clone();
         self.shared.spawn_until_stopped(async move { peer.replace_relayed().await });
         true
     }
 
-    /// Logs by which way the peer is connected.
+    /// Logs that the peer is connected through a relay.
     pub(super) fn log_relayed(&self, through: &Self) {
         if let Some(held) = self.may_log("relay") {
-            let (addr, suppressed) = (through.addr(), held.lines());
+            let suppressed = held.lines();
+            let addr = through.addr();
             let addr = addr.as_ref().map(tracing::field::display);
             info!(
                 peer = %self.id, through = %through.id, addr, suppressed,
@@ -177,26 +203,32 @@ impl Peer {
         }
     }
 
-    /// Tries from time to time to replace a relayed connection by a direct one, for as long as it lasts. Both ends do.
+    /// Tries from time to time to replace the current connection, which is relayed, by a direct one. Returns when the
+    /// relayed connection has ended. Both ends of the connection run this.
     pub(super) async fn replace_relayed(self: &Arc<Self>) {
         let epoch = self.epoch();
         let mut up = self.watch_up();
-        let mut backoff =
-            Backoff::new(DIRECT_RETRY_BACKOFF.0, DIRECT_RETRY_BACKOFF.1, self.shared.random());
-        while timeout(backoff.next_wait(), up.wait_for(|up| *up != epoch)).await.is_err() {
+        let (first_pause, longest_pause) = DIRECT_RETRY_BACKOFF;
+        let mut backoff = Backoff::new(first_pause, longest_pause, self.shared.random());
+
+        loop {
+            let pause = backoff.next_wait();
+            let has_ended = timeout(pause, up.wait_for(|up| *up != epoch)).await.is_ok();
+            if has_ended {
+                break;
+            }
             if let Some(addr) = self.addr() {
-                // The connection that it makes ends this one.
+                // If the dial succeeds, its connection replaces the relayed one.
                 let _blocked = self.dial_once(&addr).await;
             }
         }
-        let mut state = self.state.lock();
-        // The network was down, perhaps, and this node can dial the peer now.
-        if state.port != Port::Open {
-            state.port = Port::Doubtful;
-        }
+
+        // Perhaps the network was only down, and this node can dial the peer now.
+        self.state.lock().detector.doubt_port();
     }
 
-    /// Handles a relay request of this peer. The answer comes when the parcel was read, or not at all.
+    /// Handles a relay request of this peer. It is confirmed once the parcel was read. Any other outcome, also dropping
+    /// `reply`, breaks the circuit at the end that has sent the parcel.
     pub(super) fn on_relay_request(
         self: &Arc<Self>,
         request: RelayRequest,
@@ -205,19 +237,22 @@ impl Peer {
         let Some(peers) = self.others.upgrade() else {
             return;
         };
+
         match request {
             RelayRequest::Forward(to, parcel) => {
-                let Some(place) = self.relaying.clone().try_acquire_owned().ok() else {
+                let Ok(permit) = self.relaying.clone().try_acquire_owned() else {
                     return;
                 };
                 let from = self.id;
                 self.shared.spawn_until_stopped(async move {
                     let delivered = match peers.get(to) {
-                        Some(to) => to.request_relay(RelayRequest::Deliver(from, parcel)).await,
+                        Some(target) => {
+                            target.request_relay(RelayRequest::Deliver(from, parcel)).await
+                        }
                         None => false,
                     };
                     let _gone = reply.send(answer(delivered));
-                    drop(place);
+                    drop(permit);
                 });
             }
             RelayRequest::Deliver(from, parcel) => {
@@ -228,26 +263,25 @@ impl Peer {
         }
     }
 
-    /// The connection that a parcel of the node `from` belongs to, which this peer has passed on. The first parcel begins
-    /// one. `None` if that is not possible.
+    /// Returns the circuit for a parcel of the node `from`, which this peer has relayed. The first parcel of a circuit
+    /// creates it, and begins the handshake. `None` if the parcel is not acceptable.
     fn circuit_for(self: &Arc<Self>, from: NodeId, parcel: &Parcel) -> Option<Arc<Circuit>> {
         let id = parcel.circuit;
         let peers = self.others.upgrade()?;
         if let Some(known) = peers.circuits().get(id) {
-            return Some(known).filter(|known| known.far == from);
+            // No third node may add parcels to a circuit.
+            return (known.far == from).then_some(known);
         }
+
+        // Only a node in the view may begin a circuit, in its own name, and through a relay that is trusted.
         let addr = self.shared.listed_at(from)?;
         if id.dialler != from || !self.may_relay() {
             return None;
         }
+
         let (circuit, connection) = connect(id, from, &addr, self.clone());
         peers.circuits().add(id, &circuit);
         peers.accept_relayed(connection, from, self.clone());
         Some(circuit)
     }
-}
-
-/// The limit for the parcels of one peer that are passed on at a time.
-pub(super) fn places() -> Arc<tokio::sync::Semaphore> {
-    Arc::new(tokio::sync::Semaphore::new(MAX_RELAYED_PARCELS))
 }

@@ -1,9 +1,12 @@
 //! Request/reply between two nodes, over the request lane. It carries the membership's traffic, call-backs and relays.
+//!
+//! A request or a response travels in one or more *parts*, one in each frame. A request is never sent twice: it fails
+//! if its connection ends.
 
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use tokio::sync::{mpsc::error::TrySendError, oneshot};
+use tokio::sync::oneshot;
 
 use super::{Peer, call_back::CallBackRequest, relay::RelayRequest};
 use crate::{
@@ -15,31 +18,40 @@ use crate::{
 
 /// The length of the header of each part: the number of the request, and the kind of the part.
 const HEADER: usize = 9;
+
+// The kinds of parts. All but the first answer a request.
 const REQUEST: u8 = 1;
 const RESPONSE: u8 = 2;
 /// The peer has too many open requests.
 const BUSY: u8 = 3;
 /// There will be no answer.
 const NO_ANSWER: u8 = 4;
-/// The maximum number of request frames between two heartbeats on a connection that still counts as idle.
-const MAX_IDLE_FRAMES: u32 = 8;
 /// Set in the kind if more parts follow.
 const MORE_PARTS: u8 = 0x80;
 
 /// The open requests from and to one peer.
 #[derive(Debug, Default)]
 pub(crate) struct RequestTable {
-    next: u64,
-    /// Sent and not answered.
+    /// The number of this node's next request.
+    next_id: u64,
+    /// The requests that were sent and not answered, by their numbers.
     open: HashMap<u64, oneshot::Sender<Result<Bytes, RequestError>>>,
-    /// Waiting for a connection.
+    /// The requests that wait for a connection.
     waiting: Vec<Ask>,
-    /// The parts of an incoming request or answer so far, with its number and kind.
-    partial: Option<(u64, u8, BytesMut)>,
+    /// The parts of different requests are not interleaved, so at most one is incomplete.
+    partial: Option<Partial>,
     /// The number of the peer's requests that are being answered.
     answering: usize,
-    /// How many frames were sent or have arrived since the last heartbeat.
-    recent: u32,
+    /// How many requests were sent, and frames have arrived, since the count was last taken.
+    recent_frames: u32,
+}
+
+/// An incoming request or response of which only some parts have arrived.
+#[derive(Debug)]
+struct Partial {
+    id: u64,
+    kind: u8,
+    body: BytesMut,
 }
 
 impl RequestTable {
@@ -48,10 +60,45 @@ impl RequestTable {
         self.waiting.iter().any(|ask| !ask.reply.is_closed())
     }
 
-    /// Whether there were few requests since the last call, as from a node that only renews its lease. Raft sends ten
-    /// per second.
-    pub(super) fn is_calm(&mut self) -> bool {
-        std::mem::take(&mut self.recent) <= MAX_IDLE_FRAMES
+    /// Returns how busy the request lane has been since the last call, in frames.
+    pub(super) fn take_recent_frames(&mut self) -> u32 {
+        std::mem::take(&mut self.recent_frames)
+    }
+
+    /// Forgets the requests whose callers have stopped waiting, and returns the number of the others.
+    fn prune(&mut self) -> usize {
+        self.open.retain(|_, reply| !reply.is_closed());
+        self.waiting.retain(|ask| !ask.reply.is_closed());
+        self.open.len() + self.waiting.len()
+    }
+
+    /// Numbers the requests that wait for a connection, and queues them in its `outbox`.
+    fn send_waiting(&mut self, outbox: &Outbox) {
+        for ask in std::mem::take(&mut self.waiting) {
+            let id = self.next_id;
+            self.next_id += 1;
+            self.open.insert(id, ask.reply);
+            self.recent_frames += 1;
+            outbox.frames(frames(id, REQUEST, &ask.body));
+        }
+    }
+
+    /// Passes the complete answer to the request `id` to its caller, unless that has stopped waiting.
+    fn on_answer(&mut self, id: u64, kind: u8, body: Bytes) -> Result<(), ProtocolError> {
+        if id >= self.next_id {
+            let what = format!("a response to request {id}, which was never sent");
+            return Err(ProtocolError::new(Breach::Future, what));
+        }
+
+        let answer = match kind {
+            RESPONSE => Ok(body),
+            BUSY => Err(RequestError::Busy),
+            _ => Err(RequestError::Broken),
+        };
+        if let Some(reply) = self.open.remove(&id) {
+            let _gone = reply.send(answer);
+        }
+        Ok(())
     }
 
     /// Fails all requests that were sent and not answered, as the connection is gone. Whether the peer has received
@@ -71,34 +118,40 @@ impl RequestTable {
         kind: u8,
         part: Bytes,
     ) -> Result<Option<Bytes>, ProtocolError> {
-        let more = kind & MORE_PARTS != 0;
+        let is_last = kind & MORE_PARTS == 0;
         let kind = kind & !MORE_PARTS;
         if !(REQUEST..=NO_ANSWER).contains(&kind) {
             let what = format!("a request frame of unknown kind {kind}: expected 1 to 4");
             return Err(ProtocolError::new(Breach::Undecodable, what));
         }
-        let (begun, of, mut whole) = self.partial.take().unwrap_or((id, kind, BytesMut::new()));
-        if (begun, of) != (id, kind) {
+
+        let mut partial =
+            self.partial.take().unwrap_or(Partial { id, kind, body: BytesMut::new() });
+        if partial.id != id || partial.kind != kind {
             let what = format!(
-                "a part of kind {kind} of request {id}: expected more of kind {of} of request {begun}"
+                "a part of kind {kind} of request {id}: expected more of kind {} of request {}",
+                partial.kind, partial.id
             );
             return Err(ProtocolError::new(Breach::Part, what));
         }
-        let len = whole.len() + part.len();
+        let len = partial.body.len() + part.len();
         if len > Requests::MAX {
             let what =
                 format!("a request or response of {len} bytes: expected at most {}", Requests::MAX);
             return Err(ProtocolError::new(Breach::TooLarge, what));
         }
-        if !more && whole.is_empty() {
+
+        // A body of a single part is not copied.
+        if is_last && partial.body.is_empty() {
             return Ok(Some(part));
         }
-        whole.extend_from_slice(&part);
-        if more {
-            self.partial = Some((id, kind, whole));
-            return Ok(None);
+
+        partial.body.extend_from_slice(&part);
+        if is_last {
+            return Ok(Some(partial.body.freeze()));
         }
-        Ok(Some(whole.freeze()))
+        self.partial = Some(partial);
+        Ok(None)
     }
 
     /// Fails all requests that wait for a connection, as dialling has failed.
@@ -114,16 +167,15 @@ impl Peer {
     /// Sends a request, now or as soon as there is a connection. The caller gets [`RequestError::Unreachable`] if a
     /// dial fails before that, and [`RequestError::Busy`] at once if too many requests to the peer have no answer yet.
     pub(super) fn send_request(self: &Arc<Self>, ask: Ask) {
-        let most = self.shared.config.limits.questions;
         let mut requests = self.requests.lock();
-        requests.open.retain(|_, reply| !reply.is_closed());
-        requests.waiting.retain(|ask| !ask.reply.is_closed());
-        if requests.open.len() + requests.waiting.len() >= most {
+        let unanswered = requests.prune();
+        if unanswered >= self.shared.config.limits.questions {
             let _gone = ask.reply.send(Err(RequestError::Busy));
             return;
         }
         requests.waiting.push(ask);
         drop(requests);
+
         self.send_waiting();
         if !self.is_up() {
             self.dial_if_wanted();
@@ -132,16 +184,10 @@ impl Peer {
 
     /// Sends the requests that wait for a connection, if there is one now.
     pub(super) fn send_waiting(&self) {
+        // The outbox is read under the lock. If it is replaced afterwards, the requests are open by then, and fail.
         let mut requests = self.requests.lock();
-        let Some(outbox) = self.outbox() else {
-            return;
-        };
-        for ask in std::mem::take(&mut requests.waiting) {
-            let id = requests.next;
-            requests.next += 1;
-            requests.open.insert(id, ask.reply);
-            requests.recent += 1;
-            outbox.frames(frames(id, REQUEST, &ask.body));
+        if let Some(outbox) = self.outbox() {
+            requests.send_waiting(&outbox);
         }
     }
 
@@ -152,95 +198,91 @@ impl Peer {
         epoch: Epoch,
         payload: Bytes,
     ) -> Result<(), ProtocolError> {
-        let (Some(id), Some(&kind)) = (payload.get(..8), payload.get(8)) else {
+        let Some(&[id @ .., kind]) = payload.first_chunk::<HEADER>() else {
             let what = format!("a request frame of {} bytes: expected {HEADER}", payload.len());
             return Err(ProtocolError::new(Breach::Undecodable, what));
         };
-        let id = id.try_into().map(u64::from_le_bytes).unwrap_or_default();
+        let id = u64::from_le_bytes(id);
+
         let mut requests = self.requests.lock();
         // Parts that arrive late from an older connection must not mix with those of this one.
         let Some(outbox) = self.outbox_of(epoch) else {
             return Ok(());
         };
-        requests.recent += 1;
+        requests.recent_frames += 1;
         let Some(body) = requests.reassemble(id, kind, payload.slice(HEADER..))? else {
             return Ok(());
         };
-        let answer = match kind {
-            REQUEST => {
-                let busy = requests.answering >= self.shared.config.limits.questions;
-                drop(requests);
-                self.answer_request(outbox, id, body, busy);
-                return Ok(());
-            }
-            RESPONSE => Ok(body),
-            BUSY => Err(RequestError::Busy),
-            _ => Err(RequestError::Broken),
-        };
-        if id >= requests.next {
-            let what = format!("a response to request {id}, which was never sent");
-            return Err(ProtocolError::new(Breach::Future, what));
+
+        // This was the last part, so `kind` is without `MORE_PARTS`.
+        if kind != REQUEST {
+            return requests.on_answer(id, kind, body);
         }
-        if let Some(reply) = requests.open.remove(&id) {
-            let _gone = reply.send(answer);
+        let is_busy = requests.answering >= self.shared.config.limits.questions;
+        drop(requests);
+
+        if is_busy {
+            outbox.frames(frames(id, BUSY, &[]));
+        } else {
+            self.answer_request(outbox, id, body);
         }
         Ok(())
     }
 
-    /// Answers a request: this node handles requests to dial and to relay, and the membership all others. Rejects it if
-    /// `busy` is set or the queue of the membership is full.
-    fn answer_request(self: &Arc<Self>, outbox: Arc<Outbox>, id: u64, body: Bytes, busy: bool) {
+    /// Answers a request in the connection that has brought it. This node handles requests to dial and to relay, and
+    /// the membership all others. The request is rejected if the queue of the membership is full.
+    fn answer_request(self: &Arc<Self>, outbox: Arc<Outbox>, id: u64, body: Bytes) {
         let (reply, answer) = oneshot::channel();
-        let refused = match (CallBackRequest::decode(&body), RelayRequest::decode(&body)) {
-            _ if busy => true,
-            (Some(request), _) => {
-                self.on_call_back_request(request, reply);
-                false
+        if let Some(request) = CallBackRequest::decode(&body) {
+            self.on_call_back_request(request, reply);
+        } else if let Some(request) = RelayRequest::decode(&body) {
+            self.on_relay_request(request, reply);
+        } else {
+            let queued = self.shared.questions.try_send(Question { from: self.id, body, reply });
+            if queued.is_err() {
+                outbox.frames(frames(id, BUSY, &[]));
+                return;
             }
-            (_, Some(request)) => {
-                self.on_relay_request(request, reply);
-                false
-            }
-            (None, None) => {
-                match self.shared.questions.try_send(Question { from: self.id, body, reply }) {
-                    Ok(()) => false,
-                    Err(TrySendError::Full(_) | TrySendError::Closed(_)) => true,
-                }
-            }
-        };
-        if refused {
-            outbox.frames(frames(id, BUSY, &Bytes::new()));
-            return;
         }
+
         self.requests.lock().answering += 1;
         let peer = self.clone();
         self.spawn(async move {
+            // The peer would take an answer above the limit for a protocol violation.
             let answer = tokio::select! {
                 biased;
                 answer = answer => answer.ok().filter(|answer| answer.len() <= Requests::MAX),
                 () = peer.shared.stopping.cancelled() => None,
             };
             peer.requests.lock().answering -= 1;
+
             match answer {
                 Some(answer) => outbox.frames(frames(id, RESPONSE, &answer)),
-                None => outbox.frames(frames(id, NO_ANSWER, &Bytes::new())),
+                None => outbox.frames(frames(id, NO_ANSWER, &[])),
             }
         });
     }
 }
 
-/// Splits a request or an answer into frames.
-fn frames(id: u64, kind: u8, body: &Bytes) -> Vec<Frame> {
-    let parts = body.len().div_ceil(CHUNK).max(1);
-    let part = |at: usize| {
-        let bytes = &body[at * CHUNK..((at + 1) * CHUNK).min(body.len())];
-        let mut payload = BytesMut::with_capacity(HEADER + bytes.len());
+/// Splits a request or an answer into frames. An empty body takes one frame too.
+fn frames(id: u64, kind: u8, body: &[u8]) -> Vec<Frame> {
+    let mut frames = Vec::with_capacity(body.len().div_ceil(CHUNK).max(1));
+    let mut rest = body;
+    loop {
+        let (part, later) = rest.split_at(rest.len().min(CHUNK));
+        rest = later;
+        let is_last = rest.is_empty();
+
+        let mut payload = BytesMut::with_capacity(HEADER + part.len());
         payload.put_u64_le(id);
-        payload.put_u8(if at + 1 < parts { kind | MORE_PARTS } else { kind });
-        payload.put_slice(bytes);
-        Frame::new(LaneId::REQUESTS, payload.freeze())
-    };
-    (0..parts).map(part).collect()
+        payload.put_u8(if is_last { kind } else { kind | MORE_PARTS });
+        payload.put_slice(part);
+        frames.push(Frame::new(LaneId::REQUESTS, payload.freeze()));
+
+        if is_last {
+            return frames;
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! The attachment of an outgoing lane to its current connection.
+//!
+//! The connection's *backlog* is the unsent bytes of all lanes in its queue. While it is too large, lanes are
+//! *blocked*, and accept no messages until the outbox has *room* for them again.
 
 use std::sync::{Arc, Weak};
 
@@ -46,8 +49,8 @@ impl ConnectionSlot {
     /// Whether the connection's backlog is too large for the lane to accept a message. Always `false` for the first
     /// message after [`on_room`](Self::on_room).
     pub(super) fn is_full(&self) -> bool {
-        let is_full = |backlog: &Arc<Backlog>| backlog.is_full_for(self.queued);
-        !self.admitted && self.backlog.as_ref().is_some_and(is_full)
+        !self.admitted
+            && self.backlog.as_ref().is_some_and(|backlog| backlog.is_full_for(self.queued))
     }
 
     /// Updates the backlog of the connection, by which all lanes decide whether it is full, if this lane is queued.
@@ -56,7 +59,8 @@ impl ConnectionSlot {
         if self.queued
             && let Some(backlog) = &self.backlog
         {
-            backlog.note(std::mem::replace(&mut self.counted, unsent), unsent);
+            backlog.note(self.counted, unsent);
+            self.counted = unsent;
         }
         self.counted
     }
@@ -80,42 +84,60 @@ impl ConnectionSlot {
     /// The frame that must precede the next messages of the lane, so that the peer waits for this version of the
     /// membership view. `None` if the peer has that version, was told of it, or does not understand notices.
     #[inline]
-    pub(super) fn view_notice(&mut self, lane: LaneId, version: Version) -> Option<Frame> {
-        if std::mem::replace(&mut self.told_view, version) >= version {
+    pub(super) fn take_view_notice(&mut self, lane: LaneId, version: Version) -> Option<Frame> {
+        let told = std::mem::replace(&mut self.told_view, version);
+        if told >= version {
             return None;
         }
-        let outbox = self.outbox.upgrade().filter(|outbox| outbox.peer_view() < version)?;
+
+        let outbox = self.outbox.upgrade()?;
+        if outbox.peer_view() >= version {
+            return None;
+        }
         notice_frame(&outbox, lane, Notice::View(version))
     }
 
     /// The frame that must precede the `Fin` of a lane whose receiver has left the view. `None` if the peer has got it,
     /// or does not understand notices.
-    pub(super) fn unlisted_notice(&mut self, lane: LaneId) -> Option<Frame> {
-        let outbox = self.outbox.upgrade().filter(|_| !self.told_unlisted)?;
-        notice_frame(&outbox, lane, Notice::Unlisted).inspect(|_| self.told_unlisted = true)
+    pub(super) fn take_unlisted_notice(&mut self, lane: LaneId) -> Option<Frame> {
+        if self.told_unlisted {
+            return None;
+        }
+
+        let outbox = self.outbox.upgrade()?;
+        let frame = notice_frame(&outbox, lane, Notice::Unlisted)?;
+        self.told_unlisted = true;
+        Some(frame)
     }
 
-    /// Queues a notice of missed broadcasts, unless it is the last one again or the peer does not understand notices.
+    /// Queues a notice of missed broadcasts, unless it repeats the last one or the peer does not understand notices.
     pub(super) fn tell_missed(&mut self, lane: LaneId, missed: Notice) {
-        if self.told_missed.replace(missed) != Some(missed)
-            && let Some(outbox) = self.outbox.upgrade()
-        {
+        if self.told_missed == Some(missed) {
+            return;
+        }
+
+        self.told_missed = Some(missed);
+        if let Some(outbox) = self.outbox.upgrade() {
             outbox.frames(notice_frame(&outbox, lane, missed));
         }
     }
 
     /// Asks the outbox to call [`ReadyLane::on_room`] when the backlog has shrunk.
     pub(super) fn wait_for_room(&mut self, lane: Weak<dyn ReadyLane>) {
-        if !std::mem::replace(&mut self.waits_for_room, true)
-            && let Some(outbox) = self.outbox.upgrade()
-        {
+        if self.waits_for_room {
+            return;
+        }
+
+        self.waits_for_room = true;
+        if let Some(outbox) = self.outbox.upgrade() {
             outbox.add_blocked_lane(lane);
         }
     }
 
     /// Records that the backlog has shrunk. It will not block the next message, even if other lanes fill it first.
     pub(super) fn on_room(&mut self) {
-        (self.waits_for_room, self.admitted) = (false, true);
+        self.waits_for_room = false;
+        self.admitted = true;
     }
 
     /// Records that a message was accepted, or promised to a permit. The backlog limit applies again to the next one.
@@ -127,8 +149,10 @@ impl ConnectionSlot {
 
 /// Encodes a notice. `None` if the peer does not understand it.
 fn notice_frame(outbox: &Outbox, lane: LaneId, notice: Notice) -> Option<Frame> {
-    let payload = LaneFrame::Notice(notice)
-        .encode_plain()
-        .filter(|_| outbox.features().has(Features::NOTICES))?;
+    if !outbox.features().has(Features::NOTICES) {
+        return None;
+    }
+
+    let payload = LaneFrame::Notice(notice).encode_plain()?;
     Some(Frame::new(lane, payload))
 }

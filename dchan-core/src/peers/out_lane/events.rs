@@ -21,61 +21,83 @@ impl OutLane {
         self: &Arc<Self>,
         apply: impl FnOnce(&mut OutLaneState) -> R,
     ) -> R {
-        let (result, is_stranded) = self.update(|out| (apply(out), out.lane.has_stranded_jobs()));
-        if is_stranded {
+        let (result, has_stranded_jobs) = self.update(|out| {
+            let result = apply(out);
+            (result, out.lane.has_stranded_jobs())
+        });
+
+        // The lane was stopped before, but could not return these jobs then.
+        if has_stranded_jobs {
             stop_lane(self);
         }
-        self.tell_owner();
+        self.notify_changed();
         result
     }
 
     /// Applies a worker's report with `take`, which removes the unfinished jobs. The owner sends them again.
     pub(in crate::peers) fn on_returned_jobs(self: &Arc<Self>, take: TakeBack<'_>) {
         self.take_back(take, false);
-        self.tell_owner();
+        self.notify_changed();
     }
 
     /// Records the kind of the receiver, for which broadcasts and messages with keys may wait.
     pub(in crate::peers) fn on_kind(self: &Arc<Self>, kind: ReceiverKind) {
         self.update(|out| out.lane.set_kind(kind));
-        self.tell_owner();
+        self.notify_changed();
     }
 
     /// Attaches the lane to a new connection of its peer.
     pub(in crate::peers) fn on_connected(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         self.attach(outbox);
-        self.tell_owner();
+        self.notify_changed();
     }
 
     /// Detaches the lane from its connection, which has ended.
     pub(in crate::peers) fn on_disconnected(self: &Arc<Self>) {
-        self.lock().move_to(ConnectionSlot::default());
-        self.tell_owner();
+        self.lock_for_change().move_to(ConnectionSlot::default());
+        self.notify_changed();
     }
 
     /// Suspends the lane while the peer is silent in the connection `epoch`, or resumes it. A lane that is attached to
     /// a newer connection stays as it is.
     pub(in crate::peers) fn suspend(self: &Arc<Self>, epoch: Epoch, suspended: bool) {
-        let mut state = self.lock();
+        let mut state = self.lock_for_change();
         if state.slot.epoch == epoch {
             state.slot.suspended = suspended;
         }
         drop(state);
-        self.tell_owner();
+        self.notify_changed();
     }
 
-    fn tell_owner(self: &Arc<Self>) {
-        self.owner().inspect(|owner| owner.changed(self));
+    /// Calls [`LaneOwner::giving_up`](super::LaneOwner::giving_up), unless the owner was dropped.
+    pub(in crate::peers) fn notify_giving_up(&self) {
+        if let Some(owner) = self.owner() {
+            owner.giving_up();
+        }
+    }
+
+    /// Calls [`LaneOwner::lost`](super::LaneOwner::lost), unless the owner was dropped.
+    pub(in crate::peers) fn notify_lost(&self) {
+        if let Some(owner) = self.owner() {
+            owner.lost(self);
+        }
+    }
+
+    /// Calls [`LaneOwner::changed`](super::LaneOwner::changed), unless the owner was dropped.
+    fn notify_changed(self: &Arc<Self>) {
+        if let Some(owner) = self.owner() {
+            owner.changed(self);
+        }
     }
 }
 
 impl BudgetWaiter for OutLane {
     fn on_reserved(self: Arc<Self>, memory: MemoryReservation) {
-        let mut state = self.lock();
+        let mut state = self.lock_for_change();
         let needed = state.admission() == Err(Missing::Memory);
         state.allowance.on_turn(memory, needed);
         drop(state);
-        self.tell_owner();
+        self.notify_changed();
     }
 }
 
@@ -85,32 +107,39 @@ impl ReadyLane for OutLane {
             return Polled { more: true, is_busy: true, ..Polled::default() };
         };
         if state.slot.epoch != epoch {
+            // The lane has left the connection whose writer is polling it.
             return Polled::default();
         }
+
+        // Notices go ahead of the frames that they concern: the next messages, or the `Fin`.
         if state.lane.is_attached()
             && state.lane.unsent().messages > 0
-            && let Some(notice) = state.slot.view_notice(self.id, self.view_sync.opened())
+            && let Some(notice) = state.slot.take_view_notice(self.id, self.view_sync.opened())
         {
             batch.push(notice);
         }
         if state.is_unlisted
             && state.lane.is_attached()
-            && let Some(notice) = state.slot.unlisted_notice(self.id)
+            && let Some(notice) = state.slot.take_unlisted_notice(self.id)
         {
             batch.push(notice);
         }
-        let before = state.lane.sent();
+
+        // For shared broadcasts, the carrier decides whether a frame has the bytes or a reference to them.
+        let sent_before = state.lane.sent();
         let OutLaneState { lane, source, me, .. } = &mut *state;
         let mut carrier = source.as_ref().map(|source| source.carrier(self, me, epoch));
         let more = lane.poll_with(epoch, batch, budget, &mut carrier);
         drop(carrier);
+
+        // Only bytes that the lane could send now count in the connection's backlog.
         let waits = if more { state.lane.unsent_bytes() } else { 0 };
         let waited = state.slot.on_polled(more, waits);
-        Polled { more, messages: state.lane.sent() - before, waited, waits, is_busy: false }
+        Polled { more, messages: state.lane.sent() - sent_before, waited, waits, is_busy: false }
     }
 
     fn on_room(self: Arc<Self>) {
-        self.lock().slot.on_room();
-        self.tell_owner();
+        self.lock_for_change().slot.on_room();
+        self.notify_changed();
     }
 }

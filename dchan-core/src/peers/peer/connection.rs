@@ -1,26 +1,43 @@
-//! The connection lifecycle of a peer: establishing, serving and ending connections.
+//! The life of a peer's connections, in its order: a connection is established, served, and ends. If no other one
+//! follows in time, the lanes are given up. The last methods are for the shutdown of this node.
 
 use std::sync::{Arc, atomic::Ordering};
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, debug, info, warn};
 
-use super::{Established, LastHeartbeat, LostJobs, Peer, Port, Presumption, Role};
+use super::{Heartbeats, LostJobs, Peer, Port, link::NewConnection, out_lanes::GivenUpLane};
 use crate::{
-    Breach, Connection, Frame, LaneId, Namespace, ReceiverId,
+    Breach, Connection,
     lane::Epoch,
-    link::{DisconnectReason, InlineTask, Outbox, Rank, Ranks, Session, Side, welcome},
+    link::{DisconnectReason, InlineTask, Outbox, Rank, Session, Side, welcome},
     log::ErrorChain,
-    peers::OutLane,
-    wire::{Attach, Control, Hello, LaneFrame, Refusal},
+    wire::{Control, Hello, Refusal},
 };
 
+/// An accepted connection that is ready to be served.
+pub(in crate::peers) struct Established {
+    epoch: Epoch,
+    outbox: Arc<Outbox>,
+    cancel: CancellationToken,
+}
+
+/// Which end of a connection this node is, and what it must still send to complete the handshake.
+pub(in crate::peers) enum Role {
+    Dialler,
+    /// The listening node has yet to send this welcome.
+    Listener(Box<Hello>),
+}
+
 impl Peer {
-    /// Makes a new connection the current one, closes the one before, and moves the outgoing lanes to it. The caller
-    /// has checked `hello`, and must [serve](Self::serve) the connection. Lanes from and to an earlier process of the
-    /// peer end. Refuses the connection if there is one to the same process with the same or a higher rank, or one to
-    /// another process of the peer that is not older.
+    /// Makes a new connection the current one, closes the previous one, and moves the outgoing lanes over. Lanes from
+    /// and to an earlier process of the peer end. The caller has checked `hello`, and must [serve](Self::serve) the
+    /// connection.
+    ///
+    /// # Errors
+    ///
+    /// The [link](super::Link::establish) prefers the connection that it has.
     pub(in crate::peers) fn establish(
         self: &Arc<Self>,
         hello: &Hello,
@@ -28,152 +45,157 @@ impl Peer {
     ) -> Result<Established, Refusal> {
         let _transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        let known = state.hello.as_ref().map(|known| (known.boot, known.incarnation));
-        let reborn = known.is_some_and(|(boot, _)| boot != hello.boot);
-        match known {
-            Some((boot, ours)) if reborn && state.connection.is_some() => {
-                let theirs = hello.incarnation;
-                if theirs < ours {
-                    return Err(Refusal::Outdated { ours, theirs });
-                }
-                // A restarted process has a higher incarnation, unless the connection of the old one has ended already.
-                if theirs == ours {
-                    return Err(Refusal::Duplicate { ours: boot, theirs: hello.boot });
-                }
-                state.ranks = Ranks::default();
-            }
-            _ if reborn => state.ranks = Ranks::default(),
-            _ => {}
-        }
-        state.ranks.establish(rank).map_err(|connection| Refusal::Established {
-            attempt: connection.attempt,
-            dialler: connection.dialler,
-        })?;
-        state.was_direct = !reborn && (state.was_direct || state.relayed != state.epoch);
-        state.epoch += 1;
-        let epoch = state.epoch;
+        let NewConnection { epoch, cancel, is_new_process, is_replacement } =
+            state.link.establish(hello, rank, &self.shared.stopping)?;
         let outbox = Arc::new(Outbox::new(epoch, self.shared.config.limits.link));
-        // A connection that is established while the node stops ends at once.
-        let cancel = self.shared.stopping.child_token();
-        let old = state.connection.replace(cancel.clone());
-        let replaced = old.is_some();
-        old.inspect(CancellationToken::cancel);
-        state.addr = Some(hello.addr.clone());
-        state.hello = Some(hello.clone());
-        state.last_heartbeat = LastHeartbeat::default();
-        state.connected_at = Some(Instant::now());
-        let has_failed = state.dial_failed.take().is_some();
-        (state.suspect, state.lost) = (false, false);
-        state.presumption = Presumption::default();
-        state.has_watched_lanes &= !reborn;
-        if reborn {
+
+        let had_failed_dial = state.dial.has_failed();
+        state.dial.on_connected(&hello.addr);
+        state.heartbeats = Heartbeats::default();
+        state.detector.presumption.reset();
+
+        // The lanes of the old process are removed before anything is sent to the new one, whose lanes have the same
+        // numbers.
+        let mut retired = Vec::new();
+        if is_new_process {
+            state.detector.on_new_process();
             state.lost_jobs = LostJobs::default();
+            retired = self.incoming.lock().retire_epoch(epoch - 1);
         }
+
         if rank.dialler == self.shared.me.id {
-            state.port = Port::Open;
-        } else if reborn || has_failed {
-            state.port = Port::Untried;
+            state.detector.port = Port::Open;
+        } else if had_failed_dial {
+            // The process is alive although a dial has failed, so what was known of its port may be outdated.
+            state.detector.port = Port::Untried;
         }
-        // Before anything is sent to the new process: its lanes have the same numbers as those of the old one.
-        let retired = if reborn {
-            self.incoming.lock().retire_epoch(epoch - 1)
-        } else {
-            Vec::new()
-        };
+
         self.set_outbox(Some(outbox.clone()));
         drop(state);
+
         self.end_retired(retired);
-        if reborn {
+        if is_new_process {
             self.shared.process_lost.notify_waiters();
         }
+
+        // If the previous connection was replaced, `on_disconnected` will not clean up after it.
         self.detach_incoming();
         self.drop_followers(epoch - 1);
+
         self.reattach_lanes(&outbox);
         self.up.send_replace(epoch);
         self.publish();
+
         let by = if rank.dialler == self.id { "accepted" } else { "dialled" };
         self.counters.links.count(by);
-        if replaced {
+        if is_replacement {
             debug!(peer = %self.id, addr = %hello.addr, by, epoch, "connection replaced");
         } else if let Some(held) = self.may_log(Self::LINK) {
             let suppressed = held.lines();
-            info!(peer = %self.id, addr = %hello.addr, by, reborn, suppressed, "peer up");
+            info!(peer = %self.id, addr = %hello.addr, by, reborn = is_new_process, suppressed, "peer up");
         }
+
         Ok(Established { epoch, outbox, cancel })
+    }
+
+    /// Replaces the outbox, and fails the requests that were sent in the old connection. Both happen under the lock of
+    /// the requests, so that no request is sent in the new connection and then failed with the old one.
+    fn set_outbox(&self, outbox: Option<Arc<Outbox>>) {
+        let mut requests = self.requests.lock();
+        self.outbox.store(outbox);
+        requests.on_down();
     }
 
     /// Attaches the outgoing lanes to a new connection, and ends those that lead to another process. Also queues the
     /// closing messages of lanes, in both directions, that the peer may have missed.
     fn reattach_lanes(self: &Arc<Self>, outbox: &Arc<Outbox>) {
-        let (lanes, given_up, boot) = {
-            let mut state = self.state.lock();
-            let boot = state.hello.as_ref().map(|hello| hello.boot);
-            // Kept until the peer responds, because this connection may break before the message arrives.
-            state.given_up.retain(|_, (_, receiver)| Some(receiver.boot) == boot);
-            (state.outs.values().cloned().collect::<Vec<_>>(), state.given_up.clone(), boot)
-        };
+        let mut state = self.state.lock();
+        let boot = state.link.boot();
+        state.outgoing.retain_given_up(boot);
+        let lanes = state.outgoing.all();
+        let given_up: Vec<_> = state.outgoing.given_up().cloned().collect();
+        drop(state);
+
         for lane in lanes {
             if Some(lane.receiver.boot) == boot {
                 lane.on_connected(outbox);
             } else {
-                // The lane may also lead to a later process than this one.
+                // The lane may lead to a later process than the connected one, so its receiver may still exist.
                 self.abort_and_replace_lane(&lane);
             }
         }
+
         let tombstones = self.incoming.lock().tombstones();
-        outbox.begin(
-            tombstones.into_iter().map(Control::Closed).collect(),
-            given_up
-                .into_iter()
-                .flat_map(|(lane, to)| frames_of_given_up(lane, to))
-                .collect(),
-        );
+        let incoming_ends = tombstones.into_iter().map(Control::Closed).collect();
+        let outgoing_ends = given_up.into_iter().flat_map(GivenUpLane::into_frames).collect();
+        outbox.begin(incoming_ends, outgoing_ends);
+    }
+
+    /// Records that a new connection is relayed.
+    pub(in crate::peers) fn on_relayed(&self, connection: &Established) {
+        self.state.lock().link.on_relayed(connection.epoch);
+    }
+
+    /// Sends the requests that have waited for a connection which this node has dialled, and starts to serve it.
+    pub(in crate::peers) fn start_dialled(
+        self: &Arc<Self>,
+        established: Established,
+        connection: Connection,
+    ) {
+        self.send_waiting();
+        self.spawn(self.clone().serve(established, connection, Role::Dialler));
     }
 
     /// Completes the handshake, and serves the connection until it ends.
     pub(in crate::peers) async fn serve(
         self: Arc<Self>,
-        installed: Established,
+        established: Established,
         mut connection: Connection,
         role: Role,
     ) {
-        let Established { epoch, outbox, cancel } = installed;
-        self.shared
-            .has_certificates
-            .fetch_or(connection.identity.is_some(), Ordering::Relaxed);
+        let Established { epoch, outbox, cancel } = established;
+        let times = self.shared.config.times;
+        let has_certificate = connection.identity.is_some();
+        self.shared.has_certificates.fetch_or(has_certificate, Ordering::Relaxed);
+
         let side = match role {
             Role::Dialler => Side::Dialler,
             Role::Listener(mine) => {
-                let welcomed = welcome(&mut *connection.sink, &mine);
-                let limit = self.shared.config.times.handshake;
-                let welcomed = cancel.run_until_cancelled(timeout(limit, welcomed)).await;
+                let welcoming = timeout(times.handshake, welcome(&mut *connection.sink, &mine));
+                let welcomed = cancel.run_until_cancelled(welcoming).await;
                 match welcomed {
                     Some(Ok(Ok(()))) => Side::Listener,
                     Some(Ok(Err(error))) => return self.on_disconnected(epoch, &error.into()),
-                    Some(Err(_)) => return self.on_disconnected(epoch, &DisconnectReason::Silent),
+                    Some(Err(_elapsed)) => {
+                        return self.on_disconnected(epoch, &DisconnectReason::Silent);
+                    }
                     None => return self.on_disconnected(epoch, &DisconnectReason::Superseded),
                 }
             }
         };
+
         let session = Session {
             epoch,
             outbox: outbox.clone(),
             endpoint: Arc::new(self.clone()),
-            times: self.shared.config.times,
+            times,
             timers: self.shared.timers.clone(),
             activity: Arc::default(),
             counters: self.counters.clone(),
         };
         let Connection { sink, stream, .. } = connection;
-        let silence = self.shared.config.times.silence;
+
+        // Through the outbox, a sender of a single message can poll the writer on its own thread.
         let writing = session.clone().write(sink, side);
         let writer = InlineTask::new(writing.instrument(self.span.clone()));
         outbox.set_writer(writer.driver());
-        // Tasks of their own: they are woken with each message, and the `select!` below should not be.
+
+        // These three are woken with each message. As tasks of their own, they do not wake the `select!` below.
         let mut writer = AbortOnDropHandle::new(self.spawn(writer));
         let mut reader = AbortOnDropHandle::new(self.spawn(session.clone().read(stream)));
-        let _announcer =
+        let _flusher =
             AbortOnDropHandle::new(self.spawn(async move { outbox.flush_senders().await }));
+
         let cause = tokio::select! {
             biased;
             () = cancel.cancelled() => DisconnectReason::Superseded,
@@ -182,14 +204,16 @@ impl Peer {
             written = &mut writer => match written {
                 Ok((DisconnectReason::Closed, _)) => {
                     // This node has sent everything. The peer may still send for a while.
-                    let _ended = cancel.run_until_cancelled(timeout(silence, &mut reader)).await;
+                    let reading = timeout(times.silence, &mut reader);
+                    let _ended = cancel.run_until_cancelled(reading).await;
                     DisconnectReason::Closed
                 }
                 Ok((cause, _sink)) => cause,
                 Err(_) => DisconnectReason::Closed,
             },
         };
-        // No frame may be handled after the lanes were detached.
+
+        // The reader must have ended first, because no frame may be handled after the lanes were detached.
         reader.abort();
         if !reader.is_finished() {
             let _ended = (&mut reader).await;
@@ -197,31 +221,38 @@ impl Peer {
         self.on_disconnected(epoch, &cause);
     }
 
+    /// Closes the connection `epoch` if it is still the current one. A new one is established if it is needed.
+    pub(in crate::peers) fn disconnect(&self, epoch: Epoch) {
+        let state = self.state.lock();
+        if state.link.epoch() == epoch {
+            state.link.close();
+        }
+    }
+
     /// Handles the end of the connection `epoch`: detaches all lanes, and dials again if a connection is needed. If
     /// none is established within `times.lane`, all lanes are given up. If a newer connection has replaced it, only
     /// counts the end.
     pub(super) fn on_disconnected(self: &Arc<Self>, epoch: Epoch, cause: &DisconnectReason) {
         // After `Bye`, it makes no difference how the peer closes the connection.
-        let has_left = self.state.lock().goodbye == epoch && cause.breach().is_none();
+        let has_left = self.state.lock().link.had_bye_in(epoch) && cause.breach().is_none();
         let cause = if has_left { &DisconnectReason::Closed } else { cause };
         self.counters.cuts.count(cause.word());
-        cause.breach().inspect(|kind| self.count_breach(*kind));
+        if let Some(kind) = cause.breach() {
+            self.count_breach(kind);
+        }
+
         let transition = self.transition_lock.lock();
-        let lanes = {
-            let mut state = self.state.lock();
-            if state.epoch != epoch || state.connection.take().is_none() {
-                return;
-            }
-            state.ranks.fall();
-            let now = Instant::now();
-            let brief = 2 * self.shared.config.times.redial.0;
-            let is_brief =
-                state.connected_at.is_some_and(|at| now.saturating_duration_since(at) < brief);
-            state.brief_connections = if is_brief { state.brief_connections + 1 } else { 0 };
-            state.disconnected_at = Some(now);
-            state.presumption.on_silent(now);
-            state.outs.values().cloned().collect::<Vec<_>>()
-        };
+        let mut state = self.state.lock();
+        if !state.link.is_connected_in(epoch) {
+            return;
+        }
+        let now = Instant::now();
+        let (first_redial_pause, _) = self.shared.config.times.redial;
+        state.link.on_ended(now, 2 * first_redial_pause);
+        state.detector.presumption.on_silent(now);
+        let lanes = state.outgoing.all();
+        drop(state);
+
         self.up.send_replace(0);
         self.set_outbox(None);
         self.log_disconnected(cause, has_left);
@@ -232,10 +263,11 @@ impl Peer {
         self.drop_followers(epoch);
         self.publish();
         drop(transition);
-        // Messages of other peers may have been taken from the registered inboxes.
+
+        // The work for the next heartbeat is done now, as there will be none. The inboxes may also owe acknowledgements
+        // to other peers.
         self.flush_inboxes();
         if !self.shared.stopping.is_cancelled() {
-            // Usually done at each heartbeat, and there will be none.
             self.replace_lanes();
             self.dial_if_wanted();
             self.spawn(self.clone().give_up_later(epoch));
@@ -252,39 +284,38 @@ impl Peer {
         }
     }
 
-    /// Logs the end of a connection: a warning only after a protocol violation. `has_left`: the peer has shut down.
+    /// Logs the end of a connection, as a warning only after a protocol violation. `has_left`: the peer has shut down.
     fn log_disconnected(&self, cause: &DisconnectReason, has_left: bool) {
         let reason = cause.word();
-        match (cause, cause.breach()) {
-            (error, Some(kind)) => {
-                if let Some(held) = self.may_log("protocol") {
-                    let suppressed = held.lines();
-                    warn!(peer = %self.id, reason, %kind, error = %ErrorChain(error), suppressed, "peer down");
-                }
+        if let Some(kind) = cause.breach() {
+            if let Some(held) = self.may_log("protocol") {
+                let suppressed = held.lines();
+                warn!(peer = %self.id, reason, %kind, error = %ErrorChain(cause), suppressed, "peer down");
             }
-            (DisconnectReason::Closed, _) if has_left => {
-                if let Some(held) = self.may_log(Self::LINK) {
-                    let suppressed = held.lines();
-                    info!(peer = %self.id, reason, suppressed, "peer down");
-                }
-            }
-            // This node closed the connection.
-            (DisconnectReason::Closed, _) => debug!(peer = %self.id, reason, "peer down"),
-            (error, None) => {
-                if let Some(held) = self.may_log(Self::LINK) {
-                    let suppressed = held.lines();
-                    info!(peer = %self.id, reason, error = %ErrorChain(error), suppressed, "peer down");
-                }
+            return;
+        }
+
+        let is_closed = matches!(cause, DisconnectReason::Closed);
+        if is_closed && !has_left {
+            // This node closed the connection itself.
+            debug!(peer = %self.id, reason, "peer down");
+        } else if let Some(held) = self.may_log(Self::LINK) {
+            let suppressed = held.lines();
+            if is_closed {
+                info!(peer = %self.id, reason, suppressed, "peer down");
+            } else {
+                info!(peer = %self.id, reason, error = %ErrorChain(cause), suppressed, "peer down");
             }
         }
     }
 
     /// Gives up all lanes from and to the peer if no connection is established within `times.lane` after the end of the
     /// connection `epoch`.
-    pub(super) async fn give_up_later(self: Arc<Self>, epoch: Epoch) {
+    async fn give_up_later(self: Arc<Self>, epoch: Epoch) {
         let mut up = self.watch_up();
-        let back = timeout(self.shared.config.times.lane, up.wait_for(|up| *up != 0));
-        if let Some(Err(_)) = self.shared.stopping.run_until_cancelled(back).await {
+        let reconnecting = timeout(self.shared.config.times.lane, up.wait_for(|up| *up != 0));
+        let reconnected = self.shared.stopping.run_until_cancelled(reconnecting).await;
+        if let Some(Err(_elapsed)) = reconnected {
             self.give_up_if_still_down(epoch);
         }
     }
@@ -294,68 +325,93 @@ impl Peer {
         // Held until everything is given up, so that a new connection does not attach lanes that are about to end.
         let _transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        if state.epoch != epoch {
+        if state.link.epoch() != epoch {
             return;
         }
-        state.lost = true;
-        let lanes = state.outs.len() + self.incoming.lock().count().0;
+        state.link.is_given_up = true;
+        let lanes = state.outgoing.len() + self.incoming.lock().open_count();
         drop(state);
+
         if lanes > 0 {
             self.counters.given_up.fetch_add(1, Ordering::Relaxed);
             if let Some(held) = self.may_log("given up") {
-                let (after, suppressed) = (self.shared.config.times.lane, held.lines());
+                let after = self.shared.config.times.lane;
+                let suppressed = held.lines();
                 warn!(peer = %self.id, lanes, ?after, suppressed, "peer given up: messages in flight may have been taken or not");
             }
         }
+
         self.give_up();
         self.shared.idle.notify_one();
     }
 
-    /// [Aborts](Self::abort_lane) a lane whose receiver may still exist, and lets its router open a new one. If the
-    /// peer may know the lane, it is notified at once if connected, and on each new connection until it responds.
-    pub(crate) fn give_up_lane(&self, lane: &Arc<OutLane>) {
-        let (namespace, was_announced) =
-            lane.read(|out| (out.lane.namespace.clone(), out.lane.was_announced()));
-        let most = self.shared.config.limits.lanes;
-        let mut state = self.state.lock();
-        let is_known = was_announced && state.given_up.len() < most;
-        if is_known {
-            state.given_up.insert(lane.id, (namespace.clone(), lane.receiver));
-        }
-        let boot = state.hello.as_ref().map(|hello| hello.boot);
-        drop(state);
-        lane.owner().inspect(|owner| owner.giving_up());
-        self.abort_lane(lane);
-        if is_known
-            && boot == Some(lane.receiver.boot)
-            && let Some(outbox) = self.outbox()
-        {
-            outbox.frames(frames_of_given_up(lane.id, (namespace, lane.receiver)));
-        }
-        if let Some(owner) = lane.owner() {
-            owner.lost(lane);
-        }
-    }
-
     /// Gives up all lanes from and to the peer.
     pub(crate) fn give_up(&self) {
-        let lanes: Vec<_> = self.state.lock().outs.values().cloned().collect();
-        lanes.iter().for_each(|lane| self.give_up_lane(lane));
-        self.abandon_incoming();
+        let lanes = self.state.lock().outgoing.all();
+        for lane in &lanes {
+            self.give_up_lane(lane);
+        }
+        self.give_up_incoming();
     }
-}
 
-/// The frames that end a lane which this node has given up. The receiver then knows that messages may be lost.
-fn frames_of_given_up(
-    lane: LaneId,
-    (namespace, receiver): (Namespace, ReceiverId),
-) -> impl Iterator<Item = Frame> {
-    let attach =
-        Attach { namespace, receiver, fresh: false, settled: Attach::GIVEN_UP, wanting: false };
-    let frames = [LaneFrame::Attach(attach), LaneFrame::Fin];
-    frames
-        .into_iter()
-        .filter_map(move |frame| Some(Frame::new(lane, frame.encode_plain()?)))
+    /// Waits until all lanes from and to the peer have ended and both nodes know how. Returns early if the peer is
+    /// presumed gone, if there has been no connection for `times.silence`, or if there never was one.
+    pub(crate) async fn lanes_ended(self: &Arc<Self>) {
+        // Without a connection, only a dial shows whether the peer is gone.
+        self.state.lock().detector.on_shutdown();
+        self.dial_if_wanted();
+
+        let mut up = self.watch_up();
+        loop {
+            // Created before the state is read, so that the last notification is not missed.
+            let fewer_lanes = self.fewer_lanes.notified();
+            let process_lost = self.shared.process_lost.notified();
+
+            let is_over = {
+                let state = self.state.lock();
+                let have_ended = state.outgoing.is_empty() && self.incoming.lock().is_empty();
+                have_ended || state.detector.presumption.is_gone()
+            };
+            if is_over {
+                return;
+            }
+            let Some(reconnect_deadline) = self.reconnect_deadline() else {
+                return;
+            };
+
+            tokio::select! {
+                biased;
+                () = fewer_lanes => {}
+                () = process_lost => {}
+                _ = up.changed() => {}
+                () = sleep_until(reconnect_deadline) => {}
+            }
+        }
+    }
+
+    /// Until when a shutdown waits for a new connection: for `times.silence` after the last one ended, or from now on
+    /// if there is one. `None` if that time is over, or if there was no connection yet.
+    fn reconnect_deadline(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let since = if self.is_up() {
+            now
+        } else {
+            self.state.lock().link.disconnected_at()?
+        };
+
+        let deadline = since + self.shared.config.times.silence;
+        (deadline > now).then_some(deadline)
+    }
+
+    /// Asks the writer to send everything, then `Bye`, and to close the connection. Nothing may be sent in it after
+    /// this. Returns the epoch of the connection, or 0 without one.
+    pub(crate) fn finish(&self) -> Epoch {
+        let Some(outbox) = self.outbox() else {
+            return 0;
+        };
+        outbox.finish();
+        outbox.epoch
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    Boot, Faults, LaneId,
+    Boot, Faults, Frame, LaneId,
     link::Endpoint,
     node::tests::{listed, two},
     router::Router,
@@ -35,7 +35,7 @@ async fn a_lane_that_was_not_found_is_replaced_though_the_connection_breaks() {
     assert_eq!(receiver.recv().await, Ok(Some(1)));
     sender.flush().await.unwrap();
     let peer = a.inner().peers.peer(b.id(), None);
-    let lane = *peer.state.lock().outs.keys().next().unwrap();
+    let lane = peer.state.lock().outgoing.all()[0].id;
     let not_found = Control::NotFound(lane).encode(Vec::new()).into();
     peer.on_frame(peer.epoch(), Frame::new(LaneId::CONTROL, not_found)).unwrap();
     // Before the next heartbeat, which would open another lane.

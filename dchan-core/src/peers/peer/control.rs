@@ -1,18 +1,22 @@
-//! Handles control messages and heartbeats from a peer.
+//! The calls that a peer gets from the tasks of its connection: frames and control messages, heartbeats, and the
+//! periodic work.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use tokio::{sync::Notify, time::Instant};
 use tracing::debug;
 
-use super::{Peer, Presumption, lanes::stop_lane};
+use super::Peer;
 use crate::{
     Breach, Frame, LaneId,
     lane::Epoch,
     link::{Endpoint, PeerHealth, ProtocolError},
-    peers::OutLane,
-    wire::{Control, Features, Heartbeat, ReceiverKind},
+    wire::{Control, Features, Heartbeat},
 };
+
+/// The maximum number of request frames between two heartbeats on a connection that still counts as idle. A node that
+/// only renews its lease stays below that, whereas Raft sends ten requests per second.
+const MAX_IDLE_FRAMES: u32 = 8;
 
 impl Peer {
     /// Handles a control message that came in the connection `epoch`.
@@ -21,69 +25,38 @@ impl Peer {
         epoch: Epoch,
         control: Control,
     ) -> Result<(), ProtocolError> {
-        if let Some(lane) = control.outgoing_lane().filter(|lane| !self.shared.has_opened(*lane)) {
+        // A message about a lane that has ended may have crossed that end, but no correct peer invents a lane.
+        if let Some(lane) = control.outgoing_lane()
+            && !self.shared.has_opened(lane)
+        {
             let what = format!("a control message about lane {lane}, which was never opened");
             return Err(ProtocolError::new(Breach::UnknownLane, what));
         }
+
         match control {
+            // About the connection.
             Control::Heartbeat(heartbeat) => self.on_heartbeat(epoch, &heartbeat),
-            Control::Received(total) => {
-                if let Some(outbox) = self.outbox_of(epoch)
-                    && !outbox.on_received(total)
-                {
-                    let what = format!("{total} bytes confirmed, which is more than were sent");
-                    return Err(ProtocolError::new(Breach::Future, what));
-                }
-            }
+            Control::Received(total) => self.on_received(epoch, total)?,
+            Control::Bye => self.on_bye(epoch),
+
+            // From the receivers of outgoing lanes.
+            Control::Kind(id, kind) => self.on_kind(id, kind),
+            Control::Resumed(resumed) => self.on_resumed(epoch, &resumed)?,
             Control::Credit(credit) => self.on_credit(epoch, &credit)?,
-            Control::Kind(id, kind) => {
-                if let Some(lane) = self.out_lane(id) {
-                    lane.on_kind(kind);
-                    let has_broadcast = || lane.owner().is_some_and(|it| it.has_broadcast());
-                    if kind == ReceiverKind::Worker || has_broadcast() {
-                        self.watch_port();
-                    }
-                }
-            }
-            Control::Resumed(resumed) => {
-                let features = self.outbox_of(epoch).and_then(|outbox| outbox.heard_features());
-                self.update_out_lane(resumed.credit.lane, |lane| {
-                    // The features are known by now: the first heartbeat precedes all other messages.
-                    features.inspect(|known| {
-                        lane.announce_types(known.has(Features::TYPES));
-                        lane.announce_schemas(known.has(Features::TYPES | Features::SCHEMAS));
-                        lane.send_headers(known.has(Features::HEADERS));
-                        if !known.has(Features::KINDS) {
-                            lane.set_kind(ReceiverKind::Plain);
-                        }
-                    });
-                    lane.on_resumed(epoch, &resumed)
-                })?;
-            }
             Control::Reclaim(id) => self.on_reclaim(epoch, id)?,
             Control::Report(report) => self.on_report(epoch, &report)?,
-            Control::ReportAck(heard) => self.on_report_ack(epoch, &heard),
             Control::LateDone(late) => self.on_late_done(epoch, &late)?,
-            Control::Counted(counted) => self.on_counted(epoch, &counted),
-            Control::Tree(note) => self.on_tree_note(epoch, note),
-            Control::Stop(id) => self.stop(id),
+            Control::Stop(id) => self.on_stop(id),
             Control::Closed(closed) => self.on_closed(epoch, &closed)?,
-            Control::NotFound(id) => {
-                let _transition = self.transition_lock.lock();
-                // In a newer connection the peer answers again.
-                if self.outbox_of(epoch).is_some() {
-                    if let Some(lane) = self.out_lane(id) {
-                        // The peer has known the lane before, and has forgotten it.
-                        if lane.kind().is_some() {
-                            lane.owner().inspect(|owner| owner.giving_up());
-                        }
-                        self.abort_lane(&lane);
-                        self.not_found.lock().push(lane);
-                    }
-                    self.send_last_frame(id);
-                }
-            }
-            Control::Bye => self.on_bye(epoch),
+            Control::NotFound(id) => self.on_not_found(epoch, id),
+
+            // From the sending side of incoming lanes.
+            Control::ReportAck(ack) => self.on_report_ack(epoch, &ack),
+            Control::Counted(counted) => self.on_counted(epoch, &counted),
+
+            Control::Tree(note) => self.on_tree_note(epoch, note),
+
+            // The dialling node refuses a welcome when this node has already established the connection.
             Control::Refuse(refusal, _) => {
                 let kind = refusal.breach().unwrap_or(Breach::Untimely);
                 let what = format!("refused by the peer: {}", refusal.mirrored());
@@ -97,12 +70,18 @@ impl Peer {
         Ok(())
     }
 
-    /// Handles `Stop`: the receiver of a lane to the peer accepts no new messages. Unsent ones go to other receivers,
-    /// and the lane ends once all sent ones are settled.
-    pub(super) fn stop(&self, id: LaneId) {
-        if let Some(lane) = self.out_lane(id) {
-            stop_lane(&lane);
+    /// Handles `Received`: the peer has got `total` bytes of data in this connection, which moves the send window.
+    fn on_received(&self, epoch: Epoch, total: u64) -> Result<(), ProtocolError> {
+        let Some(outbox) = self.outbox_of(epoch) else {
+            return Ok(());
+        };
+
+        let is_plausible = outbox.on_received(total);
+        if !is_plausible {
+            let what = format!("{total} bytes confirmed, which is more than were sent");
+            return Err(ProtocolError::new(Breach::Future, what));
         }
+        Ok(())
     }
 
     /// Handles `Bye`: the peer's process shuts down, and has sent everything. [Aborts](Self::abort_lane) the lanes to
@@ -114,13 +93,12 @@ impl Peer {
             return;
         }
         debug!(peer = %self.id, "the peer is shutting down");
-        let lanes = {
-            let mut state = self.state.lock();
-            state.goodbye = epoch;
-            let boot = state.hello.as_ref().map(|hello| hello.boot);
-            let to_it = |lane: &&Arc<OutLane>| Some(lane.receiver.boot) == boot;
-            state.outs.values().filter(to_it).cloned().collect::<Vec<_>>()
-        };
+
+        let mut state = self.state.lock();
+        state.link.on_bye(epoch);
+        let lanes = state.outgoing.to_process(state.link.boot());
+        drop(state);
+
         for lane in lanes {
             self.abort_lane(&lane);
         }
@@ -132,36 +110,71 @@ impl Peer {
     pub(super) fn on_heartbeat(&self, epoch: Epoch, heartbeat: &Heartbeat) {
         let now = self.shared.now_micros();
         let round_trip = heartbeat.round_trip(now);
+
         let mut state = self.state.lock();
-        if state.epoch != epoch {
-            // A late message of an earlier connection, perhaps of another process with another clock.
+        if state.link.epoch() != epoch {
+            // The heartbeat may be from another process, with another clock.
             return;
         }
-        let features = heartbeat.features();
-        let is_idle = features.has(Features::IDLE);
-        let was_idle = std::mem::replace(&mut state.last_heartbeat.is_idle.0, is_idle);
-        if was_idle && !is_idle {
+        let was_idle = state.heartbeats.received_idle();
+        state.heartbeats.on_received(heartbeat, now);
+        if was_idle && !state.heartbeats.received_idle() {
+            // The peer has begun to use the connection, and expects frequent heartbeats again.
             self.used.notify_one();
         }
-        state.last_heartbeat.version = heartbeat.version;
-        state.last_heartbeat.last = Some((heartbeat.sent, now));
-        state.last_heartbeat.round_trip = round_trip.or(state.last_heartbeat.round_trip);
         drop(state);
+
         if let Some(outbox) = self.outbox_of(epoch) {
-            round_trip.inspect(|took| outbox.on_heartbeat(*took));
+            if let Some(round_trip) = round_trip {
+                outbox.on_heartbeat(round_trip);
+            }
             outbox.on_peer_view(heartbeat.version);
-            if outbox.on_features(features.without(Features::IDLE)) {
+
+            // The features of the first heartbeat hold for the whole connection. `IDLE` is only a status.
+            let is_first = outbox.on_features(heartbeat.features().without(Features::IDLE));
+            if is_first {
                 debug!(peer = %self.id, features = ?outbox.features(), "the peer announced its features");
-                self.announce_features(epoch);
+                self.on_features(epoch);
             }
         }
-        round_trip.inspect(|took| self.counters.round_trips.lock().record(*took));
+
+        if let Some(round_trip) = round_trip {
+            self.counters.round_trips.lock().record(round_trip);
+        }
+        self.publish();
+    }
+
+    /// Records whether the peer is silent in the connection `epoch`. On a change, suspends or resumes the lanes to it.
+    fn set_suspect(&self, epoch: Epoch, suspect: bool) {
+        let mut state = self.state.lock();
+        if state.link.epoch() != epoch || state.link.is_suspect == suspect {
+            return;
+        }
+
+        state.link.is_suspect = suspect;
+        if suspect {
+            // A peer becomes suspect only after it has been silent for `times.suspect`.
+            let now = Instant::now();
+            let since = now.checked_sub(self.shared.config.times.suspect).unwrap_or(now);
+            state.detector.presumption.on_silent(since);
+        } else {
+            // The process is alive, even if its port has refused this node's dials.
+            state.detector.presumption.reset();
+        }
+        debug!(peer = %self.id, suspect, "the peer became silent or was heard again");
+        let lanes = state.outgoing.all();
+        drop(state);
+
+        for lane in lanes {
+            lane.suspend(epoch, suspect);
+        }
         self.publish();
     }
 }
 
 impl Endpoint for Arc<Peer> {
-    /// Passes the frame on by its lane: control messages, requests, parts of streams, or messages of a channel.
+    /// Passes the frame on by its lane: control messages, requests, parts of streams, or messages of a channel. Only
+    /// the last kind counts as messages in the result.
     fn on_frame(&self, epoch: Epoch, frame: Frame) -> Result<u64, ProtocolError> {
         match frame.lane {
             LaneId::CONTROL => {
@@ -185,39 +198,21 @@ impl Endpoint for Arc<Peer> {
     /// while it is silent, and does all other periodic work for it. Fails if the peer was asked to return credit or to
     /// end a lane, and has not done so in time.
     fn on_peer_health(&self, epoch: Epoch, health: PeerHealth) -> Result<(), ProtocolError> {
-        let suspect = health != PeerHealth::Alive;
-        let mut state = self.state.lock();
-        if state.epoch == epoch && state.suspect != suspect {
-            state.suspect = suspect;
-            if suspect {
-                let (now, silent) = (Instant::now(), self.shared.config.times.suspect);
-                state.presumption.on_silent(now.checked_sub(silent).unwrap_or(now));
-            } else {
-                // Its port may be closed to this node, and the process is alive all the same.
-                state.presumption = Presumption::default();
-            }
-            debug!(peer = %self.id, suspect, "the peer became silent or was heard again");
-            let lanes: Vec<_> = state.outs.values().cloned().collect();
-            drop(state);
-            for lane in lanes {
-                lane.suspend(epoch, suspect);
-            }
-            self.publish();
-        } else {
-            drop(state);
-        }
+        self.set_suspect(epoch, health != PeerHealth::Alive);
         self.probe_if_needed(epoch);
+
         self.flush_inboxes();
-        self.release_lanes();
+        self.release_idle_lanes();
         self.replace_lanes();
         self.give_up_forgotten(epoch);
+
         self.incoming.lock().on_heartbeat(self.shared.config.times.silence);
         self.check_reclaims(epoch)
     }
 
     fn is_idle(&self) -> bool {
-        let is_idle = self.state.lock().last_heartbeat.is_idle;
-        is_idle == (true, true) && !self.has_lanes()
+        let are_both_idle = self.state.lock().heartbeats.are_both_idle();
+        are_both_idle && !self.has_lanes()
     }
 
     fn used(&self) -> &Notify {
@@ -227,13 +222,22 @@ impl Endpoint for Arc<Peer> {
     /// Creates the next heartbeat. It echoes the time in the last heartbeat of the peer, which measures the round trip
     /// by it.
     fn heartbeat(&self) -> Heartbeat {
-        let is_idle = !self.has_lanes() && self.requests.lock().is_calm();
+        let is_idle = if self.has_lanes() {
+            false
+        } else {
+            let request_frames = self.requests.lock().take_recent_frames();
+            request_frames <= MAX_IDLE_FRAMES
+        };
+
         let mut state = self.state.lock();
-        state.last_heartbeat.is_idle.1 = is_idle;
-        // Read under the lock: a heartbeat that arrives meanwhile would otherwise seem to be from the future.
+        state.heartbeats.on_sent(is_idle);
+        // The clock is read under the lock: a heartbeat that arrives meanwhile would otherwise seem to be from the
+        // future.
         let now = self.shared.now_micros();
-        let echo = state.last_heartbeat.last.map(|(sent, came)| (sent, now - came));
+        let echo = state.heartbeats.echo(now);
         drop(state);
+
+        // Only tests set other features, to play an older node. Releases without schemas do not know `IDLE` either.
         let mut features = *self.shared.features.get_or_init(|| Features::OURS);
         if is_idle && features.has(Features::SCHEMAS) {
             features = features | Features::IDLE;

@@ -11,6 +11,7 @@ use crate::{
     ReceiverId, StaticMembership,
     link::{exchange_hello, expect_hello, welcome},
     node::tests::{node as start, two},
+    peers::OutLane,
     router::Router,
     wire::{Credit, Hello, Resumed},
 };
@@ -51,7 +52,7 @@ impl Pair {
         let (transport, at) = (self.network.transport(&self.hello.addr), self.hello.addr.clone());
         let before = self.peer.epoch();
         let mut connection = if dials {
-            self.hello.attempt = self.peer.state.lock().ranks.next_attempt();
+            self.hello.attempt = self.peer.state.lock().link.ranks.next_attempt();
             let connection = transport.dial(self.node.addr()).await.unwrap();
             let (_, mut connection) =
                 exchange_hello(connection, &self.hello, |_| None).await.unwrap();
@@ -134,8 +135,10 @@ async fn a_peer_that_comes_back_older_has_only_what_it_says_then() {
     let heartbeat = Heartbeat { sent: 5_000_000, echo: None, version: Default::default() };
     say(&mut old.connection, &Control::Heartbeat(heartbeat)).await;
     let told = || pair.peer.outbox().is_some_and(|outbox| !outbox.on_features(Features::WORK));
-    WAIT.until("its heartbeat has come", || pair.peer.state.lock().last_heartbeat.last.is_some())
-        .await;
+    WAIT.until("its heartbeat has come", || {
+        pair.peer.state.lock().heartbeats.last_arrival().is_some()
+    })
+    .await;
     assert!(told(), "it has said what it can do");
     assert!(!pair.settles_by_number());
 }
@@ -148,7 +151,7 @@ async fn both_ends_know_each_other_before_the_second_heartbeat() {
     let sender = a.sender::<u8>("n").await.unwrap();
     let said = |node: &Node, of: &Node| {
         let peer = node.inner().peers.peer(of.id(), None);
-        peer.state.lock().last_heartbeat.last.is_some()
+        peer.state.lock().heartbeats.last_arrival().is_some()
     };
     WAIT.until("both have spoken", || said(&a, &b) && said(&b, &a)).await;
     assert!(began.elapsed() < a.inner().shared.config.times.heartbeat);

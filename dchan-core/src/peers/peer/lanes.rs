@@ -1,14 +1,20 @@
-//! Manages the lanes on which this node sends to a peer.
+//! Opens and ends the lanes on which this node sends to a peer, and applies what their receivers say.
+//!
+//! A lane ends in order when its receiver answers `Closed`. Without that answer, this node *aborts* the lane: it takes
+//! the messages out, and tells the peer nothing. To *give up* a lane is to abort it and to tell the peer so.
 
 use std::sync::{Arc, Weak};
 
-use super::Peer;
+use super::{Peer, out_lanes::GivenUpLane};
 use crate::{
     Frame, LaneId, Namespace, ReceiverId,
     lane::{Epoch, LaneFault, Outbound},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
-    wire::{Closed, Control, Credit, Features, LaneFrame, Report, ReportAck, Skipped},
+    wire::{
+        Closed, Control, Credit, Features, LaneFrame, ReceiverKind, Report, ReportAck, Resumed,
+        Skipped,
+    },
 };
 
 impl Peer {
@@ -20,25 +26,28 @@ impl Peer {
         receiver: ReceiverId,
         owner: Weak<dyn LaneOwner>,
     ) -> Arc<OutLane> {
-        let id = self.shared.next_lane();
-        let mut lane = Outbound::new(id, namespace.clone(), receiver);
-        lane.set_sender(self.shared.me.boot);
-        let lane = OutLane::new(lane, self, owner);
+        let mut outbound = Outbound::new(self.shared.next_lane(), namespace.clone(), receiver);
+        outbound.set_sender(self.shared.me.boot);
+        let lane = OutLane::new(outbound, self, owner);
+
+        // Under the lock, the lane is either attached here, or found by whoever establishes the next connection.
         let mut state = self.state.lock();
-        state.outs.insert(id, lane.clone());
-        let up = state.connection.is_some()
-            && state.hello.as_ref().is_some_and(|hello| hello.boot == receiver.boot);
-        if up && let Some(outbox) = self.outbox() {
+        state.outgoing.insert(lane.clone());
+        if state.link.is_connected()
+            && state.link.leads_to(receiver.boot)
+            && let Some(outbox) = self.outbox()
+        {
             lane.attach(&outbox);
         }
         drop(state);
+
         self.on_used();
         lane
     }
 
     /// Returns a lane that has not been removed.
     pub(super) fn out_lane(&self, id: LaneId) -> Option<Arc<OutLane>> {
-        self.state.lock().outs.get(&id).cloned()
+        self.state.lock().outgoing.get(id).cloned()
     }
 
     /// Applies `change` to a lane, unless it was removed. If `change` fails, aborts the lane, which its owner may
@@ -51,17 +60,60 @@ impl Peer {
         let Some(lane) = self.out_lane(id) else {
             return Ok(());
         };
-        let (changed, rests) = lane.on_control(|out| {
+
+        let mut has_become_idle = false;
+        let changed = lane.on_control(|out| {
             let changed = change(&mut out.lane);
             out.on_less();
-            (changed, out.lane.has_spare_memory() && !std::mem::replace(&mut out.resting, true))
+            if out.lane.has_spare_memory() && !out.is_in_idle_list {
+                out.is_in_idle_list = true;
+                has_become_idle = true;
+            }
+            changed
         });
-        if rests {
+        if has_become_idle {
             self.idle_lanes.lock().push(Arc::downgrade(&lane));
         }
-        changed.map_err(|fault| {
-            self.abort_and_replace_lane(&lane);
-            ProtocolError::in_lane(id, &fault)
+
+        changed.map_err(|fault| self.fail_outgoing(&lane, &fault))
+    }
+
+    /// Aborts a lane whose receiver has violated the protocol (protocol rule 25). Returns the error that ends the
+    /// connection.
+    fn fail_outgoing(&self, lane: &Arc<OutLane>, fault: &LaneFault) -> ProtocolError {
+        self.abort_and_replace_lane(lane);
+        ProtocolError::in_lane(lane.id, fault)
+    }
+
+    /// Handles `Kind`, with which a receiver says whether it is a worker, or may miss broadcasts.
+    pub(super) fn on_kind(self: &Arc<Self>, id: LaneId, kind: ReceiverKind) {
+        let Some(lane) = self.out_lane(id) else {
+            return;
+        };
+        lane.on_kind(kind);
+
+        // Jobs and broadcasts may have to wait for this very receiver, so the end of its process must be detected.
+        if kind == ReceiverKind::Worker || lane.owner().is_some_and(|owner| owner.has_broadcast()) {
+            self.watch_port();
+        }
+    }
+
+    /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (protocol rule 10).
+    pub(super) fn on_resumed(&self, epoch: Epoch, resumed: &Resumed) -> Result<(), ProtocolError> {
+        // A peer that has features has announced them by now, as its first heartbeat precedes all other messages.
+        let features = self.outbox_of(epoch).and_then(|outbox| outbox.heard_features());
+
+        self.update_out_lane(resumed.credit.lane, |lane| {
+            if let Some(features) = features {
+                lane.announce_types(features.has(Features::TYPES));
+                lane.announce_schemas(features.has(Features::TYPES | Features::SCHEMAS));
+                lane.send_headers(features.has(Features::HEADERS));
+                if !features.has(Features::KINDS) {
+                    // Such a peer sends no `Kind`, for which broadcasts and messages with keys would wait.
+                    lane.set_kind(ReceiverKind::Plain);
+                }
+            }
+            lane.on_resumed(epoch, resumed)
         })
     }
 
@@ -70,38 +122,40 @@ impl Peer {
     /// In releases 0.2 and 0.3, credit can overtake older credit. That is ignored, unless it names undecodable
     /// messages: aborting the lane would run its jobs twice.
     pub(super) fn on_credit(&self, epoch: Epoch, credit: &Credit) -> Result<(), ProtocolError> {
-        let is_old = || {
-            let features = self.features_in(epoch);
-            features.has(Features::WORK) && !features.has(Features::NOTICES)
-        };
-        self.update_out_lane(credit.lane, |lane| match lane.on_credit(epoch, credit) {
-            Err(LaneFault::Backwards { .. })
-                if is_old() && credit.skipped == Skipped::default() =>
-            {
-                Ok(())
+        self.update_out_lane(credit.lane, |lane| {
+            let applied = lane.on_credit(epoch, credit);
+            let is_overtaken = matches!(applied, Err(LaneFault::Backwards { .. }))
+                && self.may_reorder_credit(epoch);
+            if is_overtaken && credit.skipped == Skipped::default() {
+                return Ok(());
             }
-            applied => applied,
+            applied
         })
+    }
+
+    /// Whether the peer runs release 0.2 or 0.3, as its features in the connection `epoch` show.
+    fn may_reorder_credit(&self, epoch: Epoch) -> bool {
+        let features = self.features_in(epoch);
+        features.has(Features::WORK) && !features.has(Features::NOTICES)
     }
 
     /// Returns unused credit of a lane to the peer, which has asked for it. Keeps what permits hold and, if the
     /// receiver is a worker, what waiting messages need.
     pub(super) fn on_reclaim(&self, epoch: Epoch, id: LaneId) -> Result<(), ProtocolError> {
-        let waiting = || {
-            let lane = self.out_lane(id)?;
-            Some(lane.owner()?.waiting(lane.receiver))
-        };
-        let before = waiting().unwrap_or_default();
+        // The router is asked first, because its lock comes before that of the lane.
+        let waiting = self.messages_waiting_for(id).unwrap_or_default();
         self.update_out_lane(id, |lane| {
             if lane.leads_to_worker() {
-                lane.on_reclaim_from_worker(epoch, before);
+                lane.on_reclaim_from_worker(epoch, waiting);
             } else {
                 lane.on_reclaim(epoch);
             }
             Ok(())
         })?;
-        if before > 0 && waiting() == Some(0) {
-            // The last message that waited went elsewhere meanwhile, and found nothing to return here.
+
+        // The last waiting message may have gone to another lane in between. The router then found no reclaimed slots
+        // to return here, and would not look again.
+        if waiting > 0 && self.messages_waiting_for(id) == Some(0) {
             self.update_out_lane(id, |lane| {
                 lane.return_unneeded_places();
                 Ok(())
@@ -110,55 +164,119 @@ impl Peer {
         Ok(())
     }
 
+    /// How many messages wait in the lane's router and may go to its receiver. `None` if the lane or the router is
+    /// gone.
+    fn messages_waiting_for(&self, id: LaneId) -> Option<u64> {
+        let lane = self.out_lane(id)?;
+        Some(lane.owner()?.waiting(lane.receiver))
+    }
+
     /// Settles the jobs that a worker of the peer reports as done, and requeues those that it returned unfinished.
     /// Confirms the report, as the worker repeats it until then. If the lane was removed, only answers that the report
     /// does not count.
     pub(super) fn on_report(&self, epoch: Epoch, report: &Report) -> Result<(), ProtocolError> {
-        let (id, number) = (report.lane, report.number);
-        let Some(lane) = self.out_lane(id) else {
-            self.control_in(
-                epoch,
-                Control::ReportAck(ReportAck { lane: id, number, counted: false }),
-            );
+        let Some(lane) = self.out_lane(report.lane) else {
+            let ack = ReportAck { lane: report.lane, number: report.number, counted: false };
+            self.control_in(epoch, Control::ReportAck(ack));
             return Ok(());
         };
-        let mut heard = Ok(false);
+
+        // The lane does not apply a report from another connection, which the worker will repeat.
+        let mut is_applied = false;
         if report.nacked.is_empty() {
-            self.update_out_lane(id, |lane| {
-                heard = Ok(lane.on_report(epoch, report, &mut Vec::new())?);
+            self.update_out_lane(report.lane, |outbound| {
+                is_applied = outbound.on_report(epoch, report, &mut Vec::new())?;
                 Ok(())
             })?;
         } else {
-            let mut take = |lane: &mut Outbound| {
-                let mut nacked = Vec::new();
-                heard = lane.on_report(epoch, report, &mut nacked);
-                nacked
-            };
-            lane.on_returned_jobs(&mut take);
+            // Returned jobs go through the router, which takes them out of the lane under its own lock.
+            let mut applied = Ok(false);
+            lane.on_returned_jobs(&mut |outbound: &mut Outbound| {
+                let mut returned = Vec::new();
+                applied = outbound.on_report(epoch, report, &mut returned);
+                returned
+            });
+            is_applied = applied.map_err(|fault| self.fail_outgoing(&lane, &fault))?;
         }
-        match heard {
-            Ok(true) if number > 0 => {
-                self.say_done_elsewhere(epoch, &lane, report);
-                self.control_in(
-                    epoch,
-                    Control::ReportAck(ReportAck { lane: id, number, counted: true }),
-                );
-                Ok(())
+
+        // Report 0 only announces that the receiver is a worker, and needs no confirmation.
+        if is_applied && report.number > 0 {
+            self.send_done_elsewhere(epoch, &lane, report);
+            let ack = ReportAck { lane: report.lane, number: report.number, counted: true };
+            self.control_in(epoch, Control::ReportAck(ack));
+        }
+        Ok(())
+    }
+
+    /// Handles `Stop`: the receiver of a lane accepts no new messages. Unsent ones go to other receivers, and the lane
+    /// ends once all sent ones are settled.
+    pub(super) fn on_stop(&self, id: LaneId) {
+        if let Some(lane) = self.out_lane(id) {
+            stop_lane(&lane);
+        }
+    }
+
+    /// Handles `Closed`: ends the lane, and confirms the end. Requeues the messages that the receiver has not taken.
+    /// Opens another lane if the receiver may still exist.
+    pub(super) fn on_closed(&self, epoch: Epoch, closed: &Closed) -> Result<(), ProtocolError> {
+        if let Some(lane) = self.remove_out_lane(closed.lane) {
+            // The peer may have given the lane up while there was no connection, although its receiver is still there.
+            let may_have_receiver = lane.read(|out| out.lane.may_have_live_receiver(epoch));
+            if may_have_receiver {
+                lane.notify_giving_up();
             }
-            Ok(_) => Ok(()),
-            Err(fault) => {
-                self.abort_and_replace_lane(&lane);
-                Err(ProtocolError::in_lane(id, &fault))
+
+            let mut fault = None;
+            self.take_back_all(&lane, |outbound| {
+                match outbound.on_closed(closed.settled, &closed.skipped) {
+                    Ok(messages) => messages,
+                    Err(found) => {
+                        fault = Some(found);
+                        outbound.abort()
+                    }
+                }
+            });
+
+            if may_have_receiver {
+                lane.notify_lost();
+            }
+            if let Some(fault) = fault {
+                return Err(ProtocolError::in_lane(closed.lane, &fault));
             }
         }
+
+        // The end of a lane that was removed before is confirmed too, because the peer repeats `Closed` until then.
+        self.send_last_frame(closed.lane);
+        Ok(())
+    }
+
+    /// Handles `NotFound`: the peer does not know a lane, or has rejected it. Aborts the lane, which is
+    /// [replaced](Self::replace_lanes) later.
+    pub(super) fn on_not_found(&self, epoch: Epoch, id: LaneId) {
+        let _transition = self.transition_lock.lock();
+        if self.outbox_of(epoch).is_none() {
+            // The lane is attached again in a newer connection, and gets another answer there.
+            return;
+        }
+
+        if let Some(lane) = self.out_lane(id) {
+            // If the receiver has ever answered, the peer has known the lane and forgotten it.
+            if lane.kind().is_some() {
+                lane.notify_giving_up();
+            }
+            self.abort_lane(&lane);
+            self.lanes_to_replace.lock().push(lane);
+        }
+        self.send_last_frame(id);
     }
 
     /// Releases memory of idle lanes. Called at each heartbeat and not as soon as a lane is idle: a fast lane would
     /// allocate and release memory all the time.
-    pub(super) fn release_lanes(&self) {
+    pub(super) fn release_idle_lanes(&self) {
         let idle_lanes = std::mem::take(&mut *self.idle_lanes.lock());
         for lane in idle_lanes.iter().filter_map(Weak::upgrade) {
-            if !lane.release_memory() {
+            let has_released = lane.try_release_memory();
+            if !has_released {
                 self.idle_lanes.lock().push(Arc::downgrade(&lane));
             }
         }
@@ -167,18 +285,16 @@ impl Peer {
     /// Lets the routers replace the lanes that the peer did not know or has rejected, if the membership view still has
     /// the receivers. Called at each heartbeat and not at once, as the peer may still have too many lanes.
     pub(super) fn replace_lanes(&self) {
-        let not_found = std::mem::take(&mut *self.not_found.lock());
-        for lane in not_found {
-            if let Some(owner) = lane.owner() {
-                owner.lost(&lane);
-            }
+        let lanes = std::mem::take(&mut *self.lanes_to_replace.lock());
+        for lane in lanes {
+            lane.notify_lost();
         }
     }
 
     /// Removes a lane to the peer, and wakes a shutdown that waits for the end of all lanes. The caller must then take
     /// the messages out of the lane.
     fn remove_out_lane(&self, id: LaneId) -> Option<Arc<OutLane>> {
-        let lane = self.state.lock().outs.remove(&id);
+        let lane = self.state.lock().outgoing.remove(id);
         self.fewer_lanes.notify_waiters();
         lane
     }
@@ -194,47 +310,45 @@ impl Peer {
     /// As [`abort_lane`](Self::abort_lane), but the receiver may still exist: it gets a new lane if the membership view
     /// has it.
     pub(super) fn abort_and_replace_lane(&self, lane: &Arc<OutLane>) {
-        lane.owner().inspect(|owner| owner.giving_up());
+        lane.notify_giving_up();
         self.abort_lane(lane);
-        if let Some(owner) = lane.owner() {
-            owner.lost(lane);
-        }
+        lane.notify_lost();
     }
 
-    /// Ends a lane that the receiving node has closed, and confirms the end. Requeues the messages that the receiver
-    /// has not taken. Opens another lane if the receiver may still exist.
-    pub(super) fn on_closed(&self, epoch: Epoch, closed: &Closed) -> Result<(), ProtocolError> {
-        if let Some(lane) = self.remove_out_lane(closed.lane) {
-            let given_up = lane.read(|out| out.lane.may_have_live_receiver(epoch));
-            if given_up {
-                lane.owner().inspect(|owner| owner.giving_up());
-            }
-            let mut fault = None;
-            let take = |lane: &mut Outbound| match lane.on_closed(closed.settled, &closed.skipped) {
-                Ok(messages) => messages,
-                Err(found) => {
-                    fault = Some(found);
-                    lane.abort()
-                }
-            };
-            self.take_back_all(&lane, take);
-            if given_up && let Some(owner) = lane.owner() {
-                owner.lost(&lane);
-            }
-            if let Some(fault) = fault {
-                return Err(ProtocolError::in_lane(closed.lane, &fault));
-            }
+    /// [Aborts](Self::abort_lane) a lane whose receiver may still exist, and lets its router open a new one. If the
+    /// peer may know the lane, it is notified at once if connected, and on each new connection until it responds.
+    pub(crate) fn give_up_lane(&self, lane: &Arc<OutLane>) {
+        let (namespace, was_announced) =
+            lane.read(|out| (out.lane.namespace.clone(), out.lane.was_announced()));
+        let given_up = GivenUpLane { id: lane.id, namespace, receiver: lane.receiver };
+
+        // The limit bounds what is kept for a peer that never responds.
+        let mut state = self.state.lock();
+        let tells_peer =
+            was_announced && state.outgoing.given_up().len() < self.shared.config.limits.lanes;
+        if tells_peer {
+            state.outgoing.add_given_up(given_up.clone());
         }
-        // Also if the lane is not known any more: the peer repeats `Closed` until it is confirmed.
-        self.send_last_frame(closed.lane);
-        Ok(())
+        let is_same_process = state.link.leads_to(lane.receiver.boot);
+        drop(state);
+
+        lane.notify_giving_up();
+        self.abort_lane(lane);
+        if tells_peer
+            && is_same_process
+            && let Some(outbox) = self.outbox()
+        {
+            outbox.frames(given_up.into_frames());
+        }
+        lane.notify_lost();
     }
 
     /// Confirms the end of a lane to the peer, which needs no more frames of it. The transport can forget the lane
     /// then.
-    pub(super) fn send_last_frame(&self, lane: LaneId) {
-        self.state.lock().given_up.remove(&lane);
-        if let (Some(outbox), Some(payload)) = (self.outbox(), LaneFrame::ClosedAck.encode_plain())
+    fn send_last_frame(&self, lane: LaneId) {
+        self.state.lock().outgoing.confirm_given_up(lane);
+        if let Some(outbox) = self.outbox()
+            && let Some(payload) = LaneFrame::ClosedAck.encode_plain()
         {
             outbox.frames([Frame { lane, payload, last: true }]);
         }

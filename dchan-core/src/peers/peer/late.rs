@@ -1,5 +1,8 @@
-//! The worker's side of late job completions: jobs that a local worker finished after their lane from the peer was
-//! abandoned (protocol rule 26).
+//! The worker's side of late job completions (protocol rule 26).
+//!
+//! A job is *late* if a local worker finishes it after its lane from the peer was given up. The peer may have sent the
+//! job to another worker by then, so this node reports it, and the peer answers with a *verdict*: whether the
+//! completion counts.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,73 +13,82 @@ use super::{Peer, PeerState};
 use crate::{
     LaneId,
     lane::Epoch,
-    peers::in_lanes::InEntry,
     wire::{Control, Counted, Features, LateDone},
 };
 
 /// How long a peer that is silent and not in the membership view is kept for late jobs.
 pub(crate) const LATE_JOBS_KEPT: Duration = Duration::from_secs(3600);
 
-/// The maximum number of jobs, per peer, that are remembered as abandoned while a worker had them. It applies both on
-/// the sending node and on the worker's node.
+/// The maximum number of jobs, per peer, that are remembered because a worker had them when their lane was given up. It
+/// applies both on the sending node and on the worker's node.
 pub(super) const MAX_LATE_JOBS: usize = 10_000;
 /// The maximum number of jobs in one message.
 pub(super) const MAX_JOBS_PER_MESSAGE: usize = 1000;
 
-/// The jobs that were finished here after their lane was abandoned, by lane and number, each with the sending node's
-/// verdict on whether it counts (protocol rule 26). If there are too many, the jobs of the oldest lanes are forgotten
+/// The late jobs from one peer, by lane and number. If there are too many, the jobs of the oldest lanes are forgotten
 /// and do not count.
 #[derive(Debug, Default)]
-pub(in crate::peers) struct LateOutcomes(BTreeMap<(LaneId, u64), Option<bool>>);
+pub(in crate::peers) struct LateOutcomes(BTreeMap<(LaneId, u64), Verdict>);
+
+/// What the sending node has said about a late job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Pending,
+    Counts,
+    DoesNotCount,
+}
 
 impl LateOutcomes {
-    /// Adds finished jobs of a lane: the last ones, if there are too many. Returns the messages that report them.
-    pub(in crate::peers) fn add(&mut self, lane: LaneId, jobs: &RangeSet<u64>) -> Vec<LateDone> {
-        let newest = jobs.iter().rev().flat_map(|run| run.clone().rev()).take(MAX_LATE_JOBS);
-        let mut jobs: Vec<u64> = newest.collect();
-        jobs.reverse();
-        for job in &jobs {
-            self.0.entry((lane, *job)).or_default();
+    /// Adds finished jobs of a lane, or the newest of them if there are too many. Returns the messages that report
+    /// them.
+    fn add(&mut self, lane: LaneId, jobs: &RangeSet<u64>) -> Vec<LateDone> {
+        let newest_first = jobs.iter().rev().flat_map(|run| run.clone().rev());
+        let mut kept: Vec<u64> = newest_first.take(MAX_LATE_JOBS).collect();
+        kept.reverse();
+
+        for job in &kept {
+            self.0.entry((lane, *job)).or_insert(Verdict::Pending);
         }
         while self.0.len() > MAX_LATE_JOBS {
             self.0.pop_first();
         }
-        messages(lane, &jobs).collect()
+
+        reports_of(lane, &kept)
     }
 
-    /// The messages that report the jobs of a lane for which there is no answer.
-    pub(in crate::peers) fn unanswered(&self, lane: LaneId) -> Vec<LateDone> {
-        let jobs = self.0.range((lane, 0)..=(lane, u64::MAX));
-        let open = jobs.filter(|(_, answer)| answer.is_none()).map(|((_, job), _)| *job);
-        messages(lane, &open.collect::<Vec<_>>()).collect()
+    /// The messages that report the jobs of a lane which have no verdict yet.
+    fn unanswered(&self, lane: LaneId) -> Vec<LateDone> {
+        let mut pending = Vec::new();
+        for (&(_, job), verdict) in self.0.range((lane, 0)..=(lane, u64::MAX)) {
+            if *verdict == Verdict::Pending {
+                pending.push(job);
+            }
+        }
+        reports_of(lane, &pending)
     }
 
-    /// The lanes with such jobs.
-    pub(in crate::peers) fn lanes(&self) -> Vec<LaneId> {
+    /// The lanes that have late jobs.
+    fn lanes(&self) -> Vec<LaneId> {
         let mut lanes: Vec<_> = self.0.keys().map(|(lane, _)| *lane).collect();
         lanes.dedup();
         lanes
     }
 
-    /// Records the verdict on jobs that have none yet. Returns the jobs that are not late.
-    pub(in crate::peers) fn answer(
-        &mut self,
-        lane: LaneId,
-        jobs: &[u64],
-        counts: bool,
-    ) -> Vec<u64> {
-        let mut others = Vec::new();
+    /// Records the verdict on those of `jobs` that have none yet. Returns the jobs that are not late.
+    fn answer(&mut self, lane: LaneId, jobs: &[u64], counts: bool) -> Vec<u64> {
+        let new_verdict = if counts { Verdict::Counts } else { Verdict::DoesNotCount };
+        let mut not_late = Vec::new();
         for job in jobs {
             match self.0.get_mut(&(lane, *job)) {
-                Some(answer) => *answer = answer.or(Some(counts)),
-                None => others.push(*job),
+                Some(verdict) if *verdict == Verdict::Pending => *verdict = new_verdict,
+                Some(_) => {}
+                None => not_late.push(*job),
             }
         }
-        others
+        not_late
     }
 
-    /// Whether there are no such jobs.
-    pub(in crate::peers) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -85,18 +97,18 @@ impl LateOutcomes {
         self.0.contains_key(&(lane, job))
     }
 
-    /// Whether there is an answer for the job, or none can come any more.
-    pub(in crate::peers) fn is_decided(&self, lane: LaneId, job: u64) -> bool {
-        self.0.get(&(lane, job)).is_none_or(|answer| answer.is_some())
+    /// Whether the job has a verdict, or was forgotten and can get none.
+    fn is_decided(&self, lane: LaneId, job: u64) -> bool {
+        self.0.get(&(lane, job)) != Some(&Verdict::Pending)
     }
 
     /// Removes a job, so that it is not reported again. Returns whether it counts.
-    pub(in crate::peers) fn take(&mut self, lane: LaneId, job: u64) -> bool {
-        self.0.remove(&(lane, job)).flatten().unwrap_or(false)
+    fn take(&mut self, lane: LaneId, job: u64) -> bool {
+        self.0.remove(&(lane, job)) == Some(Verdict::Counts)
     }
 
     /// Forgets all jobs, as the sending node cannot count them.
-    pub(in crate::peers) fn clear(&mut self) {
+    fn clear(&mut self) {
         self.0.clear();
     }
 }
@@ -105,53 +117,61 @@ impl Peer {
     /// Whether the peer may still return to report a late job of one of its workers, or to receive such a report from
     /// this node.
     pub(super) fn awaits_late_jobs(&self, state: &PeerState) -> bool {
-        let is_recent = state.disconnected_at.is_some_and(|at| at.elapsed() < LATE_JOBS_KEPT);
-        let has_jobs = || !state.lost_jobs.is_empty() || !self.incoming.lock().late.is_empty();
-        is_recent && !state.is_lost() && has_jobs()
+        let disconnected_at = state.link.disconnected_at();
+        let is_recent = disconnected_at.is_some_and(|at| at.elapsed() < LATE_JOBS_KEPT);
+        if !is_recent || state.detector.is_lost() {
+            return false;
+        }
+
+        !state.lost_jobs.is_empty() || !self.incoming.lock().late.is_empty()
     }
 
-    /// Detaches all lanes from their connection, which is gone. If workers have jobs in them, another connection is wanted:
-    /// the peer may have given this node up, and not dial it.
+    /// Detaches all incoming lanes from their connection, which is gone. If workers have jobs in them, another
+    /// connection is wanted: the peer may have given this node up, and would not dial it.
     pub(super) fn detach_incoming(&self) {
-        let live = {
-            let mut incoming = self.incoming.lock();
-            incoming.detach();
-            incoming.live()
-        };
+        let mut incoming = self.incoming.lock();
+        incoming.detach();
+        let lanes = incoming.open_lanes();
+        drop(incoming);
+
         let mut has_jobs = false;
-        for (inbox, slot) in live {
+        for (inbox, slot) in lanes {
             has_jobs |= inbox.with(|core| {
                 core.detach(slot);
                 core.must_report(slot)
             });
         }
+
         self.incoming.lock().has_detached_jobs = has_jobs;
         if has_jobs {
-            self.want_answer();
+            let until = Instant::now() + self.shared.config.times.lane;
+            self.state.lock().wants.await_verdict(until);
         }
     }
 
-    /// Abandons lanes with jobs that the peer has not resumed within `times.lane` of reconnecting, because it has
+    /// Gives up the lanes with jobs that the peer has not resumed within `times.lane` of reconnecting, because it has
     /// forgotten them. A worker that finishes such a job then learns that it does not count.
     pub(super) fn give_up_forgotten(&self, epoch: Epoch) {
         if !self.incoming.lock().has_detached_jobs {
             return;
         }
-        // No lane is attached to another connection meanwhile.
+
+        // Held so that no lane is attached to another connection meanwhile.
         let _transition = self.transition_lock.lock();
         let state = self.state.lock();
-        let is_back = state
-            .connected_at
-            .is_some_and(|at| at.elapsed() > self.shared.config.times.lane);
-        if state.epoch != epoch || !is_back {
+        let connected_for = state.link.connected_at().map(|at| at.elapsed());
+        let is_overdue = connected_for.is_some_and(|time| time > self.shared.config.times.lane);
+        if state.link.epoch() != epoch || !is_overdue {
             return;
         }
         drop(state);
+
         let mut incoming = self.incoming.lock();
         incoming.has_detached_jobs = false;
-        let live = incoming.live();
+        let lanes = incoming.open_lanes();
         drop(incoming);
-        for (inbox, slot) in live {
+
+        for (inbox, slot) in lanes {
             inbox.with(|core| core.give_up_detached_jobs(slot));
         }
     }
@@ -161,8 +181,10 @@ impl Peer {
     /// `epoch`: the last connection of the lane.
     pub(in crate::peers) fn keep_late(&self, epoch: Epoch, lane: LaneId, jobs: &RangeSet<u64>) {
         let features = self.outbox().and_then(|outbox| outbox.heard_features());
-        let mut incoming = self.incoming.lock();
+        // While the features are unknown, the jobs are kept, and `repeat_all_late` decides.
         let can_count = features.is_none_or(|features| features.has(Features::LATE_OUTCOMES));
+
+        let mut incoming = self.incoming.lock();
         if can_count && incoming.is_current(epoch) {
             let reports = incoming.late.add(lane, jobs);
             // Sent under the lock, so that the peer's next process gets no message about these lanes.
@@ -170,8 +192,8 @@ impl Peer {
         }
     }
 
-    /// Reports the late jobs of a lane again, as the peer may have ignored that before: the lane was just resumed,
-    /// closed, or given up by the peer.
+    /// Reports the late jobs of a lane again. Called when the lane was resumed, closed, or given up by the peer, which
+    /// may have [ignored](Self::on_late_done) the reports until then.
     pub(in crate::peers) fn repeat_late(&self, epoch: Epoch, lane: LaneId) {
         let incoming = self.incoming.lock();
         if incoming.is_current(epoch) {
@@ -179,47 +201,53 @@ impl Peer {
         }
     }
 
-    /// Reports all late jobs in the connection `epoch`, in which the peer has just announced its features. If these
-    /// lack that message, none of the jobs counts.
+    /// Reports all late jobs in the connection `epoch`, in which the peer has just announced its features. If the peer
+    /// does not understand such reports, none of the jobs counts.
     pub(in crate::peers) fn repeat_all_late(&self, epoch: Epoch) {
         let mut incoming = self.incoming.lock();
         if !incoming.is_current(epoch) {
             return;
         }
+
         if self.features_in(epoch).has(Features::LATE_OUTCOMES) {
-            let lanes = incoming.late.lanes();
-            lanes
-                .into_iter()
-                .for_each(|lane| self.report_late(incoming.late.unanswered(lane)));
+            for lane in incoming.late.lanes() {
+                self.report_late(incoming.late.unanswered(lane));
+            }
         } else {
             incoming.late.clear();
         }
         drop(incoming);
+
         self.late_answered.on_change();
     }
 
     /// Sends the reports if the peer has announced that it understands them.
     fn report_late(&self, reports: Vec<LateDone>) {
-        let outbox = self.outbox();
-        if let Some(outbox) = outbox.filter(|outbox| outbox.features().has(Features::LATE_OUTCOMES))
+        if let Some(outbox) = self.outbox()
+            && outbox.features().has(Features::LATE_OUTCOMES)
         {
-            reports.into_iter().for_each(|report| outbox.control(Control::LateDone(report)));
+            for report in reports {
+                outbox.control(Control::LateDone(report));
+            }
         }
     }
 
-    /// Handles the peer's verdict on whether jobs that local workers finished count. If the lane was not abandoned, the
-    /// message means that other workers finished them first.
-    pub(super) fn on_counted(&self, epoch: Epoch, Counted { lane, jobs, counts }: &Counted) {
+    /// Handles the peer's verdict on whether jobs that local workers have finished count.
+    pub(super) fn on_counted(&self, epoch: Epoch, counted: &Counted) {
         let mut incoming = self.incoming.lock();
         if !incoming.is_current(epoch) {
             return;
         }
-        let others = incoming.late.answer(*lane, jobs, *counts);
-        let entry = incoming.get(epoch, *lane).cloned();
+        let not_late = incoming.late.answer(counted.lane, &counted.jobs, counted.counts);
+        let lane = incoming.open_lane(epoch, counted.lane);
         drop(incoming);
         self.late_answered.on_change();
-        if let Some(InEntry::Live(inbox, slot)) = entry.filter(|_| !counts) {
-            inbox.with(|core| core.on_done_elsewhere(slot, &others));
+
+        // Jobs that are not late were in an ordinary report. If they do not count, other workers finished them first.
+        if !counted.counts
+            && let Some((inbox, slot)) = lane
+        {
+            inbox.with(|core| core.on_done_elsewhere(slot, &not_late));
         }
     }
 
@@ -228,40 +256,38 @@ impl Peer {
     pub(in crate::peers) async fn late_counts(self: Arc<Self>, lane: LaneId, job: u64) -> bool {
         let is_decided = || self.incoming.lock().late.is_decided(lane, job);
         if !is_decided() {
-            let deadline = self.answer_deadline();
+            let deadline = self.begin_verdict_wait();
             self.dial_if_wanted();
             let answered = timeout_at(deadline, self.late_answered.wait_until(is_decided));
             let _in_time = self.shared.stopping.run_until_cancelled(answered).await;
         }
+
         self.incoming.lock().late.take(lane, job)
     }
 
-    /// Lets this node dial the peer for `times.lane`, to report the outcomes of jobs.
-    pub(in crate::peers) fn want_answer(&self) {
-        let until = Instant::now() + self.shared.config.times.lane;
-        self.state.lock().answer_wanted = Some((0, until));
-    }
-
-    /// Until when to wait for an answer of the peer. Without a connection this is the same time for all jobs, so that a
-    /// worker which waits for one after the other does not wait for long.
-    fn answer_deadline(&self) -> Instant {
-        let (mut state, until) =
-            (self.state.lock(), Instant::now() + self.shared.config.times.lane);
-        let epoch = if state.connection.is_some() { 0 } else { state.epoch };
-        match state.answer_wanted {
-            _ if state.is_lost() => Instant::now(),
-            Some((since, until)) if epoch > 0 && since == epoch => until,
-            _ => {
-                state.answer_wanted = Some((epoch, until));
-                until
-            }
+    /// Makes a connection wanted for a verdict of the peer, and returns until when to wait for that verdict.
+    fn begin_verdict_wait(&self) -> Instant {
+        let mut state = self.state.lock();
+        if state.detector.is_lost() {
+            return Instant::now();
         }
+
+        let until = Instant::now() + self.shared.config.times.lane;
+        let epoch = state.link.epoch();
+        let has_ended = epoch != 0 && !state.link.is_connected();
+        if has_ended {
+            return state.wants.await_verdict_after(epoch, until);
+        }
+        state.wants.await_verdict(until);
+        until
     }
 }
 
-fn messages(lane: LaneId, jobs: &[u64]) -> impl Iterator<Item = LateDone> {
+/// The messages that report these jobs of a lane.
+fn reports_of(lane: LaneId, jobs: &[u64]) -> Vec<LateDone> {
     jobs.chunks(MAX_JOBS_PER_MESSAGE)
-        .map(move |jobs| LateDone { lane, jobs: jobs.to_vec() })
+        .map(|jobs| LateDone { lane, jobs: jobs.to_vec() })
+        .collect()
 }
 
 #[cfg(test)]

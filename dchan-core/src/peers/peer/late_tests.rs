@@ -97,7 +97,7 @@ async fn nothing_that_is_said_of_other_jobs_does_harm() {
 async fn the_next_process_of_a_worker_has_no_late_jobs() {
     let pair = Pair::start().await;
     let [worker, _] = pair.peers();
-    let lane = *worker.state.lock().outs.keys().next().unwrap();
+    let lane = worker.state.lock().outgoing.all()[0].id;
     pair.cut().await;
     assert_eq!(worker.state.lock().lost_jobs.len(), 1);
     restart(&worker, &pair.to);

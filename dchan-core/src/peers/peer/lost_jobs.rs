@@ -20,8 +20,9 @@ use crate::{
     wire::{Control, Counted, Features, LateDone, Report},
 };
 
-/// The maximum number of lanes whose settled jobs are remembered, and of runs of such jobs in one lane.
+/// The maximum number of lanes whose settled jobs are remembered.
 const MAX_LANES: usize = 100;
+/// The maximum number of runs of consecutive settled jobs that are remembered for one lane. The newest are kept.
 const MAX_RUNS: usize = 1000;
 
 /// The outcomes of the jobs in ended lanes to workers. If there are too many, the jobs of the oldest lanes are
@@ -35,15 +36,23 @@ pub(super) struct LostJobs {
 }
 
 enum LostJob {
-    /// The worker has not finished it. The receipt goes with the job, wherever that is now.
-    Open(Weak<dyn LaneOwner>, Weak<ReceiptCell>),
-    /// The worker has finished it. Whether that counts.
-    Done(bool),
+    /// The worker has not reported the job as done.
+    Open(OpenJob),
+    /// The worker has reported the job as done. That counts unless another worker was first.
+    Done { counts: bool },
+}
+
+/// What is needed to settle a job that has gone back to its router.
+#[derive(Clone)]
+struct OpenJob {
+    owner: Weak<dyn LaneOwner>,
+    /// The receipt travels with the job, wherever that is now.
+    receipt: Weak<ReceiptCell>,
 }
 
 impl LostJobs {
-    /// Adds a lane that has ended. `jobs`: those that its worker may still finish, with their receipts. `settled`: those
-    /// that were settled before.
+    /// Adds a lane that has ended. `jobs`: those that its worker may still finish, with their receipts. `settled`:
+    /// those that were settled before.
     fn add(
         &mut self,
         lane: LaneId,
@@ -52,20 +61,21 @@ impl LostJobs {
         settled: &RangeSet<u64>,
     ) {
         for (number, receipt) in jobs {
-            let job = LostJob::Open(owner.clone(), Arc::downgrade(&receipt));
-            self.jobs.insert((lane, number), job);
+            let job = OpenJob { owner: owner.clone(), receipt: Arc::downgrade(&receipt) };
+            self.jobs.insert((lane, number), LostJob::Open(job));
             if self.jobs.len() > MAX_LATE_JOBS {
                 self.jobs.pop_first();
             }
         }
-        self.settled
-            .insert(lane, settled.iter().rev().take(MAX_RUNS).cloned().collect());
+
+        let newest_runs = settled.iter().rev().take(MAX_RUNS).cloned().collect();
+        self.settled.insert(lane, newest_runs);
         if self.settled.len() > MAX_LANES {
             self.settled.pop_first();
         }
     }
 
-    /// Whether the worker had no job when a lane ended.
+    /// Whether no job is remembered that a worker had when its lane ended.
     pub(super) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
     }
@@ -76,19 +86,24 @@ impl LostJobs {
         self.jobs.len()
     }
 
-    /// The owner and the receipt of a job that the worker has not finished before.
-    fn open(&self, job: (LaneId, u64)) -> Option<(Weak<dyn LaneOwner>, Weak<ReceiptCell>)> {
+    /// The job with this lane and number, unless the worker has reported it as done before.
+    fn open(&self, job: (LaneId, u64)) -> Option<OpenJob> {
         match self.jobs.get(&job)? {
-            LostJob::Open(owner, receipt) => Some((owner.clone(), receipt.clone())),
-            LostJob::Done(_) => None,
+            LostJob::Open(open) => Some(open.clone()),
+            LostJob::Done { .. } => None,
         }
+    }
+
+    /// Records the verdict on a job that the worker has finished, so that a repeated report gets the same answer.
+    fn on_done(&mut self, lane: LaneId, number: u64, counts: bool) {
+        self.jobs.insert((lane, number), LostJob::Done { counts });
     }
 
     /// Whether the worker's completion of the job was counted.
     fn has_counted(&self, lane: LaneId, number: u64) -> bool {
         match self.jobs.get(&(lane, number)) {
-            Some(LostJob::Done(counts)) => *counts,
-            Some(LostJob::Open(..)) => false,
+            Some(LostJob::Done { counts }) => *counts,
+            Some(LostJob::Open(_)) => false,
             None => self.settled.get(&lane).is_some_and(|settled| settled.contains(&number)),
         }
     }
@@ -102,53 +117,62 @@ impl Peer {
         lane: &Arc<OutLane>,
         mut take: impl FnMut(&mut Outbound) -> Vec<Returned>,
     ) {
-        let (mut lost, mut settled) = (Vec::new(), None);
-        let mut take = |out: &mut Outbound| {
-            let is_work = out.leads_to_worker() && !out.namespace.is_service();
-            settled = is_work.then(|| out.counted_jobs());
-            let mut messages = take(out);
-            for returned in messages.iter_mut().filter(|_| is_work) {
+        let mut at_worker = Vec::new();
+        let mut settled = None;
+        let mut take_and_note_jobs = |outbound: &mut Outbound| {
+            // Only jobs can be settled late. The requests of calls also go to workers, but are left out.
+            if !outbound.leads_to_worker() || outbound.namespace.is_service() {
+                return take(outbound);
+            }
+
+            settled = Some(outbound.counted_jobs());
+            let mut messages = take(outbound);
+            for returned in &mut messages {
                 if let Some(number) = returned.number_at_worker {
-                    lost.push((number, returned.message.meta.ensure_receipt().clone()));
+                    at_worker.push((number, returned.message.meta.ensure_receipt().clone()));
                 }
             }
             messages
         };
-        lane.take_back(&mut take, true);
-        let (Some(owner), Some(settled)) = (lane.owner(), settled) else {
+        lane.take_back(&mut take_and_note_jobs, true);
+
+        let Some(owner) = lane.owner() else {
+            return;
+        };
+        let Some(settled) = settled else {
             return;
         };
         let mut state = self.state.lock();
-        let lives = state.hello.as_ref().is_some_and(|hello| hello.boot == lane.receiver.boot);
-        if lives && state.goodbye != state.epoch {
-            state.lost_jobs.add(lane.id, &Arc::downgrade(&owner), lost, &settled);
+        if state.link.leads_to(lane.receiver.boot) && !state.link.has_left() {
+            state.lost_jobs.add(lane.id, &Arc::downgrade(&owner), at_worker, &settled);
         }
     }
 
-    /// Settles jobs that a worker has finished after it or this node had given up their lane, and answers which of them
-    /// count. Does not answer if this node still has the lane and the worker's node is about to resume it: it reports
-    /// them again then.
+    /// Settles jobs that a worker has finished after either node had given up their lane, and answers which of them
+    /// count. Does not answer if this node still has the lane and has not resumed it in this connection: the worker's
+    /// node reports the jobs again when it answers the lane's `Attach`.
     pub(super) fn on_late_done(&self, epoch: Epoch, late: &LateDone) -> Result<(), ProtocolError> {
-        // No lane ends meanwhile.
+        // Held so that the lane is not given up meanwhile, when its jobs are neither in the lane nor in `lost_jobs`.
         let _transition = self.transition_lock.lock();
         if self.outbox_of(epoch).is_none() {
             return Ok(());
         }
+
         let jobs: BTreeSet<u64> = late.jobs.iter().copied().collect();
-        let counted = if self.out_lane(late.lane).is_some() {
-            let mut counted = None;
+        let mut counted = None;
+        if self.out_lane(late.lane).is_some() {
             self.update_out_lane(late.lane, |lane| {
                 counted = lane.on_late_done(epoch, &jobs);
                 Ok(())
             })?;
-            counted
         } else {
-            Some(self.settle_lost(late.lane, &jobs))
-        };
+            counted = Some(self.settle_lost(late.lane, &jobs));
+        }
+
         if let Some(counted) = counted {
-            let others: Vec<_> = jobs.difference(&counted).copied().collect();
-            self.say_counted(epoch, late.lane, &others, false);
-            self.say_counted(epoch, late.lane, &Vec::from_iter(counted), true);
+            let uncounted: Vec<_> = jobs.difference(&counted).copied().collect();
+            self.send_verdict(epoch, late.lane, &uncounted, false);
+            self.send_verdict(epoch, late.lane, &Vec::from_iter(counted), true);
         }
         Ok(())
     }
@@ -157,36 +181,54 @@ impl Peer {
     /// those that counted when the worker reported them earlier.
     fn settle_lost(&self, lane: LaneId, jobs: &BTreeSet<u64>) -> BTreeSet<u64> {
         let state = self.state.lock();
-        let open = |number: &u64| Some((*number, state.lost_jobs.open((lane, *number))?));
-        let open: Vec<_> = jobs.iter().filter_map(open).collect();
-        drop(state);
-        // Not with the state locked: the last reference to a receipt or an owner may be dropped here.
-        let owner = open.first().and_then(|(_, (owner, _))| owner.upgrade());
-        let open = open
-            .iter()
-            .filter_map(|(number, (_, receipt))| Some((*number, receipt.upgrade()?)));
-        let (numbers, receipts): (Vec<u64>, Vec<_>) = open.unzip();
-        let counted = owner.map(|owner| owner.done_late(&receipts)).unwrap_or_default();
-        let mut state = self.state.lock();
-        for (number, counts) in numbers.into_iter().zip(counted) {
-            state.lost_jobs.jobs.insert((lane, number), LostJob::Done(counts));
+        let mut open = Vec::new();
+        for &number in jobs {
+            if let Some(job) = state.lost_jobs.open((lane, number)) {
+                open.push((number, job));
+            }
         }
-        let has_counted = |number: &u64| state.lost_jobs.has_counted(lane, *number);
-        jobs.iter().copied().filter(has_counted).collect()
+        drop(state);
+
+        // The state is not locked here, because the last reference to a receipt or to the router may be dropped. All
+        // jobs of one lane have the same router.
+        let owner = open.first().and_then(|(_, job)| job.owner.upgrade());
+        let mut numbers = Vec::new();
+        let mut receipts = Vec::new();
+        for (number, job) in &open {
+            if let Some(receipt) = job.receipt.upgrade() {
+                numbers.push(*number);
+                receipts.push(receipt);
+            }
+        }
+        let verdicts = match owner {
+            Some(owner) => owner.done_late(&receipts),
+            None => Vec::new(),
+        };
+
+        let mut state = self.state.lock();
+        for (number, counts) in numbers.into_iter().zip(verdicts) {
+            state.lost_jobs.on_done(lane, number, counts);
+        }
+        jobs.iter()
+            .copied()
+            .filter(|number| state.lost_jobs.has_counted(lane, *number))
+            .collect()
     }
 
     /// Tells the peer which jobs in a report do not count, as other workers had finished them before. Must precede the
     /// confirmation of the report. A peer that does not understand this takes them as counted.
-    pub(super) fn say_done_elsewhere(&self, epoch: Epoch, lane: &OutLane, report: &Report) {
+    pub(super) fn send_done_elsewhere(&self, epoch: Epoch, lane: &OutLane, report: &Report) {
         let jobs = lane.read(|out| out.lane.done_elsewhere(report));
         if self.features_in(epoch).has(Features::LATE_OUTCOMES) {
-            self.say_counted(epoch, lane.id, &jobs, false);
+            self.send_verdict(epoch, lane.id, &jobs, false);
         }
     }
 
-    fn say_counted(&self, epoch: Epoch, lane: LaneId, jobs: &[u64], counts: bool) {
-        for jobs in jobs.chunks(MAX_JOBS_PER_MESSAGE).map(<[u64]>::to_vec) {
-            self.control_in(epoch, Control::Counted(Counted { lane, jobs, counts }));
+    /// Tells the peer whether these jobs of a lane count, in as many messages as that takes.
+    fn send_verdict(&self, epoch: Epoch, lane: LaneId, jobs: &[u64], counts: bool) {
+        for jobs in jobs.chunks(MAX_JOBS_PER_MESSAGE) {
+            let counted = Counted { lane, jobs: jobs.to_vec(), counts };
+            self.control_in(epoch, Control::Counted(counted));
         }
     }
 }

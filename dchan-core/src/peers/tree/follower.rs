@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::Feeder;
+use super::{Feeder, FollowerKey};
 use crate::{
     NodeId,
     lane::Epoch,
@@ -37,6 +37,7 @@ pub(super) struct Follower {
     origin: Weak<Outbox>,
     shared: Arc<Shared>,
     feeder: Arc<Feeder>,
+    /// The node from which the parts come. `None` until the origin has named one.
     parent: watch::Sender<Option<NodeId>>,
     /// Wakes the task that confirms.
     arrived: Notify,
@@ -50,9 +51,12 @@ pub(super) struct Follower {
 #[derive(Debug, Default)]
 struct State {
     references: ReceivedReferences,
+    /// The offset up to which this node has confirmed the stream to the origin.
     confirmed: u64,
-    /// The bytes after which the follower confirms at once, and the least time between other confirmations.
-    pace: (u64, Duration),
+    /// Once this many bytes are unconfirmed, the follower confirms them at once.
+    confirm_bytes: u64,
+    /// The least time between other confirmations.
+    confirm_interval: Duration,
     /// This follower's share of the total memory.
     memory: u64,
 }
@@ -80,16 +84,18 @@ impl Follower {
             total_memory: total_memory.clone(),
             shared,
         });
-        let (task, others) = (follower.clone(), origin.others.clone());
+
+        let running = follower.clone();
+        let others = origin.others.clone();
         origin.shared.spawn(async move {
-            let work = join(task.keep_confirming(), task.follow_parents(&others));
-            task.stopped.run_until_cancelled(work).await;
+            let work = join(running.keep_confirming(), running.follow_parents(&others));
+            running.stopped.run_until_cancelled(work).await;
         });
         follower
     }
 
-    pub(super) fn key(&self) -> (NodeId, Epoch, Ticket) {
-        (self.stream.origin, self.epoch, self.ticket)
+    pub(super) fn key(&self) -> FollowerKey {
+        FollowerKey { origin: self.stream.origin, epoch: self.epoch, ticket: self.ticket }
     }
 
     pub(super) fn feeder(&self) -> Arc<Feeder> {
@@ -106,13 +112,18 @@ impl Follower {
         self.state.lock().references.is_over()
     }
 
+    /// Applies an order of the origin.
     pub(super) fn on_order(&self, order: &Order) {
         let mut state = self.state.lock();
         match *order {
+            // The first `Join` has created this follower.
             Order::Join { .. } => {}
-            Order::Parent(parent) => drop(self.parent.send_replace(Some(parent))),
+            Order::Parent(parent) => {
+                self.parent.send_replace(Some(parent));
+            }
             Order::Pace { bytes, micros } => {
-                state.pace = (bytes.into(), Duration::from_micros(micros.into()));
+                state.confirm_bytes = bytes.into();
+                state.confirm_interval = Duration::from_micros(micros.into());
             }
             Order::Trim { below, references } => {
                 state.references.on_trim(below, references);
@@ -127,39 +138,51 @@ impl Follower {
 
     /// Stores a part that the node `from` has sent, and passes it on to the children.
     pub(super) fn on_part(&self, from: NodeId, part: Part) {
+        // A former parent may still send parts.
         if *self.parent.borrow() != Some(from) || self.stopped.is_cancelled() {
             return;
         }
+
         let mut state = self.state.lock();
         if self.total_memory.load(Relaxed) >= self.shared.config.limits.retained {
+            // The origin sends direct copies instead (protocol rule 71).
             self.stop();
             return self.tell(Status::Full);
         }
+
         let (head, memory) = self.feeder.with_log(|log| {
             log.push(part);
             (log.head(), log.memory())
         });
         self.set_memory(&mut state, memory);
-        if head - state.confirmed >= state.pace.0 {
+
+        if head - state.confirmed >= state.confirm_bytes {
             self.confirm(&mut state);
         } else {
             self.arrived.notify_one();
         }
     }
 
-    /// Returns the bytes that a reference stands for. `None` if they are not here.
+    /// Returns the bytes that a reference stands for. `None` if they are not here. `is_chunk`: other lanes will refer
+    /// to the same range.
     pub(super) fn resolve(&self, reference: &Reference, is_chunk: bool) -> Option<Bytes> {
-        let (offset, len) = (reference.offset, reference.len as usize);
-        let body = self.feeder.with_log(|log| match is_chunk {
-            true => log.read_shared(offset, len),
-            false => log.read(offset, len),
+        let len = reference.len as usize;
+        let body = self.feeder.with_log(|log| {
+            if is_chunk {
+                log.read_shared(reference.offset, len)
+            } else {
+                log.read(reference.offset, len)
+            }
         });
+
+        // A `Trim` that has overtaken this reference may be waiting for it.
         let mut state = self.state.lock();
         state.references.count(reference.is_odd_round);
         self.trim_if_due(&mut state);
         body
     }
 
+    /// Applies the origin's last `Trim` once all references that it names have arrived.
     fn trim_if_due(&self, state: &mut State) {
         let Some(below) = state.references.take_due_trim() else {
             return;
@@ -172,8 +195,10 @@ impl Follower {
         self.tell(Status::Trimmed);
     }
 
+    /// Records how much memory this follower's log uses, here and in the total of the node.
     fn set_memory(&self, state: &mut State, memory: u64) {
         let before = std::mem::replace(&mut state.memory, memory);
+        // If the log has shrunk, the difference wraps around, and adding it subtracts.
         self.total_memory.fetch_add(memory.wrapping_sub(before), Relaxed);
     }
 
@@ -181,9 +206,9 @@ impl Follower {
     async fn keep_confirming(&self) {
         loop {
             self.arrived.notified().await;
-            let gap = self.confirm(&mut self.state.lock());
-            if !gap.is_zero() {
-                sleep(gap).await;
+            let pause = self.confirm(&mut self.state.lock());
+            if !pause.is_zero() {
+                sleep(pause).await;
             }
         }
     }
@@ -191,13 +216,16 @@ impl Follower {
     /// Confirms the parts that have arrived, if there are new ones. Returns the time until the next confirmation.
     fn confirm(&self, state: &mut State) -> Duration {
         let (offset, digest) = self.feeder.with_log(|log| (log.head(), log.digest()));
-        if std::mem::replace(&mut state.confirmed, offset) == offset {
+        if offset == state.confirmed {
             return Duration::ZERO;
         }
+
+        state.confirmed = offset;
         self.tell(Status::Have { offset, digest });
-        state.pace.1
+        state.confirm_interval
     }
 
+    /// Sends a status to the origin, unless the connection has ended.
     fn tell(&self, status: Status) {
         if let Some(origin) = self.origin.upgrade() {
             origin.control(Control::Tree(TreeNote::Status(self.ticket, status)));
@@ -214,6 +242,7 @@ impl Follower {
                     self.follow(parent, others).await;
                     self.tell(Status::Unreachable(parent));
                 }
+                // Only another parent ends this wait.
                 std::future::pending().await
             };
             tokio::select! {
@@ -227,24 +256,14 @@ impl Follower {
     /// Subscribes to a parent on each connection to it. Returns when a dial fails, or the connection is relayed.
     async fn follow(&self, parent: NodeId, others: &Weak<dyn OtherPeers>) {
         let tick = Rules::of(&self.shared.config).tick();
-        let peer = loop {
-            let Some(others) = others.upgrade().filter(|_| parent != self.shared.me.id) else {
-                return;
-            };
-            // The membership view may not have the parent yet.
-            match (self.shared.listed_at(parent), others.get(parent)) {
-                (_, Some(peer)) if peer.is_up() => break peer,
-                (Some(addr), _) => {
-                    let peer = others.get_or_insert(parent);
-                    peer.set_addr(&addr);
-                    break peer;
-                }
-                (None, _) => drop(others),
-            }
-            sleep(tick).await;
+        let Some(peer) = self.find_peer(parent, others, tick).await else {
+            return;
         };
-        let (_wanted, mut up) = (peer.want(), peer.watch_up());
+        let _wanted = peer.want_as_parent();
+        let mut up = peer.watch_up();
+
         loop {
+            // Nothing is notified of a failed dial, so their count is checked at each tick.
             let failures = peer.failed_dials();
             while !peer.is_up() && peer.failed_dials() == failures {
                 peer.dial_if_wanted();
@@ -253,12 +272,43 @@ impl Follower {
             let Some(outbox) = peer.direct_outbox() else {
                 return;
             };
+
             let subscription = self.subscribe(&outbox);
             drop(outbox);
             let _ended = up.wait_for(|up| *up != subscription.epoch).await;
         }
     }
 
+    /// Returns the peer for `parent` once that is connected or can be dialled. The membership view may not have it yet,
+    /// and is checked at each `tick`. `None` if `parent` is this node, or if the node has stopped.
+    async fn find_peer(
+        &self,
+        parent: NodeId,
+        others: &Weak<dyn OtherPeers>,
+        tick: Duration,
+    ) -> Option<Arc<Peer>> {
+        if parent == self.shared.me.id {
+            return None;
+        }
+
+        loop {
+            let peers = others.upgrade()?;
+            let listed = self.shared.listed_at(parent);
+            if let Some(peer) = peers.get(parent).filter(|peer| peer.is_up()) {
+                return Some(peer);
+            }
+            if let Some(addr) = listed {
+                let peer = peers.get_or_insert(parent);
+                peer.set_addr(&addr);
+                return Some(peer);
+            }
+
+            drop(peers);
+            sleep(tick).await;
+        }
+    }
+
+    /// Asks a parent for the parts that follow those which this node has (protocol rule 73).
     fn subscribe(&self, parent: &Arc<Outbox>) -> Subscription {
         let from = self.feeder.with_log(|log| log.head());
         parent.control(Control::Tree(TreeNote::Subscribe(self.stream, from)));

@@ -1,5 +1,8 @@
 //! Sends, follows and relays [streams of broadcasts](crate::tree) on the connections of a node.
 //!
+//! On the origin, each router has a [`Source`]. A node that follows a stream has a [`Follower`] for it. Both keep the
+//! stream's bytes in a [`Feeder`], which passes them on to the node's children.
+//!
 //! The locks here come after a lane's lock and before an outbox's: first [`Streams`] or a [`Source`], then a follower,
 //! then a feeder.
 
@@ -9,7 +12,11 @@ mod source;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak, atomic::AtomicU64},
+    ops::RangeInclusive,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -22,6 +29,7 @@ use crate::{
     Breach, NodeId,
     lane::Epoch,
     link::ProtocolError,
+    tree::StreamLog,
     wire::{Control, Order, Part, Reference, Status, StreamId, Ticket, TreeNote},
 };
 
@@ -33,30 +41,85 @@ const MAX_FOLLOWED_STREAMS: usize = 1024;
 pub(super) struct Streams {
     /// This node's streams that have followers, by their numbers.
     sources: Mutex<BTreeMap<u64, Weak<Source>>>,
-    /// By the origin, its connection, and the ticket.
-    followers: Mutex<BTreeMap<(NodeId, Epoch, Ticket), Arc<Follower>>>,
+    /// The streams of other nodes that this node follows.
+    followers: Mutex<BTreeMap<FollowerKey, Arc<Follower>>>,
     /// The memory of all followed streams, in bytes.
     memory: Arc<AtomicU64>,
+}
+
+/// Identifies a follower. By the order of the fields, the followers of one origin sort together, oldest connection
+/// first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct FollowerKey {
+    origin: NodeId,
+    /// The connection to the origin.
+    epoch: Epoch,
+    ticket: Ticket,
+}
+
+impl FollowerKey {
+    /// The keys of the followers of one origin in its connections up to `last`.
+    fn all_of(origin: NodeId, last: Epoch) -> RangeInclusive<Self> {
+        let lowest = Ticket { stream: 0, serial: 0 };
+        let highest = Ticket { stream: u64::MAX, serial: u64::MAX };
+        Self { origin, epoch: 0, ticket: lowest }..=Self { origin, epoch: last, ticket: highest }
+    }
 }
 
 impl Streams {
     /// The memory of all followed streams, in bytes.
     pub(super) fn memory(&self) -> u64 {
-        self.memory.load(std::sync::atomic::Ordering::Relaxed)
+        self.memory.load(Relaxed)
     }
 
     fn source(&self, number: u64) -> Option<Arc<Source>> {
         self.sources.lock().get(&number)?.upgrade()
     }
 
+    fn follower(&self, key: FollowerKey) -> Option<Arc<Follower>> {
+        self.followers.lock().get(&key).cloned()
+    }
+
     /// The follower with the newest ticket for a stream. Earlier ones only wait for their last references.
     fn newest(&self, stream: StreamId, epoch: Epoch) -> Option<Arc<Follower>> {
-        let key = |serial| (stream.origin, epoch, Ticket { stream: stream.number, serial });
-        self.followers
-            .lock()
-            .range(key(0)..=key(u64::MAX))
-            .next_back()
-            .map(|(_, it)| it.clone())
+        let key = |serial| FollowerKey {
+            origin: stream.origin,
+            epoch,
+            ticket: Ticket { stream: stream.number, serial },
+        };
+        let followers = self.followers.lock();
+        let (_, newest) = followers.range(key(0)..=key(u64::MAX)).next_back()?;
+        Some(newest.clone())
+    }
+
+    /// Passes an order from the connection `epoch` to its follower. `Join` creates that follower, and any other order
+    /// without a follower is ignored.
+    fn on_order(&self, origin: &Arc<Peer>, epoch: Epoch, ticket: Ticket, order: Order) {
+        let key = FollowerKey { origin: origin.id, epoch, ticket };
+        let mut followers = self.followers.lock();
+        if let Some(follower) = followers.get(&key).cloned() {
+            drop(followers);
+            follower.on_order(&order);
+            return self.drop_if_over(&follower);
+        }
+
+        let Order::Join { from, digest } = order else {
+            return;
+        };
+        // The connection is checked under the lock, so that nothing is added after its followers were dropped.
+        let Some(outbox) = origin.outbox_of(epoch) else {
+            return;
+        };
+
+        let followed = followers.range(FollowerKey::all_of(origin.id, epoch)).count();
+        let status = if followed < MAX_FOLLOWED_STREAMS {
+            let log = StreamLog::new(from, digest);
+            followers.insert(key, Follower::start(origin, &outbox, ticket, log, &self.memory));
+            Status::Joined { may_relay: origin.shared.config.broadcasts.relay }
+        } else {
+            Status::Full
+        };
+        outbox.control(Control::Tree(TreeNote::Status(ticket, status)));
     }
 
     /// Drops a follower once it has left and all its references have arrived.
@@ -65,79 +128,79 @@ impl Streams {
             self.followers.lock().remove(&follower.key());
         }
     }
-}
 
-/// The keys of the followers of one origin in its connections up to `last`.
-fn keys_of(origin: NodeId, last: Epoch) -> std::ops::RangeInclusive<(NodeId, Epoch, Ticket)> {
-    let ticket = |number| Ticket { stream: number, serial: number };
-    (origin, 0, ticket(0))..=(origin, last, ticket(u64::MAX))
+    /// Stops and drops the followers of `origin` in its connections up to `last`.
+    fn drop_followers(&self, origin: NodeId, last: Epoch) {
+        let mut followers = self.followers.lock();
+        let ended = followers.range(FollowerKey::all_of(origin, last));
+        let keys: Vec<_> = ended.map(|(key, _)| *key).collect();
+        for key in keys {
+            if let Some(follower) = followers.remove(&key) {
+                follower.stop();
+            }
+        }
+    }
 }
 
 impl Peer {
-    /// Handles a note from the peer. One about a stream that has ended here is ignored.
+    /// Handles a note from the peer. A note about a stream that has ended here is ignored.
     pub(super) fn on_tree_note(self: &Arc<Self>, epoch: Epoch, note: TreeNote) {
         let Some(others) = self.others.upgrade() else {
             return;
         };
         let streams = others.streams();
+
         match note {
-            TreeNote::Order(ticket, order) => self.on_order(streams, epoch, ticket, order),
+            // The peer is the origin.
+            TreeNote::Order(ticket, order) => streams.on_order(self, epoch, ticket, order),
+            // The peer is a follower, and this node the origin.
             TreeNote::Status(ticket, status) => {
-                streams
-                    .source(ticket.stream)
-                    .inspect(|it| it.on_status(self.id, ticket, status));
+                if let Some(source) = streams.source(ticket.stream) {
+                    source.on_status(self.id, ticket, status);
+                }
             }
+            // The peer is a child of this node.
             TreeNote::Subscribe(stream, from) => {
-                if let Some((feeder, outbox)) = self.feeder_of(stream).zip(self.outbox_of(epoch)) {
+                if let Some(feeder) = self.feeder_of(stream)
+                    && let Some(outbox) = self.outbox_of(epoch)
+                {
                     feeder.subscribe(self.id, &outbox, from);
                 }
             }
             TreeNote::Unsubscribe(stream) => {
-                self.feeder_of(stream).inspect(|feeder| feeder.unsubscribe(self.id, epoch));
+                if let Some(feeder) = self.feeder_of(stream) {
+                    feeder.unsubscribe(self.id, epoch);
+                }
             }
         }
-    }
-
-    fn on_order(self: &Arc<Self>, streams: &Streams, epoch: Epoch, ticket: Ticket, order: Order) {
-        let (key, mut followers) = ((self.id, epoch, ticket), streams.followers.lock());
-        if let Some(follower) = followers.get(&key).cloned() {
-            drop(followers);
-            follower.on_order(&order);
-            return streams.drop_if_over(&follower);
-        }
-        // Checked under the lock, so that nothing is added after the connection's followers were dropped.
-        let (Order::Join { from, digest }, Some(outbox)) = (order, self.outbox_of(epoch)) else {
-            return;
-        };
-        let status = if followers.range(keys_of(self.id, epoch)).count() < MAX_FOLLOWED_STREAMS {
-            let log = crate::tree::StreamLog::new(from, digest);
-            followers.insert(key, Follower::start(self, &outbox, ticket, log, &streams.memory));
-            Status::Joined { may_relay: self.shared.config.broadcasts.relay }
-        } else {
-            Status::Full
-        };
-        outbox.control(Control::Tree(TreeNote::Status(ticket, status)));
     }
 
     /// The feeder of a stream that this node sends, or follows and may relay.
     fn feeder_of(&self, stream: StreamId) -> Option<Arc<Feeder>> {
         if stream.origin == self.shared.me.id {
-            return Some(self.others.upgrade()?.streams().source(stream.number)?.feeder());
+            let others = self.others.upgrade()?;
+            return Some(others.streams().source(stream.number)?.feeder());
         }
-        let follower = self.follower_of(stream).filter(|_| self.shared.config.broadcasts.relay)?;
-        Some(follower.feeder())
+
+        if !self.shared.config.broadcasts.relay {
+            return None;
+        }
+        Some(self.follower_of(stream)?.feeder())
     }
 
+    /// This node's current follower of a stream. The origin of the stream need not be this peer.
     fn follower_of(&self, stream: StreamId) -> Option<Arc<Follower>> {
         let others = self.others.upgrade()?;
-        others.streams().newest(stream, others.get(stream.origin)?.epoch())
+        let origin_epoch = others.get(stream.origin)?.epoch();
+        others.streams().newest(stream, origin_epoch)
     }
 
     /// Handles a part of a stream. It is ignored unless the peer is this node's parent for that stream.
     pub(super) fn on_part(&self, payload: &[u8]) -> Result<(), ProtocolError> {
         let part = Part::decode(payload)?;
-        self.follower_of(part.stream)
-            .inspect(|follower| follower.on_part(self.id, part));
+        if let Some(follower) = self.follower_of(part.stream) {
+            follower.on_part(self.id, part);
+        }
         Ok(())
     }
 
@@ -152,10 +215,17 @@ impl Peer {
         let Some(others) = self.others.upgrade() else {
             return Ok(None);
         };
-        let (streams, key) = (others.streams(), (self.id, epoch, reference.ticket));
-        let Some(follower) = streams.followers.lock().get(&key).cloned() else {
-            return self.outbox_of(epoch).map_or(Ok(None), |_| Err(unresolved(reference)));
+        let streams = others.streams();
+
+        let key = FollowerKey { origin: self.id, epoch, ticket: reference.ticket };
+        let Some(follower) = streams.follower(key) else {
+            // Followers end with their connection, so only a reference in the current one is a violation.
+            return match self.outbox_of(epoch) {
+                Some(_) => Err(unresolved(reference)),
+                None => Ok(None),
+            };
         };
+
         let body = follower.resolve(reference, is_chunk).ok_or_else(|| unresolved(reference))?;
         streams.drop_if_over(&follower);
         Ok(Some(body))
@@ -164,17 +234,13 @@ impl Peer {
     /// Stops following the peer's streams in its connections up to `last`. Call this after the lanes were detached, so
     /// that they ignore what follows a reference that is not resolved.
     pub(super) fn drop_followers(&self, last: Epoch) {
-        let Some(others) = self.others.upgrade() else {
-            return;
-        };
-        let mut followers = others.streams().followers.lock();
-        let keys: Vec<_> = followers.range(keys_of(self.id, last)).map(|(key, _)| *key).collect();
-        keys.iter()
-            .filter_map(|key| followers.remove(key))
-            .for_each(|follower| follower.stop());
+        if let Some(others) = self.others.upgrade() {
+            others.streams().drop_followers(self.id, last);
+        }
     }
 }
 
+/// The error for a reference to bytes that this node does not have.
 fn unresolved(reference: &Reference) -> ProtocolError {
     let Reference { len, offset, .. } = reference;
     let what = format!("a reference to {len} bytes at {offset} of a stream, which are not here");

@@ -1,0 +1,202 @@
+//! The evidence that a peer's process is gone, and what is known of its port (protocol rule 3).
+//!
+//! This module has no tasks or I/O. [`presumption`](super::presumption) explains the method, dials, and acts on the
+//! result.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The minimum silence before a peer is presumed gone. It is longer than a quick restart.
+///
+/// After it, a single refused connection is enough, because operating systems rate-limit their reports of a closed UDP
+/// port (Linux to one per second and host).
+pub(super) const MIN_SILENCE: Duration = Duration::from_secs(1);
+
+/// What this node knows about the end of a peer's process, and whether it needs to know.
+#[derive(Default)]
+pub(in crate::peers) struct FailureDetector {
+    pub(super) presumption: Presumption,
+    pub(in crate::peers) port: Port,
+    /// This node must detect the end of the peer's process. Either a local receiver that tracks its senders has had a
+    /// lane from it, or jobs or broadcasts may have to wait for one of its receivers.
+    has_watched_lanes: bool,
+    /// This node shuts down, and waits until all lanes have ended.
+    is_shutting_down: bool,
+    /// A task is dialling the peer although a connection exists, to find out whether its process is alive, or whether
+    /// its port is open to this node.
+    pub(super) is_probing: bool,
+}
+
+/// Whether this node can connect to the port of the peer's current process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::peers) enum Port {
+    /// The peer established the connection, and this node has not dialled it successfully.
+    #[default]
+    Untried,
+    /// The process has answered a dial of this node. If its port is closed later, the process has ended.
+    Open,
+    /// This node's dials have failed, and it was connected by a call-back or a relay. The network may only have been
+    /// down, so the port is tried once more. If that fails too, it deserves a warning.
+    Doubtful,
+    /// The process is alive, but this node cannot dial it, so a closed port proves nothing.
+    Unreachable,
+}
+
+/// The evidence that a peer is gone: its silence and refused connections.
+#[derive(Debug, Default)]
+pub(super) struct Presumption {
+    /// The start of the current silence, in which neither the peer nor anything else at its address has responded.
+    /// `None` if the peer is not silent, or was never connected or dialled.
+    silent_since: Option<Instant>,
+    /// A dial was refused during this silence.
+    was_refused: bool,
+    is_gone: bool,
+}
+
+impl FailureDetector {
+    /// Forgets the port and the lanes of the peer's previous process.
+    pub(super) fn on_new_process(&mut self) {
+        self.has_watched_lanes = false;
+        self.port = Port::Untried;
+    }
+
+    /// Records that this node must detect the end of the peer's current process.
+    pub(super) fn watch(&mut self) {
+        self.has_watched_lanes = true;
+    }
+
+    /// Records that this node shuts down, and waits for the peer's lanes or for its end.
+    pub(super) fn on_shutdown(&mut self) {
+        self.is_shutting_down = true;
+    }
+
+    /// Makes the port [doubtful](Port::Doubtful), unless a dial of this node has reached the process.
+    pub(in crate::peers) fn doubt_port(&mut self) {
+        if self.port != Port::Open {
+            self.port = Port::Doubtful;
+        }
+    }
+
+    /// Whether this node should dial the connected peer once, to learn whether its port is open.
+    pub(super) fn should_try_port(&self) -> bool {
+        match self.port {
+            Port::Doubtful => true,
+            Port::Untried => self.has_watched_lanes,
+            Port::Open | Port::Unreachable => false,
+        }
+    }
+
+    /// Whether a receiver or a shutdown would have to learn of the end of the peer's process, and a closed port would
+    /// show that end.
+    pub(super) fn awaits_loss(&self) -> bool {
+        let is_watched = self.has_watched_lanes && self.port == Port::Open;
+        (is_watched || self.is_shutting_down) && !self.presumption.is_gone
+    }
+
+    /// Whether the peer's last process is lost: the peer is presumed gone, and its port was open to this node before.
+    pub(super) fn is_lost(&self) -> bool {
+        self.presumption.is_gone && self.port == Port::Open
+    }
+}
+
+impl Presumption {
+    /// Records that nothing has come from the peer since `since`. Does nothing if the peer was silent before.
+    pub(super) fn on_silent(&mut self, since: Instant) {
+        self.silent_since.get_or_insert(since);
+    }
+
+    /// Records that a dial was refused, as no process listens on the peer's port. Returns whether it is the first
+    /// refusal in this silence.
+    pub(super) fn on_refused(&mut self, now: Instant) -> bool {
+        self.on_silent(now);
+
+        let is_first = !self.was_refused;
+        self.was_refused = true;
+        is_first
+    }
+
+    /// Records that something has answered a dial: the process may be there, so its silence begins anew. A peer that is
+    /// presumed gone already stays so.
+    pub(super) fn on_answered(&mut self) {
+        self.silent_since = None;
+        self.was_refused = false;
+    }
+
+    /// Drops all evidence, and the presumption with it, as the peer itself was heard.
+    pub(super) fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Presumes the peer gone if a dial was refused and the peer has been silent for long enough. Returns `true` only
+    /// the first time.
+    pub(super) fn presume(&mut self, now: Instant) -> bool {
+        let is_long_silent = self.silent_since.is_some_and(|since| now >= since + MIN_SILENCE);
+        if self.is_gone || !is_long_silent || !self.was_refused {
+            return false;
+        }
+
+        self.is_gone = true;
+        true
+    }
+
+    /// The time until the peer has been silent for long enough to be presumed gone. `None` if that time is over, if the
+    /// peer is not silent, or if it is presumed gone already.
+    pub(super) fn due(&self, now: Instant) -> Option<Duration> {
+        if self.is_gone {
+            return None;
+        }
+
+        let wait = (self.silent_since? + MIN_SILENCE).duration_since(now);
+        (!wait.is_zero()).then_some(wait)
+    }
+
+    /// How long the peer has been silent. `None` if it is not silent, or was never connected or dialled.
+    pub(super) fn silence(&self) -> Option<Duration> {
+        self.silent_since.map(|since| since.elapsed())
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.is_gone
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_port_must_be_closed_for_a_while() {
+        let began = Instant::now();
+        let at = |millis| began + Duration::from_millis(millis);
+        let refused = |presumption: &mut Presumption, millis| {
+            presumption.on_refused(at(millis));
+            presumption.presume(at(millis))
+        };
+        let mut presumption = Presumption::default();
+        assert!((0..10).all(|millis| !refused(&mut presumption, millis)), "a restart");
+        assert_eq!(presumption.due(at(10)), Some(Duration::from_millis(990)));
+        assert!(refused(&mut presumption, 1000));
+        assert!(!refused(&mut presumption, 1100), "it is told once");
+        let mut presumption = Presumption::default();
+        assert!(!refused(&mut presumption, 0));
+        presumption.on_answered();
+        assert!(!presumption.presume(at(2000)));
+        assert!(!refused(&mut presumption, 2000), "it begins anew");
+        assert!(!refused(&mut presumption, 2900));
+        assert!(refused(&mut presumption, 3000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_refusal_in_a_second_of_silence_is_enough() {
+        let began = Instant::now();
+        let at = |millis| began + Duration::from_millis(millis);
+        let mut presumption = Presumption::default();
+        presumption.on_silent(at(0));
+        presumption.on_silent(at(750));
+        assert_eq!(presumption.due(at(750)), Some(Duration::from_millis(250)));
+        assert!(!presumption.presume(at(5000)), "silence alone shows nothing");
+        presumption.on_refused(at(5000));
+        assert!(presumption.presume(at(5000)), "the host reports one a second");
+    }
+}

@@ -1,0 +1,86 @@
+//! What the heartbeats of one connection have said.
+
+use std::time::Duration;
+
+use crate::{
+    Version,
+    wire::{Features, Heartbeat},
+};
+
+/// The contents of the last heartbeat in each direction. Each connection begins with the default.
+///
+/// Times are in microseconds, as [`Shared::now_micros`](crate::peers::Shared::now_micros) gives them.
+#[derive(Debug, Default)]
+pub(super) struct Heartbeats {
+    /// The version of the peer's membership view.
+    version: Version,
+    /// The last round trip that a heartbeat has completed.
+    round_trip: Option<Duration>,
+    last_received: Option<Received>,
+    /// The last heartbeat from the peer marked the connection as [idle](Features::IDLE).
+    received_idle: bool,
+    /// This node found the connection idle when it created its last heartbeat.
+    sent_idle: bool,
+}
+
+/// The times of a heartbeat from the peer.
+#[derive(Clone, Copy, Debug)]
+struct Received {
+    /// The peer's [`Heartbeat::sent`], which this node echoes unchanged.
+    sent: u64,
+    /// This node's clock when the heartbeat arrived.
+    arrived: u64,
+}
+
+impl Heartbeats {
+    /// Records a heartbeat from the peer that has arrived at `now`.
+    pub(super) fn on_received(&mut self, heartbeat: &Heartbeat, now: u64) {
+        self.version = heartbeat.version;
+        self.last_received = Some(Received { sent: heartbeat.sent, arrived: now });
+        self.received_idle = heartbeat.features().has(Features::IDLE);
+        if let Some(round_trip) = heartbeat.round_trip(now) {
+            self.round_trip = Some(round_trip);
+        }
+    }
+
+    /// Records that this node creates a heartbeat, and whether it finds the connection idle.
+    pub(super) fn on_sent(&mut self, is_idle: bool) {
+        self.sent_idle = is_idle;
+    }
+
+    /// The [`Heartbeat::echo`] for a heartbeat that is sent at `now`. The peer measures the round trip by it.
+    pub(super) fn echo(&self, now: u64) -> Option<(u64, u64)> {
+        let Received { sent, arrived } = self.last_received?;
+        Some((sent, now - arrived))
+    }
+
+    /// When the last heartbeat from the peer arrived.
+    pub(super) fn last_arrival(&self) -> Option<u64> {
+        self.last_received.map(|received| received.arrived)
+    }
+
+    /// The version of the peer's membership view.
+    pub(super) fn version(&self) -> Version {
+        self.version
+    }
+
+    /// The last round trip that a heartbeat has completed.
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
+    /// Whether the last heartbeat from the peer marked the connection as idle.
+    pub(super) fn received_idle(&self) -> bool {
+        self.received_idle
+    }
+
+    /// Whether this node found the connection idle at its last heartbeat.
+    pub(super) fn sent_idle(&self) -> bool {
+        self.sent_idle
+    }
+
+    /// Whether both nodes found the connection idle at their last heartbeats.
+    pub(super) fn are_both_idle(&self) -> bool {
+        self.received_idle && self.sent_idle
+    }
+}

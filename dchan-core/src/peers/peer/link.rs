@@ -1,0 +1,215 @@
+//! Which connection to a peer is the current one, which process it leads to, and how the last one ended (protocol
+//! rules 2 and 6).
+
+use std::{cmp::Ordering, time::Duration};
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Boot,
+    lane::Epoch,
+    link::{Rank, Ranks},
+    wire::{Hello, Refusal},
+};
+
+/// The succession of connections to one peer. At most one exists at a time.
+///
+/// What is known of a connection stays after its end, until the next one is established.
+#[derive(Default)]
+pub(in crate::peers) struct Link {
+    pub(in crate::peers) ranks: Ranks,
+    /// The peer's hello from its last handshake.
+    hello: Option<Hello>,
+    /// The number of the current or last connection, or 0 if there was none.
+    epoch: Epoch,
+    /// Ends the current connection when it is cancelled. `None` without a connection.
+    cancel: Option<CancellationToken>,
+    /// When the current or last connection was established.
+    connected_at: Option<Instant>,
+    /// When a connection last ended without being replaced.
+    disconnected_at: Option<Instant>,
+    /// The number of consecutive connections that ended immediately. They cause backoff, like failed dials.
+    brief_connections: u32,
+    /// The peer has been silent for `times.suspect`, and the lanes to it accept no new messages.
+    pub(super) is_suspect: bool,
+    /// The peer has been disconnected for `times.lane`, and all lanes were given up.
+    pub(super) is_given_up: bool,
+    /// The last connection in which the peer sent `Bye`.
+    bye_epoch: Epoch,
+    /// The last connection that was relayed.
+    relayed_epoch: Epoch,
+    /// An earlier connection to the peer's current process was direct.
+    was_direct: bool,
+}
+
+/// A connection that has just become the current one.
+pub(super) struct NewConnection {
+    pub(super) epoch: Epoch,
+    /// Cancelled when the connection must end.
+    pub(super) cancel: CancellationToken,
+    /// The previous connection led to another process of the peer.
+    pub(super) is_new_process: bool,
+    /// The previous connection still existed, and was told to end.
+    pub(super) is_replacement: bool,
+}
+
+impl Link {
+    /// Makes a connection with this `hello` and `rank` the current one, and tells the previous one to end. The new
+    /// connection ends when `stopping` is cancelled, and so at once if the node is already stopping.
+    ///
+    /// # Errors
+    ///
+    /// There is a connection to the same process with the same or a higher rank, or one to another process of the peer
+    /// that is not older.
+    pub(super) fn establish(
+        &mut self,
+        hello: &Hello,
+        rank: Rank,
+        stopping: &CancellationToken,
+    ) -> Result<NewConnection, Refusal> {
+        let is_new_process = self.boot().is_some_and(|boot| boot != hello.boot);
+        if is_new_process {
+            self.check_new_process(hello)?;
+            // Ranks only compare connections between the same two processes.
+            self.ranks = Ranks::default();
+        }
+        if let Err(Rank { attempt, dialler }) = self.ranks.establish(rank) {
+            return Err(Refusal::Established { attempt, dialler });
+        }
+
+        let was_last_direct = self.relayed_epoch != self.epoch;
+        self.was_direct = !is_new_process && (self.was_direct || was_last_direct);
+        self.epoch += 1;
+
+        let cancel = stopping.child_token();
+        let is_replacement = self.is_connected();
+        self.close();
+        self.cancel = Some(cancel.clone());
+
+        self.hello = Some(hello.clone());
+        self.connected_at = Some(Instant::now());
+        self.is_suspect = false;
+        self.is_given_up = false;
+
+        Ok(NewConnection { epoch: self.epoch, cancel, is_new_process, is_replacement })
+    }
+
+    /// Checks that the process which sent `hello` may take the place of the known process of the peer.
+    fn check_new_process(&self, hello: &Hello) -> Result<(), Refusal> {
+        // Once the connection of the known process has ended, any process may follow, whatever its incarnation.
+        let Some(connected) = self.hello.as_ref().filter(|_| self.is_connected()) else {
+            return Ok(());
+        };
+
+        match hello.incarnation.cmp(&connected.incarnation) {
+            Ordering::Greater => Ok(()),
+            // A restart raises the incarnation, so this is a second process with the same identity.
+            Ordering::Equal => Err(Refusal::Duplicate { ours: connected.boot, theirs: hello.boot }),
+            Ordering::Less => {
+                Err(Refusal::Outdated { ours: connected.incarnation, theirs: hello.incarnation })
+            }
+        }
+    }
+
+    /// Records that the connection `epoch` is relayed.
+    pub(super) fn on_relayed(&mut self, epoch: Epoch) {
+        self.relayed_epoch = epoch;
+    }
+
+    /// Records that the peer has sent `Bye` in the connection `epoch`.
+    pub(super) fn on_bye(&mut self, epoch: Epoch) {
+        self.bye_epoch = epoch;
+    }
+
+    /// Tells the current connection to end, if there is one. It stays the current one until it
+    /// [has ended](Self::on_ended).
+    pub(super) fn close(&self) {
+        if let Some(cancel) = &self.cancel {
+            cancel.cancel();
+        }
+    }
+
+    /// Records that the current connection has ended. It counts as brief if it has lasted less than `brief`.
+    pub(super) fn on_ended(&mut self, now: Instant, brief: Duration) {
+        self.cancel = None;
+        self.ranks.fall();
+        self.disconnected_at = Some(now);
+
+        let lasted = self.connected_at.map(|at| now.saturating_duration_since(at));
+        if lasted.is_some_and(|lasted| lasted < brief) {
+            self.brief_connections += 1;
+        } else {
+            self.brief_connections = 0;
+        }
+    }
+
+    /// The number of the current or last connection, or 0 if there was none.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// The peer's hello from its last handshake.
+    pub(super) fn hello(&self) -> Option<&Hello> {
+        self.hello.as_ref()
+    }
+
+    /// The process that the current or last connection led to.
+    pub(super) fn boot(&self) -> Option<Boot> {
+        self.hello.as_ref().map(|hello| hello.boot)
+    }
+
+    /// Whether the current or last connection led to `process`.
+    pub(super) fn leads_to(&self, process: Boot) -> bool {
+        self.boot() == Some(process)
+    }
+
+    pub(in crate::peers) fn is_connected(&self) -> bool {
+        self.cancel.is_some()
+    }
+
+    /// Whether the connection `epoch` has neither ended nor been replaced.
+    pub(super) fn is_connected_in(&self, epoch: Epoch) -> bool {
+        self.epoch == epoch && self.is_connected()
+    }
+
+    /// Whether the peer is connected, and not silent.
+    pub(super) fn is_heard(&self) -> bool {
+        self.is_connected() && !self.is_suspect
+    }
+
+    /// When the current or last connection was established.
+    pub(super) fn connected_at(&self) -> Option<Instant> {
+        self.connected_at
+    }
+
+    /// When a connection last ended without being replaced.
+    pub(super) fn disconnected_at(&self) -> Option<Instant> {
+        self.disconnected_at
+    }
+
+    /// The number of consecutive connections that ended immediately.
+    pub(in crate::peers) fn brief_connections(&self) -> u32 {
+        self.brief_connections
+    }
+
+    /// Whether the last `Bye` of the peer came in the connection `epoch`.
+    pub(super) fn had_bye_in(&self, epoch: Epoch) -> bool {
+        self.bye_epoch == epoch
+    }
+
+    /// Whether the peer has sent `Bye` in the current or last connection.
+    pub(super) fn has_left(&self) -> bool {
+        self.epoch != 0 && self.had_bye_in(self.epoch)
+    }
+
+    /// The last connection that was relayed, or 0 if there was none.
+    pub(super) fn relayed_epoch(&self) -> Epoch {
+        self.relayed_epoch
+    }
+
+    /// Whether the current connection is relayed, although the two processes were connected directly before.
+    pub(super) fn is_detoured(&self) -> bool {
+        self.is_connected_in(self.relayed_epoch) && self.was_direct
+    }
+}

@@ -1,0 +1,55 @@
+//! The reasons to dial a peer other than lanes and requests.
+
+use tokio::time::Instant;
+
+use crate::lane::Epoch;
+
+/// Who needs a connection to a peer without having a lane to it or a request for it, and for how long.
+#[derive(Default)]
+pub(in crate::peers) struct Wants {
+    /// The peer has asked to be dialled, until this time.
+    pub(in crate::peers) call_back_until: Option<Instant>,
+    /// The peer is a founder that may be able to relay a connection, and is dialled until this time.
+    pub(in crate::peers) relay_until: Option<Instant>,
+    /// The number of streams of broadcasts in which the peer is this node's parent.
+    pub(in crate::peers) as_parent: usize,
+    verdict: Option<VerdictWait>,
+}
+
+/// Workers here wait for the peer to say whether their [late](super::late) jobs count.
+#[derive(Clone, Copy)]
+struct VerdictWait {
+    until: Instant,
+    /// The connection after whose end the wait began, if later waits share its deadline.
+    after: Option<Epoch>,
+}
+
+impl Wants {
+    /// Whether any of the reasons holds now.
+    pub(in crate::peers) fn is_any(&self) -> bool {
+        let is_ahead = |until: Option<Instant>| until.is_some_and(|until| Instant::now() < until);
+        is_ahead(self.call_back_until)
+            || is_ahead(self.relay_until)
+            || is_ahead(self.verdict.map(|wait| wait.until))
+            || self.as_parent > 0
+    }
+
+    /// Wants a connection until `until`, for a verdict on late jobs.
+    pub(super) fn await_verdict(&mut self, until: Instant) {
+        self.verdict = Some(VerdictWait { until, after: None });
+    }
+
+    /// As [`await_verdict`](Self::await_verdict), while there has been no connection since `ended`. Returns the
+    /// deadline, which is that of the first such wait. Otherwise a worker that waits for one job after another would
+    /// wait for the full time with each.
+    pub(super) fn await_verdict_after(&mut self, ended: Epoch, until: Instant) -> Instant {
+        if let Some(wait) = self.verdict
+            && wait.after == Some(ended)
+        {
+            return wait.until;
+        }
+
+        self.verdict = Some(VerdictWait { until, after: Some(ended) });
+        until
+    }
+}
