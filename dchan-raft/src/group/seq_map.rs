@@ -47,6 +47,22 @@ impl<T: Clone> SeqMap<T> {
         self.chunks.len() * CHUNK_OVERHEAD + unused * (1 + size_of::<T>())
     }
 
+    /// Returns the bytes of the chunks that this map does not share with `other`, which dropping it would free. `owned`
+    /// returns what a value in such a chunk keeps alive besides itself.
+    pub fn memory_apart_from(&self, other: &Self, owned: impl Fn(u64, &T) -> u64) -> u64 {
+        let mut bytes = 0;
+        for (high, chunk) in &self.chunks {
+            if other.chunks.get(high).is_some_and(|theirs| Arc::ptr_eq(chunk, theirs)) {
+                continue;
+            }
+            bytes += (CHUNK_OVERHEAD + chunk.values.capacity() * (1 + size_of::<T>())) as u64;
+            for (low, value) in chunk.keys.iter().zip(&chunk.values) {
+                bytes += owned(high << 8 | u64::from(*low), value);
+            }
+        }
+        bytes
+    }
+
     /// Returns the value of a key.
     pub fn get(&self, key: u64) -> Option<&T> {
         let chunk = self.chunks.get(&(key >> 8))?;
@@ -100,6 +116,16 @@ impl<T: Clone> SeqMap<T> {
         value
     }
 
+    /// Removes the chunks whose keys are all below `key`, and copies none. A clone that is read in order calls this, so
+    /// that it does not keep what the original has changed since.
+    pub fn drop_chunks_before(&mut self, key: u64) {
+        while let Some(first) = self.chunks.first_entry()
+            && *first.key() < key >> 8
+        {
+            self.len -= first.remove().keys.len();
+        }
+    }
+
     /// Iterates over all entries, in ascending order of their keys.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
         self.iter_from(0)
@@ -149,6 +175,26 @@ impl<T> Default for SeqMap<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clone_takes_memory_only_for_the_changed_chunks_that_it_still_has() {
+        let mut map = SeqMap::default();
+        for key in 0..1024 {
+            map.insert(key, 0_u8);
+        }
+        let mut clone = map.clone();
+        assert_eq!(clone.memory_apart_from(&map, |_, _| 1), 0);
+
+        map.remove(0);
+        map.remove(600);
+        let chunk = (CHUNK_OVERHEAD + 3 * CHUNK_LEN) as u64;
+        assert_eq!(clone.memory_apart_from(&map, |_, _| 1), 2 * chunk);
+
+        clone.drop_chunks_before(600);
+        assert_eq!(clone.memory_apart_from(&map, |_, _| 1), chunk);
+        assert_eq!(clone.len(), 512);
+        assert_eq!(clone.iter().next(), Some((512, &0)));
+    }
 
     #[test]
     fn it_behaves_like_a_btree_map_and_clones_do_not_change() {

@@ -11,8 +11,9 @@ use tokio::sync::watch;
 pub const MEMORY_TAG: &str = "dchan.memory";
 const DETECTED: &str = " detected";
 
-/// What a busy founder needs besides the queues: the program, connections, and the latest entries of the log.
-const BASE_MEMORY: u64 = 32_000_000;
+/// What a busy founder needs besides the queues: the program, connections, the latest entries of the log, and the
+/// outcomes of the last jobs.
+pub const BASE_MEMORY: u64 = 32_000_000;
 
 /// The memory that the process of a founder may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,7 +52,8 @@ impl Budget {
         Some(Self { founder: node.addr.clone(), limit, is_set_by_hand: detected.is_none() })
     }
 
-    /// Returns the smallest budget of the founders that are in the view.
+    /// Returns the smallest budget of the founders that are in the view. Unlike [`follow`], it knows nothing of those that
+    /// are down, so it suits a node that has only just joined.
     pub(crate) fn smallest(founders: &[Founder], view: &View) -> Option<Self> {
         let all = founders.iter().filter_map(|founder| Self::of(view.nodes.get(&founder.id)?));
         all.min_by_key(|budget| budget.limit)
@@ -64,6 +66,15 @@ impl Budget {
     pub(crate) fn capacity(&self) -> u64 {
         let beyond_base = self.limit.saturating_sub(BASE_MEMORY) / 4 * 3;
         beyond_base.clamp(self.limit / 8, self.limit / 8 * 5)
+    }
+
+    /// Returns the memory that all backups together may pin while the queues take `used`, in bytes.
+    ///
+    /// Beyond the capacity, the limit leaves at least another third of it. Backups get half of that, and checkpoints the
+    /// rest. Queues that exceed their capacity can still be backed up while they change little.
+    pub(crate) fn room_for_backups(&self, used: u64) -> u64 {
+        let capacity = self.capacity();
+        (capacity + capacity / 6).saturating_sub(used).max(capacity / 16)
     }
 }
 

@@ -29,6 +29,11 @@ impl PinnedBlobs {
         self.index.places().get(blob).is_some()
     }
 
+    /// Returns the bytes of memory that these blobs' index does not share with that of `later` ones.
+    pub fn memory_apart_from(&self, later: &Self) -> u64 {
+        self.index.places().memory_apart_from(later.index.places(), |_, _| 0)
+    }
+
     /// Reads a blob and verifies its checksum. Ascending numbers are quickest. Blocks.
     pub fn read(&mut self, blob: u64) -> io::Result<&[u8]> {
         let place = self.index.places().get(blob).ok_or(io::ErrorKind::NotFound)?;

@@ -3,13 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{PinnedBlobs, SeqMap};
 
-use super::{End, Job, Options, Phase, QueueNumber, State, history::Ends, tombstones::Tombstones};
+use super::{
+    End, Job, Options, Phase, QueueNumber, State, history::Ends, tombstones::Tombstones, usage,
+};
 use crate::{
     JobState, content,
     entry::{
@@ -25,7 +28,8 @@ const FRAME_WEIGHT: usize = 192 << 10;
 const CUT_SHORT: &str =
     "its last attempt was running when the backup was taken, and may have succeeded";
 
-/// What is left to write. The large collections are copy-on-write, so it is quick to take, and needs little memory.
+/// What is left to write. The large collections are copy-on-write, so it is quick to take. It *pins* the old version
+/// of whatever the state changes afterwards.
 pub(crate) struct Snapshot {
     pub(crate) head: Head,
     pub(crate) additions: Additions,
@@ -39,6 +43,17 @@ pub(crate) struct Snapshot {
     next_job: JobNumber,
     next_part: usize,
     remembered: Ends,
+    /// How many remembered ids the state had forgotten when the snapshot was taken.
+    forgotten_ids: u64,
+    blobs: PinnedBlobs,
+}
+
+/// The large collections of a later moment. A snapshot is compared with them outside the state's lock.
+pub(crate) struct LaterTables {
+    jobs: SeqMap<Job>,
+    options: SeqMap<Options>,
+    retries: SeqMap<Retries>,
+    forgotten_ids: u64,
     blobs: PinnedBlobs,
 }
 
@@ -90,6 +105,7 @@ impl Snapshot {
             next_job: 0,
             next_part: 0,
             remembered: state.remembered.ends().clone(),
+            forgotten_ids: state.remembered.forgotten(),
             blobs,
         };
         snapshot.save_queues(state);
@@ -141,7 +157,29 @@ impl Snapshot {
             let empty = || Section { queue: name.clone(), records: Vec::new() };
             sections.entry(queue).or_insert_with(empty).records.push(record);
         }
+
+        // Queues mostly change their oldest jobs, so a reader that keeps ahead of the workers pins little.
+        self.tables.jobs.drop_chunks_before(self.next_job);
+        self.tables.options.drop_chunks_before(self.next_job);
+        self.tables.retries.drop_chunks_before(self.next_job);
         Ok(sections.into_values().collect())
+    }
+
+    /// Returns the bytes that this snapshot keeps alive, and that the state does not count. It looks at each such job.
+    pub(crate) fn pinned_memory(&self, later: &LaterTables) -> u64 {
+        let jobs = self.tables.jobs.memory_apart_from(&later.jobs, |number, job| {
+            later.memory_of_lost_details(number, job)
+        });
+        let options = self.tables.options.memory_apart_from(&later.options, |_, options| {
+            options.group.as_deref().map_or(0, |name| usage::allocated(name.len()))
+        });
+        let retries = self.tables.retries.memory_apart_from(&later.retries, |_, _| 0);
+
+        // The snapshot has the tree of the remembered ids, but not their hash table, which is the other half.
+        let forgotten = later.forgotten_ids.saturating_sub(self.forgotten_ids);
+        let ids = forgotten.min(self.remembered.len() as u64) * usage::REMEMBERED_ID / 2;
+
+        jobs + options + retries + ids + self.blobs.memory_apart_from(&later.blobs)
     }
 
     fn next_record(&mut self) -> io::Result<Option<(QueueNumber, Record)>> {
@@ -223,6 +261,32 @@ impl Snapshot {
 
     fn wall(&self, time: Millis) -> Millis {
         time.saturating_add(self.head.taken_at).saturating_sub(self.now)
+    }
+}
+
+impl LaterTables {
+    pub(crate) fn new(state: &State, blobs: PinnedBlobs) -> Self {
+        Self {
+            jobs: state.jobs.table().clone(),
+            options: state.jobs.all_options().clone(),
+            retries: state.jobs.all_retries().clone(),
+            forgotten_ids: state.remembered.forgotten(),
+            blobs,
+        }
+    }
+
+    /// Returns the memory of the details that a job had earlier, unless it still has them.
+    fn memory_of_lost_details(&self, number: JobNumber, earlier: &Job) -> u64 {
+        let Some(details) = &earlier.details else {
+            return 0;
+        };
+        let present = self.jobs.get(number).and_then(|job| job.details.as_ref());
+        if present.is_some_and(|present| Arc::ptr_eq(present, details)) {
+            return 0;
+        }
+
+        // Details that many jobs share count once in all.
+        usage::of_unindexed_details(details) / Arc::strong_count(details) as u64
     }
 }
 

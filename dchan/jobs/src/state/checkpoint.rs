@@ -11,7 +11,7 @@
 
 use std::io::{self, Read, Write};
 
-use dchan_raft::internal::Frozen;
+use dchan_raft::internal::{Frozen, SeqMap};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
@@ -72,10 +72,8 @@ pub(super) fn freeze(state: &State) -> Frozen {
         if is_extended {
             write_list(to, throttles.iter())?;
             write_list(to, schedules.iter())?;
-            write_list(to, jobs.iter().map(|(number, job)| (number, job, options.get(number))))?;
-        } else {
-            write_list(to, jobs.iter())?;
         }
+        write_jobs(to, jobs, options, is_extended)?;
         write_list(to, outcomes.iter())?;
         write_list(to, remembered.iter())?;
         write_list(to, sessions.iter())?;
@@ -214,6 +212,35 @@ impl Keep {
             Self::All => read_list(from, add),
             Self::SmallTables => read_list::<T>(from, drop),
         }
+    }
+}
+
+/// Writes the list of the jobs, and lets go of each once it is written. Workers that take jobs in random order would
+/// otherwise make the state copy all of these tables while the checkpoint still holds the old version.
+fn write_jobs(
+    to: &mut dyn Write,
+    mut jobs: SeqMap<Job>,
+    mut options: SeqMap<Options>,
+    has_options: bool,
+) -> io::Result<()> {
+    let mut last_written = None;
+    loop {
+        let rest = jobs.iter_from(last_written.unwrap_or(0));
+        let rest = rest.filter(|(number, _)| Some(*number) != last_written);
+        let frame: Vec<_> = rest.take(ITEMS_PER_FRAME).collect();
+        if has_options {
+            let extended = frame.iter().map(|&(number, job)| (number, job, options.get(number)));
+            write_frame(to, &Vec::from_iter(extended))?;
+        } else {
+            write_frame(to, &frame)?;
+        }
+
+        let Some(&(last, _)) = frame.last() else {
+            return Ok(());
+        };
+        last_written = Some(last);
+        jobs.drop_chunks_before(last);
+        options.drop_chunks_before(last);
     }
 }
 

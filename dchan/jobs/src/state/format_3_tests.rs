@@ -108,3 +108,30 @@ fn deleting_a_queue_frees_its_remembered_ids_and_no_others() {
     assert_eq!(replica.state.total_usage(), before);
     assert!(replica.state.is_remembered(0, JobId(99)));
 }
+
+#[test]
+fn outcomes_and_sessions_count_only_beyond_their_reserve() {
+    let mut replica = replica();
+    run(&mut replica, "busy", MAX_OUTCOMES, 0);
+    // The session still has an outcome for each of the pushes.
+    assert!(replica.state.total_usage().memory > 4_000_000);
+
+    replica.step(Step::Answer(Outcome::OK));
+    assert_eq!(replica.state.total_usage().memory, 0);
+}
+
+#[test]
+fn a_checkpoint_has_each_job_once_although_it_lets_go_of_them() {
+    let mut replica = replica();
+    let grouped = (0..1000).map(|id| {
+        let job = NewJob::new(JobId(id));
+        let options = PushOptions { group: Some(id.to_string().into()), ..PushOptions::default() };
+        Step::PushWith { queue: name("q"), job, options, payload: 0, lend: false, held: None }
+    });
+    replica.steps(grouped.collect());
+
+    let loaded = State::load(&mut &replica.checkpoint()[..]).unwrap();
+    let written = replica.state.jobs();
+    assert!(loaded.jobs().table().iter().eq(written.table().iter()));
+    assert!(loaded.jobs().all_options().iter().eq(written.all_options().iter()));
+}

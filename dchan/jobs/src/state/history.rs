@@ -40,6 +40,8 @@ pub(super) struct History {
     expiries: HashMap<Key, Millis, RandomState>,
     /// The number of ends of each queue that has any.
     counts: BTreeMap<QueueNumber, usize>,
+    /// The number of ends that have left since this was created.
+    forgotten: u64,
 }
 
 impl History {
@@ -56,10 +58,13 @@ impl History {
 
     /// Does the same for jobs with different keys. Each table has a loop of its own, in which the cache misses overlap.
     pub(super) fn insert_all(&mut self, all: &[Ended]) {
-        for &((until, key), _) in all {
-            match self.expiries.insert(key, until) {
-                Some(earlier) => _ = self.ends.remove(&(earlier, key)),
-                None => *self.counts.entry(key.0).or_default() += 1,
+        for (queue, run) in runs(all) {
+            let count = self.counts.entry(queue).or_default();
+            for &((until, key), _) in run {
+                match self.expiries.insert(key, until) {
+                    Some(earlier) => _ = self.ends.remove(&(earlier, key)),
+                    None => *count += 1,
+                }
             }
         }
         self.ends.extend(all.iter().copied());
@@ -67,9 +72,10 @@ impl History {
 
     pub(super) fn remove(&mut self, key: Key) {
         if !self.expiries.is_empty()
-            && let Some(until) = self.remove_expiry(key)
+            && let Some(until) = self.expiries.remove(&key)
         {
             self.ends.remove(&(until, key));
+            self.on_forgotten(key.0, 1);
         }
     }
 
@@ -84,8 +90,11 @@ impl History {
             self.ends.remove(&(until, key));
             forgotten.push(((until, key), end));
         }
-        for ((_, key), _) in &forgotten {
-            self.remove_expiry(*key);
+        for (queue, run) in runs(&forgotten) {
+            for ((_, key), _) in run {
+                self.expiries.remove(key);
+            }
+            self.on_forgotten(queue, run.len());
         }
         forgotten
     }
@@ -107,17 +116,32 @@ impl History {
         &self.ends
     }
 
-    fn remove_expiry(&mut self, key: Key) -> Option<Millis> {
-        let until = self.expiries.remove(&key)?;
+    /// Returns a number that rises by one whenever an end is forgotten.
+    pub(super) fn forgotten(&self) -> u64 {
+        self.forgotten
+    }
+
+    /// Notes that so many ends of a queue have left both tables.
+    fn on_forgotten(&mut self, queue: QueueNumber, ends: usize) {
+        self.forgotten += ends as u64;
         shrink_if_sparse(&mut self.expiries);
-        if let Entry::Occupied(mut count) = self.counts.entry(key.0) {
-            *count.get_mut() -= 1;
+        if let Entry::Occupied(mut count) = self.counts.entry(queue) {
+            *count.get_mut() = count.get().saturating_sub(ends);
             if *count.get() == 0 {
                 count.remove();
             }
         }
-        Some(until)
     }
+}
+
+/// Splits ends into runs that belong to one queue, so that what concerns the queue is not looked up for each job.
+pub(super) fn runs(all: &[Ended]) -> impl Iterator<Item = (QueueNumber, &[Ended])> {
+    all.chunk_by(|one, next| queue_of(one) == queue_of(next))
+        .map(|run| (queue_of(&run[0]), run))
+}
+
+fn queue_of(&((_, (queue, _)), _): &Ended) -> QueueNumber {
+    queue
 }
 
 /// Frees the memory of a large table that has lost most of its entries.

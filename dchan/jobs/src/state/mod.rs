@@ -57,7 +57,7 @@ use crate::{
 pub(crate) use self::ready::Standing;
 pub(crate) use self::{
     apply::{Applied, MAX_QUEUES, Tally},
-    backup::Snapshot,
+    backup::{LaterTables, Snapshot},
     jobs::{Job, Jobs, Options, Phase},
     ready::{GroupKey, Ready, UNGROUPED, group_key},
     schedules::{MAX_SCHEDULES, Schedule, ScheduleKey, Schedules},
@@ -172,9 +172,12 @@ impl State {
         self.jobs.usages.of(queue) + Usage::memory(remembered)
     }
 
-    /// Returns what all queues take. It leaves out the outcomes and the sessions, whose size is limited.
+    /// Returns what all queues take. Outcomes and sessions count only where they outgrow their reserve. The spared
+    /// outcomes, which take at most a few megabytes, do not count.
     pub(crate) fn total_usage(&self) -> Usage {
+        let outcomes = self.outcomes.len() + self.swept.len();
         let others = self.jobs.overhead()
+            + usage::beyond_reserve(outcomes, self.sessions.memory())
             + self.remembered.len() as u64 * usage::REMEMBERED_ID
             + self.receipts.all().len() as u64 * usage::RECEIPT
             + self.group_rates.recent().len() as u64 * usage::RECENT_GROUP;

@@ -72,6 +72,11 @@ impl Sessions {
         self.by_id.insert(id, session);
     }
 
+    /// Returns an upper bound for the bytes that all sessions take.
+    pub(super) fn memory(&self) -> u64 {
+        (self.weight * size_of::<Outcome>()) as u64
+    }
+
     pub(super) fn all(&self) -> &OrdMap<u64, Session> {
         &self.by_id
     }

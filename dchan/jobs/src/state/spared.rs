@@ -9,7 +9,7 @@ use dchan_core::JobId;
 
 use super::{
     End, QueueNumber,
-    history::{Ended, Ends, History, Key},
+    history::{Ended, Ends, History, Key, runs},
 };
 use crate::entry::Millis;
 
@@ -29,10 +29,12 @@ impl Spared {
     /// Takes those of the `forgotten` outcomes that have not expired, and whose queues have few among the `kept` ones.
     pub(super) fn take(&mut self, forgotten: &[Ended], kept: &History, now: Millis) {
         let mut has_grown = false;
-        for &ended @ ((until, (queue, _)), _) in forgotten {
-            if until > now && kept.count(queue) < QUIET_BELOW {
-                self.insert(ended);
-                has_grown = true;
+        for (_, run) in runs(forgotten).filter(|(queue, _)| kept.count(*queue) < QUIET_BELOW) {
+            for &ended @ ((until, _), _) in run {
+                if until > now {
+                    self.insert(ended);
+                    has_grown = true;
+                }
             }
         }
         if has_grown {

@@ -29,6 +29,10 @@ pub(super) const REMEMBERED_ID: u64 = 160;
 pub(super) const RECEIPT: u64 = 280;
 pub(super) const RECENT_GROUP: u64 = 150;
 
+/// The part of a founder's [base memory](crate::budget::BASE_MEMORY) that is for outcomes and sessions. It holds the
+/// outcomes of a busy cluster, which must not keep a queue from growing.
+const RESERVED_FOR_OUTCOMES: u64 = 22_000_000;
+
 /// What one queue takes, or all of them, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -119,6 +123,19 @@ pub(super) fn of_details(details: &Details) -> u64 {
     DETAILS + key + reason + parts + sharing
 }
 
+/// Returns the memory of the details themselves, without that of the indexes which find them.
+pub(super) fn of_unindexed_details(details: &Details) -> u64 {
+    let texts = details.unique.iter().chain(&details.reason);
+    let texts: u64 = texts.map(|text| allocated(text.len())).sum();
+    DETAILS + texts + size_of_val(details.parts.as_slice()) as u64
+}
+
+/// Returns what so many outcomes, and sessions of so many bytes, take beyond the memory that is reserved for them.
+pub(super) fn beyond_reserve(outcomes: usize, sessions: u64) -> u64 {
+    // An outcome has the same tables as a remembered id.
+    (outcomes as u64 * REMEMBERED_ID + sessions).saturating_sub(RESERVED_FOR_OUTCOMES)
+}
+
 pub(super) fn of_schedule(name: &str, recurring: &Recurring) -> u64 {
     SCHEDULE + 3 * allocated(name.len()) + allocated(recurring.content.len())
 }
@@ -200,6 +217,6 @@ fn of_key(key: &str) -> u64 {
 }
 
 /// Returns what the usual allocators take for so many bytes.
-fn allocated(len: usize) -> u64 {
+pub(super) fn allocated(len: usize) -> u64 {
     (len as u64 + 8).next_multiple_of(16).max(32)
 }

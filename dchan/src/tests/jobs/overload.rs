@@ -3,7 +3,7 @@
 use dchan_core::JobId;
 use dchan_jobs::budget::MEMORY_TAG;
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 
 use super::*;
 use crate::{JobState, PushError, PushOutcome, QueueChange, every, overview::Trouble};
@@ -211,6 +211,40 @@ async fn a_backup_has_the_bounds_and_keeps_version_1_without_them() {
     assert_eq!(other.node(CLIENT).restore(&file).await.unwrap().jobs, 3);
     assert_eq!(queue.counts().await.unwrap().waiting, 3);
     assert!(matches!(queue.push(0).await, Err(PushError::Full { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_backup_is_given_up_only_if_it_pins_too_much_memory() {
+    for is_churning in [false, true] {
+        let (cluster, queue) = start().await;
+        limit_memory(&cluster, leader(&cluster, &queue).await).await;
+        let (jobs, _) = fill(&queue, 0).await;
+        let dir = tempfile::tempdir().unwrap();
+
+        // The backup stalls after its first frame, because nothing polls it.
+        let (progress, mut written) = watch::channel(0);
+        let backup = cluster.node(CLIENT).backup(dir.path().join("backup"));
+        let backup = backup.on_progress(move |jobs, _| _ = progress.send_replace(jobs));
+        let mut backup = backup.into_future();
+        tokio::select! {
+            ended = &mut backup => panic!("{ended:?}"),
+            _ = written.wait_for(|jobs| *jobs > 0) => {}
+        }
+
+        if is_churning {
+            queue.change(QueueChange::DiscardAll(None)).await.unwrap();
+            fill(&queue, jobs).await;
+        }
+        sleep(SECOND / 2).await;
+
+        let ended = backup.await;
+        if is_churning {
+            let error = ended.unwrap_err().to_string();
+            assert!(error.contains("given up") && error.contains("--max-memory"), "{error}");
+        } else {
+            assert_eq!(ended.unwrap().jobs, u64::from(jobs));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
