@@ -186,6 +186,13 @@ impl<S: StateMachine> Term<S> {
         Ok(*output.expect("the output has the type of its group"))
     }
 
+    /// Appends an entry of at most [`MAX_ENTRY`] bytes behind any that is on its way, and returns once both are committed.
+    /// That needs no write of this member if the other voters are a majority, so it serves a leader whose disk hangs. The
+    /// entry may not be applied here yet, and its output is dropped. After an error, it may or may not take effect.
+    pub async fn commit_out_of_turn(&self, command: Bytes) -> Result<(), Deposed> {
+        commit_out_of_turn(&self.0, command).await
+    }
+
     /// Returns whether a majority has answered so recently that no other leader can have been elected. It is cheap.
     pub fn has_lease(&self) -> bool {
         self.0.has_lease()
@@ -261,6 +268,10 @@ fn commit(
     payloads: Vec<Bytes>,
 ) -> BoxFuture<'_, Result<Box<dyn Any + Send>, Deposed>> {
     Box::pin(term.commit(command, payloads))
+}
+
+fn commit_out_of_turn(term: &Leadership, command: Bytes) -> BoxFuture<'_, Result<(), Deposed>> {
+    Box::pin(term.commit_out_of_turn(command))
 }
 
 fn confirm(term: &Leadership) -> BoxFuture<'_, Result<(), Deposed>> {

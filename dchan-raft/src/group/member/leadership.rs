@@ -39,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The number of committed entries that a successor may lack. It gets them before it stands for election.
 const MAX_LAG_OF_SUCCESSOR: u64 = 16;
 
-/// How long a handover waits for the user of the term. It covers two commits on a disk that takes seconds for each.
+/// How long a handover waits for the user of the term. It covers two commits on disks that take seconds for each.
 const MAX_NOTICE: Duration = Duration::from_secs(6);
 
 pub(crate) struct Leadership {
@@ -86,6 +86,22 @@ impl Leadership {
         // The lengths of the payloads count here, and the whole must fit into one message.
         assert!(batch.size() <= MAX_ENTRY / 2 * 3, "an entry has {} bytes", batch.size());
         self.write(Data::Batch(batch)).await?.value.into_inner().ok_or(Deposed)
+    }
+
+    /// Commits an entry without waiting for the one on its way, nor for this member to apply either. Applying needs the
+    /// own disk, but a majority of other voters commits without it.
+    pub(crate) async fn commit_out_of_turn(&self, command: Bytes) -> Result<(), Deposed> {
+        let batch = Batch { time: self.clock.now(), command, payloads: Vec::new().into() };
+        let writing = async {
+            let (responder, committed, _applied) = ProgressResponder::new();
+            let request = self.raft.write(Data::Batch(batch)).responder(responder);
+            request.with_leader(log_id(self.term(), 0).leader_id).await.ok()?;
+            committed.await.ok()
+        };
+        match self.ended.run_until_cancelled(self.scope(writing)).await {
+            Some(Some(_)) => Ok(()),
+            Some(None) | None => Err(Deposed),
+        }
     }
 
     /// Commits an entry. An error means that the term has ended.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dchan_core::NodeId;
 use dchan_test_support::Wait;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     cluster::{Cluster, DIR, WAIT, secs},
@@ -81,6 +81,26 @@ async fn a_leader_hands_over_if_only_its_own_disk_is_slow() {
             assert_eq!(slowness.is_some(), *number == slow, "{number}: {slowness:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_followers_commit_an_entry_out_of_turn_while_the_leader_s_disk_hangs() {
+    let cluster = Cluster::running(3).await;
+    let followers = cluster.followers().await;
+    let (leader, term) = cluster.leader().await;
+    let process = cluster.members[&leader].process.clone();
+    let removal = |key| Command { add: vec![], remove: vec![key] }.encode();
+    slow_down(&cluster, &[leader], secs(3600));
+
+    let mut stuck = Box::pin(process.clone().run(term.commit(removal(0), vec![])));
+    assert!(timeout(secs(1), &mut stuck).await.is_err());
+    let out_of_turn = process.run(term.commit_out_of_turn(removal(1)));
+    assert!(matches!(timeout(secs(1), out_of_turn).await, Ok(Ok(()))));
+
+    let keys_on = |number: u64| cluster.members[&number].group.read(|toy| toy.blobs.len());
+    let have_both = || followers.iter().all(|follower| keys_on(*follower) == 8);
+    WAIT.until("the followers have applied both entries", have_both).await;
+    assert_eq!(keys_on(leader), 10);
 }
 
 #[tokio::test(start_paused = true)]

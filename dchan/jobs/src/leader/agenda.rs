@@ -41,8 +41,8 @@ pub(super) struct Agenda {
     pub(super) watches: Watches,
     /// When the entry was proposed that is not committed yet.
     pub(super) proposed_at: Option<Instant>,
-    /// That entry has loans that count as attempts.
-    pub(super) proposes_counted_loans: bool,
+    /// The jobs that this entry lends, and whose loans count as attempts.
+    pub(super) proposed_counted_loans: Vec<JobNumber>,
     /// A test has moved the clock of the group. Only an entry makes that survive a restart.
     pub(super) has_skipped: bool,
     /// No more jobs are lent or handed out in this term.

@@ -3,6 +3,9 @@
 //! A job that the next leader finds at no worker may have begun in a process that is gone, and if its loan counts as an
 //! attempt, it fails. So this leader stops lending, waits until the jobs that it has handed out have reached their
 //! workers, and commits the return of all others.
+//!
+//! The proposer waits until this member has applied each entry, which needs its disk. If that is slow or hangs, the returns
+//! that matter go into an entry *out of turn*, which the other founders commit by themselves.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,7 +19,7 @@ use tracing::warn;
 
 use super::{Leader, agenda::Agenda};
 use crate::{
-    entry::JobNumber,
+    entry::{Entry, JobNumber, Op, Return},
     protocol::{Answer, Request},
     state::{Phase, State},
     targets,
@@ -26,10 +29,12 @@ use crate::{
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the processes are asked meanwhile.
 const ARRIVAL_PERIOD: Duration = Duration::from_millis(50);
-/// How long the returns may take to be committed. The disk can be the reason for the handover, and may hang.
+/// How long the proposer may take to commit the returns. The disk can be the reason for the handover, and may hang.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same while a job would fail without its return.
-const COUNTED_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the entry out of turn may take after that.
+const OUT_OF_TURN_TIMEOUT: Duration = Duration::from_millis(4500);
+/// So many returns fit into one entry. Only jobs for which workers have free slots need one.
+const MAX_RETURNS: usize = 1 << 16;
 
 /// The numbers of jobs, by their ids and stamps.
 type Sent = BTreeMap<(JobId, u64), JobNumber>;
@@ -42,13 +47,20 @@ pub(super) async fn prepare(leader: &Leader) {
 
     // This request is answered once all outcomes before it are committed.
     let returning = leader.commit(Request::Outcomes(Vec::new()));
-    let limit = if is_counted {
-        COUNTED_RETURN_TIMEOUT
-    } else {
-        RETURN_TIMEOUT
-    };
-    let is_committed = matches!(timeout(limit, returning).await, Ok(Some(Answer::Committed)));
-    if is_counted && !is_committed {
+    let is_committed =
+        matches!(timeout(RETURN_TIMEOUT, returning).await, Ok(Some(Answer::Committed)));
+    if is_committed || !is_counted {
+        return;
+    }
+
+    let wall = u32::try_from(leader.wall_clock.now() / 1000).unwrap_or(u32::MAX);
+    let entry = leader.with(|agenda, state| Entry {
+        format: state.format(),
+        wall,
+        ops: counted_returns(agenda, state),
+    });
+    let returning = leader.term.commit_out_of_turn(entry.encode());
+    if !matches!(timeout(OUT_OF_TURN_TIMEOUT, returning).await, Ok(Ok(()))) {
         warn!(target: targets::LEADER_FEEDER, "the leadership moves before all returns of jobs are committed: last attempts that have not begun may fail");
     }
 }
@@ -57,7 +69,34 @@ pub(super) async fn prepare(leader: &Leader) {
 fn has_counted_loans(agenda: &Agenda, state: &State) -> bool {
     let jobs = state.jobs();
     let mut lent = agenda.queues.keys().flat_map(|queue| jobs.in_phase(*queue, Phase::Lent, 0));
-    agenda.proposes_counted_loans || lent.any(|job| jobs.get(job).is_some_and(|it| it.is_counted))
+    !agenda.proposed_counted_loans.is_empty()
+        || lent.any(|job| jobs.get(job).is_some_and(|it| it.is_counted))
+}
+
+/// Returns the operations that end the counted loans which have used no attempt, and are still open after the entry in flight.
+///
+/// The proposer commits them again if the disk recovers. That does no harm: a return changes only a job that is lent, and
+/// this term lends none any more.
+fn counted_returns(agenda: &Agenda, state: &State) -> Vec<Op> {
+    let mut returns = Vec::new();
+
+    // The feeders hand out no job of the entry in flight, because they have stopped before it is applied.
+    for job in &agenda.proposed_counted_loans {
+        returns.push(Op::Back(*job, Return::Unbegun));
+    }
+
+    // The next leader learns of all other outcomes from the workers.
+    for outcome in &agenda.outcomes {
+        if let Some(how @ (Return::Unbegun | Return::Unreadable { .. } | Return::Snoozed { .. })) =
+            &outcome.back
+            && state.jobs().get(outcome.job).is_some_and(|job| job.is_counted)
+        {
+            returns.push(Op::Back(outcome.job, how.clone()));
+        }
+    }
+
+    returns.truncate(MAX_RETURNS);
+    returns
 }
 
 /// Waits until each job that was handed out is known to the process of a worker, or is back.
@@ -106,4 +145,49 @@ async fn ask(
         sleep(ARRIVAL_PERIOD).await;
     }
     (node, found)
+}
+
+#[cfg(test)]
+mod tests {
+    use dchan_core::Namespace;
+
+    use super::*;
+    use crate::{
+        entry::{NewJob, Step},
+        state::Replica,
+    };
+
+    #[test]
+    fn the_entry_out_of_turn_returns_the_counted_loans_that_no_worker_has() {
+        let mut replica = Replica::at(0);
+        for id in 1..=3 {
+            let queue = Namespace::new("q").unwrap();
+            replica.step(Step::Push {
+                queue,
+                job: NewJob::new(JobId(id)),
+                payload: 0,
+                lend: false,
+            });
+        }
+        let mut agenda = Agenda::new(&replica.state, Duration::ZERO);
+        let lend = |job| Op::Lend { job, is_counted: true };
+
+        // A worker has the first job, the second is held, and the loan of the third is in flight.
+        replica.apply(vec![lend(1), lend(2)]);
+        let loans = &mut agenda.queues.get_mut(&0).unwrap().loans;
+        for job in [1, 2] {
+            loans.hold(job, replica.state.jobs().options(job));
+        }
+        assert_eq!(loans.begin_next(Duration::ZERO), Some(1));
+        agenda.proposed_counted_loans.push(3);
+        agenda.stop_feeding(&replica.state);
+        let returns = counted_returns(&agenda, &replica.state);
+
+        replica.apply(vec![lend(3)]);
+        for _ in 0..2 {
+            replica.apply(returns.clone());
+            let phases = [1, 2, 3].map(|job| replica.state.jobs().get(job).unwrap().phase);
+            assert_eq!(phases, [Phase::Lent, Phase::Waiting, Phase::Waiting]);
+        }
+    }
 }

@@ -126,11 +126,11 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
         proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
         proposal => {
             agenda.proposed_at = Some(Instant::now());
-            agenda.proposes_counted_loans = proposal
-                .entry
-                .ops
-                .iter()
-                .any(|op| matches!(op, Op::Lend { is_counted: true, .. }));
+            for op in &proposal.entry.ops {
+                if let Op::Lend { job, is_counted: true } = op {
+                    agenda.proposed_counted_loans.push(*job);
+                }
+            }
             Next::Commit(proposal)
         }
     }
@@ -139,7 +139,7 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
 /// Updates the agenda after a commit.
 fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
     agenda.proposed_at = None;
-    agenda.proposes_counted_loans = false;
+    agenda.proposed_counted_loans.clear();
     agenda.watches.on_ended(&applied.ended);
     for name in &applied.granted {
         agenda.leases.begin(name.clone());

@@ -53,8 +53,6 @@ use crate::{
     limits::Limits,
 };
 
-#[cfg(test)]
-pub(crate) use self::ready::Standing;
 pub(crate) use self::{
     apply::{Applied, MAX_QUEUES, Tally},
     backup::{LaterTables, Snapshot},
@@ -65,6 +63,8 @@ pub(crate) use self::{
     singletons::{MAX_SINGLETONS, Singletons},
     usage::Usage,
 };
+#[cfg(test)]
+pub(crate) use self::{ready::Standing, tests::Replica};
 
 pub(crate) use crate::entry::End;
 

@@ -11,8 +11,8 @@ use crate::{
 
 /// A member without files.
 #[derive(Default)]
-pub(super) struct Replica {
-    pub(super) state: State,
+pub(crate) struct Replica {
+    pub(crate) state: State,
     pub(super) format: Format,
     blobs: CountedBlobs,
     pub(super) now: Millis,
@@ -38,11 +38,11 @@ impl Blobs for CountedBlobs {
 }
 
 impl Replica {
-    pub(super) fn at(now: Millis) -> Self {
+    pub(crate) fn at(now: Millis) -> Self {
         Self { now, ..Self::default() }
     }
 
-    pub(super) fn apply(&mut self, ops: Vec<Op>) -> Applied {
+    pub(crate) fn apply(&mut self, ops: Vec<Op>) -> Applied {
         let entry = Entry { format: self.format, wall: 1_800_000_000, ops }.encode();
         self.state
             .apply(&entry, Duration::from_millis(self.now), &mut self.blobs)
@@ -58,7 +58,7 @@ impl Replica {
         self.apply(vec![Op::Batch(batch, steps)]).verdicts.pop().unwrap()
     }
 
-    pub(super) fn step(&mut self, step: Step) -> Outcome {
+    pub(crate) fn step(&mut self, step: Step) -> Outcome {
         self.sequence += 1;
         match self
             .batch(BatchId { session: 99, sequence: self.sequence, seen: u64::MAX }, vec![step])
