@@ -37,8 +37,6 @@ pub(crate) const STATUS: u8 = 47;
 pub(crate) const WALL_CLOCK: u8 = 48;
 pub(crate) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
 
-const NEEDS_UPGRADE: &str = "this needs dchan";
-
 /// The maximum number of commands in a batch.
 pub(crate) const MAX_BATCH_COMMANDS: usize = 1024;
 /// The limit for the [weights](Command::weight) of the commands in a batch.
@@ -55,11 +53,6 @@ const MAX_NAME_LEN: usize = 256;
 const MAX_SCHEDULED_LEN: usize = 32 << 10;
 /// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
 pub(crate) const MAX_ENDS: usize = 500;
-
-/// Explains [`Outcome::Full`] for a command that a cancelled job is in the way of. Clients recognise this text, and repeat
-/// the command for a while. Those up to release 0.5 fail with it.
-pub(crate) const STOPPING: &str =
-    "a cancelled job is in the way until its worker has stopped it: try again later";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -301,8 +294,23 @@ pub(crate) struct Refusal {
     /// The positions of the commands in their batch.
     pub(crate) commands: Vec<usize>,
     pub(crate) reason: String,
-    /// The cause is the queue's own bound, and not the founders.
-    pub(crate) is_at_bound: bool,
+    pub(crate) cause: Cause,
+}
+
+/// What is in the way of a refused command. Later releases may add variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    /// The queue is being restored.
+    Restore,
+    /// A cancelled job, until its worker has stopped it. Clients repeat the command for a while.
+    CancelledJob,
+    /// The queue's own bound.
+    Bound,
+    /// The memory or the disks of the founders.
+    Founders,
+    /// The leader has named no cause, or one that this release does not know.
+    #[serde(other)]
+    Unknown,
 }
 
 /// Why a worker should stop a job whose lane it has lost.
@@ -535,12 +543,7 @@ fn format_of(commands: &[Command]) -> Format {
 
 /// Says why a request is refused that needs a later format than the founders with these addresses understand.
 pub(crate) fn needs_upgrade(format: Format, founders: &str) -> String {
-    format!("{NEEDS_UPGRADE} {} or later on all founders: upgrade {founders}", format.release())
-}
-
-/// Returns whether a refusal stems from [`needs_upgrade`].
-pub(crate) fn is_about_upgrade(refusal: &str) -> bool {
-    refusal.starts_with(NEEDS_UPGRADE)
+    format!("this needs dchan {} or later on all founders: upgrade {founders}", format.release())
 }
 
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
@@ -589,6 +592,11 @@ impl Command {
             | Action::ResumeRestored => 0,
         };
         160 + self.queue.as_str().len() + variable
+    }
+
+    /// Returns whether the command pushes a large job, whose first parts were sent before it.
+    pub(crate) fn has_parts(&self) -> bool {
+        matches!(&self.action, Action::Push { job, .. } if job.upload.is_some())
     }
 
     fn has_short_texts(&self) -> bool {

@@ -10,7 +10,7 @@ use crate::{
     QueueError,
     client::{Client, ClientError},
     entry::backup::{Additions, Head, Section},
-    protocol::{Answer, BackupRequest, Request, is_about_upgrade},
+    protocol::{Answer, BackupRequest, Request},
 };
 
 /// How often a backup begins. Only the leader that has taken a snapshot can read it.
@@ -68,12 +68,10 @@ async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> 
 }
 
 async fn begin(client: &Client) -> Result<(Head, Additions), ClientError> {
-    let answer = match client.ask(Request::Backup(BackupRequest::Begin2)).await {
+    let answer = match client.ask_if_known(Request::Backup(BackupRequest::Begin2)).await? {
+        Some(answer) => answer,
         // A leader of release 0.5 knows only the earlier request, and its queues have nothing that version 1 lacks.
-        Err(ClientError::Refused(reason)) if is_about_upgrade(&reason) => {
-            client.ask(Request::Backup(BackupRequest::Begin)).await?
-        }
-        answer => answer?,
+        None => client.ask(Request::Backup(BackupRequest::Begin)).await?,
     };
     match answer {
         Answer::BackupBegun2(head, additions) => Ok((head, additions)),

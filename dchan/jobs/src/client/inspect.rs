@@ -14,7 +14,7 @@ use crate::{
     info::{JobPage, truncated},
     listed::{FoundJob, JobList, Selection},
     members::has_members,
-    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, STATUS, is_about_upgrade},
+    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
     retry::Retries,
 };
 
@@ -121,12 +121,11 @@ impl Client {
 
     /// Returns why a node could not keep a copy of the queues as they are now.
     pub(crate) async fn why_unfit(&self, node: NodeId) -> Result<Option<String>, ClientError> {
-        match self.query(Query::WhyUnfit(node)).await {
-            Ok(Answer::WhyUnfit(reason)) => Ok(reason),
-            Ok(_) => Err(ClientError::unexpected()),
+        match self.ask_if_known(Request::Query(Query::WhyUnfit(node))).await? {
+            Some(Answer::WhyUnfit(reason)) => Ok(reason),
+            Some(_) => Err(ClientError::unexpected()),
             // A leader of release 0.5 or before does not know the question.
-            Err(ClientError::Refused(reason)) if is_about_upgrade(&reason) => Ok(None),
-            Err(error) => Err(error),
+            None => Ok(None),
         }
     }
 

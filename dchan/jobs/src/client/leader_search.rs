@@ -41,6 +41,8 @@ pub(super) struct Attempts {
     deadline: Instant,
     /// Whether an attempt without an answer may have taken effect, or still may.
     pub(super) may_have_run: bool,
+    /// Whether the request was refused because the leader cannot decode it.
+    pub(super) is_leader_too_old: bool,
     /// Why each node has not handled the request.
     reasons: BTreeMap<NodeId, String>,
 }
@@ -52,7 +54,7 @@ impl Attempts {
     }
 
     pub(super) fn until(deadline: Instant) -> Self {
-        Self { deadline, may_have_run: false, reasons: BTreeMap::new() }
+        Self { deadline, may_have_run: false, is_leader_too_old: false, reasons: BTreeMap::new() }
     }
 
     /// Returns the error for a request that gives up, as certain as its attempts allow.
@@ -112,7 +114,9 @@ impl LeaderSearch {
                 }
             };
             let answer = match answer {
-                Err(CallError::WrongRequest) => Box::pin(self.ask_older(at, request)).await,
+                Err(CallError::WrongRequest) => {
+                    Box::pin(self.ask_older(at, request, attempts)).await
+                }
                 answer => answer,
             };
             let reason = match answer {
@@ -169,9 +173,15 @@ impl LeaderSearch {
     }
 
     /// Returns the answer for a node that cannot decode a request: a refusal if it leads, and else where to ask.
-    async fn ask_older(&self, at: NodeId, request: &Request) -> Result<Answer, CallError> {
+    async fn ask_older(
+        &self,
+        at: NodeId,
+        request: &Request,
+        attempts: &mut Attempts,
+    ) -> Result<Answer, CallError> {
         Ok(match self.ask_if_leader(at).await? {
             Answer::Generation(_) => {
+                attempts.is_leader_too_old = true;
                 let addr =
                     self.node.view().borrow().nodes.get(&at).map(|entry| entry.addr.to_string());
                 // A query needs no format, but release 0.4 lacks some of them.

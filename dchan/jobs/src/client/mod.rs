@@ -667,6 +667,21 @@ impl Client {
             async move { self.search.ask(&request, &mut Attempts::since(Instant::now())).await },
         )
     }
+
+    /// Like [`ask`](Self::ask), but returns `None` if the leader runs a release that does not know the request.
+    pub(crate) fn ask_if_known(
+        &self,
+        request: Request,
+    ) -> Erased<'_, Result<Option<Answer>, ClientError>> {
+        Erased::new(async move {
+            let mut attempts = Attempts::since(Instant::now());
+            match self.search.ask(&request, &mut attempts).await {
+                Ok(answer) => Ok(Some(answer)),
+                Err(_) if attempts.is_leader_too_old => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
+    }
 }
 
 impl ClientError {

@@ -17,9 +17,7 @@ use super::{
 };
 use crate::{
     entry::{BatchId, Format, Outcome},
-    protocol::{
-        Action, Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request, STOPPING,
-    },
+    protocol::{Answer, Cause, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request},
 };
 
 /// How often the task yields without getting a command, before it gives up on the callers of its last batch.
@@ -34,6 +32,13 @@ const STOPPING_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Durati
 struct Caller {
     reply: oneshot::Sender<Result<Outcome, ClientError>>,
     since: Instant,
+}
+
+/// Why the leader has refused one command.
+#[derive(Clone)]
+struct Refused {
+    cause: Cause,
+    reason: String,
 }
 
 pub(super) struct Session {
@@ -121,13 +126,12 @@ impl Session {
         self: &Arc<Self>,
         command: &Command,
         caller: Caller,
-        result: Result<Outcome, ClientError>,
+        result: Result<Outcome, Refused>,
     ) {
-        // The founders have dropped the parts of a large job.
-        let has_parts = matches!(&command.action, Action::Push { job, .. } if job.upload.is_some());
-        let is_held_up = matches!(&result, Err(ClientError::Full(reason)) if reason == STOPPING);
-        if !is_held_up || has_parts || caller.since.elapsed() >= STOPPING_TIMEOUT {
-            let _has_stopped_waiting = caller.reply.send(result);
+        let is_held_up = matches!(result, Err(Refused { cause: Cause::CancelledJob, .. }));
+        // The push of a large job cannot be repeated, because the founders have dropped its parts.
+        if !is_held_up || command.has_parts() || caller.since.elapsed() >= STOPPING_TIMEOUT {
+            let _has_stopped_waiting = caller.reply.send(result.map_err(Refused::into_error));
             return;
         }
 
@@ -187,7 +191,7 @@ impl Session {
         id: &mut BatchId,
         request: &mut Request,
         attempts: &mut Attempts,
-    ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
+    ) -> Result<Vec<Result<Outcome, Refused>>, ClientError> {
         let count = request.commands().len();
         loop {
             match self.search.ask(request, attempts).await? {
@@ -219,27 +223,34 @@ impl Session {
     }
 }
 
+impl Refused {
+    fn into_error(self) -> ClientError {
+        match self.cause {
+            Cause::Bound => ClientError::AtBound(self.reason),
+            Cause::Restore | Cause::CancelledJob | Cause::Founders | Cause::Unknown => {
+                ClientError::Full(self.reason)
+            }
+        }
+    }
+}
+
 /// Turns the outcomes that are refusals into errors. A leader of release 0.5 or before gives only the one reason `full`.
 fn results(
     outcomes: Vec<Outcome>,
     full: Option<String>,
     refusals: Vec<Refusal>,
-) -> Vec<Result<Outcome, ClientError>> {
+) -> Vec<Result<Outcome, Refused>> {
     let full = full.as_deref().unwrap_or("the disks of the founders were too full");
     let mut results = Vec::with_capacity(outcomes.len());
     for outcome in outcomes {
         results.push(match outcome {
-            Outcome::Full => Err(ClientError::Full(full.into())),
+            Outcome::Full => Err(Refused { cause: Cause::Unknown, reason: full.into() }),
             outcome => Ok(outcome),
         });
     }
 
-    for Refusal { commands, reason, is_at_bound } in refusals {
-        let refusal = if is_at_bound {
-            ClientError::AtBound(reason)
-        } else {
-            ClientError::Full(reason)
-        };
+    for Refusal { commands, reason, cause } in refusals {
+        let refusal = Refused { cause, reason };
         for command in commands {
             if let Some(Err(error)) = results.get_mut(command) {
                 *error = refusal.clone();

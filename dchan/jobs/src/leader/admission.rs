@@ -1,10 +1,10 @@
 //! Judges what would make a queue grow, while one entry is built.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_core::{JobId, Namespace};
+use dchan_core::Namespace;
 
-use super::{capacity::Capacity, proposal::Conditions};
+use super::capacity::{Capacity, Resources};
 use crate::{
     entry::{JobNumber, NewJob, PushOptions},
     state::{Phase, QueueNumber, State, usage},
@@ -22,45 +22,45 @@ pub(super) struct Admission<'a> {
     full: Option<&'a str>,
     memory: Option<Capacity<'a>>,
     disk: Option<Capacity<'a>>,
-    /// The ids and the keys of the pushes that this entry has accepted so far.
-    accepted: Vec<(JobId, Option<Box<str>>)>,
+    /// The queues for which this entry has accepted a push so far. `None` stands for those that do not exist yet.
+    pushed_to: BTreeSet<Option<QueueNumber>>,
     pub(super) reasons: Reasons,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
     Accept,
-    /// The push adds no job, but may be a duplicate. Only applying it can tell.
+    /// The push must add no job, but may be a duplicate. Only applying it can tell, so it is committed without a payload.
     OnlyIfKnown,
     Refuse,
 }
 
 impl<'a> Admission<'a> {
-    pub(super) fn new(state: &'a State, conditions: &'a Conditions) -> Self {
+    pub(super) fn new(state: &'a State, resources: &'a Resources, full: Option<&'a str>) -> Self {
         Self {
             state,
-            full: conditions.full.as_deref(),
-            memory: conditions.resources.memory(state),
-            disk: conditions.resources.disk(state),
-            accepted: Vec::new(),
+            full,
+            memory: resources.memory(state),
+            disk: resources.disk(state),
+            pushed_to: BTreeSet::new(),
             reasons: Reasons::new(),
         }
     }
 
-    /// Judges a push. `is_held` tells whether a job is lent, but at no worker.
+    /// Judges a push to the queue with this name and number. `is_held` tells whether a job is lent, but at no worker.
     pub(super) fn push(
         &mut self,
         name: &Namespace,
+        queue: Option<QueueNumber>,
         job: &NewJob,
         options: &PushOptions,
         is_held: impl Fn(JobNumber) -> bool,
     ) -> Decision {
-        let queue = self.state.number_of(name);
         if self.admits(queue) {
             if let Some(memory) = &mut self.memory {
                 memory.take(queue, usage::of_push(job, options));
             }
-            self.accepted.push((job.id, job.unique.clone()));
+            self.pushed_to.insert(queue);
             return Decision::Accept;
         }
 
@@ -74,6 +74,7 @@ impl<'a> Admission<'a> {
             Phase::Failed => false,
         });
         if options.replaces && is_replaceable && self.full.is_none() {
+            self.pushed_to.insert(queue);
             return Decision::Accept;
         }
 
@@ -90,12 +91,10 @@ impl<'a> Admission<'a> {
             self.state.jobs().by_id(queue, job.id).is_some()
                 || self.state.is_remembered(queue, job.id)
         });
-        let is_in_entry = self
-            .accepted
-            .iter()
-            .any(|(id, key)| *id == job.id || (key.is_some() && *key == job.unique));
+        // Keeping the ids and keys of the entry would cost each push. Few entries both accept and refuse jobs of one queue.
+        let may_be_in_entry = self.pushed_to.contains(&queue);
         // A job from the disk of a node may have a receipt.
-        is_stored || is_in_entry || job.arrival.is_some()
+        is_stored || may_be_in_entry || job.arrival.is_some()
     }
 
     /// Returns whether a queue may grow. `None` stands for one that does not exist yet.

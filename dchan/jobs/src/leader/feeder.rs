@@ -164,14 +164,14 @@ async fn meet_workers(sender: &QueueSender) {
 }
 
 /// Returns the failure of a job that has had its last attempt, or may have had it, because its queue has got fewer attempts
-/// since.
-fn why_exhausted(state: &State, number: JobNumber, job: &Job) -> Option<Failure> {
-    if state.jobs().attempts(number, job) >= state.retry_policy(number, job).attempts {
+/// since. `attempts` of the `allowed` ones have ended.
+fn why_exhausted(job: &Job, attempts: u32, allowed: u32) -> Option<Failure> {
+    if attempts >= allowed {
         let last = job.reason().unwrap_or("unknown");
         let reason = format!("the queue allows no further attempt; the last error was: {last}");
         return Some(Failure::Failed(reason, None));
     }
-    (job.misses > 0 && state.is_last_attempt(number, job)).then(missing)
+    (job.misses > 0 && attempts + 1 == allowed).then(missing)
 }
 
 impl Feeder {
@@ -311,9 +311,10 @@ impl Feeder {
         let waited = Duration::from_millis(group_time(now).saturating_sub(job.time));
         lending.activity.waits.record(waited);
         let attempts = state.jobs().attempts(number, job);
+        let allowed = state.retry_policy(number, job).attempts;
         let attempt = Some(Box::new(Attempt {
             number: attempts + 1,
-            is_last: state.is_last_attempt(number, job),
+            is_last: attempts + 1 >= allowed,
             pushed_at: job.pushed_at,
             group: state.jobs().options(number).group.clone(),
         }));
@@ -324,7 +325,7 @@ impl Feeder {
             loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0, attempt },
             lost: lending.setbacks.take_lost(job.id(), Some(number)),
             content,
-            exhausted: why_exhausted(state, number, job),
+            exhausted: why_exhausted(job, attempts, allowed),
         })
     }
 

@@ -35,13 +35,12 @@ pub(crate) fn propose(
     let conditions = Conditions {
         message: MAX_MESSAGE,
         full: is_full.then(|| "no room".into()),
-        resources: Resources::default(),
         now,
         wall: 1 << 40,
         epoch: 0,
         has_lease: true,
     };
-    let proposal = Proposal::build(&mut agenda, state, &conditions);
+    let proposal = Proposal::build(&mut agenda, state, &conditions, &Resources::default());
     assert_eq!(proposal.waiters.len(), 1, "a valid request fits into an entry");
     Some((proposal.entry.encode(), proposal.payloads))
 }

@@ -15,6 +15,7 @@ use super::{
     agenda::Agenda,
     capacity::Resources,
     lending::{Room, successor},
+    refusals::BatchOutline,
     timetable::{NO_JOB, with_tick},
 };
 use crate::{
@@ -51,11 +52,8 @@ pub(super) struct Proposal {
 
 /// What the answer to a request is made of.
 pub(super) enum Waiter {
-    /// The verdict on a batch. The queue of each command helps to explain its outcome.
-    Batch {
-        queues: Vec<Namespace>,
-        is_new: bool,
-    },
+    /// The verdict on a batch.
+    Batch(BatchOutline),
     Fixed(Answer),
 }
 
@@ -65,7 +63,6 @@ pub(super) struct Conditions {
     pub(super) message: u64,
     /// Why no job is accepted, if the disks are too full.
     pub(super) full: Option<String>,
-    pub(super) resources: Resources,
     /// The time of the group.
     pub(super) now: Duration,
     /// The time on the leader's wall clock, in milliseconds since 1970.
@@ -97,12 +94,17 @@ struct Builder<'a> {
 impl Proposal {
     /// Takes the oldest outcomes and requests from the agenda, and lends jobs. Outcomes come first in the entry, so
     /// that a worker which has completed a job can push another one with the same key.
-    pub(super) fn build(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Self {
+    pub(super) fn build(
+        agenda: &mut Agenda,
+        state: &State,
+        conditions: &Conditions,
+        resources: &Resources,
+    ) -> Self {
         let mut builder = Builder {
             agenda,
             state,
             conditions,
-            admission: Admission::new(state, conditions),
+            admission: Admission::new(state, resources, conditions.full.as_deref()),
             proposal: Self::default(),
             loans: Vec::new(),
             room: BTreeMap::new(),
@@ -239,11 +241,11 @@ impl Builder<'_> {
         self.proposal.entry.format = self.proposal.entry.format.max(request.format());
         let (op, waiter) = match request {
             Request::Batch(batch, commands) | Request::Batch2(batch, commands) => {
-                let queues = commands.iter().map(|command| command.queue.clone()).collect();
                 let is_new = self.state.is_new(batch);
+                let outline = BatchOutline::new(&commands, is_new);
                 let commands = if is_new { commands } else { Vec::new() };
                 let steps = commands.into_iter().map(|command| self.resolve(command)).collect();
-                (Op::Batch(batch, steps), Waiter::Batch { queues, is_new })
+                (Op::Batch(batch, steps), Waiter::Batch(outline))
             }
             Request::Part { upload, index, content } => match &self.conditions.full {
                 Some(reason) => {
@@ -279,10 +281,14 @@ impl Builder<'_> {
     fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
             (Action::Open(settings), _) => Step::Open(name, settings),
-            (Action::Push { mut job, size, content, options, extras }, _) => {
+            (Action::Push { mut job, size, content, options, extras }, queue) => {
                 let PushExtras { retries, at } = extras.map(|it| *it).unwrap_or_default();
                 job.delay = at.map_or(job.delay, |at| at.saturating_sub(self.conditions.wall));
-                self.push(name, job, options, retries, size, content)
+                if size > self.conditions.message {
+                    self.abandon_parts(&job);
+                    return Step::Answer(Outcome::TooLarge { limit: self.conditions.message });
+                }
+                self.push(name, queue, job, options, retries, content)
             }
             (Action::Cancel(id), queue) => {
                 let running = queue.and_then(|queue| self.suspend_unless_running(queue, id));
@@ -339,20 +345,14 @@ impl Builder<'_> {
     fn push(
         &mut self,
         name: Namespace,
+        queue: Option<QueueNumber>,
         job: NewJob,
         mut options: PushOptions,
         retries: Retries,
-        size: u64,
         content: Bytes,
     ) -> Step {
-        let queue = self.state.number_of(&name);
-        if size > self.conditions.message {
-            self.abandon_parts(&job);
-            return Step::Answer(Outcome::TooLarge { limit: self.conditions.message });
-        }
-
-        let lending = queue.and_then(|queue| self.agenda.queues.get(&queue));
-        let decision = self.admission.push(&name, &job, &options, |holder| {
+        let decision = self.admission.push(&name, queue, &job, &options, |holder| {
+            let lending = queue.and_then(|queue| self.agenda.queues.get(&queue));
             lending.is_some_and(|lending| !lending.loans.is_running(holder))
         });
         if decision != Decision::Accept {
@@ -360,6 +360,8 @@ impl Builder<'_> {
             if decision == Decision::Refuse {
                 return Step::Answer(Outcome::Full);
             }
+
+            // Without a payload, the push is `Known` or adds nothing. `refusals` explains the outcome of the latter.
             let job = NewJob { upload: None, ..job };
             return Step::PushWith {
                 queue: name,

@@ -20,11 +20,11 @@ use super::{
     agenda::Agenda,
     feeder,
     proposal::{Conditions, Proposal, Waiter},
-    refusals,
+    refusals::{self, BatchOutline},
 };
 use crate::{
     entry::{Millis, Op, Outcome},
-    protocol::Answer,
+    protocol::{Answer, Cause, Refusal},
     state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
 };
 
@@ -53,23 +53,23 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
         let conditions = Conditions {
             message: QueueHost(&leader.node).max_message(),
             full: leader.term.lack_of_room(),
-            resources: leader.resources(),
             now: leader.group.now(),
             wall: leader.wall_clock.now(),
             epoch: leader.epoch(),
             has_lease: leader.term.has_lease(),
         };
-        let mut proposal = match leader.with(|agenda, state| next(agenda, state, &conditions)) {
-            Next::Commit(proposal) => proposal,
-            Next::Wait(None) => {
-                leader.has_news.notified().await;
-                continue;
-            }
-            Next::Wait(Some(until)) => {
-                let _is_due = timeout_at(until, leader.has_news.notified()).await;
-                continue;
-            }
-        };
+        let mut proposal =
+            match leader.with(|agenda, state| next(leader, agenda, state, &conditions)) {
+                Next::Commit(proposal) => proposal,
+                Next::Wait(None) => {
+                    leader.has_news.notified().await;
+                    continue;
+                }
+                Next::Wait(Some(until)) => {
+                    let _is_due = timeout_at(until, leader.has_news.notified()).await;
+                    continue;
+                }
+            };
         let payloads = std::mem::take(&mut proposal.payloads);
         let Ok(applied) = leader.term.commit(proposal.entry.encode(), payloads).await else {
             return;
@@ -87,13 +87,13 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
                 on_changed(leader, agenda, state, *queue, feeders);
             }
             answer(agenda, state, proposal, applied);
-            leader.warn_of_shortages(state, &conditions.resources);
+            leader.warn_of_shortages(state);
         });
         while feeders.try_join_next().is_some() {}
     }
 }
 
-fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
+fn next(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
     let now = group_time(conditions.now);
     let earliest_tick = if conditions.full.is_some() || !conditions.has_lease {
         now.saturating_add(TICK_CHECK_PERIOD)
@@ -122,7 +122,9 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
         agenda.hungry.clear();
         return Next::Wait(deadline);
     }
-    match Proposal::build(agenda, state, conditions) {
+
+    // Each outcome wakes the proposer, so the resources are looked up only for an entry.
+    match Proposal::build(agenda, state, conditions, &leader.resources()) {
         proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
         proposal => {
             agenda.proposed_at = Some(Instant::now());
@@ -210,12 +212,12 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
     for (waiter, client) in proposal.waiters {
         let answer = match waiter {
             Waiter::Fixed(answer) => answer,
-            Waiter::Batch { queues, is_new } => match verdicts.next() {
+            Waiter::Batch(batch) => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
-                    count_refusals(agenda, state, &queues, &outcomes);
                     let refusals =
-                        refusals::explain(state, &proposal.reasons, &queues, &mut outcomes, is_new);
-                    for (outcome, queue) in outcomes.iter_mut().zip(&queues) {
+                        refusals::explain(state, &proposal.reasons, &batch, &mut outcomes);
+                    count_refusals(agenda, state, &batch, &refusals);
+                    for (outcome, queue) in outcomes.iter_mut().zip(batch.queues()) {
                         refine(agenda, state, queue, outcome);
                     }
                     Answer::Applied {
@@ -234,12 +236,15 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
 }
 
 /// Counts the commands for which there was no room.
-fn count_refusals(agenda: &mut Agenda, state: &State, queues: &[Namespace], outcomes: &[Outcome]) {
-    for (queue, outcome) in queues.iter().zip(outcomes) {
-        if matches!(outcome, Outcome::Full | Outcome::AtBound)
-            && let Some(queue) = state.number_of(queue)
+fn count_refusals(agenda: &mut Agenda, state: &State, batch: &BatchOutline, refusals: &[Refusal]) {
+    for refusal in refusals {
+        // All commands of a refusal are for one queue.
+        let name = refusal.commands.first().and_then(|first| batch.queues().nth(*first));
+        if matches!(refusal.cause, Cause::Bound | Cause::Founders)
+            && let Some(queue) = name.and_then(|name| state.number_of(name))
         {
-            agenda.queues.entry(queue).or_default().activity.pushes_failed += 1;
+            let activity = &mut agenda.queues.entry(queue).or_default().activity;
+            activity.pushes_failed += refusal.commands.len() as u64;
         }
     }
 }

@@ -2,42 +2,74 @@
 //!
 //! Each such outcome becomes [`Outcome::Full`], which all releases can decode, and its reason travels beside it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::repeat_n};
 
 use dchan_core::Namespace;
 
 use super::admission::Reasons;
 use crate::{
     entry::Outcome,
-    protocol::{Refusal, STOPPING},
+    protocol::{Cause, Command, Refusal},
     state::{End, Phase, State},
 };
 
 const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
     `dchan restore --resume`";
 
+const STOPPING: &str =
+    "a cancelled job is in the way until its worker has stopped it: try again later";
+
 /// The number of reasons that a client of an earlier release gets for one batch.
 const MAX_SUMMARIZED: usize = 3;
 
-/// Finds the refusals among the outcomes of the commands for these queues, and turns their outcomes into `Full`.
-/// `is_new` tells whether the batch was applied just now, and is no repeat.
+/// What the leader keeps of a batch until its commit, to explain its outcomes.
+pub(super) struct BatchOutline {
+    /// The queue of each run of commands for the same one, with the length of that run.
+    runs: Vec<(Namespace, usize)>,
+    /// Any of its jobs comes in parts.
+    has_parts: bool,
+    /// The entry applies the batch, which is no repeat.
+    is_new: bool,
+}
+
+impl BatchOutline {
+    pub(super) fn new(commands: &[Command], is_new: bool) -> Self {
+        let runs = commands.chunk_by(|one, next| one.queue == next.queue);
+        Self {
+            runs: runs.map(|run| (run[0].queue.clone(), run.len())).collect(),
+            has_parts: commands.iter().any(Command::has_parts),
+            is_new,
+        }
+    }
+
+    /// Iterates over the queue of each command.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &Namespace> {
+        self.runs.iter().flat_map(|(queue, commands)| repeat_n(queue, *commands))
+    }
+}
+
+/// Finds the refusals among the outcomes of a batch, and turns their outcomes into `Full`.
 pub(super) fn explain(
     state: &State,
     reasons: &Reasons,
-    queues: &[Namespace],
+    batch: &BatchOutline,
     outcomes: &mut [Outcome],
-    is_new: bool,
 ) -> Vec<Refusal> {
     let mut refusals: BTreeMap<(&Namespace, Cause), Refusal> = BTreeMap::new();
-    for (position, (outcome, queue)) in outcomes.iter_mut().zip(queues).enumerate() {
+    for (position, (outcome, queue)) in outcomes.iter_mut().zip(batch.queues()).enumerate() {
         let cause = match outcome {
             Outcome::Restoring => Cause::Restore,
             Outcome::AtBound => Cause::Bound,
             Outcome::Full => Cause::Founders,
-            // The push had no payload, and was no duplicate after all.
-            Outcome::PartsMissing if reasons.contains_key(queue) => Cause::Founders,
+            // A refused push that may be a duplicate is committed without its payload, because formats 1 and 2 have no
+            // step that only looks for a job. If it is no duplicate, they report that its content is missing. Real parts
+            // can only be missing in a batch that has some. `reasons` alone would not do, as the outcomes of a repeated
+            // batch may stem from an earlier leader.
+            Outcome::PartsMissing if !batch.has_parts || reasons.contains_key(queue) => {
+                Cause::Founders
+            }
             Outcome::Known { .. } | Outcome::HasJobs
-                if meets_cancelled(state, queue, outcome, is_new) =>
+                if meets_cancelled(state, queue, outcome, batch.is_new) =>
             {
                 Cause::CancelledJob
             }
@@ -48,7 +80,7 @@ pub(super) fn explain(
         let refusal = refusals.entry((queue, cause)).or_insert_with(|| Refusal {
             commands: Vec::new(),
             reason: cause.describe(state, reasons, queue),
-            is_at_bound: cause == Cause::Bound,
+            cause,
         });
         refusal.commands.push(position);
     }
@@ -83,15 +115,6 @@ pub(super) fn summarize(refusals: &[Refusal]) -> Option<String> {
     (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause {
-    Restore,
-    CancelledJob,
-    Bound,
-    /// Their memory or their disks.
-    Founders,
-}
-
 impl Cause {
     fn describe(self, state: &State, reasons: &Reasons, queue: &Namespace) -> String {
         let name = queue.as_str();
@@ -107,9 +130,51 @@ impl Cause {
                 )
             }
             // The outcome of a repeated batch may stem from an earlier leader.
-            Self::Founders => reasons.get(queue).cloned().unwrap_or_else(|| {
+            Self::Founders | Self::Unknown => reasons.get(queue).cloned().unwrap_or_else(|| {
                 format!("there was no room for jobs of {name:?} in the memory or on the disks of the founders: push again")
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use dchan_core::JobId;
+
+    use super::*;
+    use crate::{
+        entry::{NewJob, PushOptions, Upload},
+        protocol::Action,
+    };
+
+    fn push(queue: &str, upload: Option<Upload>) -> Command {
+        let action = Action::Push {
+            job: NewJob { upload, ..NewJob::new(JobId(1)) },
+            size: 0,
+            content: Bytes::new(),
+            options: PushOptions::default(),
+            extras: None,
+        };
+        Command { queue: Namespace::new(queue).unwrap(), action }
+    }
+
+    #[test]
+    fn a_later_leader_tells_a_refused_push_from_one_whose_parts_are_missing() {
+        let state = State::default();
+        let small = BatchOutline::new(&[push("a", None), push("a", None), push("b", None)], false);
+        let mut outcomes = [Outcome::Added, Outcome::Added, Outcome::PartsMissing];
+        let refusals = explain(&state, &Reasons::new(), &small, &mut outcomes);
+        assert_eq!(outcomes[2], Outcome::Full);
+        assert_eq!(refusals[0].cause, Cause::Founders);
+        assert!(refusals[0].reason.contains("\"b\""), "{}", refusals[0].reason);
+
+        let large = BatchOutline::new(&[push("a", Some(Upload { id: 1, parts: 1 }))], false);
+        assert!(explain(&state, &Reasons::new(), &large, &mut [Outcome::PartsMissing]).is_empty());
+    }
+
+    #[test]
+    fn a_cause_of_a_later_release_is_read() {
+        assert_eq!(serde_json::from_str::<Cause>("\"Subscriber\"").unwrap(), Cause::Unknown);
     }
 }

@@ -10,10 +10,7 @@ use dchan_report::{
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{
-    Leader, agenda::Agenda, capacity::Resources, dispatch::running_rows, lending::Lending,
-    queries::describe,
-};
+use super::{Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe};
 use crate::{
     JobState, Priority,
     content::{self, PART_LEN},
@@ -49,13 +46,14 @@ impl Leader {
     }
 
     /// Logs that the memory or the disks get short, at most once a minute.
-    pub(super) fn warn_of_shortages(&self, state: &State, resources: &Resources) {
+    pub(super) fn warn_of_shortages(&self, state: &State) {
         let mut checked_at = self.shortages_checked_at.lock();
         if checked_at.elapsed() < SHORTAGE_CHECK_PERIOD {
             return;
         }
         *checked_at = Instant::now();
 
+        let resources = self.resources();
         let capacities = resources.memory(state).into_iter().chain(resources.disk(state));
         for ShortageReport { is_refusing, usage, remedy, .. } in
             capacities.filter_map(|it| it.shortage())
