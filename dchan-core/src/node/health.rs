@@ -94,6 +94,12 @@ impl Health {
         Self { live, ready: reasons.is_empty(), reasons, needs_restart: !live }
     }
 
+    /// Returns whether the node has lost its cluster, and cannot reach it again without a restart.
+    #[doc(hidden)]
+    pub fn is_cut_off_for_good(&self) -> bool {
+        self.needs_restart && self.reasons.contains(&NotReady::NoQuorum)
+    }
+
     /// Logs the health under a target of its own, so that it can be enabled separately from other log lines.
     pub(super) fn log(&self) {
         let Self { live, ready, .. } = self;

@@ -44,7 +44,7 @@ pub(crate) const MAX_BATCH_WEIGHT: usize = 512 << 10;
 /// Exceeds the encoded length of an [`Origin`].
 const ORIGIN_WEIGHT: usize = 64;
 /// The maximum length of a unique key, in bytes. Earlier releases have stored reasons of this length, too.
-pub(crate) const MAX_TEXT_LEN: usize = 4096;
+pub const MAX_TEXT_LEN: usize = 4096;
 /// The reason of a failure is cut to this many bytes, as workers do before they report it.
 pub(crate) const MAX_REASON_LEN: usize = 1000;
 /// The maximum length of the name of a group or a schedule, in bytes.

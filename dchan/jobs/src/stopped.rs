@@ -99,8 +99,7 @@ impl StoppedQueues {
         let (headers, message) = content::decode(&whole.into())
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
         let state = self.0.state();
-        let is_last = job.phase == Phase::Lent && state.is_last_attempt(number, job);
-        let shown = if is_last {
+        let shown = if state.is_last_loan(number, job) {
             JobState::Running
         } else {
             job.phase.idle_state()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, future::pending, time::Duration};
 
-use dchan_core::{Boot, CallError, Founder, MembershipError, Node, NodeId, NotReady};
+use dchan_core::{Boot, CallError, Founder, MembershipError, Node, NodeId};
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -280,7 +280,7 @@ impl LeaderSearch {
     async fn no_leader(&self, attempts: &Attempts) -> ClientError {
         // The founders may well have a leader, which this node cannot reach until it is restarted.
         let health = self.node.health();
-        if health.needs_restart && health.reasons.contains(&NotReady::NoQuorum) {
+        if health.is_cut_off_for_good() {
             return ClientError::NoQuorum(format!("this node is {health}"));
         }
 

@@ -7,7 +7,7 @@ use dchan_core::Namespace;
 use super::capacity::{Capacity, Resources};
 use crate::{
     entry::{JobNumber, NewJob, PushOptions},
-    state::{Phase, QueueNumber, State, usage},
+    state::{QueueNumber, State, usage},
 };
 
 /// Replaces a reason for which there is no memory. It is so short that it takes the allocator's smallest block.
@@ -68,11 +68,8 @@ impl<'a> Admission<'a> {
         let holder = queue
             .zip(job.unique.as_deref())
             .and_then(|(queue, key)| self.state.jobs().by_key(queue, key));
-        let is_replaceable = holder.is_some_and(|(number, holder)| match holder.phase {
-            Phase::Waiting | Phase::Delayed => true,
-            Phase::Lent => is_held(number),
-            Phase::Failed => false,
-        });
+        let is_replaceable =
+            holder.is_some_and(|(number, holder)| holder.is_replaceable(|| is_held(number)));
         if options.replaces && is_replaceable && self.full.is_none() {
             self.pushed_to.insert(queue);
             return Decision::Accept;

@@ -260,7 +260,7 @@ pub(crate) fn describe_for_export(
     now: Millis,
 ) -> QueueJob {
     let mut described = describe(state, number, job, shown, now);
-    if shown == JobState::Running && state.is_last_attempt(number, job) {
+    if shown == JobState::Running && state.is_last_loan(number, job) {
         described.state = JobState::Failed;
         described.reason = Some(CUT_SHORT.into());
     }

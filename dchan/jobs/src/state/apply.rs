@@ -629,11 +629,10 @@ impl Applier<'_> {
     }
 
     fn is_replaceable(&self, number: JobNumber, job: &Job, held: Option<JobNumber>) -> bool {
-        match job.phase {
-            Phase::Waiting | Phase::Delayed => true,
-            Phase::Lent => held == Some(number) || self.applied.lent.contains(&(job.queue, number)),
-            Phase::Failed => false,
-        }
+        // No worker can have a job that this entry has lent.
+        job.is_replaceable(|| {
+            held == Some(number) || self.applied.lent.contains(&(job.queue, number))
+        })
     }
 
     /// Removes the job that has this key. If a worker may have it, or if it has failed, it only loses the key.

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{PinnedBlobs, SeqMap};
 
-use super::{
-    End, Job, Options, Phase, QueueNumber, State, history::Ends, tombstones::Tombstones, usage,
-};
+use super::{End, Job, Options, QueueNumber, State, history::Ends, tombstones::Tombstones, usage};
 use crate::{
     JobState, content,
     entry::{
@@ -80,8 +78,7 @@ impl Snapshot {
         let jobs = &state.jobs;
         let total: usize = state.queues.keys().map(|queue| jobs.total(*queue)).sum();
         let is_last = |number: &JobNumber| {
-            jobs.get(*number)
-                .is_some_and(|job| job.phase == Phase::Lent && state.is_last_attempt(*number, job))
+            jobs.get(*number).is_some_and(|job| state.is_last_loan(*number, job))
         };
         let mut snapshot = Self {
             head: Head {

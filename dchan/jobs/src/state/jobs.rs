@@ -176,6 +176,16 @@ impl Job {
         self.loans > 0
     }
 
+    /// Returns whether a push that replaces this job removes it, instead of only taking its key. `is_held` tells whether
+    /// a lent job is at no worker. This rule is part of the format.
+    pub(crate) fn is_replaceable(&self, is_held: impl FnOnce() -> bool) -> bool {
+        match self.phase {
+            Phase::Waiting | Phase::Delayed => true,
+            Phase::Lent => is_held(),
+            Phase::Failed => false,
+        }
+    }
+
     /// Returns whether the content takes several blobs.
     pub(crate) fn has_parts(&self) -> bool {
         self.details.as_ref().is_some_and(|details| !details.parts.is_empty())

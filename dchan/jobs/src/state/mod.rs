@@ -215,6 +215,12 @@ impl State {
         self.jobs.attempts(number, job) + 1 >= self.retry_policy(number, job).attempts
     }
 
+    /// Returns whether a job is lent for its last attempt. If a worker may have it, a backup or an export has it as failed,
+    /// so that no copy of the job repeats that attempt.
+    pub(crate) fn is_last_loan(&self, number: JobNumber, job: &Job) -> bool {
+        job.phase == Phase::Lent && self.is_last_attempt(number, job)
+    }
+
     pub(crate) fn singletons(&self) -> &Singletons {
         &self.singletons
     }

@@ -8,7 +8,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use dchan::{Headers, JobState, Priority, core::StoredMessage, internal::ExportedJob};
-use dchan_jobs::retry::Retries;
+use dchan_jobs::{protocol::MAX_TEXT_LEN, retry::Retries};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use dchan::parse::job_id;
@@ -18,8 +18,6 @@ use crate::{
     input::largest_message,
 };
 
-/// The maximum length of a unique key, in bytes.
-const MAX_KEY_LEN: usize = 4096;
 /// The latest time of a push that a queue can store, in seconds since 1970.
 const MAX_PUSHED_AT: u64 = u32::MAX as u64;
 
@@ -117,8 +115,8 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
     if due_in_ms > 0 && state != JobState::Delayed {
         return Err("`due_in_ms` is not 0, although the job is not delayed".into());
     }
-    if let Some(len) = unique.as_deref().map(str::len).filter(|len| *len > MAX_KEY_LEN) {
-        return Err(format!("`unique` has {len} bytes: expected at most {MAX_KEY_LEN}"));
+    if let Some(len) = unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN) {
+        return Err(format!("`unique` has {len} bytes: expected at most {MAX_TEXT_LEN}"));
     }
     line.group
         .as_deref()

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
 use dchan::{
-    Addr, Builder, Health, Node, NotReady, ShutdownError, StartError,
+    Addr, Builder, Health, Node, ShutdownError, StartError,
     core::{
         ErrorKind,
         internal::{DNS_LOOKUP, files::create_dir},
@@ -92,7 +92,7 @@ fn with_defaults(args: NodeArgs, dir: Option<PathBuf>) -> NodeArgs {
 /// Waits until the node cannot recover by itself. The command then ends, so that a supervisor can start another
 /// process. A node that needs a restart goes on for as long as it has a cluster, because its channels still work.
 pub(crate) async fn wait_until_broken(node: &Node) -> Failure {
-    wait_for_health(node, |health| !health.live || is_cut_off_for_good(health)).await
+    wait_for_health(node, |health| !health.live || health.is_cut_off_for_good()).await
 }
 
 /// Stops a producer once its node has lost its cluster for good, so that it accounts for its input and ends. Watches
@@ -101,14 +101,10 @@ pub(crate) fn give_up_when_cut_off(node: &Node, stop: &Stop) -> AbortOnDropHandl
     let node = node.clone();
     let stop = stop.clone();
     AbortOnDropHandle::new(tokio::spawn(async move {
-        let failure = wait_for_health(&node, is_cut_off_for_good).await;
+        let failure = wait_for_health(&node, Health::is_cut_off_for_good).await;
         error!(target: TARGET, "{}", failure.error);
         stop.give_up();
     }))
-}
-
-fn is_cut_off_for_good(health: &Health) -> bool {
-    health.needs_restart && health.reasons.contains(&NotReady::NoQuorum)
 }
 
 async fn wait_for_health(node: &Node, is_broken: impl Fn(&Health) -> bool) -> Failure {

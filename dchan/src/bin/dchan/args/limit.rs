@@ -1,7 +1,6 @@
 //! The values of the options that take a number or `none`.
 
-/// A founder needs about so much memory without any job.
-const MIN_MEMORY: u64 = 32_000_000;
+use dchan_jobs::budget::BASE_MEMORY;
 
 /// `None` lifts the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +19,10 @@ impl Limit {
     }
 
     /// Parses a size such as `2GiB`, `500 MB` or `512Mi`. A number without a unit is in bytes.
-    pub(super) fn memory(text: &str) -> Result<Self, &'static str> {
-        const EXPECTED: &str = "expected a size of at least 32MB, such as 500MB or 2GiB, or `none`";
+    pub(super) fn memory(text: &str) -> Result<Self, String> {
+        let least = BASE_MEMORY / 1_000_000;
+        let expected =
+            || format!("expected a size of at least {least}MB, such as 500MB or 2GiB, or `none`");
         let text = text.trim().to_ascii_lowercase();
         if text == "none" {
             return Ok(Self(None));
@@ -39,12 +40,12 @@ impl Limit {
             "mi" => 1 << 20,
             "gi" => 1 << 30,
             "ti" => 1 << 40,
-            _ => return Err(EXPECTED),
+            _ => return Err(expected()),
         };
-        let number: f64 = number.trim_end().parse().map_err(|_| EXPECTED)?;
+        let number: f64 = number.trim_end().parse().map_err(|_| expected())?;
         let bytes = (number * factor as f64) as u64;
-        if bytes < MIN_MEMORY {
-            Err(EXPECTED)
+        if bytes < BASE_MEMORY {
+            Err(expected())
         } else {
             Ok(Self(Some(bytes)))
         }

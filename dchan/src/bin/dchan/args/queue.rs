@@ -8,6 +8,7 @@ use std::{
 
 use clap::{ArgGroup, ValueEnum};
 use dchan::{Addr, JobId, JobState, Namespace, Priority};
+use dchan_jobs::protocol::MAX_TEXT_LEN;
 use serde::{Deserialize, Serialize};
 
 use dchan::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};
@@ -248,9 +249,9 @@ pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
         .ok_or("expected 1 to 256 bytes")
 }
 
-fn unique_key(text: &str) -> Result<String, &'static str> {
-    if text.len() > 4096 {
-        Err("expected at most 4096 bytes")
+fn unique_key(text: &str) -> Result<String, String> {
+    if text.len() > MAX_TEXT_LEN {
+        Err(format!("expected at most {MAX_TEXT_LEN} bytes"))
     } else {
         Ok(text.into())
     }
