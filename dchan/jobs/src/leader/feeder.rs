@@ -46,6 +46,9 @@ const MIN_SLOT_TIMEOUT: Duration = Duration::from_millis(50);
 /// The longest wait for a time of the group, after which its clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
+/// Begins the reason of a job that has failed without a further attempt, because its queue has got fewer attempts.
+pub(super) const NO_FURTHER_ATTEMPT: &str = "the queue allows no further attempt";
+
 struct Feeder {
     leader: Arc<Leader>,
     queue: QueueNumber,
@@ -168,7 +171,7 @@ async fn meet_workers(sender: &QueueSender) {
 fn why_exhausted(job: &Job, attempts: u32, allowed: u32) -> Option<Failure> {
     if attempts >= allowed {
         let last = job.reason().unwrap_or("unknown");
-        let reason = format!("the queue allows no further attempt; the last error was: {last}");
+        let reason = format!("{NO_FURTHER_ATTEMPT}; the last error was: {last}");
         return Some(Failure::Failed(reason, None));
     }
     (job.misses > 0 && attempts + 1 == allowed).then(missing)

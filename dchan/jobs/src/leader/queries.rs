@@ -8,7 +8,7 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
 use dchan_report::bytes::ByteSize;
 
-use super::{Leader, agenda::Agenda, browse};
+use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT};
 use crate::{
     JobState, QueueJob, QueueStatus,
     budget::Budget,
@@ -229,6 +229,24 @@ pub(crate) fn describe(
     shown: JobState,
     now: Millis,
 ) -> QueueJob {
+    let mut described = describe_as_stored(state, number, job, shown, now);
+
+    // Formats 1 and 2 can fail a job only by ending an attempt, so only the reason tells that this one never began.
+    if job.phase == Phase::Failed
+        && job.reason().is_some_and(|reason| reason.starts_with(NO_FURTHER_ATTEMPT))
+    {
+        described.attempts = described.attempts.saturating_sub(1);
+    }
+    described
+}
+
+fn describe_as_stored(
+    state: &State,
+    number: JobNumber,
+    job: &Job,
+    shown: JobState,
+    now: Millis,
+) -> QueueJob {
     let Options { priority, ref group, expires, .. } = *state.jobs().options(number);
     let due_in = if job.phase == Phase::Delayed {
         job.time.saturating_sub(now)
@@ -259,7 +277,8 @@ pub(crate) fn describe_for_export(
     shown: JobState,
     now: Millis,
 ) -> QueueJob {
-    let mut described = describe(state, number, job, shown, now);
+    // An import stores the attempts and the reason as they are, so `describe` must not have corrected them.
+    let mut described = describe_as_stored(state, number, job, shown, now);
     if shown == JobState::Running && state.is_last_loan(number, job) {
         described.state = JobState::Failed;
         described.reason = Some(CUT_SHORT.into());

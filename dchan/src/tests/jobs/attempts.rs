@@ -149,6 +149,8 @@ async fn fewer_attempts_hold_for_the_jobs_that_have_had_them() {
     assert_idle(&mut worker).await;
     assert!(reason_of(&queue, failed).await.contains("asked for a later attempt"));
     assert!(reason_of(&queue, missed).await.contains("no worker has it"));
+    let listed = queue.jobs(JobState::Failed, None, 2).await.unwrap();
+    assert_eq!(Vec::from_iter(listed.iter().map(|job| job.attempts)), [1, 1]);
 }
 
 #[tokio::test(start_paused = true)]
