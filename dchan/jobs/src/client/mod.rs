@@ -388,7 +388,8 @@ impl Client {
             );
         }
         let jobs = self.change(queue, QueueChange::DiscardAll(None)).await?.unwrap_or(0);
-        match self.submit(queue, Action::Delete).await? {
+        let deleted = self.submit(queue, Action::Delete).await;
+        match deleted.map_err(|error| error.after_discarding(jobs))? {
             Outcome::HasJobs => refused(&format!(
                 "{jobs} jobs are discarded, but the queue stays, as it is still in use"
             )),
@@ -688,6 +689,20 @@ impl ClientError {
     pub(crate) fn unexpected() -> Self {
         Self::Unconfirmed("the leader's answer does not fit the request".into())
     }
+
+    /// Returns the error of a deletion whose last step has failed with this one, after it has discarded so many jobs.
+    /// By itself, this error might say that nothing has changed.
+    fn after_discarding(self, jobs: usize) -> Self {
+        match self {
+            error if jobs == 0 => error,
+            Self::NoQuorum(reason) | Self::Unconfirmed(reason) => Self::Unconfirmed(format!(
+                "{jobs} jobs are discarded, but the deletion of the queue is unconfirmed, so repeat it: {reason}"
+            )),
+            error => {
+                Self::Refused(format!("{jobs} jobs are discarded, but the queue stays: {error}"))
+            }
+        }
+    }
 }
 
 impl From<ClientError> for QueueError {
@@ -704,4 +719,21 @@ impl From<ClientError> for QueueError {
 /// transfer time at 10 kB/s. After that, its disk is assumed to hang.
 pub fn time_limit(bytes: u64) -> Duration {
     Duration::from_secs(60 + bytes / 10_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_that_has_discarded_jobs_never_says_that_nothing_has_changed() {
+        let silence = ClientError::NoQuorum("no leader".into());
+        assert_eq!(silence.clone().after_discarding(0), silence);
+
+        let error = QueueError::from(silence.after_discarding(7));
+        assert!(
+            matches!(&error, QueueError::Unconfirmed(text) if text.starts_with("7 jobs")),
+            "{error}"
+        );
+    }
 }

@@ -23,7 +23,7 @@ use crate::{
     state::{GroupKey, Jobs, Options},
 };
 
-/// The lent jobs of a queue. All fields but `states` are its indexes.
+/// The lent jobs of a queue. All fields but `states` and `unclaimed` are its indexes.
 #[derive(Default)]
 pub(super) struct Loans {
     states: BTreeMap<JobNumber, LoanState>,
@@ -37,6 +37,8 @@ pub(super) struct Loans {
     running: usize,
     /// The jobs whose loans have ended under a limit for each group, until that is committed.
     leaving_groups: BTreeSet<JobNumber>,
+    /// The jobs of earlier leaders that no worker has said it has, until the end of their loans is committed.
+    unclaimed: BTreeSet<JobNumber>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +63,8 @@ impl Loans {
     /// Begins with the jobs that earlier leaders have lent.
     pub(super) fn new(lent: impl Iterator<Item = JobNumber>) -> Self {
         let states: BTreeMap<_, _> = lent.map(|job| (job, LoanState::Sought)).collect();
-        Self { running: states.len(), states, ..Self::default() }
+        let unclaimed = states.keys().copied().collect();
+        Self { running: states.len(), states, unclaimed, ..Self::default() }
     }
 
     /// Holds a job whose loan is committed, unless a lost worker has completed it meanwhile.
@@ -182,6 +185,7 @@ impl Loans {
             self.running -= 1;
         }
         self.leaving_groups.remove(&job);
+        self.unclaimed.remove(&job);
         self.returning.remove(job)
     }
 
@@ -204,10 +208,20 @@ impl Loans {
 
     /// Notes whether a worker has a sought job.
     pub(super) fn set_found(&mut self, job: JobNumber, is_found: bool) {
-        if self.is_sought(job) {
-            self.states
-                .insert(job, if is_found { LoanState::Found } else { LoanState::Sought });
+        if !self.is_sought(job) {
+            return;
         }
+        if is_found {
+            self.states.insert(job, LoanState::Found);
+            self.unclaimed.remove(&job);
+        } else {
+            self.states.insert(job, LoanState::Sought);
+        }
+    }
+
+    /// Returns whether any job counts as running although it may only have been lent ahead by an earlier leader.
+    pub(super) fn has_unclaimed(&self) -> bool {
+        !self.unclaimed.is_empty()
     }
 
     /// Returns whether a worker is known to have the job.

@@ -169,6 +169,7 @@ impl Leader {
 
     /// Puts a request on the agenda, and waits for its entry.
     async fn commit(&self, request: Request) -> Option<Answer> {
+        search::wait_before_discarding(self, request.commands()).await;
         if !self.term.has_lease() {
             return None;
         }

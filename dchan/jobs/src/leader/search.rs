@@ -20,12 +20,14 @@ use dchan_core::{
 };
 use dchan_raft::internal::MEMBER_TAG;
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::info;
 
 use super::{Leader, agenda::Agenda};
 use crate::{
+    QueueChange,
     entry::{JobNumber, Return},
+    protocol::{Action, Command},
     state::{Phase, State},
     targets,
 };
@@ -35,6 +37,11 @@ const ROUND_PERIOD: Duration = Duration::from_millis(200);
 /// How long a job waits for the answer of a process that has no worker for its queue in the view. Such a process has
 /// the job only if its worker is closing.
 const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For how long after the start of the term a discard waits for the search. It covers [`BYSTANDER_TIMEOUT`] and a commit.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a discard that waits looks at the search.
+const DISCARD_PERIOD: Duration = Duration::from_millis(20);
 
 /// The ids and stamps of the jobs that a process is asked for.
 type Asked = Vec<(JobId, u64)>;
@@ -84,6 +91,32 @@ pub(super) async fn run(leader: &Leader) {
         }
         search.conclude();
     }
+}
+
+/// Holds commands back while any of them would pass over a job that no worker is known to have.
+///
+/// All jobs of earlier leaders count as running until they are accounted for, so they cannot be discarded. But most of
+/// them were only lent ahead.
+pub(super) async fn wait_before_discarding(leader: &Leader, commands: &[Command]) {
+    while leader.began.elapsed() < DISCARD_TIMEOUT
+        && leader.term.has_lease()
+        && leader.with(|agenda, state| {
+            commands.iter().any(|command| is_premature(agenda, state, command))
+        })
+    {
+        sleep(DISCARD_PERIOD).await;
+    }
+}
+
+/// Returns whether a command can discard waiting jobs, and its queue has unclaimed ones.
+fn is_premature(agenda: &Agenda, state: &State, command: &Command) -> bool {
+    let Action::Change(QueueChange::Discard(Some(_)) | QueueChange::DiscardAll(_), _) =
+        command.action
+    else {
+        return false;
+    };
+    let lending = state.number_of(&command.queue).and_then(|queue| agenda.queues.get(&queue));
+    lending.is_some_and(|lending| lending.loans.has_unclaimed())
 }
 
 /// Settles the jobs whose outcomes a process reports before it exits, as it cannot be asked afterwards.

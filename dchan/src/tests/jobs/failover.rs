@@ -63,6 +63,15 @@ async fn a_leader_that_is_cut_off_from_the_founders_hands_out_nothing_twice() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_job_that_was_only_lent_ahead_is_discarded_right_after_a_failover() {
+    let (cluster, queue) = start().await;
+    let id = queue.push(0).await.unwrap().id();
+    // The next leader waits for the answer of the silent one before it takes the job back.
+    cluster.isolate(leader(&cluster, &queue).await);
+    assert_eq!(queue.discard(id).await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_job_on_a_leader_that_shuts_down_runs_once() {
     let (cluster, queue) = start().await;
     let node = cluster.node(leader(&cluster, &queue).await);
