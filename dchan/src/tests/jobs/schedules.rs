@@ -49,10 +49,16 @@ async fn each_tick_is_one_job_whoever_declares_it_and_whoever_leads() {
         sleep(6 * SECOND + SECOND / 20 * round).await;
         let leader = leader(&cluster, &queue).await;
         cluster.kill(leader).await;
+        // A founder that starts estimates the group's time from the real clock, which runs on while the test's is paused.
+        // If it were elected at once, it would shift the ticks by the real time that its restart has taken.
+        queue.counts().await.unwrap();
         cluster.restart(leader).await;
         declare(leader).await;
     }
     sleep(5 * SECOND).await;
+
+    // A failover can reorder the jobs.
+    ticks.lock().sort_unstable();
     let gaps: Vec<_> = ticks.lock().windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(
         gaps.len() > 120 && gaps.iter().all(|gap| (SECOND / 2..5 * SECOND).contains(gap)),
