@@ -1,7 +1,11 @@
 //! The call state of a node: outgoing calls that wait for an answer, and incoming calls that its servers are handling.
+//!
+//! Senders that travel in messages are tracked here too, because their notifications use the receiver for answers. A
+//! *passed* sender is one in a message. Its process holds a *kept* sender of the same channel until the passed one has
+//! arrived (protocol rule 38).
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     collections::BTreeMap,
     sync::{
         Arc, Once,
@@ -38,7 +42,8 @@ const ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 8 << 20 };
 /// The calls of a node.
 pub(crate) struct Calls {
     pub(super) peers: Arc<Peers>,
-    next: AtomicU64,
+    /// The number of the next call or kept sender.
+    next_id: AtomicU64,
     pub(super) waiting: Arc<WaitingCalls>,
     pub(super) running: Arc<Running>,
     /// The routers to the answer receivers of other processes.
@@ -47,9 +52,9 @@ pub(crate) struct Calls {
     is_closed: AtomicBool,
     /// Completed once the receiver for answers is open.
     listening: Once,
-    /// The same for the receiver of [large](SizeLimit::Large) answers.
+    /// Completed once the receiver for [large](SizeLimit::Large) answers is open.
     listening_for_large: Once,
-    /// One kept sender for each sender in transit in a message, until the latter has arrived (protocol rule 38).
+    /// The kept senders by their numbers, one for each passed sender that is in transit.
     kept: Mutex<BTreeMap<u64, KeptSender>>,
 }
 
@@ -58,23 +63,35 @@ struct KeptSender {
     sender: Arc<dyn Send + Sync>,
     /// Whether the message, with the sender in it, can still be redelivered because its outcome is not yet known.
     may_come_again: bool,
+    /// Whether the passed sender has arrived in the receiving process.
     has_arrived: bool,
+}
+
+/// The state of a passed sender at the time when its message is settled.
+pub(crate) enum Transfer {
+    /// The passed sender has arrived. This is the kept sender, which the caller must drop while it holds no lock.
+    Arrived(Arc<dyn Send + Sync>),
+    /// No arrival has been reported, so a sender is still kept.
+    Unconfirmed,
+    /// The kept sender has already been released.
+    Over,
 }
 
 /// The answer to a call.
 pub(super) enum Answer {
+    /// The encoded body of a response, whose type needs no check.
     Encoded(Status, Bytes),
-    /// A whole response, whose type was announced.
+    /// A whole encoded response, which must be decoded by the type that its sender has announced.
     Announced(Status, Bytes, Arc<AnnouncedType>),
     /// The answer of a server in this process, which is not encoded.
-    Here(Status, Option<Box<dyn AnswerValue>>),
+    Local(Status, Option<Box<dyn AnswerValue>>),
 }
 
 /// A type-erased answer. The client may expect a different type.
 pub(super) trait AnswerValue: Encodable + Send {
     fn into_any(self: Box<Self>) -> Box<dyn Any + Send>;
     /// Returns whether the answer has the type `other`.
-    fn is(&self, other: std::any::TypeId) -> bool;
+    fn is(&self, other: TypeId) -> bool;
 }
 
 impl<T: Serialize + Send + 'static> AnswerValue for T {
@@ -82,17 +99,20 @@ impl<T: Serialize + Send + 'static> AnswerValue for T {
         self
     }
 
-    fn is(&self, other: std::any::TypeId) -> bool {
-        other == std::any::TypeId::of::<T>()
+    fn is(&self, other: TypeId) -> bool {
+        other == TypeId::of::<T>()
     }
 }
 
 impl Calls {
     pub(crate) fn new(peers: Arc<Peers>) -> Arc<Self> {
+        // Start at a random number, so that a server cannot confuse the requests of this process with those of an
+        // earlier process of the same node. The shift leaves room for counting up. 0 is never used, because in a
+        // `Keeper` it means that no sender is kept.
+        let first_id = 1 + (peers.shared.random().u64(..) >> 8);
+
         Arc::new(Self {
-            // Start at a random number, so that a server cannot confuse the requests of this process with those of an
-            // earlier process of the same node.
-            next: AtomicU64::new(1 + (peers.shared.random().u64(..) >> 8)),
+            next_id: AtomicU64::new(first_id),
             peers,
             waiting: Arc::default(),
             running: Arc::default(),
@@ -111,8 +131,11 @@ impl Calls {
         // Other threads must wait here, because an answer can arrive as soon as they have sent a request.
         self.listening.call_once(|| {
             self.open_receiver(SizeLimit::Configured);
-            let (waiting, timers) = (self.waiting.clone(), shared.timers.clone());
-            let (running, peers) = (self.running.clone(), self.peers.clone());
+
+            let waiting = self.waiting.clone();
+            let timers = shared.timers.clone();
+            let running = self.running.clone();
+            let peers = self.peers.clone();
             shared.spawn_until_stopped(async move {
                 tokio::join!(waiting.watch(&timers), running.watch_callers(&peers));
             });
@@ -126,19 +149,22 @@ impl Calls {
         }
     }
 
+    /// Creates the inbox for the answers with this limit, and starts draining it.
     fn open_receiver(self: &Arc<Self>, limit: SizeLimit) {
         let shared = &self.peers.shared;
         let Some((name, id)) = answer_receiver(shared.me.boot, limit) else {
             return;
         };
+
         let max_message = limit.bytes(shared.config.limits.message);
         let inbox = Inbox::new(id, name, ANSWER_CAPACITY, max_message, false, Arc::default());
         inbox.with(|core| core.keep_half_free());
+
         shared.inboxes.lock().insert(id, inbox.clone());
         AnswerReceiver::start(&inbox, self);
     }
 
-    /// The routers to the answer receivers of other processes.
+    /// Returns the routers to the answer receivers of other processes.
     pub(crate) fn routers(&self) -> Vec<Arc<Router>> {
         self.routers.lock().values().cloned().collect()
     }
@@ -150,10 +176,15 @@ impl Calls {
     pub(crate) fn close(&self) -> impl Drop + use<> {
         self.waiting.clear();
         let kept = std::mem::take(&mut *self.kept.lock());
+
+        // The flag is set under the lock, so a new router is either closed here or never created.
         let routers = self.routers.lock();
         self.is_closed.store(true, Ordering::Relaxed);
-        routers.values().for_each(|router| router.close());
+        for router in routers.values() {
+            router.close();
+        }
         drop(routers);
+
         kept.into_values().map(|kept| kept.sender).collect::<Vec<_>>()
     }
 
@@ -174,7 +205,8 @@ impl Calls {
     /// Registers a new call, whose answer can then arrive until `deadline`. The caller sends the request. `rejects`
     /// checks whether the type of an answer is incompatible with the client's.
     pub(super) fn wait(&self, deadline: Instant, rejects: RejectsType) -> Waiting {
-        self.waiting.add(self.next.fetch_add(1, Ordering::Relaxed), deadline, rejects)
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.waiting.add(id, deadline, rejects)
     }
 
     /// Handles a response from another process on the node `from`. An answer goes to the call that waits for it. A
@@ -188,32 +220,37 @@ impl Calls {
     ) {
         let EncodedResponse { id, status, body, announced_type } = response;
         match status {
-            Status::Cancelled => return self.running.cancel((from, id)),
-            Status::SenderArrived => return self.on_arrival(id),
-            Status::SenderLost => return self.on_sender_lost(from, id),
-            Status::Answered | Status::Panicked | Status::Unencodable => {}
+            Status::Cancelled => self.running.cancel((from, id)),
+            Status::SenderArrived => self.on_sender_arrived(id),
+            Status::SenderLost => self.on_sender_lost(from, id),
+            Status::Answered | Status::Panicked | Status::Unencodable => {
+                let make_answer = || match announced_type {
+                    Some(announced_type) => Answer::Announced(status, body, announced_type),
+                    None => Answer::Encoded(status, body),
+                };
+                self.waiting.answer(id, make_answer, unverified);
+            }
         }
-        let answer = || match announced_type {
-            Some(announced_type) => Answer::Announced(status, body, announced_type),
-            None => Answer::Encoded(status, body),
-        };
-        self.waiting.answer(id, answer, unverified);
     }
 
     /// Tells a server to stop the handler of the call `id`, or not to start it, because the caller no longer waits.
     /// Does not block. `process` is the server's process on the node `server`.
     pub(super) fn cancel(self: &Arc<Self>, server: NodeId, process: Boot, id: u64) {
         if process == self.peers.shared.me.boot {
-            return self.running.cancel((server, id));
+            self.running.cancel((server, id));
+            return;
         }
+
         let Some(router) = self.router_to(server, process, SizeLimit::Configured) else {
             return;
         };
         let response = Response::<()> { id, status: Status::Cancelled, body: None };
         let mut message = Outgoing::new(response, Flags::default(), None);
+        let assigned = router.assign(&mut message);
+
         // A call can be dropped anywhere, even while its runtime shuts down, so any waiting is left to a task of the
         // node.
-        if router.assign(&mut message) == Err(Unassigned::Full) {
+        if assigned == Err(Unassigned::Full) {
             let calls = self.clone();
             self.peers.shared.spawn_until_stopped(async move {
                 let _gone = calls.tell_in_line(&router, &mut message, server, process, None).await;
@@ -225,9 +262,11 @@ impl Calls {
 
     /// Keeps a sender alive while another sender of its private channel is in transit in a message, so that the channel
     /// stays open (protocol rule 38). Returns the number of the kept sender.
-    pub(crate) fn keep(self: &Arc<Self>, sender: Arc<dyn Send + Sync>) -> u64 {
+    pub(crate) fn keep_sender(self: &Arc<Self>, sender: Arc<dyn Send + Sync>) -> u64 {
+        // The arrival is reported to the receiver for answers.
         self.listen();
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let kept = KeptSender { sender, may_come_again: false, has_arrived: false };
         self.kept.lock().insert(id, kept);
         id
@@ -235,44 +274,43 @@ impl Calls {
 
     /// Keeps the sender `id` until the outcome of the message is known, even if the passed sender arrives earlier.
     pub(crate) fn keep_until_outcome(&self, id: u64) {
-        self.kept
-            .lock()
-            .get_mut(&id)
-            .into_iter()
-            .for_each(|kept| kept.may_come_again = true);
+        if let Some(kept) = self.kept.lock().get_mut(&id) {
+            kept.may_come_again = true;
+        }
     }
 
     /// Records that the passed sender has arrived. Drops the kept sender, unless the message can still be redelivered.
-    pub(crate) fn on_arrival(&self, id: u64) {
+    pub(crate) fn on_sender_arrived(&self, id: u64) {
         let mut kept = self.kept.lock();
         let Some(known) = kept.get_mut(&id) else {
             return;
         };
         known.has_arrived = true;
         let arrived = if known.may_come_again { None } else { kept.remove(&id) };
+
         // Drop the sender only after releasing the lock.
         drop(kept);
         drop(arrived);
     }
 
     /// Records that the message is settled and will not be redelivered.
-    ///
-    /// If the passed sender has arrived, returns the kept sender, which the caller must drop while it holds no lock.
-    /// Returns `Err(true)` if the passed sender has not arrived and a sender is still kept, and `Err(false)` if none is
-    /// kept any more.
-    pub(crate) fn on_outcome(&self, id: u64) -> Result<Arc<dyn Send + Sync>, bool> {
+    pub(crate) fn on_message_settled(&self, id: u64) -> Transfer {
         let mut kept = self.kept.lock();
         let Some(known) = kept.get_mut(&id) else {
-            return Err(false);
+            return Transfer::Over;
         };
         known.may_come_again = false;
+
         let arrived = if known.has_arrived { kept.remove(&id) } else { None };
-        arrived.map(|kept| kept.sender).ok_or(true)
+        match arrived {
+            Some(arrived) => Transfer::Arrived(arrived.sender),
+            None => Transfer::Unconfirmed,
+        }
     }
 
-    /// Removes a [kept](Self::keep) sender and returns it, if it still exists. The caller must drop it while it holds
-    /// no lock.
-    pub(crate) fn release(&self, id: u64) -> Option<Arc<dyn Send + Sync>> {
+    /// Removes a [kept](Self::keep_sender) sender and returns it, if it still exists. The caller must drop it while it
+    /// holds no lock.
+    pub(crate) fn release_sender(&self, id: u64) -> Option<Arc<dyn Send + Sync>> {
         let kept = self.kept.lock().remove(&id);
         kept.map(|kept| kept.sender)
     }
@@ -280,7 +318,7 @@ impl Calls {
     /// Notifies a process that the sender which it passed in a message has arrived.
     pub(crate) async fn report_arrival(&self, Keeper { node, process, number: id }: Keeper) {
         if process == self.peers.shared.me.boot {
-            self.on_arrival(id);
+            self.on_sender_arrived(id);
         } else {
             let response = Response::<()> { id, status: Status::SenderArrived, body: None };
             // An error means that the process is gone, and keeps nothing.
@@ -291,15 +329,22 @@ impl Calls {
     /// Notifies the receiver of a private channel, which is on `node`, that a sender passed on by this process is lost.
     /// Returns once the receiver has been notified or its process is considered gone.
     pub(crate) async fn report_loss(&self, receiver: ReceiverId, node: NodeId) {
-        let (me, process) = (&self.peers.shared.me, receiver.boot);
+        let me = &self.peers.shared.me;
+        let process = receiver.boot;
         if process == me.boot {
-            return self.on_sender_lost(me.id, receiver.counter);
+            self.on_sender_lost(me.id, receiver.counter);
+            return;
         }
+
         let response =
             Response::<()> { id: receiver.counter, status: Status::SenderLost, body: None };
-        if self.tell(node, process, SizeLimit::Configured, response, None).await.is_ok()
-            && let Some(router) = self.router_to(node, process, SizeLimit::Configured)
-        {
+        let told = self.tell(node, process, SizeLimit::Configured, response, None).await;
+        if told.is_err() {
+            return;
+        }
+
+        // The notification is only in its lane so far. It must arrive before the caller drops the kept sender.
+        if let Some(router) = self.router_to(node, process, SizeLimit::Configured) {
             tokio::select! {
                 biased;
                 () = router.flush() => {}
@@ -329,14 +374,21 @@ impl Calls {
         response: Response<T>,
         deadline: Option<Instant>,
     ) {
-        let Response { id, status, body: response_body } = response;
+        let Response { id, status, body } = response;
+
+        // A caller in this process gets the value itself, without encoding.
         if process == self.peers.shared.me.boot {
-            let body = |body: T| Box::new(body) as Box<dyn AnswerValue>;
-            let answer = || Answer::Here(status, response_body.map(body));
-            return self.waiting.answer(id, answer, None);
+            let make_answer = || {
+                let value = body.map(|value| Box::new(value) as Box<dyn AnswerValue>);
+                Answer::Local(status, value)
+            };
+            self.waiting.answer(id, make_answer, None);
+            return;
         }
-        let response = Response { id, status, body: response_body };
+
+        let response = Response { id, status, body };
         let told = self.tell(caller, process, limit, response, deadline).await;
+        // Any other error means that the caller no longer waits, or that this node is stopping.
         if told == Err(Unassigned::Faulty) {
             let response = Response::<()> { id, status: Status::Unencodable, body: None };
             let _gone = self.tell(caller, process, limit, response, deadline).await;
@@ -356,6 +408,7 @@ impl Calls {
     ) -> Result<(), Unassigned> {
         let router = self.router_to(node, process, limit).ok_or(Unassigned::Closed)?;
         let mut message = Outgoing::new(response, Flags::default(), None);
+
         match router.assign(&mut message) {
             // Boxed, because few answers have to wait, and this future would enlarge that of every call being handled.
             Err(Unassigned::Full) => {
@@ -379,13 +432,13 @@ impl Calls {
             biased;
             assigned = router.assign_in_line(message) => assigned,
             () = router.without_lanes() => Err(Unassigned::Closed),
-            () = self.not_awaited(node, process, deadline) => Err(Unassigned::Closed),
+            () = self.waiter_gone(node, process, deadline) => Err(Unassigned::Closed),
         }
     }
 
     /// Waits until a process no longer waits for a response: at `deadline`, or when the process is
     /// [lost](Peers::has_lost). Without a deadline, it is enough that the process is [presumed gone](Peers::may_live).
-    async fn not_awaited(&self, node: NodeId, process: Boot, deadline: Option<Instant>) {
+    async fn waiter_gone(&self, node: NodeId, process: Boot, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
             return self.peers.presumed_gone(node, process).await;
         };
@@ -396,26 +449,31 @@ impl Calls {
         }
     }
 
-    /// Returns the router to the answer receiver of a process. If there is no such router with a lane, creates one and
-    /// removes all routers without a lane, whose processes are considered gone. Returns `None` instead of creating
-    /// one if the node is stopping, because the shutdown would wait for its lane in vain.
+    /// Returns the router to the answer receiver of a process, and creates one if there is none with a lane. Returns
+    /// `None` instead of creating one if the node is stopping, because the shutdown would wait for its lane in vain.
     fn router_to(&self, node: NodeId, process: Boot, limit: SizeLimit) -> Option<Arc<Router>> {
         let mut routers = self.routers.lock();
-        if let Some(router) = routers.get(&(process, limit)).filter(|router| router.has_lanes()) {
+        if let Some(router) = routers.get(&(process, limit))
+            && router.has_lanes()
+        {
             return Some(router.clone());
         }
         if self.is_closed.load(Ordering::Relaxed) {
             return None;
         }
-        let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut *routers)
+
+        // A router without a lane leads to a process that is considered gone. Only this step removes such routers.
+        let (in_use, gone): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut *routers)
             .into_iter()
             .partition(|(_, router)| router.has_lanes());
-        *routers = kept;
+        *routers = in_use;
+
         let (name, receiver) = answer_receiver(process, limit)?;
         let router = Router::with_choice(name, Choice::for_service(limit), self.peers.clone());
         router.connect(receiver, node);
         routers.insert((process, limit), router.clone());
         drop(routers);
+
         for (_, router) in gone {
             router.close();
             router.abandon_backlog();
@@ -434,23 +492,31 @@ impl Answer {
     ) -> (Status, Option<T>) {
         match self {
             Self::Encoded(status, body) => {
-                let mut answer = None::<Option<T>>;
-                channel::decode(&mut answer, &body, host);
-                (status, answer.flatten())
+                // The body is an `Option<T>`. The slot stays `None` if decoding fails.
+                let mut slot = None::<Option<T>>;
+                channel::decode(&mut slot, &body, host);
+                (status, slot.flatten())
             }
             Self::Announced(status, response, announced_type) => {
                 let matching = host.field_matching();
-                let decode =
-                    || announced_type.decode_answer::<Response<T>>(&response, service, matching);
-                let read = channel::decode_by(host, decode);
-                let why = |why| log_difference(service, host.process().0, &why);
-                (status, read.map_err(why).ok().and_then(|response| response.body))
+                let decoded = channel::decode_by(host, || {
+                    announced_type.decode_answer::<Response<T>>(&response, service, matching)
+                });
+                match decoded {
+                    Ok(response) => (status, response.body),
+                    Err(why) => {
+                        let (node, _) = host.process();
+                        log_difference(service, node, &why);
+                        (status, None)
+                    }
+                }
             }
-            Self::Here(status, None) => (status, None),
-            Self::Here(status, Some(value)) if value.is(std::any::TypeId::of::<T>()) => {
+            Self::Local(status, None) => (status, None),
+            Self::Local(status, Some(value)) if value.is(TypeId::of::<T>()) => {
                 (status, value.into_any().downcast().ok().map(|value| *value))
             }
-            Self::Here(status, Some(value)) => {
+            // The handler returns another Rust type than the client expects, which may still be compatible.
+            Self::Local(status, Some(value)) => {
                 (status, channel::convert_answer(&*value, service, host))
             }
         }

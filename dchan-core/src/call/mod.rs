@@ -7,6 +7,19 @@
 //! The answer goes directly to the calling process. Each process has one receiver for answers, which is not in the
 //! membership view. The node drains it on the thread on which the answers arrive, so an answer never waits behind a
 //! request or for the application.
+//!
+//! A *call* is what the application awaits. It sends one *request*, or several if it is retried or hedged. An *answer*
+//! is what a handler returns. A *response* is any message to the receiver for answers: an answer, or a notification
+//! such as a cancellation.
+//!
+//! A call passes through these modules:
+//!
+//! 1. `pending` collects its options, or `everyone` if it goes to all servers.
+//! 2. `client` opens a request (`attempt`), registers it in the table of `waiting` calls, and sends it.
+//! 3. `server` receives the request and calls the handler, and `handling` polls the handler to its end. Meanwhile,
+//!    `running` lets the caller cancel the handler.
+//! 4. `calls` sends the answer. In the calling process, `answers` receives it and passes it to the waiting call.
+//! 5. `outcome` turns the answer, the timeout or the loss of the server into the result of the call.
 
 mod answers;
 mod attempt;
@@ -25,7 +38,7 @@ mod server;
 mod waiting;
 
 pub(crate) use self::{
-    calls::Calls,
+    calls::{Calls, Transfer},
     envelope::{Request, service, size_limit_of},
     server::Serving,
 };

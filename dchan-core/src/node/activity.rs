@@ -83,21 +83,20 @@ pub fn outages(node: &Node) -> BTreeMap<NodeId, Outage> {
 
 /// Returns the peers to which a node has lost its direct connection, and which it now reaches through a relay.
 pub fn detours(node: &Node) -> BTreeSet<NodeId> {
-    node.inner()
-        .peers
-        .all()
-        .iter()
-        .filter(|peer| peer.is_detoured())
-        .map(|peer| peer.id)
-        .collect()
+    let peers = node.inner().peers.all();
+    peers.iter().filter(|peer| peer.is_detoured()).map(|peer| peer.id).collect()
 }
 
 /// Returns the nodes that have recently slowed down a node's broadcasts as relays, each with the channel.
 pub fn slow_relays(node: &Node) -> Vec<(Namespace, NodeId)> {
     let mut slow = Vec::new();
     for router in node.inner().all_routers() {
-        let relays = router.source().map(|source| source.slow_relays()).unwrap_or_default();
-        slow.extend(relays.into_iter().map(|relay| (router.namespace.clone(), relay)));
+        let Some(source) = router.source() else {
+            continue;
+        };
+        for relay in source.slow_relays() {
+            slow.push((router.namespace.clone(), relay));
+        }
     }
     slow
 }
@@ -125,8 +124,8 @@ impl Node {
     pub fn stalled_broadcasts(&self) -> Vec<(Namespace, ReceiverId, NodeId, Duration)> {
         let mut stalled = Vec::new();
         for router in self.inner().all_routers() {
-            for (at, waited) in router.stalls() {
-                stalled.push((router.namespace.clone(), at.receiver, at.node, waited));
+            for (target, waited) in router.stalls() {
+                stalled.push((router.namespace.clone(), target.receiver, target.node, waited));
             }
         }
         stalled
@@ -146,23 +145,25 @@ impl Inner {
 
     /// Returns the metrics of the node's workers and servers, in the order in which they were opened.
     pub(super) fn workers_and_servers(&self) -> (Vec<WorkerMetrics>, Vec<ServerMetrics>) {
-        let (mut workers, mut servers) = (Vec::new(), Vec::new());
+        let mut workers = Vec::new();
+        let mut servers = Vec::new();
         for inbox in self.shown_inboxes() {
             match inbox.namespace.service() {
                 Some(service) => servers.extend(inbox.server_metrics(service)),
                 None => workers.extend(inbox.worker_metrics()),
             }
         }
+
         workers.sort_by_key(|worker| worker.id);
         servers.sort_by_key(|server| server.id);
         (workers, servers)
     }
 
+    /// Returns the inboxes that the statistics cover: those that are listed in the view, except for taps.
     fn shown_inboxes(&self) -> impl Iterator<Item = Arc<Inbox>> {
-        let is_shown = |inbox: &Arc<Inbox>| {
-            !inbox.namespace.is_unlisted() && inbox.namespace.tapped().is_none()
-        };
-        self.inboxes().into_iter().filter(is_shown)
+        self.inboxes()
+            .into_iter()
+            .filter(|inbox| !inbox.namespace.is_unlisted() && inbox.namespace.tapped().is_none())
     }
 }
 
@@ -173,7 +174,10 @@ impl Inbox {
 
     fn kind(&self) -> ActivityKind {
         self.read(|core| {
-            let (places, running) = (core.places(), core.begun_jobs());
+            let places = core.places();
+            let running = core.begun_jobs();
+
+            // A server is a worker too, so it must be recognised first.
             if let (Some(service), Some(calls)) = (self.namespace.service(), self.calls.get()) {
                 let calls = calls.read();
                 return ActivityKind::Server { service: service.into(), places, running, calls };
@@ -181,16 +185,16 @@ impl Inbox {
             if !core.is_worker() {
                 return ActivityKind::Receiver { taken: core.taken() };
             }
+
             let activity = core.activity();
             let oldest = activity.oldest().map(|job| (job.id, job.at.elapsed()));
-            let (done, failed) = (activity.done, activity.failed);
             let last_failure = activity.recent_failures.back().map(|last| last.reason.clone());
             ActivityKind::Worker(WorkerActivity {
                 places,
                 running,
                 oldest,
-                done,
-                failed,
+                done: activity.done,
+                failed: activity.failed,
                 failed_in_row: activity.failed_in_row,
                 last_failure,
                 unreadable: activity.unreadable.clone(),
@@ -199,10 +203,13 @@ impl Inbox {
         })
     }
 
-    /// Returns `None` for a plain receiver.
+    /// Returns the metrics of a worker, or `None` for a plain receiver.
     fn worker_metrics(&self) -> Option<WorkerMetrics> {
         self.read(|core| {
-            core.is_worker().then(|| WorkerMetrics {
+            if !core.is_worker() {
+                return None;
+            }
+            Some(WorkerMetrics {
                 id: self.id,
                 namespace: self.namespace.clone(),
                 slots: core.places(),
@@ -214,18 +221,17 @@ impl Inbox {
         })
     }
 
-    /// Returns `None` until the server has started.
+    /// Returns the metrics of a server, or `None` until the server has started.
     fn server_metrics(&self, service: &str) -> Option<ServerMetrics> {
         let calls = self.calls.get()?;
         let (slots, running) = self.read(|core| (core.places(), core.begun_jobs()));
-        let (failed, answered) = (calls.failed(), calls.durations());
         Some(ServerMetrics {
             id: self.id,
             service: service.into(),
             slots,
             running,
-            failed,
-            answered,
+            failed: calls.failed(),
+            answered: calls.durations(),
         })
     }
 }

@@ -76,8 +76,13 @@ impl Node {
         F: Fn(Req) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
-        let (node, name) = (self.clone(), name.into());
-        OpenServer { node, name, handler, at_once: DEFAULT_CONCURRENCY, request: PhantomData }
+        OpenServer {
+            node: self.clone(),
+            name: name.into(),
+            handler,
+            at_once: DEFAULT_CONCURRENCY,
+            request: PhantomData,
+        }
     }
 
     /// Opens a request/reply client for the service `name`. Configure the returned [`OpenClient`], then await it.
@@ -102,8 +107,12 @@ impl Node {
         Req: Serialize + Send + 'static,
         Resp: DeserializeOwned + Send + 'static,
     {
-        let (node, name, choice) = (self.clone(), name.into(), Choice::default());
-        OpenClient { node, name, choice, types: PhantomData }
+        OpenClient {
+            node: self.clone(),
+            name: name.into(),
+            choice: Choice::default(),
+            types: PhantomData,
+        }
     }
 }
 
@@ -161,8 +170,10 @@ where
     fn into_future(self) -> Self::IntoFuture {
         self.node.inner().clone().opening(async move {
             let channel = service(&self.name)?;
-            let worker = self.node.worker::<Request<Req>>(channel.as_str()).at_once(self.at_once);
-            let (worker, calls) = (worker.await?, self.node.inner().calls.clone());
+            let open_worker = self.node.worker::<Request<Req>>(channel.as_str());
+            let worker = open_worker.at_once(self.at_once).await?;
+
+            let calls = self.node.inner().calls.clone();
             Ok(Serving { worker, handler: self.handler, calls }.start(&self.name))
         })
     }
@@ -179,9 +190,13 @@ where
     /// Opens a sender for the requests. Servers need not exist yet.
     fn into_future(self) -> Self::IntoFuture {
         self.node.inner().clone().opening(async move {
-            let mut opens = self.node.sender::<Request<Req>>(service(&self.name)?.as_str());
-            opens.options.choice = self.choice;
-            Ok(Client::new(&self.name, opens.await?, self.node.inner().calls.clone()))
+            let channel = service(&self.name)?;
+            let mut open_sender = self.node.sender::<Request<Req>>(channel.as_str());
+            open_sender.options.choice = self.choice;
+            let sender = open_sender.await?;
+
+            let calls = self.node.inner().calls.clone();
+            Ok(Client::new(&self.name, sender, calls))
         })
     }
 }

@@ -1,3 +1,5 @@
+//! Listing and changing the founders. The node only forwards these requests to its membership.
+
 use super::Node;
 use crate::{Founder, FounderChange, MembershipError};
 

@@ -1,3 +1,7 @@
+//! The guard that keeps a node running, and through which senders and receivers reach their node.
+//!
+//! It also opens private channels, and follows their senders as they travel in messages (protocol rules 37 and 38).
+
 use std::{
     fmt,
     sync::{
@@ -14,7 +18,8 @@ use tracing::warn;
 use super::{Inner, open::CAPACITY};
 use crate::{
     Boot, Namespace, NodeId, ReceiverId, View,
-    channel::{HostNode, PassedSender},
+    call::Transfer,
+    channel::{HostNode, OpenError, PassedSender},
     codec::FieldMatching,
     inbox::{Inbox, State},
     lane::{Outcome, Passed},
@@ -26,20 +31,20 @@ pub(super) struct NodeGuard {
     inner: Arc<Inner>,
     /// Whether the node has joined its cluster, and so may have accepted messages.
     is_started: AtomicBool,
-    /// If set, this guard neither keeps the node running nor stops it when dropped.
-    lets_stop: bool,
+    /// Whether this guard keeps the node running, and stops it when dropped.
+    is_owner: bool,
 }
 
 impl NodeGuard {
     /// Creates the node's owning guard, which all clones of the node share. Call this once per node, because dropping
     /// the guard stops the node.
     pub(super) fn new(inner: Arc<Inner>) -> Self {
-        Self { inner, is_started: AtomicBool::new(false), lets_stop: false }
+        Self { inner, is_started: AtomicBool::new(false), is_owner: true }
     }
 
     /// Creates a guard that does not keep the node running, for channels that the node opens itself.
-    pub(super) fn that_lets_stop(inner: Arc<Inner>) -> Self {
-        Self { inner, is_started: AtomicBool::new(true), lets_stop: true }
+    pub(super) fn non_owning(inner: Arc<Inner>) -> Self {
+        Self { inner, is_started: AtomicBool::new(true), is_owner: false }
     }
 
     /// Records that the node is part of its cluster. From now on, dropping it without a shutdown logs a warning.
@@ -47,9 +52,23 @@ impl NodeGuard {
         self.is_started.store(true, Ordering::Relaxed);
     }
 
-    /// The state of the node that this guard keeps running.
+    /// Returns the state of the node.
     pub(super) fn inner(&self) -> &Arc<Inner> {
         &self.inner
+    }
+}
+
+impl Drop for NodeGuard {
+    fn drop(&mut self) {
+        if !self.is_owner || self.inner.is_closing() {
+            return;
+        }
+
+        if self.is_started.load(Ordering::Relaxed) {
+            let me = &self.inner.shared.me;
+            warn!(node = %me.id, "node dropped without a shutdown: messages that were not delivered may be lost");
+        }
+        self.inner.abort();
     }
 }
 
@@ -59,7 +78,7 @@ impl HostNode for NodeGuard {
     }
 
     fn release_router(&self, router: &Arc<Router>) {
-        self.inner.release(router);
+        self.inner.release_router(router);
     }
 
     /// Removes a receiver from the membership view in the background. A receiver that is still closing keeps its inbox,
@@ -67,10 +86,11 @@ impl HostNode for NodeGuard {
     /// with all of its receivers.
     fn unregister_receiver(&self, inbox: &Arc<Inbox>) {
         let inner = &self.inner;
-        let known = inner.shared.inboxes.lock().contains_key(&inbox.id);
-        if !known || inner.is_closing() {
+        let is_known = inner.shared.inboxes.lock().contains_key(&inbox.id);
+        if !is_known || inner.is_closing() {
             return;
         }
+
         inner.registered.lock().remove(&inbox.id);
         if inbox.with(|core| core.state()) != State::Closing {
             inner.shared.inboxes.lock().remove(&inbox.id);
@@ -82,10 +102,13 @@ impl HostNode for NodeGuard {
     /// settled or the node has stopped.
     fn unregister_worker(&self, inbox: &Arc<Inbox>) {
         self.unregister_receiver(inbox);
+
+        // Only a worker that is still closing has kept its inbox.
         let inner = self.inner.clone();
         if inbox.with(|core| core.state()) != State::Closing || inner.is_closing() {
             return;
         }
+
         let inbox = inbox.clone();
         self.inner.shared.spawn(async move {
             let stopping = &inner.shared.stopping;
@@ -95,12 +118,12 @@ impl HostNode for NodeGuard {
     }
 
     fn receiver_unregistered<'a>(&'a self, inbox: &'a Inbox) -> BoxFuture<'a, ()> {
-        let (mut view, key) = (self.inner.shared.view.clone(), inbox.key());
+        let mut view = self.inner.shared.view.clone();
+        let key = inbox.key();
         Box::pin(async move {
-            let is_gone = |view: &Arc<View>| !view.receivers.contains_key(&key);
             tokio::select! {
                 biased;
-                _ = view.wait_for(is_gone) => {}
+                _ = view.wait_for(|view| !view.receivers.contains_key(&key)) => {}
                 () = self.inner.shared.stopping.cancelled() => {}
             }
         })
@@ -123,26 +146,34 @@ impl HostNode for NodeGuard {
         receiver: (ReceiverId, NodeId),
         sender: Arc<dyn Send + Sync>,
     ) -> (u64, Arc<dyn Passed>) {
-        let id = self.inner.calls.keep(sender);
-        let has_outcome = AtomicBool::new(false);
-        (id, Arc::new(KeptSender { inner: self.inner.clone(), id, receiver, has_outcome }))
+        let id = self.inner.calls.keep_sender(sender);
+        let in_transit = SenderInTransit {
+            inner: self.inner.clone(),
+            id,
+            receiver,
+            has_outcome: AtomicBool::new(false),
+        };
+        (id, Arc::new(in_transit))
     }
 
     /// Opens a sender that arrived in a message, and returns its router, or `None` if this node is shutting down. Once
-    /// the receiver has responded or is gone, reports the arrival to the originating process, which keeps a stand-in
-    /// sender open until then (protocol rule 38).
+    /// the receiver has responded or is gone, reports the arrival to the originating process, which keeps a sender of
+    /// its own open until then (protocol rule 38).
     fn open_passed(&self, sender: &PassedSender) -> Option<Arc<Router>> {
         let inner = &self.inner;
         let router = inner.acquire_router(sender.channel.clone()).ok()?;
         if let Some((receiver, node)) = sender.receiver {
             inner.connect(&router, receiver, node);
         }
+
         let keeper = sender.keeper;
-        if keeper.number > 0 {
-            // Held until the receiver has answered, even if the application drops the sender at once (protocol rule
-            // 38).
+        let is_sender_kept = keeper.number > 0;
+        if is_sender_kept {
+            // The router is held until the receiver has answered, even if the application drops the sender at once.
+            // Only then does the receiver know of this node, so that the other process can drop its kept sender.
             router.hold();
-            let (inner, router) = (inner.clone(), router.clone());
+            let inner = inner.clone();
+            let router = router.clone();
             self.inner.shared.spawn_until_stopped(async move {
                 tokio::select! {
                     biased;
@@ -150,7 +181,7 @@ impl HostNode for NodeGuard {
                     () = router.closed() => {}
                 }
                 inner.calls.report_arrival(keeper).await;
-                inner.release(&router);
+                inner.release_router(&router);
             });
         }
         Some(router)
@@ -161,36 +192,45 @@ impl NodeGuard {
     /// Opens a private channel. Its receiver is not in the membership view, and other nodes obtain senders only through
     /// messages (protocol rule 37). If the node no longer accepts messages, the channel is created closed.
     pub(super) fn open_private(&self) -> (Arc<Router>, Arc<Inbox>) {
-        let (inner, me) = (&self.inner, &self.inner.shared.me);
         let name = Namespace::private();
-        let opened = inner.add_inbox(name.clone(), CAPACITY, true);
-        let (inbox, router) =
-            match opened.and_then(|inbox| Ok((inbox, inner.acquire_router(name.clone())?))) {
-                Ok(opened) => opened,
-                Err(_) => {
-                    let id = ReceiverId { boot: me.boot, counter: 0 };
-                    let inbox = Inbox::new(id, name.clone(), CAPACITY, 1, true, Arc::default());
-                    inbox.hand_back_all();
-                    let router = Router::new(name, inner.peers.clone());
-                    router.hold();
-                    router.close();
-                    return (router, inbox);
-                }
-            };
+        match self.try_open_private(&name) {
+            Ok(channel) => channel,
+            Err(_stopped) => self.closed_private(name),
+        }
+    }
+
+    /// Opens a private channel. Fails if the node no longer accepts messages.
+    fn try_open_private(&self, name: &Namespace) -> Result<(Arc<Router>, Arc<Inbox>), OpenError> {
+        let inner = &self.inner;
+        let inbox = inner.add_inbox(name.clone(), CAPACITY, true)?;
+        let router = inner.acquire_router(name.clone())?;
+
+        // The channel ends when its last sender in any process is dropped.
         inbox.with(|core| core.close_when_done());
-        inner.connect(&router, inbox.id, me.id);
-        (router, inbox)
+        inner.connect(&router, inbox.id, inner.shared.me.id);
+        Ok((router, inbox))
+    }
+
+    /// Creates a private channel whose two ends are closed. The node does not know it, so its receiver id and its size
+    /// limit are placeholders.
+    fn closed_private(&self, name: Namespace) -> (Arc<Router>, Arc<Inbox>) {
+        let id = ReceiverId { boot: self.inner.shared.me.boot, counter: 0 };
+        let inbox = Inbox::new(id, name.clone(), CAPACITY, 1, true, Arc::default());
+        inbox.hand_back_all();
+
+        (self.inner.closed_router(name), inbox)
     }
 }
 
 impl Inner {
-    /// Connects a router to the receiver of a private channel on `node`, unless it is already connected. When the lane
-    /// to the receiver ends, the receiver is considered gone and the router is closed.
+    /// Connects a router to the receiver of a private channel or of a node service on `node`, unless it is already
+    /// connected. When the lane to the receiver ends, the receiver is considered gone and the router is closed.
     pub(super) fn connect(&self, router: &Arc<Router>, receiver: ReceiverId, node: NodeId) {
         if router.only_receiver().is_some() {
             return;
         }
         router.connect(receiver, node);
+
         let router = router.clone();
         self.shared.spawn_until_stopped(async move {
             router.without_lanes().await;
@@ -200,10 +240,11 @@ impl Inner {
     }
 }
 
-/// Observes the outcome of a message that contains a sender of a private channel. This node keeps a stand-in sender
-/// open until the transferred sender has arrived (protocol rule 38).
-struct KeptSender {
+/// Observes the outcome of a message that contains a sender of a private channel. This node keeps a sender of its own
+/// open until the passed sender has arrived (protocol rule 38).
+struct SenderInTransit {
     inner: Arc<Inner>,
+    /// The number of the kept sender.
     id: u64,
     /// The receiver of the private channel, and its node.
     receiver: (ReceiverId, NodeId),
@@ -211,64 +252,65 @@ struct KeptSender {
     has_outcome: AtomicBool,
 }
 
-impl Passed for KeptSender {
+impl Passed for SenderInTransit {
     fn may_come_again(&self) {
         self.inner.calls.keep_until_outcome(self.id);
     }
 
-    /// Releases the stand-in sender. This happens immediately if the other process has already reported the arrival of
-    /// the transferred sender, or if the message was not taken. Otherwise it happens when the report arrives, or after
+    /// Releases the kept sender. This happens immediately if the other process has already reported the arrival of the
+    /// passed sender, or if the message was not taken. Otherwise it happens when the report arrives, or after
     /// `times.lane` at the latest. Without a report, the receiver is notified that a sender was lost.
     fn on_outcome(&self, outcome: Outcome) {
         self.has_outcome.store(true, Ordering::Relaxed);
-        let (inner, id, receiver) = (self.inner.clone(), self.id, self.receiver);
-        let arrived = match inner.calls.on_outcome(id) {
-            Err(false) => return,
-            Err(true) => None,
-            Ok(sender) => Some(sender),
-        };
-        self.inner.shared.spawn_until_stopped(async move {
-            if arrived.is_some() {
-                // The sender is dropped in this task, because the caller may hold locks.
-                return;
+
+        // The caller may hold locks, so the kept sender is always dropped in another task.
+        match self.inner.calls.on_message_settled(self.id) {
+            Transfer::Over => {}
+            Transfer::Arrived(kept) => {
+                self.inner.shared.spawn_until_stopped(async move { drop(kept) });
             }
+            Transfer::Unconfirmed => self.release_unconfirmed(outcome),
+        }
+    }
+}
+
+impl SenderInTransit {
+    /// Spawns a task that releases the kept sender and reports the passed one as lost, unless its arrival is still
+    /// reported in time.
+    fn release_unconfirmed(&self, outcome: Outcome) {
+        let inner = self.inner.clone();
+        let id = self.id;
+        let (receiver, node) = self.receiver;
+
+        self.inner.shared.spawn_until_stopped(async move {
+            // The process that took the message reports the arrival only once the receiver has answered it.
             if outcome == Outcome::Taken {
                 sleep(inner.shared.config.times.lane).await;
             }
-            if let Some(sender) = inner.calls.release(id) {
+
+            // If the arrival was reported meanwhile, the kept sender is already gone.
+            if let Some(kept) = inner.calls.release_sender(id) {
                 // Report the loss first. A receiver without senders would report the end of the channel instead.
-                inner.calls.report_loss(receiver.0, receiver.1).await;
-                drop(sender);
+                inner.calls.report_loss(receiver, node).await;
+                drop(kept);
             }
         });
     }
 }
 
-impl Drop for KeptSender {
+impl Drop for SenderInTransit {
     fn drop(&mut self) {
         if !self.has_outcome.load(Ordering::Relaxed) {
             // The message was not accepted. Another task releases the sender, as the caller may hold locks.
-            let (inner, id) = (self.inner.clone(), self.id);
-            self.inner.shared.spawn(async move { drop(inner.calls.release(id)) });
+            let inner = self.inner.clone();
+            let id = self.id;
+            self.inner.shared.spawn(async move { drop(inner.calls.release_sender(id)) });
         }
     }
 }
 
-impl fmt::Debug for KeptSender {
+impl fmt::Debug for SenderInTransit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeptSender").field("id", &self.id).finish_non_exhaustive()
-    }
-}
-
-impl Drop for NodeGuard {
-    fn drop(&mut self) {
-        if self.lets_stop || self.inner.is_closing() {
-            return;
-        }
-        if self.is_started.load(Ordering::Relaxed) {
-            let me = &self.inner.shared.me;
-            warn!(node = %me.id, "node dropped without a shutdown: messages that were not delivered may be lost");
-        }
-        self.inner.abort();
+        f.debug_struct("SenderInTransit").field("id", &self.id).finish_non_exhaustive()
     }
 }

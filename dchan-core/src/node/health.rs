@@ -74,13 +74,16 @@ impl fmt::Display for NotReady {
 
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match (self.live, self.ready) {
+        let state = match (self.live, self.ready) {
             (_, true) => "ready",
             (true, false) => "not ready",
             (false, false) => "not live",
-        })?;
-        for (at, reason) in self.reasons.iter().enumerate() {
-            write!(f, "{} {reason}", if at == 0 { ":" } else { "," })?;
+        };
+        f.write_str(state)?;
+
+        for (index, reason) in self.reasons.iter().enumerate() {
+            let separator = if index == 0 { ":" } else { "," };
+            write!(f, "{separator} {reason}")?;
         }
         Ok(())
     }
@@ -113,11 +116,17 @@ impl Health {
     /// Returns the log level: `INFO` if the node is ready or was asked to stop, otherwise `WARN` if it is live and
     /// `ERROR` if it is not.
     fn level(&self) -> Level {
-        let wanted = |reason| matches!(reason, &NotReady::Stopping | &NotReady::Stopped);
-        match self.live {
-            _ if self.reasons.iter().all(wanted) => Level::INFO,
-            true => Level::WARN,
-            false => Level::ERROR,
+        let is_as_intended = self
+            .reasons
+            .iter()
+            .all(|reason| matches!(reason, NotReady::Stopping | NotReady::Stopped));
+
+        if is_as_intended {
+            Level::INFO
+        } else if self.live {
+            Level::WARN
+        } else {
+            Level::ERROR
         }
     }
 }
@@ -139,6 +148,7 @@ impl Inner {
         if self.shared.stopping.is_cancelled() {
             return Health::of(vec![NotReady::Stopped]);
         }
+
         let mut reasons = Vec::new();
         if let Some(task) = self.shared.ended_task() {
             reasons.push(NotReady::TaskEnded { task });
@@ -148,6 +158,7 @@ impl Inner {
             reasons.push(NotReady::Stopping);
             return Health::of(reasons);
         }
+
         let status = self.membership.status();
         if status.stopped {
             reasons.push(NotReady::MembershipStopped);
@@ -155,6 +166,8 @@ impl Inner {
         if let Some(what) = status.fault {
             reasons.push(NotReady::Fault { what });
         }
+
+        // An entry with another boot id is that of a different process with this node's id.
         let me = &self.shared.me;
         let view = self.shared.view.borrow().clone();
         if view.nodes.get(&me.id).is_none_or(|entry| entry.boot != me.boot) {

@@ -1,4 +1,19 @@
 //! Node startup, and the state that a node's tasks share.
+//!
+//! Three types form a node. [`Node`] is the application's handle. It points to a [`NodeGuard`], which senders and
+//! receivers share, and which stops the node when the last of them is dropped. The guard points to [`Inner`], the state
+//! itself. The node's own tasks hold only that state, so they do not keep the node running.
+//!
+//! Most submodules add the methods for one topic to `Node` and `Inner`:
+//!
+//! | modules | topic |
+//! |---|---|
+//! | `open`, `work`, `call`, `tap` | opening senders, receivers, workers, clients, servers and taps |
+//! | `routers` | the table of routers, which the senders of a channel share |
+//! | `reconcile`, `tags`, `founders` | following the membership view, and changing it |
+//! | `node_service`, `queue` | internal services between nodes, and what durable queues need of a node |
+//! | `health`, `observe`, `activity`, `types` | health, metrics and diagnostics |
+//! | `shutdown`, `runtime` | stopping, gracefully or abruptly |
 
 mod activity;
 mod call;
@@ -63,7 +78,7 @@ pub use work::{OpenWorker, TimedWorker};
 
 use guard::NodeGuard;
 use node_service::NodeClient;
-use queue::JobCounters;
+use queue::QueueMetricSources;
 use reconcile::PendingReconcile;
 use shutdown::LeaveWhenDropped;
 use tags::ChangedTags;
@@ -139,23 +154,26 @@ pub(crate) struct Inner {
     membership: Arc<dyn Membership>,
     /// The view that routers were last updated to. Locked before `routers`.
     applied_view: Mutex<Arc<View>>,
+    /// One router for each combination of a channel and a way of choosing its receivers.
     routers: Mutex<BTreeMap<(Namespace, Choice), Arc<Router>>>,
     /// The combined ledger of all removed routers. Only changed while `routers` is locked.
-    retired: Mutex<Ledger>,
+    retired_ledger: Mutex<Ledger>,
     /// Receivers whose registration has completed. If the membership view loses them, they are added again.
     registered: Mutex<BTreeSet<ReceiverId>>,
+    /// The counter in the id of the next receiver.
     next_receiver: AtomicU64,
+    /// The number of the next [fenced lender](QueueHost::fenced_lender), which gives it a router of its own.
     next_fenced_lender: AtomicU64,
     pending_reconcile: PendingReconcile,
     tags: ChangedTags,
     pub(crate) calls: Arc<Calls>,
     /// The servers of this node's internal services. They answer calls until they are dropped.
     node_services: Mutex<Vec<Server>>,
-    /// Those of these services that stay open while a shutdown waits for running jobs.
+    /// The receivers of the internal services that stay open while a shutdown waits for running jobs.
     lasting_services: Mutex<BTreeSet<ReceiverId>>,
     /// Cached clients for the internal services of other nodes, kept until this node stops.
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
-    job_counts: JobCounters,
+    queue_metrics: QueueMetricSources,
     field_matching: FieldMatching,
     /// Whether a shutdown has begun. Workers finish their jobs first, and only then is `closing` cancelled.
     is_stopping: AtomicBool,
@@ -197,56 +215,76 @@ impl Node {
         transport: Arc<dyn Transport>,
         membership: Arc<dyn Membership>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_here(options, transport, membership))
+        Box::pin(Self::start_unboxed(options, transport, membership))
     }
 
     /// Implements [`start`](Self::start). Only [`start_boxed`](Self::start_boxed) calls it.
-    async fn start_here(
+    async fn start_unboxed(
         options: NodeOptions,
         transport: Arc<dyn Transport>,
         membership: Arc<dyn Membership>,
     ) -> Result<Self, StartError> {
         options.config.check()?;
         runtime::check_runtime()?;
+
+        // Listen first, because the node's address is not known before that if its port is 0.
         let listener = transport.listen(&options.listen).await.map_err(StartError::Listen)?;
-        let local = listener.local_addr();
+        let local_addr = listener.local_addr();
         let me = Me {
             id: options.id,
             boot: Boot(fastrand::u64(..)),
             incarnation: options.incarnation,
-            addr: options.advertise.unwrap_or(local),
+            addr: options.advertise.unwrap_or(local_addr),
             tags: options.tags,
         };
-        let (requests, calls) = Requests::channel(REQUEST_QUEUE_CAPACITY);
-        let (asked, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let shared =
-            Arc::new(Shared::new(me.clone(), options.config, transport, &membership, asked));
+
+        // The membership talks to other nodes over this node's connections. It sends `requests`, and answers
+        // `questions`.
+        let (requests, outgoing_requests) = Requests::channel(REQUEST_QUEUE_CAPACITY);
+        let (question_sender, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let shared = Arc::new(Shared::new(
+            me.clone(),
+            options.config,
+            transport,
+            &membership,
+            question_sender,
+        ));
         let links = shared.links.subscribe();
         let inner = Inner::new(shared.clone(), membership.clone());
         inner.serve_fence_on_demand();
-        // From here on, returning early stops all tasks.
+
+        // From here on, returning early drops the guard, which stops all tasks.
         let node = Self { guard: Arc::new(NodeGuard::new(inner.clone())) };
+
+        // These tasks start before the membership, which needs connections to join the cluster.
         shared.spawn_critical("listener", serve_listener(inner.peers.clone(), listener));
-        shared.spawn(serve_calls(inner.peers.clone(), calls));
+        shared.spawn(serve_calls(inner.peers.clone(), outgoing_requests));
         shared.spawn_critical("membership watcher", inner.clone().follow_view());
-        let caring = inner.clone().while_runtime_lives(inner.clone().reconcile_until_stopped());
-        shared.spawn_critical("membership reconciler", caring);
-        let serving =
+
+        // The reconciler lives as long as the node, so it also serves to notice the end of the runtime.
+        let reconciler = inner.clone().while_runtime_lives(inner.clone().reconcile_until_stopped());
+        shared.spawn_critical("membership reconciler", reconciler);
+
+        let budgets =
             futures::future::join(shared.budget.clone().serve(), shared.job_budget.clone().serve());
         let stopping = shared.stopping.clone();
         shared.spawn_critical("memory budget", async move {
-            stopping.run_until_cancelled(serving).await;
+            stopping.run_until_cancelled(budgets).await;
         });
+
+        // Join the cluster.
         let timers = shared.timers.clone();
         let context = Context { me: me.clone(), requests, questions, links, timers };
-        let mut leaving = LeaveWhenDropped(Some(inner.clone()));
+        let leave_if_cancelled = LeaveWhenDropped::new(inner.clone());
         let started = membership.start(context).instrument(shared.span.clone()).await;
-        leaving.0 = None;
+        leave_if_cancelled.disarm();
         if let Err(error) = started {
+            // Leaving stops the membership's tasks. The error to report is that of the start.
             let _left = membership.leave(Duration::ZERO).await;
             inner.stop_tasks().await;
             return Err(StartError::Membership(error));
         }
+
         node.guard.on_started();
         info!(node = %me.id, addr = %me.addr, "node started");
         shared.spawn(inner.observe());
@@ -261,7 +299,7 @@ impl Node {
     /// Returns a handle that does not keep the node running, for components that the node itself owns.
     #[doc(hidden)]
     pub fn that_lets_stop(&self) -> Self {
-        Self { guard: Arc::new(NodeGuard::that_lets_stop(self.inner().clone())) }
+        Self { guard: Arc::new(NodeGuard::non_owning(self.inner().clone())) }
     }
 
     /// Returns the id of the node.
@@ -296,8 +334,11 @@ impl Node {
         let Ok(name) = Namespace::new(namespace) else {
             return Ledger::default();
         };
+
         let mut sum = Ledger::default();
-        self.inner().routers_of(&name).iter().for_each(|router| sum += router.ledger());
+        for router in &self.inner().routers_of(&name) {
+            sum += router.ledger();
+        }
         sum
     }
 
@@ -317,14 +358,14 @@ impl Inner {
             node_services: Mutex::default(),
             lasting_services: Mutex::default(),
             node_clients: Mutex::default(),
-            job_counts: JobCounters::default(),
+            queue_metrics: QueueMetricSources::default(),
             field_matching: FieldMatching::new(shared.config.strict_field_names),
             peers,
             shared,
             membership,
             applied_view: Mutex::default(),
             routers: Mutex::default(),
-            retired: Mutex::default(),
+            retired_ledger: Mutex::default(),
             registered: Mutex::default(),
             next_receiver: AtomicU64::new(0),
             next_fenced_lender: AtomicU64::new(0),
@@ -344,43 +385,5 @@ impl Inner {
     /// Returns the inboxes of all receivers and workers on this node, including those for private channels and replies.
     fn inboxes(&self) -> Vec<Arc<Inbox>> {
         self.shared.inboxes.lock().values().cloned().collect()
-    }
-
-    /// Returns the outcomes of all messages that this node has accepted, excluding calls and private channels.
-    fn total_ledger(&self) -> Ledger {
-        let routers = self.routers.lock();
-        let mut sum = *self.retired.lock();
-        // Durable queues record the outcomes of their jobs in their own files.
-        let counted = routers
-            .values()
-            .filter(|router| !router.namespace.is_internal() && !router.choice.is_for_queue());
-        counted.for_each(|router| sum += router.ledger());
-        sum
-    }
-
-    /// Decrements the router's count of senders. At zero, the router is removed once all messages are settled.
-    fn release(self: &Arc<Self>, router: &Arc<Router>) {
-        if router.release() && !self.is_closing() {
-            let (inner, router) = (self.clone(), router.clone());
-            self.shared.spawn(async move { inner.retire_router(router).await });
-        }
-    }
-
-    /// Returns the routers of a channel, one for each way of choosing receivers.
-    fn routers_of(&self, namespace: &Namespace) -> Vec<Arc<Router>> {
-        let routers = self.routers.lock();
-        let from = (namespace.clone(), Choice::default());
-        let all = routers.range(from..).take_while(|((name, _), _)| name == namespace);
-        all.map(|(_, router)| router.clone()).collect()
-    }
-
-    /// Returns the routers of all channels with local senders or messages in flight, excluding the routers for replies.
-    fn all_routers(&self) -> Vec<Arc<Router>> {
-        self.routers.lock().values().cloned().collect()
-    }
-
-    /// Returns the routers of all channels with local senders or messages in flight, including the routers for replies.
-    fn routers_with_answers(&self) -> Vec<Arc<Router>> {
-        [self.all_routers(), self.calls.routers()].concat()
     }
 }

@@ -101,27 +101,21 @@ impl Node {
     {
         let inner = self.inner();
         let (process, client) = inner.client_of::<Req, Resp>(to, number)?;
+
+        // The request is sent only once the service has answered this node.
         tokio::select! {
             biased;
-            () = inner.peers.found_gone(to, process) => return Err(unreachable(to, silence)),
+            () = inner.peers.found_gone(to, process) => return Err(out_of_reach(to, silence)),
             answered = client.wait_for_servers(1) => {
                 answered.map_err(|_| inner.why_channel_ended(to, process, &client, silence))?;
             }
-            () = sleep(silence) => return Err(unreachable(to, silence)),
+            () = sleep(silence) => return Err(out_of_reach(to, silence)),
         }
-        let silent = async {
-            loop {
-                let left = silence.saturating_sub(inner.peers.silence_of(to));
-                if left.is_zero() {
-                    return;
-                }
-                sleep(left.min(inner.shared.config.times.suspect)).await;
-            }
-        };
+
         let answer = tokio::select! {
             biased;
             answer = inner.call_node(to, process, &client, request, within) => answer,
-            () = silent => Err(CallError::TimedOut { within: silence }),
+            () = inner.silent_for(to, silence) => Err(CallError::TimedOut { within: silence }),
         };
         match answer {
             Err(CallError::NoServer { .. }) => {
@@ -147,6 +141,8 @@ impl Inner {
         let name = channel_of(number, self.shared.me.boot)?;
         let id = receiver_of(number, self.shared.me.boot);
         let max_message = size_limit_of(id).bytes(self.shared.config.limits.message);
+
+        // The receiver has a fixed id and is not in the view, so it needs neither `add_inbox` nor `register`.
         let mut inboxes = self.shared.inboxes.lock();
         if self.is_closing() {
             return Err(OpenError::NodeStopped);
@@ -158,7 +154,8 @@ impl Inner {
         inbox.with(|core| core.work(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes)));
         inboxes.insert(id, inbox.clone());
         drop(inboxes);
-        let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
+
+        let host = Arc::new(NodeGuard::non_owning(self.clone()));
         let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None);
         let server = Serving { worker, handler, calls: self.calls.clone() }.start("node");
         self.node_services.lock().push(server);
@@ -176,6 +173,7 @@ impl Inner {
         F: Fn(Req) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
+        // Marked before it is opened, so that a shutdown never finds the service without its mark.
         self.lasting_services.lock().insert(receiver_of(number, self.shared.me.boot));
         self.serve_nodes(number, handler)
     }
@@ -201,6 +199,17 @@ impl Inner {
         }
     }
 
+    /// Waits until a node has been silent for `silence`.
+    async fn silent_for(&self, node: NodeId, silence: Duration) {
+        loop {
+            let left = silence.saturating_sub(self.peers.silence_of(node));
+            if left.is_zero() {
+                return;
+            }
+            sleep(left.min(self.shared.config.times.suspect)).await;
+        }
+    }
+
     /// Returns the error for a request that was not delivered because the channel to a service has ended.
     fn why_channel_ended<Req, Resp>(
         &self,
@@ -209,13 +218,19 @@ impl Inner {
         client: &Client<Req, Resp>,
         waited: Duration,
     ) -> CallError {
-        match self.peers.silence_of(to) {
-            _ if self.is_closing() => CallError::NodeStopped { may_have_run: false },
-            Duration::ZERO if !client.has_given_up() && self.peers.may_live(to, process) => {
-                no_server(to)
-            }
-            // The lane was given up or the process is gone, which does not show that the node lacks the service.
-            _ => unreachable(to, waited),
+        let silence = self.peers.silence_of(to);
+        if self.is_closing() {
+            return CallError::NodeStopped { may_have_run: false };
+        }
+
+        // Only a process that is answering can have ended the channel itself, which shows that it lacks the service. A
+        // lane that was given up, or a process that is gone, shows nothing about that.
+        let lacks_service =
+            silence.is_zero() && !client.has_given_up() && self.peers.may_live(to, process);
+        if lacks_service {
+            no_server(to)
+        } else {
+            out_of_reach(to, waited)
         }
     }
 
@@ -229,9 +244,13 @@ impl Inner {
         Req: Serialize + Send + 'static,
         Resp: DeserializeOwned + Send + 'static,
     {
-        let process = self.shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
-        let process = process.ok_or_else(|| no_server(node))?;
-        Ok((process, self.node_client(node, process, number)?))
+        let listed = self.shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
+        let Some(process) = listed else {
+            return Err(no_server(node));
+        };
+
+        let client = self.node_client(node, process, number)?;
+        Ok((process, client))
     }
 
     /// Calls a service of a process, and fails as soon as that process is gone.
@@ -252,8 +271,10 @@ impl Inner {
             answer = Erased::new(client.call_once(request, within)) => answer,
             () = self.peers.replaced_or_gone(to, process) => Err(CallError::ServerLost),
         };
+
         match answer {
-            // The channel has ended: the other node does not know it, or its process was lost.
+            // A client takes a closed channel for the end of its own node. But this node is running, so the channel has
+            // ended because the other node does not know it, or because its process was lost.
             Err(CallError::NodeStopped { may_have_run }) if !self.is_closing() => {
                 Err(if may_have_run {
                     CallError::ServerLost
@@ -285,24 +306,31 @@ impl Inner {
         {
             return Ok(client.clone());
         }
-        let (gone, used): (BTreeMap<_, _>, _) = std::mem::take(&mut *clients)
+
+        // Evict the clients whose channels have ended. A process may offer the service by now, so its next client must
+        // get a new router instead of the closed one.
+        let (ended, open): (BTreeMap<_, _>, _) = std::mem::take(&mut *clients)
             .into_iter()
             .partition(|(_, client)| client.router.is_closed());
-        *clients = used;
-        // The process may offer the service now.
-        gone.values().for_each(|client| self.forget_router(&client.router));
+        *clients = open;
+        for client in ended.values() {
+            self.forget_router(&client.router);
+        }
+
         let name = channel_of(number, process).map_err(stopped)?;
         let limit = size_limit_of(id);
         let router = self.acquire_router_with(name, Choice::for_service(limit)).map_err(stopped)?;
         self.calls.listen_for(limit);
         self.connect(&router, id, node);
-        let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
+
+        let host = Arc::new(NodeGuard::non_owning(self.clone()));
         let sender = Sender::<Request<Req>>::new(router.clone(), host, false);
         let client = Client::<Req, Resp>::new("node", sender, self.calls.clone());
         clients.insert(id, NodeClient { router, client: Box::new(client.clone()) });
         drop(clients);
-        // Drop these after releasing the lock, because that drops senders.
-        drop(gone);
+
+        // Dropping the evicted clients drops their senders, so it happens after the lock is released.
+        drop(ended);
         Ok(client)
     }
 }
@@ -310,14 +338,17 @@ impl Inner {
 /// A client for a service of one process.
 pub(super) struct NodeClient {
     router: Arc<Router>,
+    /// A `Client<Req, Resp>` with the types of the service.
     client: Box<dyn Any + Send + Sync>,
 }
 
+/// Returns the error for a node that is not in the view, or that does not offer the service.
 fn no_server(node: NodeId) -> CallError {
     CallError::NoServer { name: format!("node {node}") }
 }
 
-fn unreachable(node: NodeId, within: Duration) -> CallError {
+/// Returns the error for a node that was unreachable, and has not received the request.
+fn out_of_reach(node: NodeId, within: Duration) -> CallError {
     CallError::Busy { name: format!("node {node}"), within }
 }
 

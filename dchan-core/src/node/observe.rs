@@ -11,7 +11,6 @@ use tracing::{info, warn};
 use super::{Health, Inner, Node};
 use crate::{
     Breach, Namespace,
-    inbox::Inbox,
     metrics::{BroadcastMetrics, ListMetrics, Metrics, NamespaceMetrics},
     peers::Peer,
 };
@@ -49,6 +48,7 @@ impl Inner {
             status: self.membership.status(),
         };
         let (workers, servers) = self.workers_and_servers();
+
         Metrics {
             node: self.shared.me.id,
             uptime: self.shared.started.elapsed(),
@@ -60,10 +60,10 @@ impl Inner {
             list,
             peers: self.peers.all().iter().map(|peer| (peer.id, peer.metrics())).collect(),
             namespaces: self.namespaces(),
-            queues: self.job_counts.read(),
-            queue_activity: self.job_counts.activity(),
-            queue_faults: self.job_counts.faults(),
-            replica: self.job_counts.replica(),
+            queues: self.queue_metrics.job_counts(),
+            queue_activity: self.queue_metrics.activity(),
+            queue_faults: self.queue_metrics.faults(),
+            replica: self.queue_metrics.replica(),
             workers,
             servers,
             retained: self.shared.budget.metrics(),
@@ -73,8 +73,10 @@ impl Inner {
         }
     }
 
+    /// Collects the metrics of the broadcasts that travel as streams, and through other nodes.
     fn broadcast_metrics(&self) -> BroadcastMetrics {
-        let (counters, routers) = (&self.shared.counters.streams, self.all_routers());
+        let counters = &self.shared.counters.streams;
+        let routers = self.all_routers();
         let sources = routers.iter().filter_map(|router| router.source());
         BroadcastMetrics {
             relayed_bytes: counters.relayed.load(Relaxed),
@@ -92,21 +94,29 @@ impl Inner {
         let view = self.shared.view.borrow().clone();
         let mut routers = self.all_routers();
         routers.retain(|router| !router.namespace.is_unlisted());
-        let mut all: BTreeMap<Namespace, NamespaceMetrics> = BTreeMap::new();
+        let mut channels: BTreeMap<Namespace, NamespaceMetrics> = BTreeMap::new();
+
+        // The sending side: the metrics of a channel are the sum over its routers.
         for router in routers {
             let mut metrics = router.metrics();
             if router.choice.has_tags() {
                 // This router only knows the receivers that match its tags.
                 metrics.receivers = view.receivers_of(&router.namespace).count();
             }
-            all.entry(router.namespace.clone()).or_default().add_senders(&metrics);
+            channels.entry(router.namespace.clone()).or_default().add_senders(&metrics);
         }
-        let listed = |inbox: &Arc<Inbox>| !inbox.namespace.is_unlisted();
-        for inbox in self.inboxes().into_iter().filter(listed) {
-            let entry = all.entry(inbox.namespace.clone()).or_insert_with(|| NamespaceMetrics {
-                receivers: view.receivers_of(&inbox.namespace).count(),
-                ..NamespaceMetrics::default()
-            });
+
+        // The receiving side. For a channel without a router, the view provides the number of receivers.
+        for inbox in self.inboxes() {
+            if inbox.namespace.is_unlisted() {
+                continue;
+            }
+
+            let entry =
+                channels.entry(inbox.namespace.clone()).or_insert_with(|| NamespaceMetrics {
+                    receivers: view.receivers_of(&inbox.namespace).count(),
+                    ..NamespaceMetrics::default()
+                });
             let queued = inbox.queued();
             entry.receivers_here += 1;
             entry.queued += queued.messages;
@@ -114,23 +124,28 @@ impl Inner {
             // All receivers of a channel share one counter.
             entry.undecodable = inbox.undecodable.count();
         }
-        all
+        channels
     }
 
     /// Logs changes of the node's health, and the number of suppressed log lines, until the node stops.
     pub(super) async fn observe(self: Arc<Self>) {
         let stopping = self.shared.stopping.clone();
-        let mut before = Health::of(Vec::new());
-        while stopping
-            .run_until_cancelled(self.shared.timers.sleep(HEALTH_CHECK_INTERVAL))
-            .await
-            .is_some()
-        {
-            let now = self.health();
-            if now != before && self.shared.log.pass("health").is_some() {
-                now.log();
-                before = now;
+        // A node that has just started counts as healthy, so that is not logged.
+        let mut last_logged = Health::of(Vec::new());
+
+        loop {
+            let pause = self.shared.timers.sleep(HEALTH_CHECK_INTERVAL);
+            if stopping.run_until_cancelled(pause).await.is_none() {
+                return;
             }
+
+            // A change that the rate limit suppresses is logged at a later check, if it lasts.
+            let health = self.health();
+            if health != last_logged && self.shared.log.pass("health").is_some() {
+                health.log();
+                last_logged = health;
+            }
+
             self.log_suppressed();
         }
     }
@@ -146,18 +161,23 @@ impl Inner {
                 warn!(kind, suppressed, "similar log lines were suppressed");
             }
         }
+
         for inbox in self.inboxes() {
             for (kind, suppressed) in inbox.undecodable.overdue() {
                 let namespace = &inbox.namespace;
                 warn!(%namespace, kind, suppressed, "similar log lines were suppressed");
             }
         }
+
+        // `noisy` lists the peers with suppressed lines, so that the others need not be visited.
         let noisy = std::mem::take(&mut *self.shared.noisy.lock());
         for peer in noisy.into_iter().filter_map(|id| self.peers.known(id)) {
             let up = peer.is_up();
             for (kind, suppressed) in peer.log.overdue() {
                 info!(peer = %peer.id, kind, suppressed, up, "similar log lines were suppressed");
             }
+
+            // Lines that are not due yet are left for the next check.
             if peer.log.is_holding() {
                 self.shared.noisy.lock().insert(peer.id);
             }

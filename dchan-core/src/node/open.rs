@@ -1,4 +1,6 @@
 //! Opening senders and receivers.
+//!
+//! The work is done without the message type, so that it is compiled only once. [`Typed`] adds the type at the end.
 
 mod receiver;
 mod sender;
@@ -18,11 +20,14 @@ use crate::{
     timers::in_runtime,
 };
 
+/// The future that opens a sender, receiver, worker, client or server.
 pub(super) type Opening<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>> + Send>>;
 
-/// Adds the message type to an end when it is open. The compiler takes much less time for this than for an async block.
+/// Opens an untyped sender or receiver, and then adds the message type to it. The compiler takes much less time for
+/// this future than for an async block.
 struct Typed<R, F> {
     opening: Opening<R>,
+    /// `None` once the future has completed.
     add_type: Option<F>,
 }
 
@@ -71,6 +76,7 @@ impl Node {
         T: Serialize + DeserializeOwned + Send + 'static,
     {
         let (router, inbox) = self.guard.open_private();
+
         let settings = Settings { settle_on_next: false };
         let raw =
             RawReceiver::new(inbox, self.guard.clone(), settings, Receiver::<T>::values_type());
@@ -78,6 +84,7 @@ impl Node {
         if let Some(time) = self.inner().shared.config.times.item {
             receiver.item_within(time);
         }
+
         (Sender::new(router, self.guard.clone(), false), receiver)
     }
 }
@@ -86,8 +93,8 @@ impl Inner {
     /// Wraps a future that opens a channel so that any executor can poll it.
     pub(super) fn opening<T: 'static>(
         &self,
-        opens: impl Future<Output = Result<T, OpenError>> + Send + 'static,
+        future: impl Future<Output = Result<T, OpenError>> + Send + 'static,
     ) -> Opening<T> {
-        Box::pin(in_runtime(&self.shared.runtime, Box::pin(opens)))
+        Box::pin(in_runtime(&self.shared.runtime, Box::pin(future)))
     }
 }

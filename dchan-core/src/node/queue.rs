@@ -30,11 +30,13 @@ pub struct QueueHost<'a>(pub &'a Node);
 
 /// The sources of the metrics for a node's queues.
 #[derive(Default)]
-pub(super) struct JobCounters {
+pub(super) struct QueueMetricSources {
     /// One callback per queue, which counts its jobs on demand.
-    counters: Sources<JobCounts>,
+    job_counts: Sources<JobCounts>,
     activity: Sources<QueueActivity>,
+    /// The description of the fault of each queue that has one.
     faults: Mutex<BTreeMap<Namespace, String>>,
+    /// The callback for this node's replica of the replicated queues.
     replica: OnceLock<Source<ReplicaMetrics>>,
 }
 
@@ -83,7 +85,7 @@ impl QueueHost<'_> {
         queue: Namespace,
         count: impl Fn() -> Option<JobCounts> + Send + Sync + 'static,
     ) {
-        self.0.inner().job_counts.counters.lock().insert(queue, Box::new(count));
+        self.0.inner().queue_metrics.job_counts.lock().insert(queue, Box::new(count));
     }
 
     /// Like [`count_jobs`](Self::count_jobs), for the [activity](crate::Metrics::queue_activity) of a queue.
@@ -92,13 +94,13 @@ impl QueueHost<'_> {
         queue: Namespace,
         read: impl Fn() -> Option<QueueActivity> + Send + Sync + 'static,
     ) {
-        self.0.inner().job_counts.activity.lock().insert(queue, Box::new(read));
+        self.0.inner().queue_metrics.activity.lock().insert(queue, Box::new(read));
     }
 
     /// Sets the source of the node's [metrics of replicated queues](crate::Metrics::replica). Only the first call has
     /// an effect.
     pub fn report_replica(self, read: impl Fn() -> Option<ReplicaMetrics> + Send + Sync + 'static) {
-        self.0.inner().job_counts.replica.get_or_init(|| Box::new(read));
+        self.0.inner().queue_metrics.replica.get_or_init(|| Box::new(read));
     }
 
     /// Applies the node's [rate limit](crate::LogLimit::pass) to a warning. The node logs how many it has suppressed.
@@ -108,17 +110,20 @@ impl QueueHost<'_> {
 
     /// Sets or clears the [fault](crate::Metrics::queue_faults) of a queue. Returns whether the fault changed.
     pub fn set_fault(self, queue: &Namespace, fault: Option<String>) -> bool {
-        let mut faults = self.0.inner().job_counts.faults.lock();
+        let mut faults = self.0.inner().queue_metrics.faults.lock();
         match fault {
-            Some(fault) => faults.insert(queue.clone(), fault.clone()) != Some(fault),
+            Some(fault) => {
+                let previous = faults.insert(queue.clone(), fault.clone());
+                previous != Some(fault)
+            }
             None => faults.remove(queue).is_some(),
         }
     }
 }
 
-impl JobCounters {
-    pub(super) fn read(&self) -> BTreeMap<Namespace, JobCounts> {
-        read_all(&self.counters)
+impl QueueMetricSources {
+    pub(super) fn job_counts(&self) -> BTreeMap<Namespace, JobCounts> {
+        read_all(&self.job_counts)
     }
 
     pub(super) fn activity(&self) -> BTreeMap<Namespace, QueueActivity> {
@@ -126,7 +131,8 @@ impl JobCounters {
     }
 
     pub(super) fn replica(&self) -> Option<ReplicaMetrics> {
-        self.replica.get()?()
+        let read = self.replica.get()?;
+        read()
     }
 
     pub(super) fn faults(&self) -> BTreeMap<Namespace, String> {
@@ -134,10 +140,13 @@ impl JobCounters {
     }
 }
 
+/// Reads the metrics of all queues that are still open.
 fn read_all<T>(sources: &Sources<T>) -> BTreeMap<Namespace, T> {
-    sources
-        .lock()
-        .iter()
-        .filter_map(|(queue, read)| Some((queue.clone(), read()?)))
-        .collect()
+    let mut by_queue = BTreeMap::new();
+    for (queue, read) in sources.lock().iter() {
+        if let Some(metrics) = read() {
+            by_queue.insert(queue.clone(), metrics);
+        }
+    }
+    by_queue
 }

@@ -1,4 +1,8 @@
 //! Updates lanes after changes of the membership view, and corrects the view if it does not match the open receivers.
+//!
+//! Each direction has its own task. `follow_view` applies each new view to routers and peers. On request, the
+//! *reconciler* (`reconcile_until_stopped`) compares this node's receivers and tags with the view, and proposes the
+//! changes that make the view match them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,13 +16,13 @@ use tracing::{debug, warn};
 
 use super::Inner;
 use crate::{
-    Backoff, Change, MembershipError, Namespace, NodeId, ReceiverId, View, inbox::Inbox,
+    Backoff, Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, View, inbox::Inbox,
     peers::LATE_JOBS_KEPT,
 };
 
-/// The changes of the view for one channel.
+/// The receivers of one channel that a new view has added or removed.
 #[derive(Default)]
-struct Difference {
+struct ReceiverChanges {
     added: Vec<(ReceiverId, NodeId)>,
     removed: Vec<ReceiverId>,
 }
@@ -54,9 +58,9 @@ impl Inner {
         let stopping = self.shared.stopping.clone();
         loop {
             let new = view.borrow_and_update().clone();
-            if self.apply_view(&new) {
-                self.request_reconcile();
-            }
+            self.apply_view(&new);
+
+            // `forget_peers` starts afresh for each view, because a peer that has left the view may be unused now.
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => return,
@@ -70,12 +74,14 @@ impl Inner {
         }
     }
 
-    /// Removes unused peers whenever there may be some.
+    /// Removes unused peers whenever there may be some. Never returns.
     async fn forget_peers(&self) {
-        let soon = self.shared.config.times.heartbeat;
+        let retry_delay = self.shared.config.times.heartbeat;
         loop {
-            if self.peers.forget_idle() {
-                tokio::time::sleep(soon).await;
+            // An unused peer stays for as long as another task refers to it.
+            let must_retry = self.peers.forget_idle();
+            if must_retry {
+                tokio::time::sleep(retry_delay).await;
             } else {
                 // Peers that are kept for late jobs become unused without an event.
                 let _late = timeout(LATE_JOBS_KEPT, self.shared.idle.notified()).await;
@@ -84,42 +90,56 @@ impl Inner {
     }
 
     /// Propagates a new membership view to the routers whose receivers changed and to the peers whose entries changed.
-    /// Returns whether the view may differ from this node's open receivers.
-    fn apply_view(self: &Arc<Self>, new: &Arc<View>) -> bool {
-        let (me, boot) = (self.shared.me.id, self.shared.me.boot);
-        let mut differs = false;
+    /// Wakes the reconciler if the view may differ from this node's open receivers or tags.
+    fn apply_view(self: &Arc<Self>, new: &Arc<View>) {
+        let me = &self.shared.me;
         let mut applied_view = self.applied_view.lock();
-        let mut differences: BTreeMap<Namespace, Difference> = BTreeMap::new();
+        let mut needs_reconcile = false;
+
+        // Group the changed receivers by channel, so that each router is updated once. The view needs a correction if
+        // it has gained a closed receiver of this process, or lost an open one.
+        let mut by_channel: BTreeMap<Namespace, ReceiverChanges> = BTreeMap::new();
         for item in applied_view.receivers.diff(&new.receivers) {
             match item {
                 DiffItem::Add((name, id), node) => {
-                    differs |= id.boot == boot && self.open_inbox(id).is_none();
-                    differences.entry(name.clone()).or_default().added.push((*id, *node));
+                    needs_reconcile |= id.boot == me.boot && self.open_inbox(id).is_none();
+                    by_channel.entry(name.clone()).or_default().added.push((*id, *node));
                 }
                 DiffItem::Remove((name, id), _) => {
-                    differs |= id.boot == boot && self.open_inbox(id).is_some();
-                    differences.entry(name.clone()).or_default().removed.push(*id);
+                    needs_reconcile |= id.boot == me.boot && self.open_inbox(id).is_some();
+                    by_channel.entry(name.clone()).or_default().removed.push(*id);
                 }
+                // A receiver never moves to another node.
                 DiffItem::Update { .. } => {}
             }
         }
+
         let mut with_new_tags = Vec::new();
         for item in applied_view.nodes.diff(&new.nodes) {
-            if let DiffItem::Update { old: (id, old), new: (_, entry) } = &item
-                && old.tags != entry.tags
-            {
-                with_new_tags.push(**id);
-            }
-            if let DiffItem::Add(id, entry) | DiffItem::Update { new: (id, entry), .. } = item {
-                if *id == me {
-                    differs = true;
-                } else {
-                    self.peers.peer(*id, Some(&entry.addr)).on_listed(entry);
+            let (id, entry) = match item {
+                DiffItem::Add(id, entry) => (*id, entry),
+                DiffItem::Update { old: (_, old), new: (id, entry) } => {
+                    if old.tags != entry.tags {
+                        with_new_tags.push(*id);
+                    }
+                    (*id, entry)
                 }
+                // `forget_peers` removes the peer once it is unused.
+                DiffItem::Remove(..) => continue,
+            };
+
+            if id == me.id {
+                // A node that rejoins after its removal lacks its receivers, and the tags that were set at run time.
+                needs_reconcile = true;
+            } else {
+                self.peers.peer(id, Some(&entry.addr)).on_listed(entry);
             }
         }
         *applied_view = new.clone();
-        for (name, Difference { added, removed }) in differences {
+
+        for (name, ReceiverChanges { added, removed }) in by_channel {
+            // Taps are the receivers of a second channel. If they have changed, the tapped channel may have to start or
+            // stop sending copies.
             if let Some(tapped) = name.tapped() {
                 self.update_tap(new, &tapped);
             }
@@ -127,16 +147,25 @@ impl Inner {
                 router.update(new, &added, &removed);
             }
         }
+
         if !with_new_tags.is_empty() {
             for router in self.all_routers().iter().filter(|router| router.choice.has_tags()) {
-                with_new_tags.iter().for_each(|node| router.on_tags_changed(new, *node));
+                for node in &with_new_tags {
+                    router.on_tags_changed(new, *node);
+                }
             }
         }
+
+        // Broadcasts that wait for this version may go on only now, when all routers have their new lanes.
         self.shared.view_sync.on_applied(new.version);
-        differs
+        drop(applied_view);
+
+        if needs_reconcile {
+            self.request_reconcile();
+        }
     }
 
-    /// The inbox of a receiver that is open or being opened.
+    /// Returns the inbox of a receiver that is open or being opened.
     fn open_inbox(&self, id: &ReceiverId) -> Option<Arc<Inbox>> {
         self.shared.inbox(id).filter(|inbox| inbox.is_open())
     }
@@ -144,26 +173,43 @@ impl Inner {
     /// Takes the pending requests, and returns the changes that correct the membership view. They cover either all
     /// receivers and tags of this node, or only some closed receivers. Returns no changes if this process is not in the
     /// view.
-    fn changes_due(&self) -> Vec<Change> {
+    fn take_corrections(&self) -> Vec<Change> {
         // Take the requests before reading the view. A request that arrives later is handled in the next round.
         let ReconcileScope { all, closed } =
             std::mem::take(&mut *self.pending_reconcile.scope.lock());
         let view = self.shared.view.borrow().clone();
-        let (me, boot) = (self.shared.me.id, self.shared.me.boot);
+
+        let me = self.shared.me.id;
+        let boot = self.shared.me.boot;
         let Some(entry) = view.nodes.get(&me).filter(|entry| entry.boot == boot) else {
-            // The membership adds the node first.
+            // The membership adds the node first. The view that has it then leads to another request.
             return Vec::new();
         };
-        let gone = |(namespace, id)| Change::ReceiverGone { namespace, id };
-        if !all {
-            let listed = closed.into_iter().filter(|key| view.receivers.contains_key(key));
-            return listed.map(gone).collect();
+
+        if all {
+            self.all_corrections(&view, entry)
+        } else {
+            removals(&view, closed)
         }
+    }
+
+    /// Compares the tags and all receivers of this node with the view, and returns the changes that correct the view.
+    /// `entry` is this node's entry in it.
+    fn all_corrections(&self, view: &View, entry: &NodeEntry) -> Vec<Change> {
+        let me = self.shared.me.id;
+        let boot = self.shared.me.boot;
         let registered = self.registered.lock();
-        // Tags come first, so that a sender that selects by tag never sees a new receiver with outdated tags. A node
-        // that is leaving must not be added again.
-        let tags = self.tags.change_due(me, entry).filter(|_| !self.is_closing());
-        let mut changes = Vec::from_iter(tags);
+        let mut changes = Vec::new();
+
+        // Tags come first, so that a sender that selects by tag never sees a new receiver with outdated tags. The
+        // change carries the whole entry, and would add a node again that is leaving.
+        if let Some(change) = self.tags.change_due(me, entry)
+            && !self.is_closing()
+        {
+            changes.push(change);
+        }
+
+        // Add the open receivers that the view has lost.
         for id in registered.iter() {
             if let Some(inbox) = self.open_inbox(id)
                 && !view.receivers.contains_key(&inbox.key())
@@ -172,10 +218,12 @@ impl Inner {
                 changes.push(Change::Receiver { namespace, id: *id, node: me });
             }
         }
+
+        // Remove the receivers that are closed. One that is being opened has an inbox before it is in the view, and
+        // stays.
         for (namespace, id) in view.receivers_on(me) {
-            // A receiver that is being opened has an inbox before it is in the view.
             if id.boot == boot && self.open_inbox(id).is_none() {
-                changes.push(gone((namespace.clone(), *id)));
+                changes.push(Change::ReceiverGone { namespace: namespace.clone(), id: *id });
             }
         }
         changes
@@ -196,13 +244,16 @@ impl Inner {
 
     /// Applies changes in batches that are as large as the membership allows. After an error, some of the changes may
     /// have been applied.
-    async fn apply_in_parts(&self, mut changes: &[Change]) -> Result<(), MembershipError> {
-        let mut most = changes.len();
+    async fn apply_in_batches(&self, mut changes: &[Change]) -> Result<(), MembershipError> {
+        // The limit of the membership is not known, so the batch size is halved until a batch is accepted.
+        let mut max_len = changes.len();
         while !changes.is_empty() {
-            let (part, rest) = changes.split_at(most.min(changes.len()));
-            match self.membership.apply(part.to_vec()).await {
+            let (batch, rest) = changes.split_at(max_len.min(changes.len()));
+            match self.membership.apply(batch.to_vec()).await {
                 Ok(_) => changes = rest,
-                Err(MembershipError::TooLarge { .. }) if part.len() > 1 => most = part.len() / 2,
+                Err(MembershipError::TooLarge { .. }) if batch.len() > 1 => {
+                    max_len = batch.len() / 2;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -211,22 +262,22 @@ impl Inner {
 
     /// Corrects the membership view when that is requested, until the node stops.
     pub(super) async fn reconcile_until_stopped(self: Arc<Self>) {
-        let (first, most) = self.shared.config.times.redial;
-        let fresh = || Backoff::new(first, most, self.shared.random());
-        let mut backoff = fresh();
-        let mend = async {
+        let mut backoff = self.new_backoff();
+        let reconciling = async {
             loop {
                 self.pending_reconcile.requested.notified().await;
-                let changes = self.changes_due();
+                let changes = self.take_corrections();
                 if changes.is_empty() {
                     continue;
                 }
+
                 debug!(changes = changes.len(), "correcting the membership view");
-                match self.apply_in_parts(&changes).await {
-                    Ok(()) => backoff = fresh(),
+                match self.apply_in_batches(&changes).await {
+                    Ok(()) => backoff = self.new_backoff(),
                     // A node that is shutting down is removed from the view with all of its receivers.
                     Err(error) if self.is_closing() => {
                         debug!(%error, "membership view not corrected: the node is leaving the cluster");
+                        // The task lives on until the node stops, because the end of a critical task counts as a fault.
                         return std::future::pending().await;
                     }
                     Err(error) => {
@@ -234,14 +285,32 @@ impl Inner {
                             let suppressed = held.lines();
                             warn!(%error, suppressed, "cannot correct the membership view yet");
                         }
+
+                        // The requests were taken, and some changes may have been applied, so compare everything again.
                         tokio::time::sleep(backoff.next_wait()).await;
                         self.request_reconcile();
                     }
                 }
             }
         };
-        self.shared.stopping.run_until_cancelled(mend).await;
+
+        self.shared.stopping.run_until_cancelled(reconciling).await;
     }
+
+    /// Returns the backoff between failed corrections, which has the same range as that between dials.
+    fn new_backoff(&self) -> Backoff {
+        let (first, longest) = self.shared.config.times.redial;
+        Backoff::new(first, longest, self.shared.random())
+    }
+}
+
+/// Returns the changes that remove the closed receivers which the view still lists.
+fn removals(view: &View, closed: BTreeSet<(Namespace, ReceiverId)>) -> Vec<Change> {
+    closed
+        .into_iter()
+        .filter(|key| view.receivers.contains_key(key))
+        .map(|(namespace, id)| Change::ReceiverGone { namespace, id })
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,13 +1,19 @@
 //! The routers of a node. There is one for each combination of a channel and a way of choosing its receivers.
+//!
+//! Each sender *holds* its router. After the last one has released it, the router *retires*: it settles the remaining
+//! messages, and is then removed from the table.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Inner;
 use crate::{
-    Namespace, View,
+    Ledger, Namespace, View,
     channel::OpenError,
     router::{Choice, Pick, Router, follow_round_trips},
 };
+
+/// The routers of a node, by channel and choice.
+type Routers = BTreeMap<(Namespace, Choice), Arc<Router>>;
 
 /// The maximum number of ways of choosing receivers per channel on one node. Each has its own lanes, and a receiver
 /// accepts at most 256 lanes from one node.
@@ -24,7 +30,7 @@ impl Inner {
     }
 
     /// Returns the router of a channel for senders with this choice, and creates it if necessary. Increments the
-    /// router's count of senders, which [`release`](Self::release) decrements.
+    /// router's count of senders, which [`release_router`](Self::release_router) decrements.
     pub(super) fn acquire_router_with(
         self: &Arc<Self>,
         namespace: Namespace,
@@ -33,6 +39,8 @@ impl Inner {
         // Locked, so that no change of the view is missed between creating the router and updating it.
         let applied_view = self.applied_view.lock();
         let router = self.hold_router(&applied_view, namespace, choice)?;
+
+        // The channel may have been tapped before this router existed.
         if !router.namespace.is_internal() {
             self.update_tap(&applied_view, &router.namespace);
         }
@@ -50,57 +58,85 @@ impl Inner {
         if self.is_closing() {
             return Err(OpenError::NodeStopped);
         }
+
         let key = (namespace.clone(), choice.clone());
         if let Some(router) = routers.get(&key) {
             router.hold();
             return Ok(router.clone());
         }
-        let first = (namespace.clone(), Choice::default());
-        let known = routers.range(first..).take_while(|((name, _), _)| *name == namespace).count();
-        if known >= MAX_CHOICES {
+
+        if routers_in(&routers, &namespace).count() >= MAX_CHOICES {
             return Err(OpenError::TooManyChoices { channel: namespace, max: MAX_CHOICES });
         }
         let router = Router::with_choice(namespace.clone(), choice, self.peers.clone());
         router.hold();
         routers.insert(key, router.clone());
         drop(routers);
+
+        // Round-trip times change, and with them the receiver that is nearest.
         if router.choice.pick == Some(Pick::Nearest) {
-            let (followed, shared) = (Arc::downgrade(&router), self.shared.clone());
+            let followed = Arc::downgrade(&router);
+            let shared = self.shared.clone();
             self.shared.spawn_until_stopped(async move {
                 follow_round_trips(followed, &shared).await;
             });
         }
+
+        // For a new router, all receivers in the view count as added.
         let receivers: Vec<_> = view.receivers_of(&namespace).collect();
         router.update(view, &receivers, &[]);
         Ok(router)
     }
 
+    /// Decrements the router's count of senders. At zero, the router is removed once all messages are settled.
+    pub(super) fn release_router(self: &Arc<Self>, router: &Arc<Router>) {
+        let must_retire = router.release();
+        if must_retire && !self.is_closing() {
+            let inner = self.clone();
+            let router = router.clone();
+            self.shared.spawn(async move { inner.retire_router(router).await });
+        }
+    }
+
     /// Waits until all accepted messages are settled, then removes the router, unless a new sender was opened.
-    pub(super) async fn retire_router(self: &Arc<Self>, router: Arc<Router>) {
+    async fn retire_router(self: &Arc<Self>, router: Arc<Router>) {
         loop {
             tokio::select! {
                 biased;
                 () = self.shared.stopping.cancelled() => return,
                 () = router.drain() => {}
             }
+
+            // New senders get the router under this lock, so none can appear between the checks and the removal.
             let mut routers = self.routers.lock();
+            let is_unused = router.retires();
             // A stopping node accounts for all of its routers at the end of the shutdown.
-            if !router.retires() || self.is_closing() {
+            if !is_unused || self.is_closing() {
                 return;
             }
             let ledger = router.ledger();
-            if ledger.in_flight == 0 {
-                if !router.namespace.is_internal() && !router.choice.is_for_queue() {
-                    *self.retired.lock() += ledger;
-                }
-                router.close();
-                remove(&mut routers, &router);
-                drop(routers);
-                router.end_lanes();
-                router.policy.get().inspect(|policy| self.release_dead_letter_router(policy));
-                router.set_tap(None).inspect(|tap| self.release(tap));
-                return;
+            if ledger.in_flight > 0 {
+                // Messages were added after the router had drained.
+                continue;
             }
+
+            if counts_in_total_ledger(&router) {
+                *self.retired_ledger.lock() += ledger;
+            }
+            router.close();
+            remove(&mut routers, &router);
+            drop(routers);
+
+            router.end_lanes();
+
+            // The router has held other routers: those for its dead letters and for its taps.
+            if let Some(policy) = router.policy.get() {
+                self.release_dead_letter_router(policy);
+            }
+            if let Some(tap) = router.set_tap(None) {
+                self.release_router(&tap);
+            }
+            return;
         }
     }
 
@@ -108,10 +144,67 @@ impl Inner {
     pub(super) fn forget_router(&self, router: &Arc<Router>) {
         remove(&mut self.routers.lock(), router);
     }
+
+    /// Creates the router for a sender that is closed from the start. It is held for that sender, but is not in the
+    /// node's table.
+    pub(super) fn closed_router(&self, namespace: Namespace) -> Arc<Router> {
+        let router = Router::new(namespace, self.peers.clone());
+        router.hold();
+        router.close();
+        router
+    }
+
+    /// Returns the routers of a channel, one for each way of choosing receivers.
+    pub(super) fn routers_of(&self, namespace: &Namespace) -> Vec<Arc<Router>> {
+        let routers = self.routers.lock();
+        routers_in(&routers, namespace).cloned().collect()
+    }
+
+    /// Returns the routers of all channels with local senders or messages in flight, excluding the routers for answers.
+    pub(super) fn all_routers(&self) -> Vec<Arc<Router>> {
+        self.routers.lock().values().cloned().collect()
+    }
+
+    /// Returns the routers of all channels with local senders or messages in flight, including the routers for answers.
+    pub(super) fn routers_with_answers(&self) -> Vec<Arc<Router>> {
+        [self.all_routers(), self.calls.routers()].concat()
+    }
+
+    /// Returns the outcomes of all messages that this node has accepted, excluding calls and private channels.
+    pub(super) fn total_ledger(&self) -> Ledger {
+        // Locked first, so that a retiring router is counted exactly once.
+        let routers = self.routers.lock();
+        let mut sum = *self.retired_ledger.lock();
+        for router in routers.values() {
+            if counts_in_total_ledger(router) {
+                sum += router.ledger();
+            }
+        }
+        sum
+    }
+}
+
+/// Returns whether the messages of a router count in the node's ledger. The jobs of durable queues do not, because a
+/// queue records their outcomes in its own files.
+fn counts_in_total_ledger(router: &Router) -> bool {
+    !router.namespace.is_internal() && !router.choice.is_for_queue()
+}
+
+/// Returns the routers of one channel in the table.
+fn routers_in<'a>(
+    routers: &'a Routers,
+    namespace: &'a Namespace,
+) -> impl Iterator<Item = &'a Arc<Router>> {
+    // The default choice sorts before all others.
+    let first = (namespace.clone(), Choice::default());
+    routers
+        .range(first..)
+        .take_while(move |((name, _), _)| name == namespace)
+        .map(|(_, router)| router)
 }
 
 /// Removes a router from the map, unless another router has already replaced it.
-fn remove(routers: &mut BTreeMap<(Namespace, Choice), Arc<Router>>, router: &Arc<Router>) {
+fn remove(routers: &mut Routers, router: &Arc<Router>) {
     let key = (router.namespace.clone(), router.choice.clone());
     if routers.get(&key).is_some_and(|known| Arc::ptr_eq(known, router)) {
         routers.remove(&key);

@@ -16,14 +16,17 @@ use crate::timers::RuntimeWatch;
 ///
 /// tokio has no query for its timer, so this catches the panic of a missing one. Its message is still printed.
 pub(super) fn check_runtime() -> Result<(), StartError> {
-    let missing = |missing| Err(StartError::Runtime { missing });
     if Handle::try_current().is_err() {
-        return missing("it is not there: call this in async code that tokio runs");
+        let missing = "it is not there: call this in async code that tokio runs";
+        return Err(StartError::Runtime { missing });
     }
-    match catch_unwind(AssertUnwindSafe(|| drop(sleep(Duration::ZERO)))) {
-        Ok(()) => Ok(()),
-        Err(_) => missing("it has no timer: build it with `enable_all`"),
+
+    let has_timer = catch_unwind(AssertUnwindSafe(|| drop(sleep(Duration::ZERO)))).is_ok();
+    if !has_timer {
+        let missing = "it has no timer: build it with `enable_all`";
+        return Err(StartError::Runtime { missing });
     }
+    Ok(())
 }
 
 /// Stops a node when its runtime is dropped. All of the node's tasks are gone at that point, so senders and receivers
@@ -39,6 +42,7 @@ impl Drop for StopWithRuntime {
         let Some(inner) = self.inner.upgrade() else {
             return;
         };
+
         // A panic of the task is reported by the node's health instead.
         if !inner.shared.stopping.is_cancelled() && !std::thread::panicking() {
             let me = &inner.shared.me;
@@ -52,17 +56,24 @@ impl Inner {
     /// Runs a task that only ends when the node stops, and stops the node if the runtime drops the task earlier. Also
     /// ensures that the runtime keeps serving sockets and timers while some of its threads are blocked.
     pub(super) async fn while_runtime_lives(self: Arc<Self>, task: impl Future<Output = ()>) {
-        let me = Arc::downgrade(&self);
-        let _watch = RuntimeWatch::start(self.shared.span.clone(), move || {
-            let peers = me.upgrade().map(|inner| inner.peers.all()).unwrap_or_default();
-            peers
-                .iter()
-                .filter_map(|peer| peer.outbox())
-                .for_each(|outbox| outbox.send_waiting());
-        });
-        let _guard = StopWithRuntime { inner: Arc::downgrade(&self), _watch };
+        let inner = Arc::downgrade(&self);
+        let watch = RuntimeWatch::start(self.shared.span.clone(), move || drive_writers(&inner));
+
+        // A runtime that ends drops its tasks, and this guard with them.
+        let _guard = StopWithRuntime { inner: Arc::downgrade(&self), _watch: watch };
         drop(self);
         task.await;
+    }
+}
+
+/// Sends what waits in the outboxes of all connections. It is called from another thread while a thread of the runtime
+/// is blocked, because the writer of a connection may be stuck on the blocked thread.
+fn drive_writers(inner: &Weak<Inner>) {
+    let peers = inner.upgrade().map(|inner| inner.peers.all()).unwrap_or_default();
+    for peer in &peers {
+        if let Some(outbox) = peer.outbox() {
+            outbox.send_waiting();
+        }
     }
 }
 

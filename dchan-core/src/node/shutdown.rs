@@ -1,4 +1,8 @@
 //! Graceful and abrupt shutdown of a node.
+//!
+//! A graceful shutdown passes three marks. From `Inner::is_stopping` on, workers take no new jobs. From
+//! `Inner::closing` on, the node opens no channels and accepts no messages. At `Shared::stopping`, its tasks end. An
+//! abrupt shutdown sets the last two marks at once.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -10,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::{Inner, Node, QueueHost};
-use crate::{CallContext, Ledger, MembershipError, router::Router, timers::in_runtime};
+use crate::{CallContext, Ledger, MembershipError, timers::in_runtime};
 
 /// The default timeout of a graceful shutdown.
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,23 +51,24 @@ pub struct Farewell {
 }
 
 impl Farewell {
-    async fn bid(self, shutdown_time: Duration) {
+    /// Makes the calls, and abandons them when their share of `shutdown_time` is used up.
+    async fn run(self, shutdown_time: Duration) {
+        // Unlike `clamp`, this also turns NaN into 0. `mul_f64` would panic on it.
         let share = if self.share > 0.0 { self.share.min(1.0) } else { 0.0 };
         let _late = timeout(shutdown_time.mul_f64(share), self.calls).await;
     }
 }
 
 impl QueueHost<'_> {
-    /// Like [`Node::shutdown_within`], with farewells, which run concurrently. Without a `time`, it takes that of
+    /// Like [`Node::shutdown_within`], with farewells, which run concurrently. `time` defaults to the timeout of
     /// [`Node::shutdown`].
     pub fn shutdown(
         self,
         time: Option<Duration>,
         farewells: Vec<Farewell>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
-        self.0
-            .clone()
-            .shutdown_boxed(time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT), farewells)
+        let time = time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT);
+        self.0.clone().shutdown_boxed(time, farewells)
     }
 }
 
@@ -115,54 +120,65 @@ impl Node {
         farewells: Vec<Farewell>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let runtime = self.inner().shared.runtime.clone();
-        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_here(time, farewells))))
+        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_unboxed(time, farewells))))
     }
 
     /// Implements [`shutdown_within`](Self::shutdown_within). Only [`shutdown_boxed`](Self::shutdown_boxed) calls it.
-    async fn shutdown_here(
+    async fn shutdown_unboxed(
         self,
         time: Duration,
         farewells: Vec<Farewell>,
     ) -> Result<(), ShutdownError> {
         let inner = self.inner().clone();
+
         // The caller may be one of this node's handlers. Waiting for it to finish would use up the whole timeout.
         let call = CallContext::current();
         if let Some(server) = call.and_then(|call| inner.shared.inbox(&call.server())) {
             server.with(|core| core.stop_within_job());
         }
         inner.is_stopping.store(true, Relaxed);
-        // Dropped after `_abort`.
-        let mut leaving = LeaveWhenDropped(Some(inner.clone()));
+
+        // If this future is dropped, these guards first stop the node and then its membership.
+        let leave_if_cancelled = LeaveWhenDropped::new(inner.clone());
         let _abort = AbortOnDrop(inner.clone());
+
         let time = time.min(MAX_SHUTDOWN_TIMEOUT);
-        let now = Instant::now();
-        // Jobs get 80% of the time, so that a slow job leaves some time for settling accepted messages. Such a job is
-        // returned to its sender and counts as started. The last 15% is for leaving the membership view and closing
-        // connections.
-        let [finished_by, settled_by, left_by] =
-            [16, 17, 18].map(|twentieths| now + time / 20 * twentieths);
-        let _late = timeout_at(finished_by, inner.finish_work()).await;
-        let farewells = join_all(farewells.into_iter().map(|farewell| farewell.bid(time)));
-        let _late = timeout_at(settled_by, farewells).await;
+        let deadlines = Deadlines::from_now(time);
+
+        // 1. Workers and servers finish what they have begun. The farewells need channels, which are still open.
+        let _late = timeout_at(deadlines.finish_work, inner.finish_work()).await;
+        let farewells = join_all(farewells.into_iter().map(|farewell| farewell.run(time)));
+        let _late = timeout_at(deadlines.settle, farewells).await;
+
+        // 2. Senders close, and receivers return the messages that the application has not taken.
         let before = inner.close_channels();
-        inner.leave_jobs_and_requests();
-        let mut missable = 0;
-        let _late = timeout_at(settled_by, inner.settle_all(&mut missable)).await;
-        inner.give_up_rest();
-        let _late = timeout_at(settled_by, inner.end_lanes()).await;
-        let left = left_by.saturating_duration_since(Instant::now());
-        let left_list = inner.membership.leave(left).await;
-        leaving.0 = None;
+        inner.abandon_jobs_and_requests();
+
+        // 3. Accepted messages are delivered or given up.
+        let mut missable_copies = 0;
+        let _late = timeout_at(deadlines.settle, inner.settle_all(&mut missable_copies)).await;
+        inner.give_up_unsettled();
+
+        // 4. The lanes are closed.
+        let _late = timeout_at(deadlines.settle, inner.end_lanes()).await;
+
+        // 5. The node leaves the view, which needs its connections, and then closes them.
+        let time_to_leave = deadlines.leave.saturating_duration_since(Instant::now());
+        let left_view = inner.membership.leave(time_to_leave).await;
+        leave_if_cancelled.disarm();
         inner.disconnect_peers(time / 10).await;
         inner.stop_tasks().await;
+
         let after = inner.total_ledger();
         info!(node = %inner.shared.me.id, "node stopped");
-        let unknown = (after.unknown - before.unknown).saturating_sub(missable);
+
+        // Report only what was lost since the channels closed. Copies for `may_miss` receivers are no loss.
+        let unknown = (after.unknown - before.unknown).saturating_sub(missable_copies);
         let dropped = after.dropped.for_senders() - before.dropped.for_senders();
         if unknown + dropped > 0 {
             return Err(ShutdownError::Astray { unknown, dropped });
         }
-        left_list.map_err(ShutdownError::Membership)
+        left_view.map_err(ShutdownError::Membership)
     }
 
     /// Stops the node abruptly, as if its last clone, sender and receiver had been dropped. Used by the test clusters
@@ -170,6 +186,29 @@ impl Node {
     #[doc(hidden)]
     pub fn abort(&self) {
         self.inner().abort();
+    }
+}
+
+/// The deadlines for the stages of a graceful shutdown. The last 10% of its time are for closing the connections.
+struct Deadlines {
+    /// At 80%, so that a slow job leaves some time for settling accepted messages. Such a job is returned to its
+    /// sender, and counts as started.
+    finish_work: Instant,
+    /// At 85%, for the farewells, for settling accepted messages, and for closing the lanes.
+    settle: Instant,
+    /// At 90%, for leaving the membership view.
+    leave: Instant,
+}
+
+impl Deadlines {
+    fn from_now(time: Duration) -> Self {
+        let now = Instant::now();
+        let twentieth = time / 20;
+        Self {
+            finish_work: now + twentieth * 16,
+            settle: now + twentieth * 17,
+            leave: now + twentieth * 18,
+        }
     }
 }
 
@@ -182,9 +221,19 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Stops the membership if the node's startup or shutdown is cancelled. Set to `None` once the membership has started
-/// or stopped normally.
-pub(super) struct LeaveWhenDropped(pub(super) Option<Arc<Inner>>);
+/// Stops the membership if the node's startup or shutdown is cancelled.
+pub(super) struct LeaveWhenDropped(Option<Arc<Inner>>);
+
+impl LeaveWhenDropped {
+    pub(super) fn new(inner: Arc<Inner>) -> Self {
+        Self(Some(inner))
+    }
+
+    /// Drops the guard without stopping the membership. Call this once the membership has started or stopped normally.
+    pub(super) fn disarm(mut self) {
+        self.0 = None;
+    }
+}
 
 impl Drop for LeaveWhenDropped {
     fn drop(&mut self) {
@@ -213,15 +262,13 @@ impl Inner {
 
     /// Stops waiting for the outcomes of jobs from durable queues. The jobs are on disk, and stay with the workers that
     /// hold them. Also stops waiting for requests to the services of single nodes, whose calls have ended.
-    fn leave_jobs_and_requests(&self) {
-        let is_left = |router: &Arc<Router>| {
-            let name = &router.namespace;
-            router.choice.is_for_queue() || name.is_service() && name.is_unlisted()
-        };
-        self.all_routers()
-            .into_iter()
-            .filter(is_left)
-            .for_each(|router| router.leave_jobs());
+    fn abandon_jobs_and_requests(&self) {
+        for router in self.all_routers() {
+            let is_node_service = router.namespace.is_service() && router.namespace.is_unlisted();
+            if router.choice.is_for_queue() || is_node_service {
+                router.leave_jobs();
+            }
+        }
     }
 
     /// Closes all senders, and ends the calls that are waiting for a reply. No channel can be opened afterwards.
@@ -229,12 +276,18 @@ impl Inner {
         // Channels are opened under one of these locks, so a new channel either sees the flag or is closed below.
         let routers = self.routers.lock();
         let inboxes = self.shared.inboxes.lock();
-        routers.values().for_each(|router| router.close());
-        let kept = self.calls.close();
+        for router in routers.values() {
+            router.close();
+        }
+        let kept_senders = self.calls.close();
         self.closing.cancel();
-        drop((routers, inboxes));
-        drop(kept);
-        // The clients hold references to the node.
+        drop(routers);
+        drop(inboxes);
+
+        // A kept sender may hold the last reference to the node, so it is dropped after the locks are released.
+        drop(kept_senders);
+
+        // The cached clients refer to this state, and would keep it allocated forever.
         let clients = std::mem::take(&mut *self.node_clients.lock());
         drop(clients);
     }
@@ -250,6 +303,8 @@ impl Inner {
                 }
             }
         };
+
+        // The last two branches never complete. They give up the messages that would keep `settling` waiting.
         tokio::select! {
             biased;
             () = settling => {}
@@ -265,6 +320,7 @@ impl Inner {
             sleep(self.shared.config.times.suspect).await;
             for router in self.all_routers() {
                 let abandoned = router.abandon_missable();
+                // Internal channels, such as those of taps, are not part of the node's ledger.
                 if !router.namespace.is_internal() {
                     *unknown += abandoned;
                 }
@@ -278,7 +334,11 @@ impl Inner {
             // Subscribe before checking the peers, so that no notification is missed.
             let lost = self.shared.process_lost.notified();
             let peers = self.peers.all();
-            peers.iter().filter(|peer| peer.is_lost()).for_each(|peer| peer.give_up());
+            for peer in &peers {
+                if peer.is_lost() {
+                    peer.give_up();
+                }
+            }
             lost.await;
         }
     }
@@ -289,13 +349,14 @@ impl Inner {
     }
 
     /// Gives up all lanes if any accepted message is still unsettled. The outcome of those messages is unknown.
-    fn give_up_rest(&self) {
+    fn give_up_unsettled(&self) {
         for router in self.routers_with_answers() {
             let ledger = router.ledger();
             if ledger.in_flight > 0 {
                 warn!(namespace = %router.namespace, %ledger, "not all messages were settled before the node stopped");
             }
         }
+
         if self.has_in_flight() {
             self.give_up_all();
         }
@@ -303,17 +364,23 @@ impl Inner {
 
     /// Gives up all lanes, and drops messages without a lane.
     fn give_up_all(&self) {
-        self.peers.all().iter().for_each(|peer| peer.give_up());
-        self.routers_with_answers().iter().for_each(|router| {
+        for peer in &self.peers.all() {
+            peer.give_up();
+        }
+
+        for router in &self.routers_with_answers() {
             router.give_up_local();
             router.abandon_backlog();
-        });
+        }
     }
 
     /// Ends all lanes, and waits until the peers know how they ended. Gives up on peers that stay without a connection
     /// for `times.silence`.
     async fn end_lanes(&self) {
-        self.routers_with_answers().iter().for_each(|router| router.end_lanes());
+        for router in &self.routers_with_answers() {
+            router.end_lanes();
+        }
+
         let peers = self.peers.all();
         join_all(peers.iter().map(|peer| peer.lanes_ended())).await;
     }
@@ -324,10 +391,19 @@ impl Inner {
         let deadline = Instant::now() + time;
         let mut peers = self.peers.all();
         peers.retain(|peer| !peer.is_presumed_gone());
-        let told = peers.into_iter().map(|peer| (peer.finish(), peer.watch_up()));
-        for (epoch, mut up) in told.collect::<Vec<_>>() {
-            // The peer may connect again meanwhile. That connection is not waited for.
-            let _late = timeout_at(deadline, up.wait_for(|up| epoch == 0 || *up != epoch)).await;
+
+        // Tell all peers before waiting for any, so that their connections close concurrently.
+        let mut closing = Vec::new();
+        for peer in peers {
+            let epoch = peer.finish();
+            closing.push((epoch, peer.watch_up()));
+        }
+
+        // An epoch numbers a connection, and is 0 without one. If the peer connects again meanwhile, the new connection
+        // has another epoch, and is not waited for.
+        for (epoch, mut current_epoch) in closing {
+            let closed = current_epoch.wait_for(|current| epoch == 0 || *current != epoch);
+            let _late = timeout_at(deadline, closed).await;
         }
     }
 
@@ -339,6 +415,7 @@ impl Inner {
         for inbox in self.inboxes() {
             inbox.hand_back_all();
         }
+
         // No task remains that could settle messages, so waiting senders must be notified now.
         self.give_up_all();
         self.shared.tasks.close();

@@ -1,4 +1,6 @@
 //! Node tags, which the application can change at run time.
+//!
+//! A change is only recorded here. The reconciler then writes it into this node's entry in the membership view.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -50,29 +52,37 @@ pub enum TagError {
 pub(super) struct ChangedTags(Mutex<BTreeMap<String, Option<String>>>);
 
 impl ChangedTags {
-    /// Records changes, unless the node's tags would then exceed the size limit.
+    /// Records changes, unless the node's tags would then exceed the size limit. `entry` is this node's entry in the
+    /// view.
     fn extend(
         &self,
         entry: Option<&NodeEntry>,
         changes: Vec<(String, Option<String>)>,
     ) -> Result<(), TagError> {
         let mut changed = self.0.lock();
-        let mut next = changed.clone();
-        next.extend(changes);
-        let tags = apply_to(&next, entry.map(|entry| entry.tags.clone()).unwrap_or_default());
+
+        // Work on a copy, so that nothing is recorded if the result is too large.
+        let mut extended = changed.clone();
+        extended.extend(changes);
+
+        let listed_tags = entry.map(|entry| entry.tags.clone()).unwrap_or_default();
+        let tags = apply_to(&extended, listed_tags);
         let len = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
         if len > MAX_TOTAL_LEN {
             return Err(TagError::TooLarge { len, max: MAX_TOTAL_LEN });
         }
-        *changed = next;
+
+        *changed = extended;
         Ok(())
     }
 
     /// Returns the change that updates this view entry to the latest tags, or `None` if the entry is up to date.
     pub(super) fn change_due(&self, id: NodeId, entry: &NodeEntry) -> Option<Change> {
         let tags = apply_to(&self.0.lock(), entry.tags.clone());
-        let has_them = tags == entry.tags;
-        (!has_them).then(|| Change::Node { id, entry: NodeEntry { tags, ..entry.clone() } })
+        if tags == entry.tags {
+            return None;
+        }
+        Some(Change::Node { id, entry: NodeEntry { tags, ..entry.clone() } })
     }
 }
 
@@ -169,14 +179,15 @@ impl Node {
         view.nodes_with(key, value).map(|(id, _)| id).collect()
     }
 
-    /// Sets or removes a tag whose key begins with `dchan.`, in the background. It does not count for the size limit
-    /// when it is set, and returns with the node if that is removed from the view.
+    /// Sets or removes a tag whose key begins with `dchan.`, in the background, without checking the size limit. If the
+    /// node is removed from the view and rejoins, the tag is restored.
     #[doc(hidden)]
     pub fn set_reserved_tag(&self, key: &str, value: Option<String>) {
         self.inner().tags.0.lock().insert(key.into(), value);
         self.inner().request_reconcile();
     }
 
+    /// Returns a future that changes tags, and that any executor can poll.
     fn change_tags(
         &self,
         changes: Vec<(String, Option<String>)>,
@@ -193,24 +204,35 @@ impl Inner {
         self: Arc<Self>,
         changes: Vec<(String, Option<String>)>,
     ) -> Result<(), TagError> {
-        changes.iter().try_for_each(|(key, _)| check_key(key))?;
+        for (key, _) in &changes {
+            check_key(key)?;
+        }
         if self.is_closing() {
             return Err(TagError::NodeStopped);
         }
+
         let me = self.shared.me.id;
         let mut view = self.shared.view.clone();
         self.tags.extend(view.borrow().nodes.get(&me), changes)?;
         // A single task makes all changes to this node's entry, so that an older change never overwrites a newer one.
         self.request_reconcile();
-        let boot = self.shared.me.boot;
-        let is_done = |view: &Arc<View>| {
-            let entry = view.nodes.get(&me).filter(|entry| entry.boot == boot);
-            entry.is_some_and(|entry| self.tags.change_due(me, entry).is_none())
-        };
+
         tokio::select! {
             biased;
-            seen = view.wait_for(is_done) => seen.map(|_| ()).map_err(|_| TagError::NodeStopped),
+            seen = view.wait_for(|view| self.has_latest_tags(view)) => match seen {
+                Ok(_) => Ok(()),
+                Err(_) => Err(TagError::NodeStopped),
+            },
             () = self.closing.cancelled() => Err(TagError::NodeStopped),
         }
+    }
+
+    /// Returns whether a view lists this process with all changes of its tags.
+    fn has_latest_tags(&self, view: &View) -> bool {
+        let me = &self.shared.me;
+        let Some(entry) = view.nodes.get(&me.id) else {
+            return false;
+        };
+        entry.boot == me.boot && self.tags.change_due(me.id, entry).is_none()
     }
 }

@@ -1,4 +1,6 @@
 //! Taps, which observe the messages of a channel without consuming them.
+//!
+//! A tap is a receiver on a second channel, to which the senders broadcast copies of their messages (protocol rule 44).
 
 use std::sync::Arc;
 
@@ -42,14 +44,24 @@ impl Node {
 impl Inner {
     /// Makes the routers of a channel send copies to its taps if this view has any, and stops the copies otherwise.
     pub(super) fn update_tap(self: &Arc<Self>, view: &View, channel: &Namespace) {
-        let taps = channel.tap();
-        let is_tapped = view.receivers_of(&taps).next().is_some();
-        let routers = self.routers_of(channel);
-        for router in routers.iter().filter(|router| router.is_tapped() != is_tapped) {
-            // An error means that the node is stopping.
-            let hold = || self.hold_router(view, taps.clone(), Choice::default()).ok();
-            let to = is_tapped.then(hold).flatten();
-            router.set_tap(to).inspect(|before| self.release(before));
+        let tap_channel = channel.tap();
+        let is_tapped = view.receivers_of(&tap_channel).next().is_some();
+
+        for router in &self.routers_of(channel) {
+            if router.is_tapped() == is_tapped {
+                continue;
+            }
+
+            // Each tapped router holds the router of the taps, like a sender.
+            let tap_router = if is_tapped {
+                // An error means that the node is stopping.
+                self.hold_router(view, tap_channel.clone(), Choice::default()).ok()
+            } else {
+                None
+            };
+            if let Some(previous) = router.set_tap(tap_router) {
+                self.release_router(&previous);
+            }
         }
     }
 }
@@ -64,7 +76,7 @@ impl HostNode for TapHost {
     }
 
     fn release_router(&self, router: &Arc<Router>) {
-        // The node does not know the routers of closed senders.
+        // The closed routers that `open_passed` creates for private channels are not in the node's table.
         if !router.namespace.is_unlisted() {
             self.0.release_router(router);
         }
@@ -103,12 +115,11 @@ impl HostNode for TapHost {
     }
 
     fn open_passed(&self, sender: &PassedSender) -> Option<Arc<Router>> {
-        if sender.receiver.is_none() {
-            return self.0.open_passed(sender);
+        let is_private = sender.receiver.is_some();
+        if is_private {
+            Some(self.0.inner().closed_router(sender.channel.clone()))
+        } else {
+            self.0.open_passed(sender)
         }
-        let router = Router::new(sender.channel.clone(), self.0.inner().peers.clone());
-        router.hold();
-        router.close();
-        Some(router)
     }
 }

@@ -125,8 +125,8 @@ impl<T> OpenWorker<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
-    /// Opens the worker, and runs a clone of `handler` for each job, in a task of its own and in a
-    /// `tracing` span with the job's queue, id and attempt. Returns when the node shuts down and the running handlers have ended.
+    /// Opens the worker, and runs a clone of `handler` for each job, in a task of its own and in a `tracing` span with
+    /// the job's queue, id and attempt. Returns when the node shuts down and the running handlers have ended.
     ///
     /// `Ok` reports the job as done. An error, a panic or the [time limit](Self::within) fails the attempt, with that
     /// reason. The handler can also settle the job itself, for example with [`refuse`](Job::refuse) or
@@ -160,6 +160,7 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
         self.run_within(handler, None).await
     }
 
+    /// Implements [`run`](Self::run), with an optional time limit for each attempt.
     async fn run_within<F, Fut, E>(
         self,
         handler: F,
@@ -171,10 +172,8 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
         E: fmt::Display + 'static,
     {
         let at_once = self.capacity.messages as usize;
-        self.await?
-            .run(handler, at_once, limit)
-            .await
-            .map_err(|_| OpenError::NodeStopped)
+        let worker = self.await?;
+        worker.run(handler, at_once, limit).await.map_err(|_| OpenError::NodeStopped)
     }
 }
 
@@ -212,7 +211,10 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
     fn into_future(self) -> Self::IntoFuture {
         self.guard.inner().clone().opening(async move {
             let inner = self.guard.inner().clone();
-            inner.tell_of_jobs()?;
+
+            // A queue that restarts asks the workers' nodes which of its jobs they have or have finished (protocol rule
+            // 46). So the node must answer such questions, and the worker must record its outcomes for them.
+            inner.serve_job_states()?;
             let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
             inbox.with(|core| {
                 core.work(self.capacity);
@@ -221,10 +223,13 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
             });
             let worker =
                 Worker::new(inbox.clone(), self.guard, self.capacity.messages, self.on_failure);
-            // A shutdown waits only for the jobs of the workers that it has found.
+
+            // A shutdown waits only for the jobs of the workers that exist when it begins. This check comes after the
+            // inbox is added, so the shutdown either finds this worker or keeps it from opening.
             if inner.is_stopping.load(Relaxed) {
                 return Err(OpenError::NodeStopped);
             }
+
             // If this is cancelled, dropping the worker removes it from the membership view.
             inner.register(&inbox).await?;
             Ok(worker)
@@ -242,27 +247,33 @@ impl Inner {
         dead_letters: Option<Namespace>,
     ) -> Result<(), OpenError> {
         if let Some(policy) = router.policy.get() {
-            let same = policy.is(&rules, dead_letters.as_ref());
-            return if same { Ok(()) } else { Err(conflict(router)) };
+            let is_same = policy.is(&rules, dead_letters.as_ref());
+            return if is_same { Ok(()) } else { Err(conflict(router)) };
         }
-        let dead_letters = dead_letters.map(|name| self.acquire_router(name)).transpose()?;
-        router.policy.set(Policy { rules, dead_letters }).map_err(|lost| {
-            self.release_dead_letter_router(&lost);
-            conflict(router)
-        })
+
+        let dead_letters = match dead_letters {
+            Some(channel) => Some(self.acquire_router(channel)?),
+            None => None,
+        };
+        if let Err(rejected) = router.policy.set(Policy { rules, dead_letters }) {
+            // Another thread has set a policy since the check above.
+            self.release_dead_letter_router(&rejected);
+            return Err(conflict(router));
+        }
+        Ok(())
     }
 
-    /// Releases the router of the dead letter channel.
+    /// Releases the router of a policy's dead-letter channel, if it has one.
     pub(super) fn release_dead_letter_router(self: &Arc<Self>, policy: &Policy) {
-        if let Some(letters) = &policy.dead_letters {
-            self.release(letters);
+        if let Some(router) = &policy.dead_letters {
+            self.release_router(router);
         }
     }
 
     /// Closes all workers on this node, and requests their removal from the membership view. The workers return the
     /// jobs that are still in their inboxes. Waits until the running jobs are settled, and then up to `times.silence`
     /// for the sending nodes to confirm. Senders and plain receivers keep working, so that jobs can send their results.
-    /// So do the services that are offered [to the end](Node::serve_nodes_to_the_end).
+    /// The services that are offered [to the end](Node::serve_nodes_to_the_end) keep working too.
     pub(super) async fn finish_work(&self) {
         let workers: Vec<_> = self
             .inboxes()
@@ -270,14 +281,18 @@ impl Inner {
             .filter(|inbox| inbox.with(|core| core.is_worker()))
             .filter(|inbox| !self.lasting_services.lock().contains(&inbox.id))
             .collect();
+
+        // Close all workers before waiting for any, so that none takes new jobs meanwhile.
         for inbox in &workers {
             inbox.return_jobs();
             self.registered.lock().remove(&inbox.id);
             self.request_unregister(inbox);
         }
+
         for inbox in &workers {
             inbox.has_no_jobs().await;
         }
+
         // A sending node that is gone never confirms. The others confirm immediately or when they reconnect.
         let confirmed = join_all(workers.iter().map(|inbox| inbox.work_is_over()));
         let _unconfirmed = timeout(self.shared.config.times.silence, confirmed).await;

@@ -167,8 +167,9 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenReceiver<T> {
 }
 
 impl ReceiverOptions {
-    /// Creates the inbox, and waits until the membership has registered the receiver.
-    fn open(self, own_values: TypeId) -> Opening<RawReceiver> {
+    /// Creates the inbox, and waits until the membership has registered the receiver. `values_type` identifies the
+    /// messages that senders in this process can pass to it without encoding them.
+    fn open(self, values_type: TypeId) -> Opening<RawReceiver> {
         self.guard.inner().clone().opening(async move {
             let settings = Settings { settle_on_next: self.settle_on_next };
             let inner = self.guard.inner().clone();
@@ -176,15 +177,17 @@ impl ReceiverOptions {
             if self.may_miss {
                 inbox.with(|core| core.may_miss());
             }
+
             let host: Arc<dyn HostNode> = if self.is_tap {
                 Arc::new(TapHost(self.guard))
             } else {
                 self.guard
             };
-            let mut receiver = RawReceiver::new(inbox.clone(), host, settings, own_values);
+            let mut receiver = RawReceiver::new(inbox.clone(), host, settings, values_type);
             if self.skip_unreadable {
                 receiver.skip_unreadable();
             }
+
             // If this is cancelled, dropping the receiver removes it from the membership view.
             inner.register(&inbox).await?;
             Ok(receiver)
@@ -201,10 +204,12 @@ impl Inner {
         capacity: Volume,
         report_lost: bool,
     ) -> Result<Arc<Inbox>, OpenError> {
+        // A stopping node closes under this lock, so it either finds the new inbox or prevents it.
         let mut inboxes = self.shared.inboxes.lock();
         if self.is_closing() {
             return Err(OpenError::NodeStopped);
         }
+
         let counter = self.next_receiver.fetch_add(1, Ordering::Relaxed);
         let id = ReceiverId { boot: self.shared.me.boot, counter };
         let max_message = self.shared.config.limits.message;
@@ -232,14 +237,21 @@ impl Inner {
                 () = self.shared.stopping.cancelled() => return Err(OpenError::NodeStopped),
             };
             let version = applied?;
+
+            // Peers let their broadcasts wait for this version, so that the new receiver misses none (protocol rule
+            // 39). Workers get no broadcasts.
             if !inbox.read(|core| core.is_worker()) {
                 self.shared.view_sync.on_opened(version);
             }
+
+            // The reconciler restores only registered receivers. If the view has lost this one before it was
+            // registered, the reconciler has skipped it, and must run again.
             self.registered.lock().insert(inbox.id);
-            if !self.shared.view.borrow().receivers.contains_key(&inbox.key()) {
-                // The receiver may have been removed from the view before it was in `registered`.
+            let is_listed = self.shared.view.borrow().receivers.contains_key(&inbox.key());
+            if !is_listed {
                 self.request_reconcile();
             }
+
             debug!(namespace = %inbox.namespace, receiver = %inbox.id, "receiver opened");
             Ok(())
         })

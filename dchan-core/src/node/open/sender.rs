@@ -13,8 +13,8 @@ use crate::{
     channel::{KeyOf, OpenError, Sender},
     lane::Key,
     log::clamp_setting,
-    node::guard::NodeGuard,
-    router::{AttemptRules, Choice, Pick},
+    node::{Inner, guard::NodeGuard},
+    router::{AttemptRules, Choice, Pick, Router},
     wire::Flags,
 };
 
@@ -104,7 +104,8 @@ impl<T> OpenSender<T> {
     ///
     /// The default is round-robin.
     pub fn pick(mut self, pick: Pick) -> Self {
-        self.options.choice.pick = Some(pick).filter(|pick| *pick != Pick::RoundRobin);
+        // Senders that name the default share a router with those that leave it out.
+        self.options.choice.pick = if pick == Pick::RoundRobin { None } else { Some(pick) };
         self
     }
 
@@ -127,9 +128,10 @@ impl<T> OpenSender<T> {
     /// Sets the delay before a failed message is [retried](Self::attempts), as exponential backoff with jitter.
     ///
     /// With `first..=longest`, the delay is `first` after the first failure and doubles after each further failure, up
-    /// to `longest`; a `first` of zero is followed by 1 s. A random jitter of up to 25% is added. The default is 1 to 30 s, so 15 attempts take at least five
-    /// minutes. A worker can override the delay with [`Job::retry_in`](crate::Job::retry_in). If the worker has stopped
-    /// or was lost, the message is redelivered without delay.
+    /// to `longest`; a `first` of zero is followed by 1 s. A random jitter of up to 25% is added. The default is 1 to
+    /// 30 s, so 15 attempts take at least five minutes. A worker can override the delay with
+    /// [`Job::retry_in`](crate::Job::retry_in). If the worker has stopped or was lost, the message is redelivered
+    /// without delay.
     ///
     /// During the delay, the message does not occupy a worker's slot. It stays in this node's memory and counts towards
     /// `limits.retained`; when that limit is reached, [`send`](Sender::send) waits. If this node shuts down, the
@@ -233,24 +235,36 @@ impl SenderOptions {
             if self.keeps_last {
                 sender.set_keep_last();
             }
-            if !self.at_least_once && self.rules.attempts > Some(1) {
+
+            if !self.at_least_once && self.rules.attempts.is_some_and(|attempts| attempts > 1) {
                 warn!(channel = %router.namespace, "`attempts` has no effect without `at_least_once`: each message has one attempt");
             }
+            // A sender without such options follows the policy that other senders of the router may have set.
             if self.rules != AttemptRules::default() || self.dead_letters.is_some() {
                 let dead_letters = self.dead_letters.transpose()?;
                 inner.set_policy(&router, self.rules, dead_letters)?;
             }
-            // The router may not know the newest receivers of the view yet.
-            let answered = async {
-                let listed = router.chosen(&inner.shared.view.borrow()).count();
-                router.wait_for_listed(listed).await;
-                let taps = inner.shared.view.borrow().receivers_of(&router.namespace.tap()).count();
-                if taps > 0 {
-                    router.wait_for_tap().await.wait_for_listed(taps).await;
-                }
-            };
+
+            // The sender opens even if some receivers have not answered in time.
+            let answered = inner.listed_receivers_answered(&router);
             let _late = timeout(RECEIVER_ANSWER_TIMEOUT, answered).await;
             Ok(sender)
         })
+    }
+}
+
+impl Inner {
+    /// Waits until the receivers and taps of a router that are in the membership view have answered or are unreachable.
+    /// Needs a timeout, because they may leave the view meanwhile.
+    async fn listed_receivers_answered(&self, router: &Arc<Router>) {
+        // Count in the view, because the router may not know the newest receivers yet.
+        let receivers = router.chosen(&self.shared.view.borrow()).count();
+        router.wait_for_listed(receivers).await;
+
+        let taps = self.shared.view.borrow().receivers_of(&router.namespace.tap()).count();
+        if taps > 0 {
+            let tap_router = router.wait_for_tap().await;
+            tap_router.wait_for_listed(taps).await;
+        }
     }
 }

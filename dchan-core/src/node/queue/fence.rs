@@ -1,5 +1,8 @@
 //! Failover of replicated queues: a new leader raises the fence of a process, and asks it for the jobs that earlier
 //! leaders have lent (protocol rule 59).
+//!
+//! A *fence* is a fencing token, which is higher for each later leader. A job that waits in an inbox is *fenced off* if
+//! its fence is lower than that of the process, and then never begins there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +18,7 @@ use super::{
 };
 use crate::{
     CallError, JobId, Namespace, NodeId,
-    inbox::Ended,
+    inbox::{Ended, Inbox},
     lane::JobOutcome,
     node::{
         Inner,
@@ -32,6 +35,7 @@ pub struct FencedOutcome {
     pub id: JobId,
     /// The [stamp](super::Loan::stamp) with which the job was lent.
     pub stamp: u64,
+    /// Why the job was not done. `None` if it was.
     nack: Option<NackReason>,
 }
 
@@ -44,17 +48,20 @@ pub struct BegunJob {
     pub id: JobId,
     /// The [stamp](super::Loan::stamp) with which the job was lent.
     pub stamp: u64,
-    /// Its lane is lost or has no connection, so a leader may have lent it to another worker. Its handler has not been
-    /// told to stop.
+    /// Whether a leader may have lent the job to another worker, because its lane is lost or has no connection. `false`
+    /// once its handler has been told to stop.
     pub is_orphan: bool,
 }
 
-/// A request to raise the fence, and then to report the state of jobs. Each job is named by its id and its stamp.
+/// The id of a job and the stamp with which it was lent, which together identify one loan.
+type LoanKey = (JobId, u64);
+
+/// A request to raise the fence, and then to report the state of jobs.
 #[derive(Clone, Serialize, Deserialize)]
 struct RaiseFence {
     fence: u64,
-    jobs: Vec<(JobId, u64)>,
-    /// The workers that have these jobs are told to stop.
+    jobs: Vec<LoanKey>,
+    /// Whether the workers that have these jobs are told to stop.
     #[serde(default)]
     cancels: bool,
 }
@@ -62,12 +69,12 @@ struct RaiseFence {
 /// The reply to [`RaiseFence`].
 #[derive(Default, Serialize, Deserialize)]
 struct FencedJobsHere {
-    in_hand: Vec<(JobId, u64)>,
+    in_hand: Vec<LoanKey>,
     over: Vec<FencedOutcome>,
 }
 
 /// The states of jobs, by their ids and stamps.
-type Found = BTreeMap<(JobId, u64), JobState>;
+type Found = BTreeMap<LoanKey, JobState>;
 
 impl FencedOutcome {
     /// Returns how the attempt has ended: `Done`, `Failed`, `Refused` or `Returned`.
@@ -100,7 +107,9 @@ impl QueueHost<'_> {
         jobs: &[(JobId, u64)],
     ) -> Result<Vec<(JobId, u64, JobState)>, CallError> {
         let by_stamps = || self.ask_fenced(node, fence, jobs, false);
-        let found = self.ask_any_release(node, by_stamps, self.ask_by_ids(node, jobs)).await?;
+        let by_ids = self.ask_by_ids(node, jobs);
+        let found = self.ask_any_release(node, by_stamps, by_ids).await?;
+
         Ok(found.into_iter().map(|((id, stamp), state)| (id, stamp, state)).collect())
     }
 
@@ -116,24 +125,16 @@ impl QueueHost<'_> {
         fence: u64,
         jobs: &[(JobId, u64)],
     ) -> Result<Vec<(JobId, u64)>, CallError> {
-        let found = self.ask_fenced(node, fence, jobs, true).await?.into_iter();
-        Ok(found
-            .filter(|(_, state)| *state == JobState::InHand)
-            .map(|(job, _)| job)
-            .collect())
+        let mut found = self.ask_fenced(node, fence, jobs, true).await?;
+        found.retain(|_, state| *state == JobState::InHand);
+        Ok(found.into_keys().collect())
     }
 
     /// Returns the newest outcomes of fenced jobs at this process's workers, oldest first. A node reports them to the
     /// leader before it exits, because nobody can ask it afterwards.
     pub fn fenced_outcomes(self, most: usize) -> Vec<FencedOutcome> {
-        self.0
-            .inner()
-            .shared
-            .fence
-            .newest(most)
-            .into_iter()
-            .map(FencedOutcome::new)
-            .collect()
+        let newest = self.0.inner().shared.fence.newest(most);
+        newest.into_iter().map(FencedOutcome::new).collect()
     }
 
     /// Returns the fenced jobs that this process's workers are processing.
@@ -141,11 +142,12 @@ impl QueueHost<'_> {
         let shared = &self.0.inner().shared;
         let cancelled = shared.fence.cancelled.borrow().clone();
         let inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
-        let mut all = Vec::new();
+
+        let mut begun = Vec::new();
         for inbox in inboxes {
-            for (job, is_orphan) in inbox.read(|core| core.begun_fenced_jobs()) {
-                let is_orphan = is_orphan && !cancelled.contains(&(job.id, job.stamp));
-                all.push(BegunJob {
+            for (job, may_be_given_up) in inbox.read(|core| core.begun_fenced_jobs()) {
+                let is_orphan = may_be_given_up && !cancelled.contains(&(job.id, job.stamp));
+                begun.push(BegunJob {
                     queue: inbox.namespace.clone(),
                     id: job.id,
                     stamp: job.stamp,
@@ -153,7 +155,7 @@ impl QueueHost<'_> {
                 });
             }
         }
-        all
+        begun
     }
 
     /// Waits until a fenced job may have begun in this process since the last call. Only one task may call it.
@@ -161,16 +163,23 @@ impl QueueHost<'_> {
         self.0.inner().shared.fence.passed.notified().await;
     }
 
+    /// Raises the fence of a node and asks it for jobs, in as many requests as their number needs. With `cancels`, the
+    /// node also tells the workers that have these jobs to stop.
     async fn ask_fenced(
         self,
         node: NodeId,
         fence: u64,
-        jobs: &[(JobId, u64)],
+        jobs: &[LoanKey],
         cancels: bool,
     ) -> Result<Found, CallError> {
+        let mut parts: Vec<&[LoanKey]> = jobs.chunks(MAX_JOBS_PER_REQUEST).collect();
+        if parts.is_empty() {
+            // The fence is raised even if there are no jobs.
+            parts.push(&[]);
+        }
+
         let mut found = Found::new();
-        // The fence is raised even if there are no jobs.
-        for part in jobs.chunks(MAX_JOBS_PER_REQUEST).chain(jobs.is_empty().then_some(jobs)) {
+        for part in parts {
             let request = RaiseFence { fence, jobs: part.to_vec(), cancels };
             let FencedJobsHere { in_hand, over } = if node == self.0.id() {
                 request.answer(&self.0.inner().shared)
@@ -179,26 +188,35 @@ impl QueueHost<'_> {
                     .ask_live_node(node, FENCE, request, ANSWER_TIMEOUT, ANSWER_TIMEOUT)
                     .await?
             };
-            found.extend(in_hand.into_iter().map(|job| (job, JobState::InHand)));
-            found.extend(
-                over.iter().map(|job| ((job.id, job.stamp), JobState::Over(job.outcome()))),
-            );
+
+            // A job that ended during the request can be in both lists. Its outcome is the later state, so it wins.
+            for key in in_hand {
+                found.insert(key, JobState::InHand);
+            }
+            for job in &over {
+                found.insert((job.id, job.stamp), JobState::Over(job.outcome()));
+            }
         }
         Ok(found)
     }
 
-    /// Asks a node of release 0.3. Of several states for an id, the last one counts.
-    async fn ask_by_ids(self, node: NodeId, jobs: &[(JobId, u64)]) -> Result<Found, CallError> {
+    /// Asks a node of release 0.3, which compares only ids. Of several states for an id, the last one counts.
+    async fn ask_by_ids(self, node: NodeId, jobs: &[LoanKey]) -> Result<Found, CallError> {
         let ids: Vec<_> = jobs.iter().map(|(id, _)| (*id, None)).collect();
         let states: BTreeMap<_, _> = match self.ask_for_jobs(node, None, &ids).await {
+            Ok(states) => states.into_iter().collect(),
             // The node has never had a worker.
             Err(CallError::NoServer { .. }) => BTreeMap::new(),
-            states => states?.into_iter().collect(),
+            Err(error) => return Err(error),
         };
-        Ok(jobs
-            .iter()
-            .filter_map(|job| Some((*job, states.get(&job.0)?.clone())))
-            .collect())
+
+        let mut found = Found::new();
+        for &(id, stamp) in jobs {
+            if let Some(state) = states.get(&id) {
+                found.insert((id, stamp), state.clone());
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -211,46 +229,69 @@ impl Inner {
             let Some(inner) = inner.upgrade() else {
                 return;
             };
-            let shared = Arc::downgrade(&inner.shared);
-            let answer = move |request: RaiseFence| {
-                ready(shared.upgrade().map(|shared| request.answer(&shared)).unwrap_or_default())
-            };
+
             // This fails only if the node has stopped. The caller then learns that there is no such service.
-            let _stopped = inner.serve_nodes_to_the_end(FENCE, answer);
+            let shared = Arc::downgrade(&inner.shared);
+            let _stopped = inner.serve_nodes_to_the_end(FENCE, move |request: RaiseFence| {
+                let here = match shared.upgrade() {
+                    Some(shared) => request.answer(&shared),
+                    None => FencedJobsHere::default(),
+                };
+                ready(here)
+            });
         });
     }
 }
 
 impl RaiseFence {
+    /// Raises the fence of this process, and then looks for the asked jobs. In this order, a job of an earlier leader
+    /// is either found or never begins.
     fn answer(self, shared: &Shared) -> FencedJobsHere {
         let fence = shared.fence.raise(self.fence);
         let asked = BTreeSet::from_iter(self.jobs);
+
         // Check the inboxes before the outcomes, so that a job that ends in between is found twice rather than missed.
         let inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
-        let here = || {
-            let all = inboxes.iter().flat_map(|inbox| inbox.read(|core| core.fenced_jobs(fence)));
-            all.map(|(job, is_fenced_off)| ((job.id, job.stamp), is_fenced_off))
-        };
-        let mut in_hand = Vec::new();
-        let mut over = Vec::new();
+        let mut here = FencedJobsHere::default();
         if self.cancels {
             shared.fence.cancelled.send_modify(|cancelled| {
-                // The marks of jobs that are over are dropped here, which bounds their number.
-                let held = here().filter(|(_, is_fenced_off)| !is_fenced_off).map(|(job, _)| job);
-                *cancelled =
-                    held.filter(|job| asked.contains(job) || cancelled.contains(job)).collect();
-                in_hand.extend(cancelled.intersection(&asked));
+                // The set is rebuilt from the jobs that are still here. That drops the marks of jobs that are over,
+                // which bounds their number.
+                let mut marked = BTreeSet::new();
+                for (key, is_fenced_off) in held_jobs(&inboxes, fence) {
+                    if !is_fenced_off && (asked.contains(&key) || cancelled.contains(&key)) {
+                        marked.insert(key);
+                    }
+                }
+                *cancelled = marked;
+
+                here.in_hand.extend(cancelled.intersection(&asked));
             });
         } else {
-            for ((id, stamp), is_fenced_off) in here().filter(|(job, _)| asked.contains(job)) {
+            for (key, is_fenced_off) in held_jobs(&inboxes, fence) {
+                if !asked.contains(&key) {
+                    continue;
+                }
                 if is_fenced_off {
-                    over.push(FencedOutcome { id, stamp, nack: Some(NackReason::Returned) });
+                    // The job will never begin here, so the leader may lend it again at once.
+                    let (id, stamp) = key;
+                    here.over.push(FencedOutcome { id, stamp, nack: Some(NackReason::Returned) });
                 } else {
-                    in_hand.push((id, stamp));
+                    here.in_hand.push(key);
                 }
             }
         }
-        over.extend(shared.fence.find(&asked).into_iter().map(FencedOutcome::new));
-        FencedJobsHere { in_hand, over }
+
+        let ended = shared.fence.find(&asked);
+        here.over.extend(ended.into_iter().map(FencedOutcome::new));
+        here
     }
+}
+
+/// Returns the fenced jobs that are running or waiting in the inboxes, each with whether `fence` fences it off.
+fn held_jobs(inboxes: &[Arc<Inbox>], fence: u64) -> impl Iterator<Item = (LoanKey, bool)> {
+    inboxes
+        .iter()
+        .flat_map(move |inbox| inbox.read(|core| core.fenced_jobs(fence)))
+        .map(|(job, is_fenced_off)| ((job.id, job.stamp), is_fenced_off))
 }

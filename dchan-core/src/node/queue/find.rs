@@ -1,7 +1,12 @@
 //! Recovery after a restart: asks workers for the state of the jobs that an earlier process of their queue sent
 //! (protocol rule 46).
 
-use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::ready,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -74,21 +79,34 @@ impl QueueHost<'_> {
         jobs: &[(JobId, Option<u64>)],
         mut on_found: impl FnMut(JobId, JobState),
     ) -> bool {
-        let ask =
-            async |(node, process)| (node, process, self.ask_for_jobs(node, queue, jobs).await);
-        let mut asked: FuturesUnordered<_> = processes.clone().into_iter().map(ask).collect();
+        let mut asked = FuturesUnordered::new();
+        for (&node, &process) in processes.iter() {
+            asked.push(async move {
+                let answer = self.ask_for_jobs(node, queue, jobs).await;
+                (node, process, answer)
+            });
+        }
+
         let mut have_all = true;
         while let Some((node, process, answer)) = asked.next().await {
             match answer {
                 Ok(found) => {
-                    if !found.iter().any(|(_, state)| *state == JobState::InHand) {
+                    let holds_jobs = found.iter().any(|(_, state)| *state == JobState::InHand);
+                    if !holds_jobs {
                         processes.remove(&node);
                     }
-                    found.into_iter().for_each(|(job, state)| on_found(job, state));
+                    for (job, state) in found {
+                        on_found(job, state);
+                    }
                 }
-                // The node has never had a worker.
-                Err(CallError::NoServer { .. }) => _ = processes.remove(&node),
-                Err(_) if self.has_ended(node, process) => _ = processes.remove(&node),
+                // The service starts with a node's first worker, so this node has never had a job.
+                Err(CallError::NoServer { .. }) => {
+                    processes.remove(&node);
+                }
+                // A process that has ended holds no jobs.
+                Err(_) if self.has_ended(node, process) => {
+                    processes.remove(&node);
+                }
                 Err(_) => have_all = false,
             }
         }
@@ -98,8 +116,12 @@ impl QueueHost<'_> {
     /// Returns whether a process has ended, or has left the membership view.
     pub fn has_ended(self, node: NodeId, process: Boot) -> bool {
         let view = self.0.inner().shared.view.borrow().clone();
-        let listed = view.nodes.get(&node).filter(|entry| entry.boot == process);
-        listed.is_none_or(|entry| self.0.inner().peers.has_lost_listed(node, entry))
+        let Some(entry) = view.nodes.get(&node) else {
+            return true;
+        };
+
+        let is_replaced = entry.boot != process;
+        is_replaced || self.0.inner().peers.has_lost_listed(node, entry)
     }
 
     /// Returns whether a process has been silent for a second, and its port is closed. That shows its end only if other
@@ -108,6 +130,7 @@ impl QueueHost<'_> {
         self.0.inner().peers.is_presumed_gone(node, process)
     }
 
+    /// Asks one node for the state of jobs, in as many requests as their number needs.
     pub(super) async fn ask_for_jobs(
         self,
         node: NodeId,
@@ -117,25 +140,33 @@ impl QueueHost<'_> {
         let mut found = Vec::new();
         for part in jobs.chunks(MAX_JOBS_PER_REQUEST) {
             let JobsHere { in_hand, done, failed } = self.ask_for_part(node, queue, part).await?;
-            let failed = failed.into_iter().map(|(job, why)| (job, JobState::Over(why.into())));
-            found.extend(failed);
-            found.extend(done.into_iter().map(|job| (job, JobState::Over(JobOutcome::Done))));
-            found.extend(in_hand.into_iter().map(|job| (job, JobState::InHand)));
+            for (job, why) in failed {
+                found.push((job, JobState::Over(why.into())));
+            }
+            for job in done {
+                found.push((job, JobState::Over(JobOutcome::Done)));
+            }
+            for job in in_hand {
+                found.push((job, JobState::InHand));
+            }
         }
         Ok(found)
     }
 
+    /// Asks one node for the state of at most [`MAX_JOBS_PER_REQUEST`] jobs.
     async fn ask_for_part(
         self,
         node: NodeId,
         queue: Option<&Namespace>,
         jobs: &[(JobId, Option<u64>)],
     ) -> Result<JobsHere, CallError> {
+        // This request is sent only if its future is awaited.
         let ids: Vec<JobId> = jobs.iter().map(|(job, _)| *job).collect();
         let by_ids = self.0.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT);
         let Some(queue) = queue else {
             return by_ids.await;
         };
+
         let by_stamps = || {
             let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
             self.0.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT)
@@ -151,13 +182,16 @@ impl QueueHost<'_> {
         by_ids: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
         match by_stamps().await {
+            // A node in the view lacks the service. `NoServer` is also the error for a node that is not in the view.
             Err(CallError::NoServer { .. }) if self.processes().contains_key(&node) => {}
             answer => return answer,
         }
-        let by_ids = by_ids.await?;
+
+        let answer_by_ids = by_ids.await?;
+
         // Only a second refusal proves the release. Since the first one, the node may have opened its first worker.
         match by_stamps().await {
-            Err(CallError::NoServer { .. }) => Ok(by_ids),
+            Err(CallError::NoServer { .. }) => Ok(answer_by_ids),
             answer => answer,
         }
     }
@@ -166,37 +200,44 @@ impl QueueHost<'_> {
 impl Inner {
     /// Starts the services through which queues in other processes ask which of their jobs are here. Call this before
     /// opening a worker.
-    pub(in crate::node) fn tell_of_jobs(self: &Arc<Self>) -> Result<(), OpenError> {
+    pub(in crate::node) fn serve_job_states(self: &Arc<Self>) -> Result<(), OpenError> {
+        // This service starts first, because `ask_any_release` takes a node that offers only `JOBS` for release 0.3.
         let shared = Arc::downgrade(&self.shared);
-        let answer = move |asked| {
-            ready(
-                shared
-                    .upgrade()
-                    .map(|shared| JobsHere::find(&shared, &asked))
-                    .unwrap_or_default(),
-            )
-        };
-        let of_queue = answer.clone();
         self.serve_nodes_to_the_end(JOBS_OF_QUEUE, move |JobsOfQueue { queue, jobs }| {
-            of_queue(AskedJobs::new(Some(&queue), jobs.into_iter().collect()))
+            let asked = AskedJobs::new(Some(&queue), jobs.into_iter().collect());
+            ready(JobsHere::find(&shared, &asked))
         })?;
+
+        let shared = Arc::downgrade(&self.shared);
         self.serve_nodes_to_the_end(JOBS, move |jobs: Vec<JobId>| {
-            answer(AskedJobs::new(None, jobs.into_iter().map(|job| (job, None)).collect()))
+            let asked = AskedJobs::new(None, jobs.into_iter().map(|job| (job, None)).collect());
+            ready(JobsHere::find(&shared, &asked))
         })
     }
 }
 
 impl JobsHere {
-    fn find(shared: &Shared, asked: &AskedJobs) -> Self {
+    /// Looks up the asked jobs among those that the workers of this process hold or have finished.
+    fn find(shared: &Weak<Shared>, asked: &AskedJobs) -> Self {
+        let mut here = Self::default();
+        let Some(shared) = shared.upgrade() else {
+            return here;
+        };
+
         // Check the inboxes before the finished jobs, so that a job that finishes in between is found twice rather than
         // missed.
         let mut inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
         inboxes.retain(|inbox| asked.may_be_in(&inbox.namespace));
-        let in_hand = inboxes.iter().flat_map(|inbox| inbox.with(|core| core.queued_jobs()));
-        let in_hand = in_hand.filter(|job| asked.has(*job)).map(|job| job.id).collect();
-        let mut here = Self { in_hand, ..Self::default() };
-        for (job, why) in shared.finished_jobs.find(asked) {
-            match why {
+        for inbox in &inboxes {
+            for job in inbox.with(|core| core.queued_jobs()) {
+                if asked.has(job) {
+                    here.in_hand.push(job.id);
+                }
+            }
+        }
+
+        for (job, failure) in shared.finished_jobs.find(asked) {
+            match failure {
                 None => here.done.push(job),
                 Some(why) => here.failed.push((job, why)),
             }

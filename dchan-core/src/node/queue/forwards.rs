@@ -43,11 +43,13 @@ impl Node {
     /// Like [`find_jobs_at`](Self::find_jobs_at), for all nodes. Returns the reported states, and whether every node
     /// replied. If several nodes report the same job, the authoritative state comes last.
     pub async fn find_jobs(&self, jobs: &[JobId]) -> (Vec<(JobId, JobState)>, bool) {
-        let (mut processes, mut found) = (self.processes(), Vec::new());
+        let mut processes = self.processes();
+        let mut found = Vec::new();
         let have_all = self
             .find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state)))
             .await;
-        // A job that failed on one node may have had another attempt elsewhere.
+
+        // A job that failed on one node may have had another attempt elsewhere, so failures sort first and `Done` last.
         found.sort_by_key(|(_, state)| match state {
             JobState::Over(JobOutcome::Done) => 2,
             JobState::InHand => 1,

@@ -1,4 +1,7 @@
 //! Sends the jobs of durable queues to workers, and reports their outcomes.
+//!
+//! A queue *lends* a job: the worker gets it for one attempt, and the queue keeps it until an outcome says that it is
+//! done. A *stamp* tells apart jobs that have the same id.
 
 use std::{fmt, num::NonZeroU64, sync::Arc};
 
@@ -17,6 +20,7 @@ use crate::{
 pub struct QueueSender {
     router: Arc<Router>,
     host: NodeGuard,
+    /// The receipts of all lent jobs add their outcomes here.
     outcomes: Arc<JobOutcomes>,
 }
 
@@ -61,7 +65,7 @@ pub struct Loan {
 impl QueueSender {
     pub(super) fn open(node: &Node, name: &str, choice: Choice) -> Result<Self, OpenError> {
         let router = node.inner().acquire_router_with(Namespace::new(name)?, choice)?;
-        let host = NodeGuard::that_lets_stop(node.inner().clone());
+        let host = NodeGuard::non_owning(node.inner().clone());
         Ok(Self { router, host, outcomes: Arc::default() })
     }
 
@@ -128,7 +132,8 @@ impl QueueSender {
     ///
     /// `lost` must be a handle from this sender.
     pub fn lend_fenced(&self, job: QueuedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {
-        let fence = NonZeroU64::new(loan.fence).or(Some(NonZeroU64::MIN));
+        // A fence of 0 is raised to 1, so that the job does not count as unfenced.
+        let fence = Some(NonZeroU64::new(loan.fence).unwrap_or(NonZeroU64::MIN));
         let meta = Meta {
             queued: Some(Some(loan.stamp)),
             fence,
@@ -138,6 +143,7 @@ impl QueueSender {
         self.lend_with(job, meta, loan.may_have_run, lost)
     }
 
+    /// Passes a job to the router. `meta` has the stamp and the fence, and the rest of it is filled in from `job`.
     fn lend_with(
         &self,
         job: QueuedJob,
@@ -146,8 +152,13 @@ impl QueueSender {
         lost: Option<LentJob>,
     ) -> LentJob {
         let QueuedJob { id, attempts, headers, message } = job;
-        let new = || LentJob(ReceiptCell::of_queued_job(id, self.outcomes.clone()).into());
-        let lent = lost.unwrap_or_else(new);
+
+        // The new attempt shares the receipt of the lost one, so that only the first `done` of the two counts.
+        let lent = match lost {
+            Some(lost) => lost,
+            None => LentJob(Arc::new(ReceiptCell::of_queued_job(id, self.outcomes.clone()))),
+        };
+
         let meta = Meta { headers, job: Some(id), receipt: Some(lent.0.clone()), ..meta };
         self.router.send_queued(message.to_bytes(), attempts, may_have_run, meta);
         lent
@@ -186,6 +197,7 @@ impl QueueSender {
 
 impl Drop for QueueSender {
     fn drop(&mut self) {
+        // A released router would go on delivering its jobs, but a leader whose term has ended must send nothing more.
         if self.router.choice.is_fenced() {
             self.router.resign();
         }
