@@ -21,32 +21,43 @@ use crate::{
 pub(super) struct AnswerReceiver {
     inbox: Weak<Inbox>,
     calls: Weak<Calls>,
-    /// How often the waker was called since the inbox was last found empty.
+    /// How often the waker was called since the inbox was last found empty. The thread that raises this count from 0
+    /// drains the inbox, so only one thread does that at a time.
     wakes: AtomicUsize,
 }
 
 impl AnswerReceiver {
     /// Creates the receiver for the answers in `inbox`, which holds it as its waker.
     pub(super) fn start(inbox: &Arc<Inbox>, calls: &Arc<Calls>) {
-        let (inbox, calls) = (Arc::downgrade(inbox), Arc::downgrade(calls));
-        Arc::new(Self { inbox, calls, wakes: AtomicUsize::new(0) }).wake();
+        let receiver = Arc::new(Self {
+            inbox: Arc::downgrade(inbox),
+            calls: Arc::downgrade(calls),
+            wakes: AtomicUsize::new(0),
+        });
+
+        // Draining the inbox for the first time registers the waker.
+        receiver.wake();
     }
 
     /// Passes all answers in the inbox to their calls. When more arrive, the inbox wakes this receiver.
-    fn empty_inbox(self: &Arc<Self>) {
+    fn drain_inbox(self: &Arc<Self>) {
         let (Some(inbox), Some(calls)) = (self.inbox.upgrade(), self.calls.upgrade()) else {
             return;
         };
+
         let waker = Waker::from(self.clone());
         loop {
             match inbox.next(Some(&waker)) {
                 Next::Batch(batch) => {
                     let volume = Volume::new(batch.count, batch.bytes);
-                    if inbox.begin_delivery(volume.messages) {
+                    // The inbox refuses the delivery if it has handed the batch back to its sender.
+                    let may_deliver = inbox.begin_delivery(volume.messages);
+                    if may_deliver {
                         deliver(&calls, batch);
                         inbox.advance(volume);
                     }
                 }
+                // A call notices the loss of its server by itself.
                 Next::Lost(_) => {}
                 Next::Empty | Next::Closed | Next::Stopped => return,
             }
@@ -57,13 +68,17 @@ impl AnswerReceiver {
 impl Wake for AnswerReceiver {
     fn wake(self: Arc<Self>) {
         // If another thread is draining the inbox, it sees the incremented count and drains the inbox once more.
-        if self.wakes.fetch_add(1, Ordering::AcqRel) > 0 {
+        let earlier_wakes = self.wakes.fetch_add(1, Ordering::AcqRel);
+        if earlier_wakes > 0 {
             return;
         }
-        let mut seen = 1;
-        while seen > 0 {
-            self.empty_inbox();
-            seen = self.wakes.fetch_sub(seen, Ordering::AcqRel) - seen;
+
+        // A pass serves the wakes that were counted before it began. Wakes that arrive during it need another pass.
+        let mut unserved = 1;
+        while unserved > 0 {
+            self.drain_inbox();
+            let counted = self.wakes.fetch_sub(unserved, Ordering::AcqRel);
+            unserved = counted - unserved;
         }
     }
 }
@@ -86,6 +101,8 @@ fn deliver(calls: &Calls, batch: Batch) {
         // Answers from this process do not go through the inbox.
         Body::Values(_) => Vec::new(),
     };
+
+    // A type that is known to be compatible needs no further checks, and its messages are read like those without one.
     let announced_type = batch.announced_type.filter(|announced_type| !announced_type.fits());
     for (message, number) in messages.iter().zip(batch.first..) {
         let response = match &announced_type {
@@ -93,8 +110,10 @@ fn deliver(calls: &Calls, batch: Batch) {
             None => EncodedResponse::read(message),
         };
         let Some(response) = response else {
+            // The status may be one that a later release has added. Such responses are ignored.
             continue;
         };
+
         let unverified = announced_type.as_deref().map(|announced| UnverifiedType {
             announced,
             number,

@@ -36,8 +36,9 @@ pub(super) struct CallSettings {
     /// Whether the handler has no timeout and keeps running when the call is dropped.
     to_completion: bool,
     trace: Option<Arc<TraceContext>>,
-    /// Set once enough other servers have answered, so that the handler may finish although its answer is not needed.
-    pub(super) is_enough: Option<Arc<AtomicBool>>,
+    /// For a call to all servers: set once the caller has its quorum or cannot get it, if the remaining handlers may
+    /// then finish although their answers are not needed.
+    pub(super) is_quorum_decided: Option<Arc<AtomicBool>>,
 }
 
 impl CallSettings {
@@ -49,15 +50,22 @@ impl CallSettings {
         trace: Option<String>,
     ) -> Self {
         let context = CallContext::current();
-        let left = context.as_ref().and_then(CallContext::remaining).unwrap_or(NO_TIMEOUT);
-        let within = within
-            .unwrap_or(if left < NO_TIMEOUT { left } else { DEFAULT_TIMEOUT })
-            .min(left);
-        let trace = trace
-            .map(|parent| TraceContext::new(parent, None))
-            .or_else(trace_context::current);
+        let max_timeout = context.as_ref().and_then(CallContext::remaining).unwrap_or(NO_TIMEOUT);
+        let inherits_deadline = max_timeout < NO_TIMEOUT;
+        let default_timeout = if inherits_deadline {
+            max_timeout
+        } else {
+            DEFAULT_TIMEOUT
+        };
+        let within = within.unwrap_or(default_timeout).min(max_timeout);
+
+        let trace = match trace {
+            Some(parent) => Some(TraceContext::new(parent, None)),
+            None => trace_context::current(),
+        };
+
         let deadline = Instant::now() + within;
-        Self { deadline, within, to_completion, trace, is_enough: None }
+        Self { deadline, within, to_completion, trace, is_quorum_decided: None }
     }
 
     /// Starts the span of the call, if the current task is in a span and the call has no trace of its own. The call
@@ -70,20 +78,25 @@ impl CallSettings {
         OpenSpan::default()
     }
 
-    /// Whether the server may finish its handler after this node has stopped waiting for the answer: the call runs to
-    /// completion, or enough other servers have answered.
+    /// Returns whether the server may finish its handler after this node has stopped waiting for the answer: the call
+    /// runs to completion, or it went to all servers and its quorum is decided.
     fn may_finish(&self) -> bool {
-        let is_enough = self.is_enough.as_ref();
-        self.to_completion || is_enough.is_some_and(|is| is.load(Ordering::Relaxed))
+        self.to_completion
+            || self.is_quorum_decided.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
     /// Creates the request to send. It carries the remaining time, unless the call runs to completion, in which case
     /// the handler has no timeout.
     pub(super) fn request<Req>(&self, call: &OpenRequest<'_>, body: Req) -> Request<Req> {
+        let within = if self.to_completion {
+            None
+        } else {
+            Some(TimeLeft::Until(self.deadline))
+        };
         Request {
             caller: call.calls.peers.shared.me.boot,
             id: call.waiting.id,
-            within: (!self.to_completion).then_some(TimeLeft::Until(self.deadline)),
+            within,
             trace: self.trace.as_ref().map(|trace| trace.parent.clone()),
             body,
         }
@@ -102,12 +115,12 @@ impl CallSettings {
 pub(super) struct OpenRequest<'a> {
     calls: &'a Arc<Calls>,
     router: &'a Router,
-    pub(super) attempt: &'a CallSettings,
+    pub(super) settings: &'a CallSettings,
     pub(super) waiting: Waiting,
     pub(super) receipt: Arc<ReceiptCell>,
-    /// The request in the lane of the first server that got it. Cleared when the call is answered or that server is
-    /// lost.
-    pub(super) open: Option<OpenCall>,
+    /// The request in the lane of the first server that got it. `None` while there is nothing to cancel: before the
+    /// request is sent, and after it has ended.
+    sent: Option<OpenCall>,
 }
 
 impl<'a> OpenRequest<'a> {
@@ -116,12 +129,25 @@ impl<'a> OpenRequest<'a> {
     pub(super) fn new(
         calls: &'a Arc<Calls>,
         router: &'a Router,
-        attempt: &'a CallSettings,
+        settings: &'a CallSettings,
         rejects: RejectsType,
     ) -> Self {
         let receipt = Arc::new(ReceiptCell::patient());
-        let waiting = calls.wait(attempt.deadline, rejects);
-        Self { calls, router, attempt, waiting, receipt, open: None }
+        let waiting = calls.wait(settings.deadline, rejects);
+        Self { calls, router, settings, waiting, receipt, sent: None }
+    }
+
+    /// Records that the lane to a server has accepted the request.
+    #[inline]
+    pub(super) fn on_sent(&mut self, sent: OpenCall) {
+        self.receipt.on_sent(sent.target);
+        self.sent = Some(sent);
+    }
+
+    /// Records that the request was answered or has failed, so that dropping it cancels nothing.
+    #[inline]
+    pub(super) fn on_ended(&mut self) {
+        self.sent = None;
     }
 
     /// Cancels an unanswered call by withdrawing the request or by telling the server to stop the handler. Does neither
@@ -130,13 +156,15 @@ impl<'a> OpenRequest<'a> {
     /// Returns whether a handler may have started or may still start. Does nothing and returns `false` if the call has
     /// already ended or no lane accepted its request.
     pub(super) fn cancel(&mut self) -> bool {
-        let Some(open) = self.open.take() else {
+        let Some(sent) = self.sent.take() else {
             return false;
         };
-        if self.attempt.may_finish() {
+        if self.settings.may_finish() {
             return true;
         }
-        let Some(server) = self.router.withdraw(&self.receipt, open.target) else {
+
+        let Some(server) = self.router.withdraw(&self.receipt, sent.target) else {
+            // The request was withdrawn before any server had it.
             return false;
         };
         self.calls.cancel(server.node, server.receiver.boot, self.waiting.id);

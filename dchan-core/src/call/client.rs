@@ -1,3 +1,5 @@
+//! The client side of a call: sends a request to a server, and retries or hedges it if the caller has allowed that.
+
 use std::{fmt, future::ready, marker::PhantomData, sync::Arc, time::Duration};
 
 use futures::future::{Either, select};
@@ -24,6 +26,10 @@ use crate::{
     wire::Flags,
 };
 
+/// The shortest delay of a hedged request. The delay repeats until a server has accepted the first request, so a delay
+/// of zero would be a busy loop.
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
+
 /// A request/reply (RPC) client for the servers of one service.
 ///
 /// Each request goes to one server that has a free slot for it. `Resp` is the return type of the handler, which can
@@ -49,7 +55,7 @@ pub(super) struct Service<Req, Resp> {
 }
 
 impl<Req, Resp> Client<Req, Resp> {
-    /// Whether this node or a peer has given up a lane to a server.
+    /// Returns whether this node or a peer has given up a lane to a server.
     pub(crate) fn has_given_up(&self) -> bool {
         self.service.sender.router().has_given_up()
     }
@@ -72,6 +78,7 @@ impl<Req, Resp> fmt::Debug for Client<Req, Resp> {
 impl<Req, Resp> Client<Req, Resp> {
     pub(crate) fn new(name: &str, sender: Sender<Request<Req>>, calls: Arc<Calls>) -> Self {
         calls.listen();
+
         let budget = RetryBudget::new();
         let service = Service { name: name.into(), sender, calls, budget, answer: PhantomData };
         Self { service: Arc::new(service) }
@@ -128,11 +135,13 @@ where
     pub fn call_all(&self, request: Req) -> Answers<Resp> {
         let targets = self.service.sender.router().targets();
         let service = self.service.clone();
-        Answers::new(targets, move |target, attempt| {
-            let (service, request) = (service.clone(), request.clone());
+
+        Answers::new(targets, move |target, settings| {
+            let service = service.clone();
+            let request = request.clone();
             Box::pin(async move {
-                let asked = Box::pin(service.ask_only(request, attempt, target));
-                in_runtime(service.runtime(), asked).await
+                let asking = Box::pin(service.ask_only(request, settings, target));
+                in_runtime(service.runtime(), asking).await
             })
         })
     }
@@ -149,9 +158,10 @@ where
         request: Req,
         within: Duration,
     ) -> Result<Resp, CallError> {
-        let mut attempt = CallSettings::new(Some(within), false, None);
-        let span = attempt.begin_span(self.service.sender.name());
-        let answer = self.service.ask(request, &attempt, Destination::Any, &Mutex::default()).await;
+        let mut settings = CallSettings::new(Some(within), false, None);
+        let span = settings.begin_span(self.service.sender.name());
+        let answer =
+            self.service.ask(request, &settings, Destination::Any, &Mutex::default()).await;
         span.end(answer.as_ref().err().map(CallError::kind));
         answer
     }
@@ -171,83 +181,103 @@ where
     ) -> Result<Resp, CallError> {
         let retries = options.retries();
         let Options { within, to_completion, trace, copy, hedge_after, .. } = options;
-        let mut attempt = CallSettings::new(within, to_completion, trace);
-        let span = attempt.begin_span(self.sender.name());
+        let mut settings = CallSettings::new(within, to_completion, trace);
+        let span = settings.begin_span(self.sender.name());
+
         let answer = match copy {
-            None => self.ask(request, &attempt, Destination::Any, &Mutex::default()).await,
-            // Boxed, because this future is several times larger than the other.
+            // The call is not idempotent, so it sends only one request.
+            None => self.ask(request, &settings, Destination::Any, &Mutex::default()).await,
             Some(copy) => {
-                let asked =
-                    Box::pin(self.ask_several(request, copy, attempt, retries, hedge_after));
-                in_runtime(self.runtime(), asked).await
+                // Boxed, because this future is several times larger than that of a single request.
+                let asking =
+                    Box::pin(self.ask_with_retries(request, copy, settings, retries, hedge_after));
+                in_runtime(self.runtime(), asking).await
             }
         };
+
         span.end(answer.as_ref().err().map(CallError::kind));
         answer
     }
 
     /// Sends a request to a server, and retries on another server if the first is lost or stops, as long as `retries`
     /// and the retry budget allow. With `hedge_after`, a second server may also get the request if the first is slow.
-    async fn ask_several(
+    async fn ask_with_retries(
         &self,
         mut request: Req,
         copy: fn(&Req) -> Req,
-        attempt: CallSettings,
+        settings: CallSettings,
         retries: u32,
         hedge_after: Option<Duration>,
     ) -> Result<Resp, CallError> {
         self.budget.on_call();
-        let (mut left, mut earlier, asked) = (retries, None, Mutex::default());
+
+        let mut retries_left = retries;
+        let mut earlier_error = None;
+        let accepted_by = Mutex::default();
         loop {
+            // Sending consumes the request, so the copy for a retry is made first.
             let next = copy(&request);
             let answer = match hedge_after {
-                Some(time) => self.ask_hedged([request, copy(&next)], &attempt, time).await,
-                None => self.ask(request, &attempt, Destination::Any, &asked).await,
+                Some(delay) => self.ask_hedged([request, copy(&next)], &settings, delay).await,
+                None => self.ask(request, &settings, Destination::Any, &accepted_by).await,
             };
-            match answer {
-                Err(error) if error.is_for_another() && left > 0 && self.budget.spend() => {
-                    left -= 1;
-                    earlier = Some(error);
-                }
-                answer => return answer.map_err(|error| error.or_begun(earlier)),
+            let error = match answer {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+
+            // The budget comes last, so that it is charged only for a retry that is sent.
+            let will_retry = error.is_retryable() && retries_left > 0 && self.budget.try_spend();
+            if !will_retry {
+                return Err(error.combine(earlier_error));
             }
+
+            retries_left -= 1;
+            earlier_error = Some(error);
             request = next;
         }
     }
 
-    /// Sends a hedged request. Checks at intervals of `after` whether a server has accepted the first request without
+    /// Sends a hedged request. Checks at intervals of `delay` whether a server has accepted the first request without
     /// answering it, and then sends the second request to another server if the retry budget allows. Returns the first
     /// answer, or an error once all requests that were sent have failed.
     async fn ask_hedged(
         &self,
-        [first, second]: [Req; 2],
-        attempt: &CallSettings,
-        after: Duration,
+        [first_request, second_request]: [Req; 2],
+        settings: &CallSettings,
+        delay: Duration,
     ) -> Result<Resp, CallError> {
-        let (asked, asked_second) = (Mutex::default(), Mutex::default());
-        let first = self.ask(first, attempt, Destination::Any, &asked);
+        let first_server = Mutex::default();
+        let second_server = Mutex::default();
+
+        let first = self.ask(first_request, settings, Destination::Any, &first_server);
         let second = async {
-            let Target { receiver, .. } = loop {
-                sleep(after.max(Duration::from_millis(1))).await;
-                let taken = *asked.lock();
-                // While the first request still waits for a server, the second would only queue behind it.
-                if let Some(taken) = taken {
-                    break taken;
+            // While the first request still waits for a server, the second would only queue behind it.
+            let Target { receiver: slow_server, .. } = loop {
+                sleep(delay.max(MIN_HEDGE_DELAY)).await;
+                let accepted_by = *first_server.lock();
+                if let Some(server) = accepted_by {
+                    break server;
                 }
             };
-            if !self.budget.spend() {
+
+            if !self.budget.try_spend() {
+                // The first request alone decides the call.
                 return std::future::pending().await;
             }
-            let others = Destination::Except(vec![receiver]);
-            self.ask(second, attempt, others, &asked_second).await
+            let others = Destination::Except(vec![slow_server]);
+            self.ask(second_request, settings, others, &second_server).await
         };
+
         match select(Box::pin(first), Box::pin(second)).await {
-            Either::Left((Err(error), second)) if asked_second.lock().is_some() => {
-                second.await.map_err(|later| error.or_begun(Some(later)))
+            // The first request has failed, but the second one is at a server, which may still answer.
+            Either::Left((Err(first_error), second)) if second_server.lock().is_some() => {
+                second.await.map_err(|second_error| first_error.combine(Some(second_error)))
             }
+            // The other request is dropped, which cancels it.
             Either::Left((answer, _)) | Either::Right((answer @ Ok(_), _)) => answer,
-            Either::Right((Err(later), first)) => {
-                first.await.map_err(|error| error.or_begun(Some(later)))
+            Either::Right((Err(second_error), first)) => {
+                first.await.map_err(|first_error| first_error.combine(Some(second_error)))
             }
         }
     }
@@ -257,39 +287,46 @@ where
     async fn ask_only(
         &self,
         request: Req,
-        mut attempt: CallSettings,
+        mut settings: CallSettings,
         server: Target,
     ) -> Result<Resp, CallError> {
-        let (destination, asked) = (Destination::Only(server.receiver), Mutex::default());
-        let span = attempt.begin_span(self.sender.name());
+        let destination = Destination::Only(server.receiver);
+        let accepted_by = Mutex::default();
+        let span = settings.begin_span(self.sender.name());
+
         let answer = tokio::select! {
             biased;
-            answer = self.ask(request, &attempt, destination, &asked) => answer,
+            answer = self.ask(request, &settings, destination, &accepted_by) => answer,
             () = self.calls.peers.replaced_or_gone(server.node, server.receiver.boot) => {
                 // If the request was accepted, it may have arrived before the server was lost.
-                Err(if asked.lock().is_some() { CallError::ServerLost } else { self.no_server() })
+                let was_accepted = accepted_by.lock().is_some();
+                Err(if was_accepted { CallError::ServerLost } else { self.no_server() })
             }
         };
+
         span.end(answer.as_ref().err().map(CallError::kind));
         answer
     }
 
     /// Sends a request to one server of `destination` and returns its answer. Stores the server that accepted the
-    /// request in `asked`. If that server hands the request back, it is rerouted within `destination`.
+    /// request in `accepted_by`. If that server hands the request back, it is rerouted within `destination`.
     async fn ask(
         &self,
         request: Req,
-        attempt: &CallSettings,
+        settings: &CallSettings,
         destination: Destination,
-        asked: &Mutex<Option<Target>>,
+        accepted_by: &Mutex<Option<Target>>,
     ) -> Result<Resp, CallError> {
         let router = self.sender.router();
-        let mut call = OpenRequest::new(&self.calls, router, attempt, rejects::<Resp>);
-        let open = self.send(request, &call, destination).await?;
-        *asked.lock() = Some(open.target);
-        call.receipt.on_sent(open.target);
-        call.open = Some(open);
+        let mut call = OpenRequest::new(&self.calls, router, settings, rejects::<Resp>);
+
+        let sent = self.send(request, &call, destination).await?;
+        *accepted_by.lock() = Some(sent.target);
+        call.on_sent(sent);
+
         let answer = self.answer_to(&mut call).await;
+
+        // Update the server's circuit breaker. An error that is not the server's fault counts neither way.
         let has_failed = answer.as_ref().is_err_and(CallError::is_fault_of_server);
         if answer.is_ok() || has_failed {
             router.on_call_ended(&call.receipt, has_failed);
@@ -302,6 +339,7 @@ where
         &self.calls.peers.shared.runtime
     }
 
+    /// Returns the error for a call that finds no server.
     pub(super) fn no_server(&self) -> CallError {
         CallError::NoServer { name: self.name.clone() }
     }
@@ -314,72 +352,72 @@ where
         call: &OpenRequest<'_>,
         destination: Destination,
     ) -> impl Future<Output = Result<OpenCall, CallError>> {
-        let request = call.attempt.request(call, request);
+        let request = call.settings.request(call, request);
         let receipt = call.receipt.clone();
         let mut meta = Meta { destination: destination.clone(), ..Meta::with_receipt(receipt) };
-        call.attempt.add_headers(&mut meta.headers);
+        call.settings.add_headers(&mut meta.headers);
         let mut message = Outgoing::new(request, Flags::default(), Some(meta));
+
         let assigned = self.sender.router().assign_to(&destination, &mut message);
         if !matches!(assigned, Err(Unassigned::Full)) {
-            return Either::Left(ready(self.sent(assigned, &message)));
+            return Either::Left(ready(assigned.map_err(|why| self.error_of(why, &message))));
         }
+
         // Boxed, because few calls wait here. `unconstrained` lets a call join the queue at its first poll even if the
         // task has exhausted its tokio budget. Otherwise later calls of the same task would overtake it.
         let waiting = Box::pin(unconstrained(async move {
-            let assigned = self.wait_for_room(&mut message, call.attempt, &destination).await?;
-            self.sent(assigned, &message)
+            self.send_in_line(&mut message, call.settings, &destination).await
         }));
         Either::Right(in_runtime(self.runtime(), waiting))
     }
 
-    /// Converts the reason why no lane accepted a request into the error of the call. [`Unassigned::Full`] must come
-    /// from a wait for capacity, where it means that the only eligible server is gone.
-    fn sent(
+    /// The slow path of [`send`](Self::send): waits behind earlier requests until a server has capacity.
+    async fn send_in_line(
         &self,
-        assigned: Result<OpenCall, Unassigned>,
-        message: &Outgoing<Option<Request<Req>>>,
+        message: &mut Outgoing<Option<Request<Req>>>,
+        settings: &CallSettings,
+        destination: &Destination,
     ) -> Result<OpenCall, CallError> {
-        assigned.map_err(|why| match why {
+        let router = self.sender.router();
+        let waited = tokio::select! {
+            biased;
+            waited = timeout_at(settings.deadline, router.assign_to_in_line(destination, message)) => waited,
+            () = self.without_servers() => return Err(self.no_server()),
+        };
+
+        match waited {
+            Ok(assigned) => assigned.map_err(|why| self.error_of(why, message)),
+            Err(_late) => Err(CallError::Busy { name: self.name.clone(), within: settings.within }),
+        }
+    }
+
+    /// Waits until two consecutive checks, `times.suspect` apart, find no server. One check is not enough, because the
+    /// view may lag and a lone server may be restarting.
+    async fn without_servers(&self) {
+        let router = self.sender.router();
+        let interval = self.calls.peers.shared.config.times.suspect;
+
+        let mut had_servers = router.has_receivers();
+        loop {
+            sleep(interval).await;
+            let has_servers = router.has_receivers();
+            if !has_servers && !had_servers {
+                return;
+            }
+            had_servers = has_servers;
+        }
+    }
+
+    /// Converts the reason why no lane accepted a request into the error of the call.
+    fn error_of(&self, why: Unassigned, message: &Outgoing<Option<Request<Req>>>) -> CallError {
+        match why {
             Unassigned::Faulty => {
                 let reason = message.fault.as_ref().map_or_else(String::new, reason_of);
                 CallError::Unencodable { reason }
             }
-            // The only eligible server is gone.
+            // Only a wait for capacity gets here with `Full`. There it means that the only eligible server is gone.
             Unassigned::Full => self.no_server(),
             Unassigned::Closed => CallError::NodeStopped { may_have_run: false },
-        })
-    }
-
-    /// Waits until a server has capacity for a request, and sends it. The outer result is an error if the call timed
-    /// out or there was no server for a while. The inner result is an error if no lane can accept the request.
-    async fn wait_for_room(
-        &self,
-        message: &mut Outgoing<Option<Request<Req>>>,
-        attempt: &CallSettings,
-        destination: &Destination,
-    ) -> Result<Result<OpenCall, Unassigned>, CallError> {
-        let router = self.sender.router();
-        let no_server = async {
-            let patience = self.calls.peers.shared.config.times.suspect;
-            // The view may lag and a lone server may be restarting, so fail only if two consecutive checks find no
-            // server.
-            let mut had_some = router.has_receivers();
-            loop {
-                sleep(patience).await;
-                let has_some = router.has_receivers();
-                if !has_some && !had_some {
-                    return;
-                }
-                had_some = has_some;
-            }
-        };
-        tokio::select! {
-            biased;
-            assigned = timeout_at(attempt.deadline, router.assign_to_in_line(destination, message)) => {
-                let (name, within) = (|| self.name.clone(), attempt.within);
-                assigned.map_err(|_| CallError::Busy { name: name(), within })
-            }
-            () = no_server => Err(self.no_server()),
         }
     }
 }

@@ -1,3 +1,5 @@
+//! The task-local context of a handler, through which nested calls inherit the deadline and the trace.
+
 use std::{sync::Arc, thread, time::Duration};
 
 use futures::{FutureExt, future::Either};
@@ -76,8 +78,10 @@ impl CallContext {
     /// Starts the span of the handler, if the call has a trace. `channel` is the request channel.
     #[inline]
     pub(super) fn begin_span(&self, channel: &Namespace) -> OpenSpan {
-        let span = self.trace.as_ref().map(|trace| begin_handler(channel, trace));
-        span.unwrap_or_default()
+        match &self.trace {
+            Some(trace) => begin_handler(channel, trace),
+            None => OpenSpan::default(),
+        }
     }
 
     /// Runs a handler's future in its span, with this as the [`current`](Self::current) context. The handler may panic.
@@ -86,20 +90,20 @@ impl CallContext {
         span: OpenSpan,
         handler: F,
     ) -> impl Future<Output = F::Output> + use<T, F> {
-        let handler = match span.into_span() {
+        let traced = match span.into_span() {
             // Messages and calls that the handler sends belong to its span.
             Some(span) => Either::Left(handler.inspect(record_panic).instrument(span)),
             None => Either::Right(in_context(self.trace.clone(), handler)),
         };
-        CURRENT.scope(self, handler)
+        CURRENT.scope(self, traced)
     }
 
     /// Calls the handler function that creates the future, with this as the [`current`](Self::current) context.
     pub(super) fn enter<R>(&self, span: &OpenSpan, handler: impl FnOnce() -> R) -> R {
-        let handler = || CURRENT.sync_scope(self.clone(), handler);
+        let call_as_current = || CURRENT.sync_scope(self.clone(), handler);
         match span.as_ref() {
-            Some(span) => span.in_scope(handler),
-            None => in_context_sync(self.trace.clone(), handler),
+            Some(span) => span.in_scope(call_as_current),
+            None => in_context_sync(self.trace.clone(), call_as_current),
         }
     }
 }

@@ -1,12 +1,22 @@
 //! The wire format of requests and responses.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::IgnoredAny};
 use tokio::time::Instant;
 
 use crate::{Boot, Namespace, NamespaceError, ReceiverId, config::SizeLimit, inbox::AnnouncedType};
+
+// The receivers for answers and those of node services have fixed numbers at the top of the range. Node service N has
+// the number `u64::MAX - 1 - N`, so the 256 services lie between the two receivers for answers.
+
+/// The number of the receiver for answers.
+const ANSWER_RECEIVER: u64 = u64::MAX;
+/// The numbers of the node services 255 to 32, whose requests and answers may be [large](SizeLimit::Large).
+const LARGE_SERVICES: RangeInclusive<u64> = u64::MAX - 256..=u64::MAX - 33;
+/// The number of the receiver for large answers.
+const LARGE_ANSWER_RECEIVER: u64 = u64::MAX - 257;
 
 /// A request on its way to a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,6 +76,7 @@ impl<'de> Deserialize<'de> for TimeLeft {
 /// A message to the answer receiver of a process: the answer to one of its calls, or a notification.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Response<T> {
+    /// The number of the call, unless the [`Status`] gives it another meaning.
     pub(super) id: u64,
     pub(super) status: Status,
     pub(super) body: Option<T>,
@@ -111,12 +122,15 @@ impl EncodedResponse {
     /// Like [`read`](Self::read), for a response whose type was announced.
     pub(super) fn read_as(announced_type: &Arc<AnnouncedType>, message: &Bytes) -> Option<Self> {
         let (id, status) = if announced_type.is_in_messages() {
+            // The message begins with its own schema, so plain postcard cannot read it.
             let Response { id, status, .. } =
                 announced_type.decode_envelope::<Response<IgnoredAny>>(message)?;
             (id, status)
         } else {
-            postcard::take_from_bytes::<(u64, Status)>(message).ok()?.0
+            let (head, _body) = postcard::take_from_bytes::<(u64, Status)>(message).ok()?;
+            head
         };
+
         let announced_type = Some(announced_type.clone());
         Some(Self { id, status, body: message.clone(), announced_type })
     }
@@ -124,6 +138,7 @@ impl EncodedResponse {
 
 /// Returns the internal request channel of a service.
 pub(crate) fn service(name: &str) -> Result<Namespace, NamespaceError> {
+    // The name must be valid by itself. With the prefix, even an empty one would pass.
     Namespace::new(name)?;
     Namespace::new(&format!("{}{name}", Namespace::SERVICE))
 }
@@ -132,7 +147,7 @@ pub(crate) fn service(name: &str) -> Result<Namespace, NamespaceError> {
 /// `None`, because the name of that channel is valid for every process.
 pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
     let name = Namespace::new(&format!("{}answers/{process}", Namespace::INTERNAL)).ok()?;
-    Some((name, ReceiverId { boot: process, counter: u64::MAX }))
+    Some((name, ReceiverId { boot: process, counter: ANSWER_RECEIVER }))
 }
 
 /// Like [`answers_of`], for the answers with this limit. Large ones have a receiver of their own, so that
@@ -140,7 +155,7 @@ pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
 pub(super) fn answer_receiver(process: Boot, limit: SizeLimit) -> Option<(Namespace, ReceiverId)> {
     let (name, id) = answers_of(process)?;
     let counter = if limit == SizeLimit::Large {
-        u64::MAX - 257
+        LARGE_ANSWER_RECEIVER
     } else {
         id.counter
     };
@@ -149,8 +164,7 @@ pub(super) fn answer_receiver(process: Boot, limit: SizeLimit) -> Option<(Namesp
 
 /// Returns the limit for the requests to a server, and for its answers. It is large for the node services 32 to 255.
 pub(crate) fn size_limit_of(server: ReceiverId) -> SizeLimit {
-    let is_large = (u64::MAX - 256..=u64::MAX - 33).contains(&server.counter);
-    if is_large {
+    if LARGE_SERVICES.contains(&server.counter) {
         SizeLimit::Large
     } else {
         SizeLimit::Configured

@@ -1,3 +1,5 @@
+//! The errors of calls, and what each of them means for a retry.
+
 use std::{fmt, time::Duration};
 
 use crate::NodeId;
@@ -101,12 +103,13 @@ impl CallError {
     /// The [kind](Self::kind) of a panic, which is also recorded in the handler's span.
     pub(super) const PANICKED: &'static str = "Panicked";
 
-    /// Combines the errors of two attempts of one call. Returns `other` if it is the only one whose handler may have
-    /// run, and `self` otherwise.
-    pub(crate) fn or_begun(self, other: Option<Self>) -> Self {
-        other
-            .filter(|other| other.may_have_run() && !self.may_have_run())
-            .unwrap_or(self)
+    /// Combines the errors of two requests of one call. Returns `other` if it is the only one whose handler may have
+    /// run, so that [`may_have_run`](Self::may_have_run) holds for the whole call. Otherwise returns `self`.
+    pub(crate) fn combine(self, other: Option<Self>) -> Self {
+        match other {
+            Some(other) if other.may_have_run() && !self.may_have_run() => other,
+            _ => self,
+        }
     }
 
     /// Returns whether another server might have answered. Such errors count towards the server's circuit breaker.
@@ -123,7 +126,7 @@ impl CallError {
 
     /// Returns whether an idempotent request may be retried after this error: the server was lost or stopped, and its
     /// handler may have run.
-    pub(super) fn is_for_another(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         matches!(self, Self::ServerLost | Self::ServerStopped)
     }
 }

@@ -1,3 +1,5 @@
+//! A call to all servers (scatter-gather), and the wait for a quorum of their answers.
+
 use std::{
     fmt,
     pin::Pin,
@@ -14,8 +16,16 @@ use futures::{Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use super::{CallError, QuorumError, attempt::CallSettings};
 use crate::{NodeId, lane::Target};
 
+/// Creates the call to one server.
 type CallServer<Resp> =
     dyn Fn(Target, CallSettings) -> BoxFuture<'static, Result<Resp, CallError>> + Send;
+
+/// What happens to the handlers that have not answered when the caller has its result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stragglers {
+    Cancel,
+    LetFinish,
+}
 
 /// The answers of all servers to one request, returned by [`Client::call_all`](crate::Client::call_all).
 ///
@@ -33,7 +43,8 @@ pub struct Answers<Resp> {
     within: Option<Duration>,
     /// The number of servers, if the caller has set it.
     out_of: Option<usize>,
-    is_enough: Arc<AtomicBool>,
+    /// Shared with each call. Once it is set, dropping a call does not cancel its handler.
+    is_quorum_decided: Arc<AtomicBool>,
 }
 
 impl<Resp> fmt::Debug for Answers<Resp> {
@@ -57,7 +68,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
             asked: FuturesUnordered::new(),
             within: None,
             out_of: None,
-            is_enough: Arc::default(),
+            is_quorum_decided: Arc::default(),
         }
     }
 
@@ -89,8 +100,8 @@ impl<Resp: Send + 'static> Answers<Resp> {
     ///
     /// Returns a [`QuorumError`] if no server answers.
     pub async fn first(self) -> Result<(NodeId, Resp), QuorumError<Resp>> {
-        let mut answers = self.enough(1, usize::MAX, false).await?;
-        // `enough` returns an error unless there is an answer.
+        let mut answers = self.gather(1, usize::MAX, Stragglers::Cancel).await?;
+        // `gather` returns an error unless there is an answer.
         Ok(answers.remove(0))
     }
 
@@ -103,7 +114,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
     /// if this node knows of too few servers, or of more than were set with [`out_of`](Self::out_of).
     pub async fn majority(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
-        self.enough(servers / 2 + 1, servers, true).await
+        self.gather(servers / 2 + 1, servers, Stragglers::LetFinish).await
     }
 
     /// Waits for answers from `needed` servers. The handlers on the other servers are allowed to finish.
@@ -113,7 +124,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
     /// Returns a [`QuorumError`] as soon as so many calls have failed that `needed` answers are impossible. Fails
     /// immediately if this node knows of too few servers, or if `needed` is 0.
     pub async fn at_least(self, needed: usize) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
-        self.enough(needed, usize::MAX, true).await
+        self.gather(needed, usize::MAX, Stragglers::LetFinish).await
     }
 
     /// Waits for the answers of all servers.
@@ -124,35 +135,41 @@ impl<Resp: Send + 'static> Answers<Resp> {
     /// different number than was set with [`out_of`](Self::out_of).
     pub async fn all(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
-        self.enough(servers, servers, true).await
+        self.gather(servers, servers, Stragglers::LetFinish).await
     }
 
-    /// Waits for `needed` answers. Fails immediately if `needed` is 0, or if this node knows of more than `most`
-    /// servers, the number for which `needed` was computed. With `others_finish`, the handlers on the other servers are
-    /// not cancelled when this returns.
-    async fn enough(
+    /// Waits for `needed` answers. Fails immediately if `needed` is 0, or if this node knows of more than `max_servers`
+    /// servers, the number for which `needed` was computed.
+    async fn gather(
         mut self,
         needed: usize,
-        most: usize,
-        others_finish: bool,
+        max_servers: usize,
+        stragglers: Stragglers,
     ) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
-        let (servers, known) = (self.servers(), self.targets.len());
-        let (mut answers, mut errors) = (Vec::new(), Vec::new());
-        let is_possible = known <= most;
-        while is_possible && answers.len() < needed && known - errors.len() >= needed {
+        let servers = self.servers();
+        let known = self.targets.len();
+        // Among more servers than `needed` was computed for, two quorums may not overlap. Nothing is sent then.
+        let is_quorum_valid = known <= max_servers;
+
+        // Wait while answers are missing, and the servers that have not failed can still provide them.
+        let mut answers = Vec::new();
+        let mut errors = Vec::new();
+        while is_quorum_valid && answers.len() < needed && known - errors.len() >= needed {
             match self.next().await {
                 Some((node, Ok(answer))) => answers.push((node, answer)),
                 Some((node, Err(error))) => errors.push((node, error)),
                 None => break,
             }
         }
+
         // Set this only now: if the caller drops the future while it waits, all handlers must be cancelled.
-        self.is_enough.store(others_finish, Ordering::Relaxed);
-        if is_possible && answers.len() >= needed && needed > 0 {
+        self.is_quorum_decided
+            .store(stragglers == Stragglers::LetFinish, Ordering::Relaxed);
+
+        if is_quorum_valid && answers.len() >= needed && needed > 0 {
             return Ok(answers);
         }
-        let servers = servers.max(known);
-        Err(QuorumError { needed, servers, answers, errors })
+        Err(QuorumError { needed, servers: servers.max(known), answers, errors })
     }
 
     /// Creates the calls to all servers, unless they already exist. They are sent when `asked` is polled.
@@ -160,10 +177,13 @@ impl<Resp: Send + 'static> Answers<Resp> {
         let Some(ask) = self.ask.take() else {
             return;
         };
-        let mut attempt = CallSettings::new(self.within, false, None);
-        attempt.is_enough = Some(self.is_enough.clone());
+
+        let mut settings = CallSettings::new(self.within, false, None);
+        settings.is_quorum_decided = Some(self.is_quorum_decided.clone());
+
         for target in &self.targets {
-            let (node, answer) = (target.node, ask(*target, attempt.clone()));
+            let node = target.node;
+            let answer = ask(*target, settings.clone());
             self.asked.push(Box::pin(async move { (node, answer.await) }));
         }
     }

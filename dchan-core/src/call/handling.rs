@@ -33,19 +33,23 @@ const SPAWN_PERIOD_FACTOR: u32 = 100;
 pub(super) struct SpawnPolicy {
     began: Instant,
     /// The number of consecutive handlers that took longer than [`MAX_INLINE_TIME`].
-    long: AtomicU32,
-    /// The time until which handlers are spawned, in microseconds since `began`.
-    apart_until: AtomicU64,
+    slow_in_row: AtomicU32,
+    /// The time until which handlers are spawned, in microseconds since `began`. 0 if they have never been spawned.
+    spawn_until: AtomicU64,
 }
 
 impl SpawnPolicy {
     pub(super) fn new() -> Self {
-        Self { began: Instant::now(), long: AtomicU32::new(0), apart_until: AtomicU64::new(0) }
+        Self {
+            began: Instant::now(),
+            slow_in_row: AtomicU32::new(0),
+            spawn_until: AtomicU64::new(0),
+        }
     }
 
     /// Returns whether each handler currently gets its own task, because recent handlers were CPU-bound.
-    pub(super) fn runs_apart(&self, now: Instant) -> bool {
-        let until = self.apart_until.load(Ordering::Relaxed);
+    pub(super) fn should_spawn(&self, now: Instant) -> bool {
+        let until = self.spawn_until.load(Ordering::Relaxed);
         until > 0 && u128::from(until) > (now - self.began).as_micros()
     }
 
@@ -54,12 +58,16 @@ impl SpawnPolicy {
     fn record(&self, took: Duration) {
         if took <= MAX_INLINE_TIME {
             // Read first: a store would take the cache line from the other threads.
-            if self.long.load(Ordering::Relaxed) > 0 {
-                self.long.store(0, Ordering::Relaxed);
+            if self.slow_in_row.load(Ordering::Relaxed) > 0 {
+                self.slow_in_row.store(0, Ordering::Relaxed);
             }
-        } else if self.long.fetch_add(1, Ordering::Relaxed) + 1 >= SLOW_HANDLERS_BEFORE_SPAWN {
+            return;
+        }
+
+        let slow_in_row = self.slow_in_row.fetch_add(1, Ordering::Relaxed) + 1;
+        if slow_in_row >= SLOW_HANDLERS_BEFORE_SPAWN {
             let until = (self.began.elapsed() + took * SPAWN_PERIOD_FACTOR).as_micros();
-            self.apart_until.store(until.try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
+            self.spawn_until.store(until.try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
         }
     }
 }
@@ -71,9 +79,10 @@ pub(super) struct Handling {
     /// The process that waits for the answer.
     pub(super) caller: Boot,
     pub(super) began: Instant,
+    /// `None` if the handler runs to completion.
     pub(super) deadline: Option<Instant>,
-    /// `None` if the handler was spawned from the start.
-    pub(super) pace: Option<Arc<SpawnPolicy>>,
+    /// The policy that learns how long the first poll took. `None` if the handler was spawned from the start.
+    pub(super) spawn_policy: Option<Arc<SpawnPolicy>>,
     pub(super) times: Arc<CallTimes>,
 }
 
@@ -83,24 +92,33 @@ impl Handling {
         self,
         mut handler: impl Future<Output = std::thread::Result<T>> + Unpin,
     ) -> Option<(Status, Option<T>)> {
-        let first = poll!(&mut handler);
+        let first_poll = poll!(&mut handler);
         let took = self.began.elapsed();
-        if let Some(pace) = &self.pace {
-            pace.record(took);
+        if let Some(spawn_policy) = &self.spawn_policy {
+            spawn_policy.record(took);
         }
-        if let Poll::Ready(answer) = first {
+        if let Poll::Ready(answer) = first_poll {
             return Some(self.handled(answer, took));
         }
-        // Register only now, because most handlers need neither a timer nor an entry in the table.
-        let caller = self.deadline.map(|_| self.caller);
-        let mut running = self.calls.running.begin(self.call, caller)?;
+
+        // Register only now, because most handlers need neither a timer nor an entry in the table. A handler without a
+        // deadline runs to completion, so the loss of its caller must not cancel it.
+        let watched_caller = if self.deadline.is_some() {
+            Some(self.caller)
+        } else {
+            None
+        };
+        let mut running = self.calls.running.begin(self.call, watched_caller)?;
+
+        // If the caller was lost before the registration, the task that watches callers has missed this handler.
         let peers = &self.calls.peers;
-        if caller.is_some_and(|caller| peers.has_lost(self.call.0, caller)) {
-            // The request arrived before the caller was known to be lost.
+        let (caller_node, _) = self.call;
+        if watched_caller.is_some_and(|process| peers.has_lost(caller_node, process)) {
             return None;
         }
+
         let timers = &peers.shared.timers;
-        let late = async {
+        let timed_out = async {
             match self.deadline {
                 Some(deadline) => timers.sleep_until(deadline).await,
                 None => std::future::pending().await,
@@ -110,7 +128,7 @@ impl Handling {
             biased;
             answer = handler => Some(self.handled(answer, self.began.elapsed())),
             _ = &mut running.cancelled => None,
-            () = late => {
+            () = timed_out => {
                 self.times.add_failed();
                 None
             }
@@ -142,7 +160,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn handlers_that_compute_run_apart_for_a_while() {
         let pace = SpawnPolicy::new();
-        let runs_apart = || pace.runs_apart(Instant::now());
+        let runs_apart = || pace.should_spawn(Instant::now());
         let long = Duration::from_millis(1);
         for _ in 0..5 {
             pace.record(long);

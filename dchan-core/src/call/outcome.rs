@@ -20,23 +20,35 @@ where
         let end = tokio::select! {
             biased;
             end = &mut call.waiting.end => end,
-            error = self.lost(&call.receipt) => {
-                call.open = None;
+            error = self.failure_of(&call.receipt) => {
+                call.on_ended();
                 return Err(error);
             }
         };
-        let within = call.attempt.within;
+
         let answer = match end {
             Ok(End::Answer(answer)) => answer,
             Ok(End::WrongType) => {
-                call.open = None;
+                call.on_ended();
                 return Err(CallError::WrongAnswer { is_encoded: true });
             }
-            Ok(End::Late) if call.cancel() => return Err(CallError::TimedOut { within }),
-            Ok(End::Late) => return Err(CallError::Busy { name: self.name.clone(), within }),
-            Err(_) => return Err(CallError::NodeStopped { may_have_run: call.cancel() }),
+            Ok(End::TimedOut) => {
+                let within = call.settings.within;
+                let may_have_run = call.cancel();
+                if may_have_run {
+                    return Err(CallError::TimedOut { within });
+                }
+                // The request never left its lane. `Busy` tells the caller that a retry is safe.
+                return Err(CallError::Busy { name: self.name.clone(), within });
+            }
+            // A stopping node clears its table of waiting calls.
+            Err(_cleared) => {
+                let may_have_run = call.cancel();
+                return Err(CallError::NodeStopped { may_have_run });
+            }
         };
-        call.open = None;
+        call.on_ended();
+
         match answer.read(self.sender.namespace(), self.sender.host()) {
             (Status::Answered, Some(answer)) => Ok(answer),
             (Status::Answered, None) => Err(CallError::WrongAnswer { is_encoded: true }),
@@ -47,18 +59,24 @@ where
     }
 
     /// Waits until the request has failed or its server counts as lost, and returns the reason.
-    async fn lost(&self, receipt: &ReceiptCell) -> CallError {
-        match poll_fn(|cx| receipt.poll(cx.waker())).await {
-            Outcome::NoReceiver if !self.sender.is_closed() => self.no_server(),
-            Outcome::NoReceiver => CallError::NodeStopped { may_have_run: false },
-            _ if self.sender.is_closed() => CallError::NodeStopped { may_have_run: true },
+    async fn failure_of(&self, receipt: &ReceiptCell) -> CallError {
+        // A request is a job, so its receipt tells what has become of it.
+        let outcome = poll_fn(|cx| receipt.poll(cx.waker())).await;
+        let is_closed = self.sender.is_closed();
+
+        match outcome {
+            // Only `NoReceiver` is taken as proof that no handler has run.
+            _ if is_closed => {
+                CallError::NodeStopped { may_have_run: !matches!(outcome, Outcome::NoReceiver) }
+            }
+            Outcome::NoReceiver => self.no_server(),
             Outcome::Unknown => CallError::ServerLost,
             Outcome::Undecodable => CallError::WrongRequest,
             Outcome::Failed => CallError::ServerStopped,
             Outcome::Taken => {
                 // The answer is in flight, and will arrive unless the server's process dies first.
                 if let Some(target) = receipt.target() {
-                    in_runtime(self.runtime(), Box::pin(self.has_ended(target))).await;
+                    in_runtime(self.runtime(), Box::pin(self.server_gone(target))).await;
                 }
                 CallError::ServerLost
             }
@@ -67,7 +85,7 @@ where
 
     /// Waits until the process of a server has exited or its host refuses connections. In the latter case the process
     /// may still be running, so only idempotent calls can be retried (protocol rule 3).
-    async fn has_ended(&self, Target { node, receiver }: Target) {
+    async fn server_gone(&self, Target { node, receiver }: Target) {
         self.calls.peers.presumed_gone(node, receiver.boot).await;
     }
 }

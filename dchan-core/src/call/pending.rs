@@ -1,3 +1,5 @@
+//! The future of one call, which also collects the call's options until it is first polled.
+
 use std::{
     fmt,
     future::Future,
@@ -29,7 +31,8 @@ pub struct PendingCall<Req, Resp> {
 enum State<Req, Resp> {
     New(NewCall<Req, Resp>),
     Running(Pin<Box<dyn Future<Output = Result<Resp, CallError>> + Send>>),
-    Done,
+    /// A placeholder while the first poll moves the call from `New` to `Running`.
+    Starting,
 }
 
 struct NewCall<Req, Resp> {
@@ -50,15 +53,18 @@ pub(super) struct Options<Req> {
     pub(super) trace: Option<String>,
     /// Copies the request. `None` if the handler must not run more than once.
     pub(super) copy: Option<fn(&Req) -> Req>,
-    /// The maximum number of retries. `None` means [`DEFAULT_RETRIES`].
+    /// The maximum number of retries. `None` means [`DEFAULT_RETRIES`] if the call is idempotent.
     pub(super) retries: Option<u32>,
+    /// The delay after which a second server gets the request. `None` if the call is not hedged.
     pub(super) hedge_after: Option<Duration>,
 }
 
 impl<Req> Options<Req> {
     /// Returns the maximum number of retries.
     pub(super) fn retries(&self) -> u32 {
-        self.retries.unwrap_or(if self.copy.is_some() { DEFAULT_RETRIES } else { 0 })
+        let is_idempotent = self.copy.is_some();
+        let default = if is_idempotent { DEFAULT_RETRIES } else { 0 };
+        self.retries.unwrap_or(default)
     }
 }
 
@@ -75,9 +81,10 @@ impl<Req, Resp> PendingCall<Req, Resp> {
         Self { state: State::New(NewCall { service, request, options }) }
     }
 
-    fn set(mut self, set: impl FnOnce(&mut Options<Req>)) -> Self {
+    /// Changes the options. Has no effect once the call has been polled.
+    fn set(mut self, change: impl FnOnce(&mut Options<Req>)) -> Self {
         if let State::New(call) = &mut self.state {
-            set(&mut call.options);
+            change(&mut call.options);
         }
         self
     }
@@ -147,15 +154,18 @@ where
     type Output = Result<Resp, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // The first poll starts the call. The state is checked before it is taken, so that a running call stays in
+        // place.
         if let State::New(_) = self.state
-            && let State::New(call) = std::mem::replace(&mut self.state, State::Done)
+            && let State::New(call) = std::mem::replace(&mut self.state, State::Starting)
         {
             let NewCall { service, request, options } = call;
             self.state = State::Running(Box::pin(service.run(request, options)));
         }
+
         match &mut self.state {
             State::Running(running) => running.as_mut().poll(cx),
-            State::New(_) | State::Done => panic!("a call was polled after its end"),
+            State::New(_) | State::Starting => panic!("a call was polled after its end"),
         }
     }
 }

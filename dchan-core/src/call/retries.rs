@@ -5,6 +5,7 @@ use tokio::time::{Duration, Instant};
 
 /// The budget allows one retry per this many calls, plus [`FREE_RETRIES_PER_SECOND`] retries per second.
 const CALLS_PER_RETRY: u32 = 5;
+/// The retries that need not be earned by calls, so that a client with few calls can retry too.
 const FREE_RETRIES_PER_SECOND: u32 = 10;
 /// The maximum number of calls that can be saved up for later retries.
 const MAX_SAVED_CALLS: u32 = 100 * CALLS_PER_RETRY;
@@ -16,35 +17,40 @@ pub(super) struct RetryBudget(Mutex<BudgetState>);
 #[derive(Debug)]
 struct BudgetState {
     /// The number of calls that have not been spent on a retry yet.
-    calls: u32,
-    second: Instant,
+    saved_calls: u32,
+    /// When the current second of free retries began.
+    second_began: Instant,
     /// The number of retries requested in the current second beyond those that calls have earned.
-    free: u32,
+    free_requested: u32,
 }
 
 impl RetryBudget {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(BudgetState { calls: 0, second: Instant::now(), free: 0 }))
+        let state = BudgetState { saved_calls: 0, second_began: Instant::now(), free_requested: 0 };
+        Self(Mutex::new(state))
     }
 
     /// Counts an idempotent call.
     pub(super) fn on_call(&self) {
-        let mut spending = self.0.lock();
-        spending.calls = (spending.calls + 1).min(MAX_SAVED_CALLS);
+        let mut state = self.0.lock();
+        state.saved_calls = (state.saved_calls + 1).min(MAX_SAVED_CALLS);
     }
 
     /// Charges one retry to the budget. Returns `false` if the budget is exhausted.
-    pub(super) fn spend(&self) -> bool {
-        let mut spending = self.0.lock();
-        if spending.calls >= CALLS_PER_RETRY {
-            spending.calls -= CALLS_PER_RETRY;
+    pub(super) fn try_spend(&self) -> bool {
+        let mut state = self.0.lock();
+        if state.saved_calls >= CALLS_PER_RETRY {
+            state.saved_calls -= CALLS_PER_RETRY;
             return true;
         }
-        if spending.second.elapsed() >= Duration::from_secs(1) {
-            (spending.second, spending.free) = (Instant::now(), 0);
+
+        // Calls have not earned this retry, so it must be one of the free ones.
+        if state.second_began.elapsed() >= Duration::from_secs(1) {
+            state.second_began = Instant::now();
+            state.free_requested = 0;
         }
-        spending.free += 1;
-        spending.free <= FREE_RETRIES_PER_SECOND
+        state.free_requested += 1;
+        state.free_requested <= FREE_RETRIES_PER_SECOND
     }
 }
 
@@ -55,7 +61,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_fifth_of_the_calls_may_be_repeated_and_ten_a_second() {
         let budget = RetryBudget::new();
-        let spent = |budget: &RetryBudget| (0..1000).filter(|_| budget.spend()).count();
+        let spent = |budget: &RetryBudget| (0..1000).filter(|_| budget.try_spend()).count();
         assert_eq!(spent(&budget), 10);
         assert_eq!(spent(&budget), 0);
         (0..50).for_each(|_| budget.on_call());

@@ -1,4 +1,7 @@
 //! Tracks the handlers that run on this node, so that their callers can cancel them.
+//!
+//! A cancellation travels in another lane than its request, and can overtake it. Such an *early* cancellation is
+//! remembered, so that the handler does not start.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -23,7 +26,7 @@ const MAX_EARLY_CANCELLATIONS: usize = 1024;
 #[derive(Default)]
 pub(super) struct Running {
     state: Mutex<State>,
-    /// Whether any early cancellation is remembered, readable without the lock.
+    /// Whether there has ever been an early cancellation. Until then, a request needs no lock to check for one.
     has_early: AtomicBool,
 }
 
@@ -32,7 +35,7 @@ struct State {
     handlers: HashMap<CallKey, Handler>,
     /// Calls that were cancelled before their request arrived, or after their handler had ended.
     early: HashSet<CallKey>,
-    /// The entries of `early`, in the order of their arrival.
+    /// The most recent calls that were added to `early`, oldest first.
     early_order: VecDeque<CallKey>,
 }
 
@@ -59,8 +62,11 @@ impl Running {
 
     /// Returns whether the call was cancelled before its request arrived, and forgets that cancellation. Only the last
     /// [`MAX_EARLY_CANCELLATIONS`] cancellations are remembered.
-    pub(super) fn was_cancelled(&self, call: CallKey) -> bool {
-        self.has_early.load(Ordering::Relaxed) && self.state.lock().early.remove(&call)
+    pub(super) fn take_early_cancellation(&self, call: CallKey) -> bool {
+        if !self.has_early.load(Ordering::Relaxed) {
+            return false;
+        }
+        self.state.lock().early.remove(&call)
     }
 
     /// Registers a handler, so that its caller can cancel it. If `caller` is set, the loss of that process also cancels
@@ -71,12 +77,15 @@ impl Running {
         caller: Option<Boot>,
     ) -> Option<RunningHandler> {
         let (cancel, cancelled) = oneshot::channel();
+
         let mut state = self.state.lock();
-        if state.early.remove(&call) {
+        let was_cancelled = state.early.remove(&call);
+        if was_cancelled {
             return None;
         }
         state.handlers.insert(call, Handler { caller, cancel });
         drop(state);
+
         Some(RunningHandler { running: self.clone(), call, cancelled })
     }
 
@@ -88,6 +97,7 @@ impl Running {
             let _ended = handler.cancel.send(());
             return;
         }
+
         if state.early_order.len() >= MAX_EARLY_CANCELLATIONS
             && let Some(oldest) = state.early_order.pop_front()
         {
@@ -110,19 +120,29 @@ impl Running {
 
     /// Stops the handlers of callers for which `is_lost` returns `true`.
     fn cancel_if(&self, is_lost: impl Fn(NodeId, Boot) -> bool) {
-        let callers: HashSet<_> = {
-            let state = self.state.lock();
-            let caller = |(call, handler): (&CallKey, &Handler)| Some((call.0, handler.caller?));
-            state.handlers.iter().filter_map(caller).collect()
-        };
-        let lost: HashSet<_> = callers.into_iter().filter(|of| is_lost(of.0, of.1)).collect();
-        let is_of_lost = |call: &CallKey, handler: &mut Handler| {
-            handler.caller.is_some_and(|caller| lost.contains(&(call.0, caller)))
-        };
-        let handlers: Vec<_> = match lost.is_empty() {
-            true => return,
-            false => self.state.lock().handlers.extract_if(is_of_lost).collect(),
-        };
+        let mut callers: HashSet<(NodeId, Boot)> = HashSet::new();
+        let state = self.state.lock();
+        for (&(node, _), handler) in &state.handlers {
+            if let Some(process) = handler.caller {
+                callers.insert((node, process));
+            }
+        }
+        drop(state);
+
+        // `is_lost` locks a peer, so it is called only once for each process, and while the table is unlocked.
+        let lost: HashSet<_> =
+            callers.into_iter().filter(|&(node, process)| is_lost(node, process)).collect();
+        if lost.is_empty() {
+            return;
+        }
+
+        let mut state = self.state.lock();
+        let of_lost_callers = state.handlers.extract_if(|&(node, _), handler| {
+            handler.caller.is_some_and(|process| lost.contains(&(node, process)))
+        });
+        let handlers: Vec<_> = of_lost_callers.collect();
+        drop(state);
+
         for (_, handler) in handlers {
             let _ended = handler.cancel.send(());
         }
@@ -150,14 +170,14 @@ mod tests {
         drop(first);
         running.cancel(call(2));
         assert!(running.begin(call(2), None).is_none());
-        assert!(!running.was_cancelled(call(2)), "remembered once");
+        assert!(!running.take_early_cancellation(call(2)), "remembered once");
         running.cancel(call(3));
-        assert!(running.was_cancelled(call(3)));
+        assert!(running.take_early_cancellation(call(3)));
         for id in 0..=MAX_EARLY_CANCELLATIONS as u64 {
             running.cancel(call(10 + id));
         }
-        assert!(!running.was_cancelled(call(10)), "the oldest are forgotten");
-        assert!(running.was_cancelled(call(11)));
+        assert!(!running.take_early_cancellation(call(10)), "the oldest are forgotten");
+        assert!(running.take_early_cancellation(call(11)));
         assert_eq!(running.count(), 0);
     }
     #[test]

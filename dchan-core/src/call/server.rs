@@ -1,3 +1,5 @@
+//! The server side of a call: the task that receives the requests of a service, and calls the handler for each.
+
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -88,14 +90,20 @@ where
 {
     /// Spawns a task that serves the service `name` until the returned server is closed or dropped.
     pub(crate) fn start(self, name: &str) -> Server {
+        // Cancellations arrive at the receiver for answers.
         self.calls.listen();
         let times = self.worker.answer_calls();
-        let (closing, (ending, ended)) = (CancellationToken::new(), watch::channel(()));
-        let (server, shared) = (closing.clone(), self.calls.peers.shared.clone());
+
+        let closing = CancellationToken::new();
+        let (ending, ended) = watch::channel(());
+        let closing_of_task = closing.clone();
+        let shared = self.calls.peers.shared.clone();
         shared.spawn_until_stopped(async move {
+            // However the task ends, dropping this sender tells the `Server`.
             let _ending = ending;
-            self.serve(server, times).await;
+            self.serve(closing_of_task, times).await;
         });
+
         Server { name: name.into(), closing, ended }
     }
 
@@ -103,13 +111,16 @@ where
     /// handled.
     async fn serve(self, closing: CancellationToken, times: Arc<CallTimes>) {
         let Self { mut worker, handler, calls } = self;
-        let (server, pace) = (worker.id(), Arc::new(SpawnPolicy::new()));
-        let dispatcher = Dispatcher { server, handler, calls, pace, times };
+        let server = worker.id();
+        let spawn_policy = Arc::new(SpawnPolicy::new());
+        let dispatcher = Dispatcher { server, handler, calls, spawn_policy, times };
+
         let mut is_open = true;
         loop {
             let next = tokio::select! {
                 biased;
                 () = closing.cancelled(), if is_open => {
+                    // The loop goes on until the closed worker reports its end.
                     is_open = false;
                     worker.close();
                     continue;
@@ -130,7 +141,7 @@ struct Dispatcher<F> {
     server: ReceiverId,
     handler: F,
     calls: Arc<Calls>,
-    pace: Arc<SpawnPolicy>,
+    spawn_policy: Arc<SpawnPolicy>,
     times: Arc<CallTimes>,
 }
 
@@ -143,32 +154,47 @@ impl<F> Dispatcher<F> {
         F: Fn(Req) -> Fut,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
-        let (from, is_withdrawn) = (job.from(), job.is_withdrawn());
+        let from = job.from();
+        let is_withdrawn = job.is_withdrawn();
         let (Request { caller, id, within, trace, body }, job) = job.into_parts();
-        let (calls, call) = (self.calls.clone(), (from, id));
-        if is_withdrawn || calls.running.was_cancelled(call) {
+        let calls = self.calls.clone();
+        let call = (from, id);
+
+        // The caller may have given up before the request left its lane, or while the request was on its way.
+        let is_cancelled = is_withdrawn || calls.running.take_early_cancellation(call);
+        if is_cancelled {
             job.done();
             return;
         }
+
         let began = Instant::now();
         let deadline = within.map(|within| within.deadline(began));
         let trace = trace.map(|parent| TraceContext::new(parent, state_of(job.headers())));
         let context = CallContext { from, server: self.server, deadline, trace };
         let span = context.begin_span(job.channel());
-        // Call the handler before spawning, so that handlers are called in the order of the requests.
-        let handler =
+
+        // Call the handler before spawning, so that handlers are called in the order of the requests. The handler can
+        // panic both in this call and in the future that it returns.
+        let called =
             catch_unwind(AssertUnwindSafe(|| context.enter(&span, || (self.handler)(body))));
-        // Boxed, because the future below would otherwise reserve space for it several times.
-        let handler = handler
-            .map(|handler| Box::pin(context.run(span, AssertUnwindSafe(handler).catch_unwind())));
-        let runs_apart = self.pace.runs_apart(began);
-        let pace = (!runs_apart).then(|| self.pace.clone());
-        let (times, limit) = (self.times.clone(), size_limit_of(self.server));
+        // Boxed, because `answering` would otherwise reserve space for the handler's future several times.
+        let handler_future = called
+            .map(|future| Box::pin(context.run(span, AssertUnwindSafe(future).catch_unwind())));
+
+        let should_spawn = self.spawn_policy.should_spawn(began);
+        let spawn_policy = if should_spawn {
+            None
+        } else {
+            Some(self.spawn_policy.clone())
+        };
+        let times = self.times.clone();
+        let limit = size_limit_of(self.server);
         let handling =
-            Handling { calls: calls.clone(), call, caller, began, deadline, pace, times };
+            Handling { calls: calls.clone(), call, caller, began, deadline, spawn_policy, times };
+
         let answering = async move {
-            let handled = match handler {
-                Ok(handler) => handling.run(handler).await,
+            let handled = match handler_future {
+                Ok(future) => handling.run(future).await,
                 Err(_panic) => Some(handling.panicked()),
             };
             if let Some((status, body)) = handled {
@@ -179,8 +205,14 @@ impl<F> Dispatcher<F> {
         };
         // The answer's `Serialize` implementation may panic. The job then fails, and the server keeps running.
         let mut answering = Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop));
-        if runs_apart || poll!(&mut answering).is_pending() {
-            self.calls.peers.shared.spawn_until_stopped(answering);
+
+        // Most calls are answered at the first poll, and never need a task.
+        if !should_spawn {
+            let first_poll = poll!(&mut answering);
+            if first_poll.is_ready() {
+                return;
+            }
         }
+        self.calls.peers.shared.spawn_until_stopped(answering);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BinaryHeap, HashMap, binary_heap::PeekMut},
+    collections::{BinaryHeap, HashMap},
     sync::Arc,
 };
 
@@ -29,8 +29,8 @@ const MAX_TIMEOUTS_PER_LOCK: usize = 1024;
 #[derive(Default)]
 pub(super) struct WaitingCalls {
     table: Mutex<Table>,
-    /// Wakes the task when a new call's deadline is earlier than the next search.
-    has_earlier: Notify,
+    /// Wakes the task that enforces the timeouts when a new call's deadline is earlier than its next check.
+    earlier_deadline: Notify,
 }
 
 #[derive(Default)]
@@ -39,8 +39,8 @@ struct Table {
     /// The deadline and number of each call, earliest first. Entries of ended calls are removed lazily: most calls end
     /// long before their deadline, and finding their entries here would cost more than all other work.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
-    /// When the task searches next. `None` if no call waits.
-    next_search: Option<Instant>,
+    /// When the task checks the deadlines next. `None` if no call waits.
+    next_check: Option<Instant>,
 }
 
 struct WaitingCall {
@@ -70,8 +70,8 @@ pub(super) enum End {
     Answer(Answer),
     /// The type of the answer is incompatible with the client's.
     WrongType,
-    /// The call timed out.
-    Late,
+    /// The deadline has passed.
+    TimedOut,
 }
 
 /// The registration of a waiting call. Dropping it unregisters the call.
@@ -96,15 +96,17 @@ impl WaitingCalls {
         rejects: RejectsType,
     ) -> Waiting {
         let (sender, end) = oneshot::channel();
+
         let mut table = self.table.lock();
         table.insert(id, deadline, WaitingCall { rejects, end: sender });
-        let is_earlier = table.next_search.is_none_or(|next| deadline < next);
+        let is_earlier = table.next_check.is_none_or(|next| deadline < next);
         if is_earlier {
-            table.next_search = Some(deadline);
+            table.next_check = Some(deadline);
         }
         drop(table);
+
         if is_earlier {
-            self.has_earlier.notify_one();
+            self.earlier_deadline.notify_one();
         }
         Waiting { calls: self.clone(), id, end }
     }
@@ -114,23 +116,27 @@ impl WaitingCalls {
     pub(super) fn answer(
         &self,
         id: u64,
-        answer: impl FnOnce() -> Answer,
+        make_answer: impl FnOnce() -> Answer,
         unverified: Option<UnverifiedType<'_>>,
     ) {
+        // The lock ends with this statement, because sending to a call that is gone drops a value of the application.
         let waiting = self.table.lock().calls.remove(&id);
-        // The table must be unlocked here: if the call is gone, this drops a value of the application.
-        if let Some(WaitingCall { end, rejects, .. }) = waiting {
-            let is_wrong = unverified.is_some_and(|unverified| rejects(&unverified));
-            let _gone = end.send(if is_wrong {
-                End::WrongType
-            } else {
-                End::Answer(answer())
-            });
-        }
+        let Some(call) = waiting else {
+            return;
+        };
+
+        let is_wrong_type = unverified.is_some_and(|unverified| (call.rejects)(&unverified));
+        let end = if is_wrong_type {
+            End::WrongType
+        } else {
+            End::Answer(make_answer())
+        };
+        let _gone = call.end.send(end);
     }
 
     /// Ends all calls, because the node is stopping.
     pub(super) fn clear(&self) {
+        // Dropping a call wakes its caller, which happens after the table is unlocked.
         let calls = std::mem::take(&mut self.table.lock().calls);
         drop(calls);
     }
@@ -138,43 +144,48 @@ impl WaitingCalls {
     /// Times out calls whose deadline has passed. Runs for as long as it is polled.
     pub(super) async fn watch(&self, timers: &Timers) {
         loop {
-            let next = self.search(Instant::now());
-            let late = async {
-                match next {
-                    Some(next) => timers.sleep_until(next).await,
+            let next_deadline = self.time_out_calls(Instant::now());
+
+            let deadline_passed = async {
+                match next_deadline {
+                    Some(deadline) => timers.sleep_until(deadline).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                () = late => {}
-                () = self.has_earlier.notified() => {}
+                () = deadline_passed => {}
+                () = self.earlier_deadline.notified() => {}
             }
         }
     }
 
     /// Times out the calls whose deadline has passed at `now`, and returns the next deadline.
-    fn search(&self, now: Instant) -> Option<Instant> {
+    fn time_out_calls(&self, now: Instant) -> Option<Instant> {
         loop {
             let mut table = self.table.lock();
-            let late = table.take_late(now);
-            table.next_search = table.next_deadline();
-            let next = table.next_search;
+            let expired = table.take_expired(now);
+            let next_deadline = table.next_deadline();
+            table.next_check = next_deadline;
             drop(table);
-            let is_done = late.len() < MAX_TIMEOUTS_PER_LOCK;
-            for call in late {
-                let _gone = call.end.send(End::Late);
+
+            // A full batch may have left expired calls in the table.
+            let is_done = expired.len() < MAX_TIMEOUTS_PER_LOCK;
+            for call in expired {
+                let _gone = call.end.send(End::TimedOut);
             }
             if is_done {
-                return next;
+                return next_deadline;
             }
         }
     }
 }
 
 impl Table {
+    /// Adds a call, and purges the deadlines of ended calls if they have [piled up](PURGE_THRESHOLD).
     fn insert(&mut self, id: u64, deadline: Instant, call: WaitingCall) {
         self.calls.insert(id, call);
+
         if self.deadlines.len() > PURGE_THRESHOLD.max(2 * self.calls.len()) {
             self.deadlines.retain(|Reverse((_, id))| self.calls.contains_key(id));
         }
@@ -182,16 +193,19 @@ impl Table {
     }
 
     /// Removes up to [`MAX_TIMEOUTS_PER_LOCK`] calls whose deadline has passed at `now`.
-    fn take_late(&mut self, now: Instant) -> Vec<WaitingCall> {
-        let mut late = Vec::new();
-        while late.len() < MAX_TIMEOUTS_PER_LOCK
-            && let Some(next) = self.deadlines.peek_mut()
-            && next.0.0 <= now
+    fn take_expired(&mut self, now: Instant) -> Vec<WaitingCall> {
+        let mut expired = Vec::new();
+        while expired.len() < MAX_TIMEOUTS_PER_LOCK
+            && let Some(&Reverse((deadline, id))) = self.deadlines.peek()
+            && deadline <= now
         {
-            let Reverse((_, id)) = PeekMut::pop(next);
-            late.extend(self.calls.remove(&id));
+            self.deadlines.pop();
+            // The deadline may belong to a call that has already ended.
+            if let Some(call) = self.calls.remove(&id) {
+                expired.push(call);
+            }
         }
-        late
+        expired
     }
 
     /// Returns the earliest deadline of a waiting call, and removes earlier entries of ended calls.
@@ -230,8 +244,8 @@ mod tests {
         let mut waiting =
             [(1, 30), (2, 10), (3, 20)].map(|(id, secs)| calls.add(id, after(secs), rejects::<()>));
         let mut search = |now| {
-            let next = calls.search(after(now));
-            let is_late = |call: &mut Waiting| matches!(call.end.try_recv(), Ok(End::Late));
+            let next = calls.time_out_calls(after(now));
+            let is_late = |call: &mut Waiting| matches!(call.end.try_recv(), Ok(End::TimedOut));
             let late = waiting.iter_mut().filter_map(|call| is_late(call).then_some(call.id));
             (next, late.collect::<Vec<_>>())
         };
@@ -259,7 +273,7 @@ mod tests {
         assert!(first.end.poll_unpin(&mut std::task::Context::from_waker(&waker)).is_pending());
         let timers = Timers::default();
         let late = async {
-            assert!(matches!((&mut second.end).await, Ok(End::Late)));
+            assert!(matches!((&mut second.end).await, Ok(End::TimedOut)));
             began.elapsed()
         };
         let late = tokio::select! {
@@ -278,7 +292,7 @@ mod tests {
             drop(calls.add(id, after(10), rejects::<()>));
         }
         assert!(calls.table.lock().deadlines.len() <= PURGE_THRESHOLD + 1);
-        assert_eq!(calls.search(began), Some(after(5)));
-        assert_eq!(calls.search(after(5)), None);
+        assert_eq!(calls.time_out_calls(began), Some(after(5)));
+        assert_eq!(calls.time_out_calls(after(5)), None);
     }
 }

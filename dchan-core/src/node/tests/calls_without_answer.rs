@@ -103,9 +103,9 @@ async fn a_server_that_closes_gives_its_calls_to_another_one_unless_all_are_aske
 #[test]
 fn an_error_after_another_attempt_does_not_say_that_none_has_run() {
     let (lost, none) = (CallError::ServerLost, CallError::NoServer { name: "n".into() });
-    assert_eq!(none.clone().or_begun(Some(lost.clone())), lost);
-    assert_eq!(none.clone().or_begun(None), none);
-    assert_eq!(CallError::Panicked.or_begun(Some(lost)), CallError::Panicked);
+    assert_eq!(none.clone().combine(Some(lost.clone())), lost);
+    assert_eq!(none.clone().combine(None), none);
+    assert_eq!(CallError::Panicked.combine(Some(lost)), CallError::Panicked);
 }
 
 /// A value whose encoding and decoding panic if it is 13.
