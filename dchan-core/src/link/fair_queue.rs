@@ -1,9 +1,9 @@
 //! Fair queuing of the lanes that share a connection: round robin, with priority for newly active lanes.
 //!
-//! A lane that has just become ready goes before lanes that have had a turn and have more to send, like a new flow in
-//! FQ-CoDel (RFC 8290, section 4.2). It also does not need window space for a whole frame. A single message therefore
-//! overtakes bulk data. For each turn of the other lanes, new lanes may send [`PRIORITY_BYTES`] bytes first; beyond
-//! that they queue behind the others.
+//! As in FQ-CoDel (RFC 8290, section 4.2), a lane is *new* if it has just become ready, and *old* if it has had a turn
+//! and has more to send. A new lane goes first, and does not need window space for a whole frame. A single message
+//! therefore overtakes bulk data. For each turn of an old lane, new lanes may send [`PRIORITY_BYTES`] bytes first;
+//! beyond that they queue behind the old lanes.
 
 use std::collections::VecDeque;
 
@@ -11,16 +11,16 @@ use super::flow::FRAME;
 
 /// How many bytes a lane may send in one turn.
 const QUANTUM: u64 = 64 * 1024;
-/// How many bytes new lanes may send first, for each turn of the other lanes.
+/// How many bytes new lanes may send first, for each turn of an old lane.
 const PRIORITY_BYTES: i64 = 16 * 1024;
 
 /// The round-robin queue of the lanes that have frames to send.
 #[derive(Debug)]
 pub(super) struct FairQueue<L> {
-    fresh: VecDeque<L>,
-    others: VecDeque<L>,
+    new_lanes: VecDeque<L>,
+    old_lanes: VecDeque<L>,
     /// How many bytes new lanes may still send first. Negative if a frame was larger than what was left.
-    ahead: i64,
+    priority_left: i64,
 }
 
 /// The turn of a lane: it may send frames until it has sent `budget` bytes. The last frame may exceed that.
@@ -28,16 +28,20 @@ pub(super) struct FairQueue<L> {
 pub(super) struct SendTurn<L> {
     pub(super) lane: L,
     pub(super) budget: usize,
-    first: bool,
+    is_new: bool,
 }
 
 impl<L> FairQueue<L> {
     pub(super) fn new() -> Self {
-        Self { fresh: VecDeque::new(), others: VecDeque::new(), ahead: PRIORITY_BYTES }
+        Self {
+            new_lanes: VecDeque::new(),
+            old_lanes: VecDeque::new(),
+            priority_left: PRIORITY_BYTES,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.fresh.len() + self.others.len()
+        self.new_lanes.len() + self.old_lanes.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -46,44 +50,54 @@ impl<L> FairQueue<L> {
 
     /// Adds a lane that has something to send.
     pub(super) fn push(&mut self, lane: L) {
-        let queue = if self.ahead > 0 {
-            &mut self.fresh
+        if self.priority_left > 0 {
+            self.new_lanes.push_back(lane);
         } else {
-            &mut self.others
-        };
-        queue.push_back(lane);
+            self.old_lanes.push_back(lane);
+        }
     }
 
-    /// Whether a lane may send now. `room` is the number of bytes that flow control allows. A new lane needs only one
-    /// byte, and the others need a full frame.
-    pub(super) fn has_next(&self, room: u64) -> bool {
-        let needed = if self.fresh.is_empty() { FRAME } else { 1 };
-        !self.is_empty() && room >= needed
+    /// Whether a lane may send now, if flow control allows `available` bytes. A new lane needs only one byte, and an
+    /// old lane needs a full frame.
+    pub(super) fn has_next(&self, available: u64) -> bool {
+        let needed = if self.new_lanes.is_empty() { FRAME } else { 1 };
+        !self.is_empty() && available >= needed
     }
 
-    /// Removes the lane that may send next, if `room` bytes are enough for it. The caller must end its turn with
+    /// Removes the lane that may send next, if `available` bytes are enough for it. The caller must end its turn with
     /// [`done`](Self::done).
-    pub(super) fn next(&mut self, room: u64) -> Option<SendTurn<L>> {
-        if !self.has_next(room) {
+    pub(super) fn next(&mut self, available: u64) -> Option<SendTurn<L>> {
+        if !self.has_next(available) {
             return None;
         }
-        let budget = room.min(QUANTUM) as usize;
-        let fresh = self.fresh.pop_front().map(|lane| SendTurn { lane, budget, first: true });
-        fresh.or_else(|| Some(SendTurn { lane: self.others.pop_front()?, budget, first: false }))
+
+        let budget = available.min(QUANTUM) as usize;
+        if let Some(lane) = self.new_lanes.pop_front() {
+            return Some(SendTurn { lane, budget, is_new: true });
+        }
+        let lane = self.old_lanes.pop_front()?;
+        Some(SendTurn { lane, budget, is_new: false })
     }
 
-    /// Ends a turn in which the lane sent `sent` bytes. `more`: the lane has more to send and is queued again.
-    pub(super) fn done(&mut self, turn: SendTurn<L>, sent: usize, more: bool) {
-        let gone = if turn.first { -(sent as i64) } else { PRIORITY_BYTES };
-        self.ahead = (self.ahead + gone).min(PRIORITY_BYTES);
-        if self.ahead <= 0 {
-            self.others.append(&mut self.fresh);
+    /// Ends a turn in which the lane sent `sent` bytes. A lane that `has_more` to send is queued again, as an old lane.
+    pub(super) fn done(&mut self, turn: SendTurn<L>, sent: usize, has_more: bool) {
+        if turn.is_new {
+            self.priority_left -= sent as i64;
+        } else {
+            self.priority_left = (self.priority_left + PRIORITY_BYTES).min(PRIORITY_BYTES);
         }
-        if more {
-            self.others.push_back(turn.lane);
+
+        // Without this, lanes that become ready again and again would starve the old lanes.
+        if self.priority_left <= 0 {
+            self.old_lanes.append(&mut self.new_lanes);
         }
-        if self.others.is_empty() {
-            self.ahead = PRIORITY_BYTES;
+        if has_more {
+            self.old_lanes.push_back(turn.lane);
+        }
+
+        // Without old lanes, the new lanes have held nobody up.
+        if self.old_lanes.is_empty() {
+            self.priority_left = PRIORITY_BYTES;
         }
     }
 }
@@ -96,7 +110,7 @@ mod tests {
 
     /// A queue of lanes that have had a turn and have more to send.
     fn busy(lanes: &[char]) -> FairQueue<char> {
-        FairQueue { others: lanes.iter().copied().collect(), ..FairQueue::new() }
+        FairQueue { old_lanes: lanes.iter().copied().collect(), ..FairQueue::new() }
     }
 
     fn next(turns: &mut FairQueue<char>, sent: usize, more: bool) -> char {
@@ -140,7 +154,7 @@ mod tests {
                 'a' => others += 1,
                 // The lane has sent everything and becomes ready again at once.
                 x => {
-                    turns.others.retain(|lane| *lane != x);
+                    turns.old_lanes.retain(|lane| *lane != x);
                     turns.push(x);
                     first += 1;
                 }

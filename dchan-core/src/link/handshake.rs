@@ -1,4 +1,7 @@
-//! The connection handshake: each node identifies itself, and accepts or refuses the other.
+//! The connection handshake: each node identifies itself, and accepts or refuses the other (protocol rule 1).
+//!
+//! The dialling node sends `Hello`, and the listening node answers `Welcome` or `Refuse`. Both answers contain the
+//! listener's own hello, and the dialling node may still answer a `Welcome` with `Refuse`.
 
 use bytes::Bytes;
 
@@ -16,7 +19,7 @@ pub(crate) enum HandshakeError {
     Transport(#[from] TransportError),
     #[error(transparent)]
     Protocol(#[from] ProtocolError),
-    /// One of the two nodes refused. If it was the peer, its hello is included.
+    /// One of the two nodes refused. The peer's hello is included if the peer refused and can be trusted.
     #[error("{0}")]
     Refused(Refusal, Option<Box<Hello>>),
 }
@@ -47,33 +50,40 @@ impl HandshakeError {
 }
 
 /// Performs the dialling node's half of the handshake. The caller must limit the time. Returns the peer's hello.
-/// `listed` returns the address of a node in the membership view, if it is there: the peer's certificate must cover
-/// that, too.
+///
+/// `listed` returns the address that a node has in the membership view, if any. The peer's certificate must cover that
+/// address, too.
 pub(crate) async fn exchange_hello(
     mut connection: Connection,
     mine: &Hello,
     listed: impl FnOnce(NodeId) -> Option<Addr>,
 ) -> Result<(Hello, Connection), HandshakeError> {
     send_control(&mut *connection.sink, &Control::Hello(mine.clone())).await?;
-    let may_answer = mine.check_listener(connection.identity.as_ref(), &connection.peer);
+
+    // Even if this check fails, the answer is read, because it may say that the listener is in another cluster.
+    let listener_check = mine.check_listener(connection.identity.as_ref(), &connection.peer);
+
     match recv_control(&mut *connection.stream, &connection.peer).await? {
         Control::Welcome(theirs) => {
-            let (identity, listed) = (connection.identity.as_ref(), listed(theirs.node));
-            match may_answer.and_then(|()| mine.check(&theirs, identity, listed.as_ref())) {
-                Ok(()) => Ok((theirs, connection)),
-                Err(refusal) => {
-                    refuse(connection, refusal.clone(), mine.clone()).await;
-                    Err(HandshakeError::Refused(refusal, None))
-                }
+            let identity = connection.identity.as_ref();
+            let listed_addr = listed(theirs.node);
+            let checked =
+                listener_check.and_then(|()| mine.check(&theirs, identity, listed_addr.as_ref()));
+            if let Err(refusal) = checked {
+                refuse(connection, refusal.clone(), mine.clone()).await;
+                return Err(HandshakeError::Refused(refusal, None));
             }
+
+            Ok((theirs, connection))
         }
-        Control::Refuse(refusal, theirs) => Err(match (may_answer, refusal) {
-            (Ok(()), refusal) => HandshakeError::Refused(refusal.mirrored(), Some(theirs)),
-            // A node of another cluster is believed only that it is one. Its hello could pass for a member's.
-            (Err(_), refusal @ Refusal::ClusterName { .. }) => {
+        Control::Refuse(refusal, theirs) => Err(match listener_check {
+            Ok(()) => HandshakeError::Refused(refusal.mirrored(), Some(theirs)),
+            // The listener's certificate is for another cluster, so this is the only refusal that is believed. Its
+            // hello is left out, as it could pass for that of a member.
+            Err(_) if matches!(refusal, Refusal::ClusterName { .. }) => {
                 HandshakeError::Refused(refusal.mirrored(), None)
             }
-            (Err(ours), _) => HandshakeError::Refused(ours, None),
+            Err(ours) => HandshakeError::Refused(ours, None),
         }),
         other => Err(unexpected("welcome", &other).into()),
     }
@@ -97,18 +107,19 @@ pub(crate) async fn welcome(sink: &mut dyn FrameSink, mine: &Hello) -> Result<()
 /// Refuses the connection, tells the peer why, and waits until the peer has closed it: the caller must limit the time.
 /// Errors are ignored, as there is no connection in either case.
 pub(crate) async fn refuse(connection: Connection, refusal: Refusal, mine: Hello) {
-    let Connection { mut sink, mut stream, .. } = connection;
+    let Connection { mut stream, mut sink, .. } = connection;
     let refusal = Control::Refuse(refusal, Box::new(mine));
-    let told = async {
-        send_control(&mut *sink, &refusal).await?;
-        sink.close().await
-    };
-    if told.await.is_ok() {
-        // Dropping the connection earlier could discard the refusal before the peer has read it.
-        let mut batch = FrameBatch::new();
-        while let Ok(Received::Frames) = stream.recv(&mut batch).await {
-            batch = FrameBatch::new();
-        }
+    if send_control(&mut *sink, &refusal).await.is_err() {
+        return;
+    }
+    if sink.close().await.is_err() {
+        return;
+    }
+
+    // Dropping the connection before the peer has closed it could discard the refusal before the peer has read it.
+    let mut batch = FrameBatch::new();
+    while let Ok(Received::Frames) = stream.recv(&mut batch).await {
+        batch = FrameBatch::new();
     }
 }
 
@@ -129,7 +140,8 @@ async fn send_control(sink: &mut dyn FrameSink, control: &Control) -> Result<(),
     while !batch.is_empty() {
         sink.send(&mut batch).await?;
     }
-    // The peer sends nothing before it has this frame, so it must not wait in a buffer.
+
+    // The peer sends nothing before it has this frame, so the frame must not wait in a buffer.
     if !sink.is_flushed() {
         sink.send(&mut batch).await?;
     }
@@ -140,44 +152,42 @@ async fn send_control(sink: &mut dyn FrameSink, control: &Control) -> Result<(),
 /// neither node sends any before it knows that the peer has read this frame.
 async fn recv_control(
     stream: &mut dyn FrameStream,
-    peer: &crate::Addr,
+    peer: &Addr,
 ) -> Result<Control, HandshakeError> {
     let mut batch = FrameBatch::new();
     while batch.is_empty() {
-        if stream.recv(&mut batch).await? == Received::End {
-            return Err(TransportError::new(
-                ErrorKind::Broken,
-                "complete the handshake with",
-                peer,
-            )
-            .into());
+        let received = stream.recv(&mut batch).await?;
+        if received == Received::End {
+            let error = TransportError::new(ErrorKind::Broken, "complete the handshake with", peer);
+            return Err(error.into());
         }
     }
-    let first = batch.pop().map(|frame| (frame.lane, frame.payload));
-    let Some((LaneId::CONTROL, payload)) = first else {
-        return Err(handshake_violation(
-            "expected a handshake message, found a frame of another lane",
-        )
-        .into());
+
+    let Some(Frame { lane: LaneId::CONTROL, payload, .. }) = batch.pop() else {
+        let what = "expected a handshake message, found a frame of another lane";
+        return Err(handshake_violation(what).into());
     };
     if !batch.is_empty() {
         return Err(handshake_violation("expected one handshake message, found more frames").into());
     }
+
     let mut rest: Bytes = payload.clone();
-    match Control::decode_next(&mut rest) {
-        Ok(Some(control)) if rest.is_empty() => Ok(control),
-        // A hello of another version may have other fields. Its version number is always in the same place.
-        Ok(_) | Err(_) => match Hello::version_of(&payload) {
-            Some(theirs) if theirs != VERSION => {
-                Err(HandshakeError::Refused(Refusal::Version { ours: VERSION, theirs }, None))
-            }
-            _ => Err(handshake_violation(&format!(
-                "expected a handshake message, found {} other bytes",
-                payload.len()
-            ))
-            .into()),
-        },
+    let decoded = Control::decode_next(&mut rest);
+    if let Ok(Some(control)) = decoded
+        && rest.is_empty()
+    {
+        return Ok(control);
     }
+
+    // A hello of another version may have other fields. Its version number is always in the same place.
+    if let Some(theirs) = Hello::version_of(&payload)
+        && theirs != VERSION
+    {
+        return Err(HandshakeError::Refused(Refusal::Version { ours: VERSION, theirs }, None));
+    }
+
+    let what = format!("expected a handshake message, found {} other bytes", payload.len());
+    Err(handshake_violation(&what).into())
 }
 
 #[cfg(test)]

@@ -16,15 +16,16 @@ pub(super) struct HeartbeatSchedule {
     period: Duration,
     side: Side,
     timers: Timers,
+    /// When the last heartbeat was due.
     last: Instant,
-    /// The last heartbeat answered the peer's.
-    answered: bool,
+    /// The last heartbeat was a reply to a frame from the peer.
+    was_reply: bool,
 }
 
 impl HeartbeatSchedule {
     /// Creates the schedule, and sends nothing: the next heartbeat is due as if one had been sent now.
     pub(super) fn new(period: Duration, side: Side, timers: Timers) -> Self {
-        Self { period, side, timers, last: Instant::now(), answered: false }
+        Self { period, side, timers, last: Instant::now(), was_reply: false }
     }
 
     /// Sets the time between two heartbeats, from the last one on.
@@ -34,7 +35,8 @@ impl HeartbeatSchedule {
 
     /// Called when a heartbeat is sent before it is due: the next one is due a period from now.
     pub(super) fn restart(&mut self) {
-        (self.last, self.answered) = (Instant::now(), false);
+        self.last = Instant::now();
+        self.was_reply = false;
     }
 
     /// Waits until the next heartbeat is due. The listening node can send it earlier, as a reply to the peer's. `heard`
@@ -47,26 +49,25 @@ impl HeartbeatSchedule {
         if is_silent {
             self.last += self.period / 16;
         }
-        self.answered = match self.side {
-            Side::Dialler => {
-                self.timers.sleep_until(self.last + self.period).await;
-                false
-            }
-            Side::Listener => self.next_or_answer(heard).await,
-        };
+
+        match self.side {
+            Side::Dialler => self.timers.sleep_until(self.last + self.period).await,
+            Side::Listener => self.was_reply = self.next_or_reply(heard).await,
+        }
         self.last = Instant::now();
     }
 
-    /// Waits in the role of the node that was dialled. Returns whether the heartbeat is an answer.
-    async fn next_or_answer(&self, heard: &Notify) -> bool {
-        // Longer than a period, so that the timer is moved before it expires: tokio's timers wake the runtime up to 64
-        // ms early.
-        let wait = if self.answered {
+    /// Waits in the role of the node that was dialled. Returns whether the heartbeat is a reply.
+    async fn next_or_reply(&self, heard: &Notify) -> bool {
+        // After a reply, the peer's next heartbeat is expected in one period. The timer is set well beyond that, so
+        // that it is moved before it expires: tokio's timers wake the runtime up to 64 ms early.
+        let wait = if self.was_reply {
             self.period * 5 / 4
         } else {
             self.period
         };
         let mut until = self.last + wait;
+
         loop {
             tokio::select! {
                 biased;
@@ -76,9 +77,10 @@ impl HeartbeatSchedule {
             if self.last.elapsed() >= self.period / 2 {
                 return true;
             }
-            // The peer's frame came too early to be answered. Either the peer sends data, and its silence must be
-            // noticed in time, or its heartbeats follow soon after this node's: then the delay grows each time until
-            // they can be answered.
+
+            // The peer's frame came too early for a reply, so the heartbeat is sent slightly after one period. If the
+            // peer sends data, that is soon enough to notice its silence in time. If its heartbeats closely follow this
+            // node's, the extra sixteenth shifts them each time, until they arrive in the second half of the period.
             until = self.last + self.period * 17 / 16;
         }
     }

@@ -5,10 +5,14 @@ use crate::{
     wire::{Hello, Refusal, shown},
 };
 
+/// A refusal repeats at most this many names of the peer's certificate.
+const MAX_SHOWN_NAMES: usize = 8;
+
 impl Hello {
-    /// Checks the hello of a peer against this node's own, which is `self`. `identity` is what the transport has
-    /// verified of the peer. It must cover the address in the hello, and `listed`, the address of the peer's node id in
-    /// the membership view. What is `None` is not checked.
+    /// Checks the hello of a peer against this node's own, which is `self`.
+    ///
+    /// `identity` is the peer's certificate, if the transport has verified one. `listed` is the address that the peer's
+    /// node id has in the membership view, if it is there.
     pub(crate) fn check(
         &self,
         theirs: &Hello,
@@ -18,39 +22,52 @@ impl Hello {
         if self.version != theirs.version {
             return Err(Refusal::Version { ours: self.version, theirs: theirs.version });
         }
-        // The certificate must cover both addresses. Otherwise a node with a valid certificate for its own host could
-        // claim the id of another node and take its place.
-        let mut hosts = [Some(&theirs.addr), listed].into_iter().flatten().map(Addr::host);
-        // A certificate for any host covers both. The cluster that it is for is compared with this node's below.
+
+        // A certificate for any host covers all addresses. Its cluster is compared with this node's below.
         if let Some(identity) = identity
             && !identity.is_for_any_host(&theirs.cluster_name)
-            && let Some(host) = hosts.find(|host| !identity.is_for(host))
         {
-            return Err(not_for(identity, host));
+            if !identity.is_for(theirs.addr.host()) {
+                return Err(not_for(identity, theirs.addr.host()));
+            }
+            // Without this check, a node with a valid certificate for its own host could claim the id of another node
+            // and take its place.
+            if let Some(listed) = listed
+                && !identity.is_for(listed.host())
+            {
+                return Err(not_for(identity, listed.host()));
+            }
         }
+
         if self.cluster_name != theirs.cluster_name {
-            let (ours, theirs) = (shown(&self.cluster_name), shown(&theirs.cluster_name));
-            return Err(Refusal::ClusterName { ours, theirs });
+            return Err(Refusal::ClusterName {
+                ours: shown(&self.cluster_name),
+                theirs: shown(&theirs.cluster_name),
+            });
         }
         if self.transport != theirs.transport {
-            let (ours, theirs) = (shown(&self.transport), shown(&theirs.transport));
-            return Err(Refusal::Transport { ours, theirs });
+            return Err(Refusal::Transport {
+                ours: shown(&self.transport),
+                theirs: shown(&theirs.transport),
+            });
         }
-        match (self.cluster, theirs.cluster) {
-            (Some(ours), Some(theirs)) if ours != theirs => {
-                return Err(Refusal::Cluster { ours, theirs });
-            }
-            _ => {}
+        // A node that has not joined a cluster yet has no cluster id, and may connect to any cluster of its name.
+        if let (Some(ours), Some(theirs)) = (self.cluster, theirs.cluster)
+            && ours != theirs
+        {
+            return Err(Refusal::Cluster { ours, theirs });
         }
+
         if self.node == theirs.node {
             return Err(Refusal::Oneself);
         }
-        match theirs.wanted {
-            Some(wanted) if wanted != self.node => {
-                Err(Refusal::OtherNode { wanted, found: self.node })
-            }
-            _ => Ok(()),
+        if let Some(wanted) = theirs.wanted
+            && wanted != self.node
+        {
+            return Err(Refusal::OtherNode { wanted, found: self.node });
         }
+
+        Ok(())
     }
 
     /// Checks that the listener may answer at the address that this node has dialled. TLS has compared that host with
@@ -60,18 +77,18 @@ impl Hello {
         identity: Option<&Identity>,
         dialled: &Addr,
     ) -> Result<(), Refusal> {
-        let foreign = identity.filter(|it| it.is_for_another_cluster(&self.cluster_name));
-        match foreign {
-            Some(identity) if !identity.is_for(dialled.host()) => {
-                Err(not_for(identity, dialled.host()))
-            }
-            _ => Ok(()),
+        if let Some(identity) = identity
+            && identity.is_for_another_cluster(&self.cluster_name)
+            && !identity.is_for(dialled.host())
+        {
+            return Err(not_for(identity, dialled.host()));
         }
+        Ok(())
     }
 }
 
 /// The refusal of a certificate that does not cover `host`.
 fn not_for(identity: &Identity, host: &str) -> Refusal {
-    let names = identity.names.iter().take(8).map(|name| shown(name)).collect();
+    let names = identity.names.iter().take(MAX_SHOWN_NAMES).map(|name| shown(name)).collect();
     Refusal::Name { names, host: host.into() }
 }

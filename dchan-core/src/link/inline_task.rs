@@ -22,8 +22,8 @@ type Inline<T> = InlinePolled<BoxFuture<'static, T>, TaskWaker>;
 
 /// A future that the calling thread can poll.
 pub(crate) trait Drive: Send + Sync {
-    /// Polls the future, which was given work without being woken. If another thread polls it, then that one has the
-    /// task poll it once more.
+    /// Polls the future, which was given work without being woken. If another thread is polling the future, that
+    /// thread wakes the task afterwards, which then polls the future again.
     fn drive(self: Arc<Self>);
 }
 
@@ -60,7 +60,7 @@ impl<T: Send + 'static> Future for InlineTask<T> {
 
 impl<T: Send + 'static> Drop for InlineTask<T> {
     fn drop(&mut self) {
-        // The future holds its waker, which holds the future.
+        // The future holds its waker, which holds the future. Only taking the future out breaks this cycle.
         drop(self.0.take());
     }
 }
@@ -76,6 +76,7 @@ impl<T: Send + 'static> Drive for Inline<T> {
     /// Polls the future within the runtime of its task, as the calling thread may be in another runtime or in none.
     fn drive(self: Arc<Self>) {
         let _entered = self.scheduler().runtime.enter();
+        // The wakeup records the new work, in case another thread is polling the future and has already missed it.
         self.poll_after(|| ArcWake::wake_by_ref(&self));
     }
 }

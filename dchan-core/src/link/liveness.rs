@@ -2,12 +2,20 @@
 
 use std::time::Duration;
 
+/// The number of silent periods after which the peer of an idle connection, whose periods are longer, is suspect.
+const IDLE_SUSPECT_AFTER: u32 = 2;
+/// The number of silent periods after which the peer of an idle connection is dead.
+const IDLE_DEAD_AFTER: u32 = 3;
+
 /// Tracks whether a peer is alive. It counts this node's own heartbeat periods instead of elapsed time, so that a
 /// process that was suspended, or whose clock was changed, does not declare its peers dead.
 #[derive(Debug)]
 pub(crate) struct Liveness {
-    quiet: u32,
+    /// The number of consecutive periods without a frame from the peer.
+    silent_periods: u32,
+    /// The number of silent periods after which the peer is suspect.
     suspect_after: u32,
+    /// The number of silent periods after which the peer is dead.
     dead_after: u32,
 }
 
@@ -23,27 +31,33 @@ pub(crate) enum PeerHealth {
 }
 
 impl Liveness {
-    /// `period`: the time between two heartbeats of this node. After `suspect` without a frame the peer is suspect, and
-    /// after `dead` it is dead. Both are rounded up to whole periods.
+    /// Creates the detector for a node that sends a heartbeat each `period`. After `suspect` without a frame the peer
+    /// is suspect, and after `dead` it is dead. Both are rounded up to whole periods.
     pub(crate) fn new(period: Duration, suspect: Duration, dead: Duration) -> Self {
-        let beats = |time: Duration| (time.as_secs_f64() / period.as_secs_f64()).ceil() as u32;
-        let suspect_after = beats(suspect).max(1);
-        Self { quiet: 0, suspect_after, dead_after: beats(dead).max(suspect_after + 1) }
+        let periods = |time: Duration| (time.as_secs_f64() / period.as_secs_f64()).ceil() as u32;
+        let suspect_after = periods(suspect).max(1);
+        // A peer is suspect for at least one period before it is dead.
+        let dead_after = periods(dead).max(suspect_after + 1);
+        Self { silent_periods: 0, suspect_after, dead_after }
     }
 
-    /// Evaluates the peer after each heartbeat period of this node. `heard` means that the peer sent something in that
-    /// period. With `is_idle`, periods are longer, and two of them without a frame make the peer suspect.
-    pub(crate) fn on_heartbeat(&mut self, heard: bool, is_idle: bool) -> PeerHealth {
-        self.quiet = if heard { 0 } else { self.quiet + 1 };
-        let (suspect_after, dead_after) = if is_idle {
-            (2, 3)
+    /// Evaluates the peer after each heartbeat period of this node. `was_heard` means that the peer sent something in
+    /// that period, and `is_idle` that it was the long period of an idle connection.
+    pub(crate) fn on_heartbeat(&mut self, was_heard: bool, is_idle: bool) -> PeerHealth {
+        self.silent_periods = if was_heard { 0 } else { self.silent_periods + 1 };
+
+        let suspect_after = if is_idle {
+            IDLE_SUSPECT_AFTER
         } else {
-            (self.suspect_after, self.dead_after)
+            self.suspect_after
         };
-        match self.quiet {
-            quiet if quiet >= dead_after => PeerHealth::Dead,
-            quiet if quiet >= suspect_after => PeerHealth::Suspect,
-            _ => PeerHealth::Alive,
+        let dead_after = if is_idle { IDLE_DEAD_AFTER } else { self.dead_after };
+        if self.silent_periods >= dead_after {
+            PeerHealth::Dead
+        } else if self.silent_periods >= suspect_after {
+            PeerHealth::Suspect
+        } else {
+            PeerHealth::Alive
         }
     }
 }

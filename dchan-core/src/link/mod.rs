@@ -1,5 +1,9 @@
 //! One connection to one peer: the handshake, failure detection, flow control and fair queuing, and the tasks that read
-//! and write it.
+//! and write it (protocol rules 1 to 6).
+//!
+//! A connection begins with the `handshake`, and `rank` decides between two connections to the same process. The tasks
+//! of a `session` then serve it. All that is sent passes through the `outbox`, in which `fair_queue` chooses the next
+//! lane and `flow` limits the bytes in flight. The *epoch* numbers the successive connections to one peer.
 
 mod error;
 mod fair_queue;

@@ -1,5 +1,10 @@
 //! The send queue of one connection. It holds control messages, credit, requests, and the lanes that have frames to
-//! send, behind one lock. The writer task takes batches from it.
+//! send, behind one lock. The writer task takes batches from it, in the order of protocol rule 5.
+//!
+//! - A *ready* lane has frames to send, and waits for its turn.
+//! - A *deferred* lane has been filled by a sender that may add more. It becomes ready when the sender's task yields.
+//! - A *blocked* lane accepts no messages until the [`Backlog`] of the connection has shrunk.
+//! - To *drive* the writer is to poll it on the calling thread, which is faster than waking its task.
 
 mod backlog;
 mod control_queue;
@@ -34,12 +39,15 @@ use crate::{
 const MAX_QUEUED_FRAMES: usize = 64 * 1024;
 /// The maximum size of the queued control messages and frames: enough for a dozen of the largest responses.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
-/// The lower and upper bounds of the message backlog, as multiples of the flow control ceiling. Between them, the limit
-/// is the amount that the connection sends in [`BACKLOG_TIME`]. With less, ten thousand lanes would each send one
-/// message at a time, which costs both nodes as much as sending several. With more, a slow connection would only get a
-/// longer queue.
-const BACKLOG_BOUNDS: (u64, u64) = (4, 16);
+
+/// The limit of the backlog is the amount that the connection sends in this time. With less, ten thousand lanes would
+/// each send one message at a time, which costs both nodes as much as sending several. With more, a slow connection
+/// would only get a longer queue.
 const BACKLOG_TIME: Duration = Duration::from_millis(100);
+/// The lower bound of the backlog's limit, as a multiple of the largest flow control window.
+const MIN_BACKLOG_WINDOWS: u64 = 4;
+/// The upper bound of the backlog's limit, as a multiple of the largest flow control window.
+const MAX_BACKLOG_WINDOWS: u64 = 16;
 
 /// Once this many lanes are waiting for their senders to yield, they are flushed at once. The senders may have
 /// thousands more lanes, and each would fill a buffer of its own.
@@ -50,9 +58,10 @@ const BULK_THRESHOLD_BYTES: u64 = 64 * 1024;
 
 /// A lane that has something to send.
 pub(crate) trait ReadyLane: Send + Sync {
-    /// Adds frames to the batch until that holds `budget` bytes, including what was in it before. Adds none if the lane
-    /// is not in the connection `epoch`.
+    /// Adds frames until the batch holds `budget` bytes, including its earlier frames. Adds none if the lane is not
+    /// attached to the connection `epoch`.
     fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled;
+
     /// Called for a [blocked lane](Outbox::add_blocked_lane) when the connection's backlog is small enough for new
     /// messages.
     fn on_room(self: Arc<Self>);
@@ -65,9 +74,9 @@ pub(crate) struct Polled {
     pub(crate) more: bool,
     /// The number of messages that end in the added frames.
     pub(crate) messages: u64,
-    /// The unsent bytes that the lane had counted in the [`Backlog`] before.
+    /// The lane's unsent bytes in the [`Backlog`] before the poll.
     pub(crate) waited: u64,
-    /// The unsent bytes that it could send now, and that it counts from now on.
+    /// The lane's unsent bytes in the [`Backlog`] after the poll. 0 unless it has `more`.
     pub(crate) waits: u64,
     /// The lane was not polled, because the application is encoding a message for it.
     pub(crate) is_busy: bool,
@@ -76,18 +85,19 @@ pub(crate) struct Polled {
 /// The send queue of one connection. Any task can add to it, and the writer task drains it.
 pub(crate) struct Outbox {
     pub(crate) epoch: Epoch,
+    /// The start of the connection, from which flow control counts its times.
     began: Instant,
     queues: Mutex<Queues>,
-    /// Wakes [`flush_senders`](Outbox::flush_senders).
-    opened: Notify,
+    /// Wakes [`flush_senders`](Outbox::flush_senders) when the first lane is deferred.
+    lane_deferred: Notify,
     writer: OnceLock<Weak<dyn Drive>>,
-    /// The peer has sent something since a sender last polled the writer.
-    heard: AtomicBool,
-    /// The last batch from the peer had several frames.
-    heard_several: AtomicBool,
+    /// The next lone message may be sent at once. That message clears the flag, and any frame from the peer sets it.
+    may_send_at_once: AtomicBool,
+    /// The last batch from the peer had several frames, so the credit for them should be batched too.
+    batches_credit: AtomicBool,
     /// The last messages from the peer arrived in a batch, so the replies should be batched too. With 64 concurrent
     /// calls, the kernel uses nearly half of the CPU time, for writes, wakeups and context switches.
-    answers_several: AtomicBool,
+    batches_replies: AtomicBool,
     /// Shared with the lanes, which read it without locking the queues.
     backlog: Arc<Backlog>,
     /// The peer's features, once its first heartbeat has arrived. They hold for this connection only, as the peer may
@@ -104,24 +114,25 @@ impl fmt::Debug for Outbox {
 }
 
 impl Outbox {
-    /// Creates an empty outbox. `ceiling`: the most bytes of data that may be in flight.
+    /// Creates an empty outbox, whose flow control window never exceeds `ceiling` bytes.
     pub(crate) fn new(epoch: Epoch, ceiling: u64) -> Self {
         Self {
             epoch,
             began: Instant::now(),
             queues: Mutex::new(Queues::new(ceiling)),
-            opened: Notify::new(),
+            lane_deferred: Notify::new(),
             writer: OnceLock::new(),
-            heard: AtomicBool::new(true),
-            heard_several: AtomicBool::new(false),
-            answers_several: AtomicBool::new(false),
-            backlog: Arc::new(Backlog::new(BACKLOG_BOUNDS.0 * ceiling)),
+            may_send_at_once: AtomicBool::new(true),
+            batches_credit: AtomicBool::new(false),
+            batches_replies: AtomicBool::new(false),
+            backlog: Arc::new(Backlog::new(MIN_BACKLOG_WINDOWS * ceiling)),
             features: OnceLock::new(),
             peer_view: AtomicU64::new(0),
         }
     }
 
-    /// Stores the peer's features. Returns whether they are the first ones: later ones do not count in this connection.
+    /// Stores the peer's features, and returns `true`. Later calls for this connection change nothing, and return
+    /// `false`.
     pub(crate) fn on_features(&self, features: Features) -> bool {
         self.features.set(features).is_ok()
     }
@@ -148,106 +159,118 @@ impl Outbox {
 
     /// Queues a control message.
     pub(crate) fn control(&self, control: Control) {
-        self.put(|queues| {
-            queues.listed += control.listed();
+        self.update(|queues| {
+            queues.control_bytes += control.listed();
             queues.control.push_back(control);
         });
     }
 
-    /// Queues what must be sent about existing lanes when a connection begins. It does not count towards the limit of
-    /// what may wait, as the peer did not cause it.
+    /// Queues the control messages and frames about existing lanes with which a connection begins. The limits of the
+    /// queues grow by their size, as the peer did not cause them.
     pub(crate) fn begin(&self, controls: Vec<Control>, frames: Vec<Frame>) {
-        self.put(|queues| {
-            queues.listed += controls.iter().map(Control::listed).sum::<usize>();
+        self.update(|queues| {
+            queues.control_bytes += controls.iter().map(Control::listed).sum::<usize>();
             queues.control.extend(controls);
-            frames.into_iter().for_each(|frame| queues.frames.push(frame));
-            queues.unasked = queues.waiting();
+            for frame in frames {
+                queues.frames.push(frame);
+            }
+
+            queues.initial_size = queues.size();
         });
     }
 
     /// Queues an incoming lane: the writer task soon sends its credit to the sending node, and reports taken messages
-    /// and the outcomes of jobs. More calls before that have no effect.
+    /// and the outcomes of jobs. Further calls for the lane have no effect until the writer has done so.
     pub(crate) fn send_credit(&self, lane: LaneId) {
-        self.put(|queues| queues.send_credit(lane));
+        self.update(|queues| queues.send_credit(lane));
     }
 
-    /// As [`send_credit`](Self::send_credit), but with whatever is sent next: it does not wake the writer.
+    /// As [`send_credit`](Self::send_credit), but does not wake the writer. The credit goes with whatever is sent next.
     pub(crate) fn piggyback_credit(&self, lane: LaneId) {
         self.queues.lock().send_credit(lane);
     }
 
     /// Queues complete frames: requests, responses, and confirmations of closed lanes.
     pub(crate) fn frames(&self, frames: impl IntoIterator<Item = Frame>) {
-        self.put(|queues| frames.into_iter().for_each(|frame| queues.frames.push(frame)));
+        self.update(|queues| {
+            for frame in frames {
+                queues.frames.push(frame);
+            }
+        });
     }
 
     /// Queues a lane that has something to send. Do not call this again until [`ReadyLane::poll`] has returned that the
     /// lane has no more: it stays queued until then.
     pub(crate) fn ready(&self, lane: Arc<dyn ReadyLane>) {
-        self.put(|queues| {
+        self.update(|queues| {
             queues.ready.push(lane);
             self.backlog.set_lanes(queues.lanes());
         });
     }
 
-    /// The shared count of waiting bytes. Lanes in the outbox add theirs to it.
+    /// The backlog of the connection, to which each queued lane adds its unsent bytes.
     pub(crate) fn backlog(&self) -> Arc<Backlog> {
         self.backlog.clone()
     }
 
-    /// Registers a lane that cannot take messages because too much waits. Call it once until [`ReadyLane::on_room`].
+    /// Registers a lane that accepts no messages because the backlog is full. Do not register the lane again before
+    /// the outbox has called [`ReadyLane::on_room`].
     pub(crate) fn add_blocked_lane(&self, lane: Weak<dyn ReadyLane>) {
-        self.put(|queues| {
+        self.update(|queues| {
             queues.blocked_lanes.push(lane);
             self.backlog.set_blocked_lanes(queues.blocked_lanes.len());
         });
     }
 
     /// Like [`ready`](Self::ready), but called from a sender's task. `lone` means that the lane has little else in
-    /// flight. If this returns `true`, the caller must [drive](Self::drive) the writer after releasing its locks, so
-    /// that a single message is sent at once. Otherwise the lane is flushed soon: by the writer if it is already
-    /// running, or else when the calling task yields, together with any further messages from that task.
+    /// flight.
+    ///
+    /// If this returns `true`, the caller must [drive](Self::drive) the writer after releasing its locks, so that a
+    /// single message is sent at once. Otherwise the lane is flushed soon: by the writer if it is already running, or
+    /// else when the calling task yields, together with any further messages from that task.
     #[must_use]
     pub(crate) fn ready_from_sender(&self, lane: Arc<dyn ReadyLane>, lone: bool) -> bool {
         let mut queues = self.queues.lock();
-        // Only once for each time that the peer has sent something. More is bulk traffic, possibly over many lanes.
-        if lone
-            && queues.opening.is_empty()
-            && !self.answers_several.load(Relaxed)
-            && self.heard.swap(false, Relaxed)
-        {
+
+        // Only one lone message is sent at once for each time that the peer has sent something, so the swap uses the
+        // permission up. Further messages are bulk traffic, possibly over many lanes.
+        let is_alone = lone && queues.deferred.is_empty() && !self.batches_replies.load(Relaxed);
+        if is_alone && self.may_send_at_once.swap(false, Relaxed) {
             queues.ready.push(lane);
             self.backlog.set_lanes(queues.lanes());
-            return std::mem::take(&mut queues.asleep);
+            return queues.take_over_writer();
         }
-        queues.opening.push(lane);
+
+        queues.deferred.push(lane);
         self.backlog.set_lanes(queues.lanes());
-        let waiting = queues.opening.len();
-        if waiting == MAX_DEFERRED_LANES {
-            queues.open();
-            return std::mem::take(&mut queues.asleep);
+        let deferred = queues.deferred.len();
+        if deferred == MAX_DEFERRED_LANES {
+            queues.release_deferred();
+            return queues.take_over_writer();
         }
         drop(queues);
-        if waiting == 1 {
-            self.opened.notify_one();
+
+        // One run of `flush_senders` releases all deferred lanes, so only the first lane has to wake it.
+        if deferred == 1 {
+            self.lane_deferred.notify_one();
         }
         false
     }
 
-    /// Records how many frames arrived from the peer in one batch. After several, credit for the peer is held back for
-    /// batching. After any, the next lone message is sent at once.
+    /// Records how many frames arrived from the peer in one batch. After any batch, the next lone message is sent at
+    /// once. After a batch of several frames, credit for the peer is held back for batching.
     pub(crate) fn on_frames_received(&self, frames: usize) {
-        self.heard.store(true, Relaxed);
-        self.heard_several.store(frames > 1, Relaxed);
+        self.may_send_at_once.store(true, Relaxed);
+        self.batches_credit.store(frames > 1, Relaxed);
     }
 
-    /// Records how many messages the last batch from the peer had: after several, the answers are sent together, too. A
-    /// batch without messages changes nothing.
+    /// Records how many messages the last batch from the peer had. If it had several, the replies are sent together,
+    /// too. A batch without messages changes nothing.
     pub(crate) fn on_messages_received(&self, count: u64) {
-        let several = count > 1;
-        // Read first: a store would take the cache line from the threads of senders.
-        if count > 0 && self.answers_several.load(Relaxed) != several {
-            self.answers_several.store(several, Relaxed);
+        let are_several = count > 1;
+        // The flag is read first, because each store would take its cache line from the threads of senders.
+        if count > 0 && self.batches_replies.load(Relaxed) != are_several {
+            self.batches_replies.store(are_several, Relaxed);
         }
     }
 
@@ -262,9 +285,12 @@ impl Outbox {
     /// Does the work of the writer and of the task that [flushes senders](Self::flush_senders), in case they are stuck
     /// on a blocked thread. Call it from a thread that is not blocked.
     pub(crate) fn send_waiting(&self) {
-        self.queues.lock().open();
-        // The writer yields several times, to collect a larger batch.
-        (0..=writer::MAX_GATHER_YIELDS).for_each(|_| self.drive());
+        self.queues.lock().release_deferred();
+
+        // The writer may yield several times to collect a larger batch, and needs another poll after each yield.
+        for _ in 0..=writer::MAX_GATHER_YIELDS {
+            self.drive();
+        }
     }
 
     /// Sets the writer of this connection. Only the first call has an effect.
@@ -272,21 +298,26 @@ impl Outbox {
         let _once = self.writer.set(writer);
     }
 
-    /// Flushes the lanes of senders each time that they have yielded. Never returns. It runs as a separate task, which
-    /// the runtime schedules on the thread of the sender that woke it, where the messages are still in the CPU cache.
+    /// Flushes the deferred lanes each time that their senders have yielded. Never returns.
+    ///
+    /// This runs as a separate task, which the runtime schedules on the thread of the sender that woke it, where the
+    /// messages are still in the CPU cache.
     pub(crate) async fn flush_senders(&self) {
         loop {
-            self.opened.notified().await;
-            if self.backlog.bytes() >= BULK_THRESHOLD_BYTES || self.answers_several.load(Relaxed) {
-                // Under load, a second yield lets another thread take this task, if one is idle: then one thread
-                // encodes and the other writes. And tasks that were woken together send together.
+            self.lane_deferred.notified().await;
+
+            if self.backlog.bytes() >= BULK_THRESHOLD_BYTES || self.batches_replies.load(Relaxed) {
+                // Under load, this yield lets an idle thread take this task, so that one thread encodes and the other
+                // writes. It also lets all tasks that were woken together add their messages before the flush.
                 yield_now().await;
             }
+
             let mut queues = self.queues.lock();
-            queues.open();
-            let wake = std::mem::take(&mut queues.asleep);
+            queues.release_deferred();
+            let must_drive = queues.take_over_writer();
             drop(queues);
-            if wake {
+
+            if must_drive {
                 self.drive();
             }
         }
@@ -294,46 +325,55 @@ impl Outbox {
 
     /// Asks the writer to send everything, then `Bye`, and to close the connection. Nothing may be queued after this.
     pub(crate) fn finish(&self) {
-        self.put(|queues| {
-            queues.open();
-            queues.finishing = true;
+        self.update(|queues| {
+            queues.release_deferred();
+            queues.is_finishing = true;
         });
     }
 
     /// Records the total bytes of data that the peer has received. Returns false if that is more than was sent.
     pub(crate) fn on_received(&self, total: u64) -> bool {
-        let (mut plausible, now) = (true, self.began.elapsed());
-        self.put(|queues| {
-            plausible = queues.flow.on_received(total, now);
-            let (least, most) = BACKLOG_BOUNDS;
-            let (leave, ceiling) = (queues.flow.leave_in(BACKLOG_TIME), queues.flow.ceiling());
-            self.backlog.set_limit(leave.clamp(least * ceiling, most * ceiling));
+        let now = self.began.elapsed();
+        let mut is_plausible = true;
+        self.update(|queues| {
+            is_plausible = queues.flow.on_received(total, now);
+
+            // The acknowledgement may have changed the measured rate, which the limit of the backlog follows.
+            let by_rate = queues.flow.bytes_sent_in(BACKLOG_TIME);
+            let ceiling = queues.flow.ceiling();
+            let limit = by_rate.clamp(MIN_BACKLOG_WINDOWS * ceiling, MAX_BACKLOG_WINDOWS * ceiling);
+            self.backlog.set_limit(limit);
         });
-        plausible
+        is_plausible
     }
 
     /// Records the round trip of a heartbeat.
     pub(crate) fn on_heartbeat(&self, took: Duration) {
         let now = self.began.elapsed();
-        self.put(|queues| queues.flow.on_heartbeat(took, now));
+        self.update(|queues| queues.flow.on_heartbeat(took, now));
     }
 
     /// Changes the queues, and wakes the writer if it has work now. If more waits than is allowed, discards the queued
     /// control messages and frames, and marks the connection as overflowing, which ends it.
-    fn put(&self, put: impl FnOnce(&mut Queues)) {
+    fn update(&self, change: impl FnOnce(&mut Queues)) {
         let mut queues = self.queues.lock();
-        put(&mut queues);
-        let ((count, bytes), unasked) = (queues.waiting(), queues.unasked);
-        if count > MAX_QUEUED_FRAMES + unasked.0 || bytes > MAX_QUEUED_BYTES + unasked.1 {
-            queues.overflow = true;
+        change(&mut queues);
+
+        let size = queues.size();
+        if size.count > MAX_QUEUED_FRAMES + queues.initial_size.count
+            || size.bytes > MAX_QUEUED_BYTES + queues.initial_size.bytes
+        {
+            // The session ends the connection only at its next heartbeat, so the memory is freed here.
+            queues.has_overflowed = true;
             queues.control.clear();
-            queues.listed = 0;
+            queues.control_bytes = 0;
             queues.frames = FrameBatch::new();
         }
-        if !queues.asleep || !queues.has_work(&self.backlog) {
+
+        if !queues.is_writer_asleep || !queues.has_work(&self.backlog) {
             return;
         }
-        queues.asleep = false;
+        queues.is_writer_asleep = false;
         let writer = queues.waker.take();
         drop(queues);
         if let Some(writer) = writer {
@@ -344,14 +384,16 @@ impl Outbox {
     /// Returns the bytes that queue for the connection here and on its path, and its measured rate in bytes per second.
     pub(crate) fn load(&self) -> (u64, u64) {
         let flow = &self.queues.lock().flow;
-        (self.backlog.bytes() + flow.queued_on_path(), flow.leave_in(Duration::from_secs(1)))
+        let queued = self.backlog.bytes() + flow.queued_on_path();
+        let rate = flow.bytes_sent_in(Duration::from_secs(1));
+        (queued, rate)
     }
 
     /// Returns the lengths of the queues of this connection, and how much data is in flight.
     pub(crate) fn metrics(&self) -> QueueMetrics {
         let queues = self.queues.lock();
         QueueMetrics {
-            unconfirmed: queues.flow.unconfirmed(),
+            unconfirmed: queues.flow.in_flight(),
             window: queues.flow.window(),
             control: queues.control.len() + queues.credit_due.len(),
             frames: queues.frames.len(),

@@ -1,6 +1,11 @@
-//! Tie-breaking between simultaneous connections of the same two processes.
+//! Tie-breaking between simultaneous connections of the same two processes (protocol rule 2).
+
+use std::cmp::Reverse;
 
 use crate::NodeId;
+
+/// An attempt number from the peer counts as at most this, so that a peer cannot exhaust the numbers.
+const MAX_PEER_ATTEMPT: u64 = u64::MAX / 2;
 
 /// The rank of a connection. Of two connections between the same processes, the one with the higher rank is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,8 +18,7 @@ impl Rank {
     /// Whether a connection with this rank replaces one with the other: its attempt has the higher number or, if they
     /// are equal, its dialler has the lower node id.
     fn beats(self, other: Self) -> bool {
-        (self.attempt, std::cmp::Reverse(self.dialler))
-            > (other.attempt, std::cmp::Reverse(other.dialler))
+        (self.attempt, Reverse(self.dialler)) > (other.attempt, Reverse(other.dialler))
     }
 }
 
@@ -22,7 +26,9 @@ impl Rank {
 /// nodes that dial each other could refuse each other.
 #[derive(Debug, Default)]
 pub(crate) struct Ranks {
+    /// The highest attempt number that either node has used.
     highest: u64,
+    /// The rank of the current connection, if there is one.
     established: Option<Rank>,
 }
 
@@ -35,20 +41,21 @@ impl Ranks {
 
     /// Records an attempt number that the peer has used, so that this node's [next one](Self::next_attempt) is higher.
     pub(crate) fn seen(&mut self, attempt: u64) {
-        // Bounded, so that a peer cannot exhaust the numbers.
-        self.highest = self.highest.max(attempt.min(u64::MAX / 2));
+        self.highest = self.highest.max(attempt.min(MAX_PEER_ATTEMPT));
     }
 
-    /// Records a new connection. Returns the rank of the present one as an error if that is at least as high.
+    /// Records a new connection. Fails with the rank of the current connection, unless the new rank is higher.
     pub(crate) fn establish(&mut self, rank: Rank) -> Result<(), Rank> {
         self.seen(rank.attempt);
-        match self.established {
-            Some(standing) if !rank.beats(standing) => Err(standing),
-            _ => {
-                self.established = Some(rank);
-                Ok(())
-            }
+
+        if let Some(current) = self.established
+            && !rank.beats(current)
+        {
+            return Err(current);
         }
+
+        self.established = Some(rank);
+        Ok(())
     }
 
     /// Records that there is no connection any more.

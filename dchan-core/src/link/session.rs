@@ -30,8 +30,10 @@ use crate::{
 /// while other senders keep it busy.
 const BATCHES_PER_YIELD: usize = 2;
 
-/// The maximum number of frames, and of bytes, of control messages and credit that may overtake a pending batch.
-const MAX_OVERTAKING: (usize, usize) = (1024, 1 << 20);
+/// The number of frames by which a pending batch may grow, as control messages and credit overtake its data.
+const MAX_OVERTAKING_FRAMES: usize = 1024;
+/// The number of bytes by which a pending batch may grow, as control messages and credit overtake its data.
+const MAX_OVERTAKING_BYTES: usize = 1 << 20;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -81,6 +83,7 @@ impl DisconnectReason {
 pub(crate) trait Endpoint: Send + Sync + 'static {
     /// Handles a frame from the peer. Returns the number of messages that end in it.
     fn on_frame(&self, epoch: Epoch, frame: Frame) -> Result<u64, ProtocolError>;
+
     /// Does the periodic work for the peer, such as sending pending acknowledgements. Called after each heartbeat
     /// period. While `health` says that the peer is silent, lanes to it offer senders no credit.
     ///
@@ -89,15 +92,19 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
     /// The peer was asked to return credit or to end a lane, and has not done so in time. Silence is no such error: it
     /// ends the connection without this call.
     fn on_peer_health(&self, epoch: Epoch, health: PeerHealth) -> Result<(), ProtocolError>;
+
     /// Creates the next heartbeat.
     fn heartbeat(&self) -> Heartbeat;
+
     /// Whether no channel uses the connection in either direction, so that heartbeats may be less frequent.
     fn is_idle(&self) -> bool;
+
     /// Notified when a channel starts to use the connection.
     fn used(&self) -> &Notify;
-    /// Appends the credit and job outcomes of these incoming lanes to `told`. The caller must send them, because they
-    /// count as reported from now on. Lanes that are not attached to this connection are skipped.
-    fn credit(&self, epoch: Epoch, lanes: &[LaneId], told: &mut VecDeque<Control>);
+
+    /// Appends the credit and job outcomes of these incoming lanes to `controls`. The caller must send them, because
+    /// they count as reported from now on. Lanes that are not attached to this connection are skipped.
+    fn credit(&self, epoch: Epoch, lanes: &[LaneId], controls: &mut VecDeque<Control>);
 }
 
 /// The factor by which the heartbeat period of an idle connection is longer. A cluster may have hundreds of nodes that
@@ -119,23 +126,24 @@ pub(crate) struct Session {
 /// Signals from the reader that the peer has sent something.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    lately: AtomicBool,
+    /// A frame has arrived in the current heartbeat period. The monitor clears this at the end of each period.
+    was_heard: AtomicBool,
     /// The reader is handling frames, and receives no others meanwhile. That takes long if it needs the lock of a lane
     /// under which the application encodes a message.
     is_handling: AtomicBool,
     /// Wakes the writer of the node that was dialled, which must not send before the first frame from the peer.
-    first: Notify,
-    /// Wakes the task that sends heartbeats, at the first frame after each.
-    again: Notify,
+    wake_writer: Notify,
+    /// Wakes the monitor at the first frame of each heartbeat period, so that it can reply with its own heartbeat.
+    wake_monitor: Notify,
 }
 
 impl Activity {
-    /// Records that the peer has sent something. The first time after each heartbeat, wakes the tasks that wait for
-    /// that.
+    /// Records that the peer has sent something. Only the first call in a heartbeat period wakes other tasks.
     fn record(&self) {
-        if !self.lately.swap(true, Relaxed) {
-            self.first.notify_one();
-            self.again.notify_one();
+        let was_heard = self.was_heard.swap(true, Relaxed);
+        if !was_heard {
+            self.wake_writer.notify_one();
+            self.wake_monitor.notify_one();
         }
     }
 }
@@ -145,8 +153,10 @@ impl Session {
     /// violates the protocol.
     pub(crate) async fn read(self, mut stream: Box<dyn FrameStream>) -> DisconnectReason {
         let mut batch = FrameBatch::new();
-        // The data bytes that have arrived, and how many of them were acknowledged.
-        let (mut arrived, mut told) = (0, 0);
+        // Both count the bytes that are subject to the peer's flow control, since the connection began.
+        let mut arrived = 0;
+        let mut acknowledged = 0;
+
         loop {
             match stream.recv(&mut batch).await {
                 Err(error) => return error.into(),
@@ -172,10 +182,11 @@ impl Session {
 
             self.counters.received.add_messages(messages);
             self.outbox.on_messages_received(messages);
-            if arrived - told >= ACK_INTERVAL_BYTES {
-                told = arrived;
+            if arrived - acknowledged >= ACK_INTERVAL_BYTES {
+                acknowledged = arrived;
                 self.outbox.control(Control::Received(arrived));
             }
+
             // A transport may always have more. Without this, a peer that floods this node would keep the thread, and
             // the task could not be cancelled.
             consume_budget().await;
@@ -187,54 +198,64 @@ impl Session {
     /// clock for each message.
     pub(crate) async fn monitor(self, side: Side) -> DisconnectReason {
         let Times { heartbeat: period, suspect, silence, .. } = self.times;
-        let mut schedule = HeartbeatSchedule::new(period, side, self.timers);
+        let mut schedule = HeartbeatSchedule::new(period, side, self.timers.clone());
         let mut liveness = Liveness::new(period, suspect, silence);
-        // The writer sends the first heartbeat.
-        let mut speaks = side == Side::Dialler;
         let mut health = PeerHealth::Alive;
+        // The listening side must not send before the first frame from the peer.
+        let mut may_send = side == Side::Dialler;
+
+        // The loop begins with a wait, because the writer sends the first heartbeat.
         loop {
             let is_idle = self.endpoint.is_idle();
-            schedule.set_period(if is_idle {
-                period * IDLE_HEARTBEAT_FACTOR
-            } else {
-                period
-            });
-            let is_used = tokio::select! {
+            let factor = if is_idle { IDLE_HEARTBEAT_FACTOR } else { 1 };
+            schedule.set_period(period * factor);
+
+            // The long period of an idle connection is cut short when a channel starts to use the connection.
+            let is_silent = health != PeerHealth::Alive;
+            let was_cut_short = tokio::select! {
                 biased;
-                () = schedule.next(&self.activity.again, health != PeerHealth::Alive) => false,
+                () = schedule.next(&self.activity.wake_monitor, is_silent) => false,
                 () = self.endpoint.used().notified(), if is_idle => true,
             };
-            if is_used {
+            if was_cut_short {
                 schedule.restart();
             }
-            let heard = self.activity.lately.swap(false, Relaxed) || is_used;
-            if !heard && self.activity.is_handling.load(Relaxed) {
+
+            // A period that was cut short does not count as silence, as the peer's heartbeat may not be due yet.
+            let was_heard = self.activity.was_heard.swap(false, Relaxed) || was_cut_short;
+            if !was_heard && self.activity.is_handling.load(Relaxed) {
                 // This node has not listened during the period, so it knows nothing new of the peer.
-                self.outbox.control(Control::Heartbeat(self.endpoint.heartbeat()));
+                self.send_heartbeat();
                 continue;
             }
 
-            health = liveness.on_heartbeat(heard, is_idle);
+            health = liveness.on_heartbeat(was_heard, is_idle);
             if health == PeerHealth::Dead {
                 return DisconnectReason::Silent;
             }
             if self.outbox.has_overflowed() {
                 return DisconnectReason::Overflow;
             }
-            speaks |= heard;
-            if !speaks {
+
+            may_send |= was_heard;
+            if !may_send {
                 continue;
             }
             if let Err(error) = self.endpoint.on_peer_health(self.epoch, health) {
                 return error.into();
             }
-            self.outbox.control(Control::Heartbeat(self.endpoint.heartbeat()));
+            self.send_heartbeat();
         }
     }
 
-    /// Writes frames until the connection ends. Returns the sink with the reason unless it was closed. The caller must
-    /// keep it until the reason is recorded: dropping the sink may end the connection, and the reader would report that
-    /// instead.
+    fn send_heartbeat(&self) {
+        self.outbox.control(Control::Heartbeat(self.endpoint.heartbeat()));
+    }
+
+    /// Writes frames until the connection ends, and returns the reason.
+    ///
+    /// Also returns the sink, unless it was closed. The caller must keep the sink until the reason is recorded, because
+    /// dropping it may end the connection, and the reader would then report a different reason.
     pub(crate) async fn write(
         self,
         mut sink: Box<dyn FrameSink>,
@@ -257,27 +278,31 @@ impl Session {
         side: Side,
     ) -> Result<(), DisconnectReason> {
         if side == Side::Listener {
-            self.activity.first.notified().await;
+            self.activity.wake_writer.notified().await;
         }
-        let (mut batch, mut control_queue) = (FrameBatch::new(), ControlQueue::default());
-        // The first message of a connection, so that the peer knows this node's features before anything else.
+
+        let mut batch = FrameBatch::new();
+        let mut control_queue = ControlQueue::default();
+        // A heartbeat is the first message, so that the peer knows this node's features before anything else.
         batch.push(control_frame(&Control::Heartbeat(self.endpoint.heartbeat())));
-        let mut turns = 0;
+
+        let mut batches_in_a_row = 0;
         loop {
-            self.counters
-                .sent
-                .add_messages(self.outbox.fill(&mut control_queue, &mut batch));
+            let messages = self.outbox.fill(&mut control_queue, &mut batch);
+            self.counters.sent.add_messages(messages);
             self.put_in_front(&mut control_queue, &mut batch);
+
             if !batch.is_empty() {
                 self.send(sink, &mut batch, &mut control_queue).await?;
-                turns += 1;
-                if turns == BATCHES_PER_YIELD {
-                    turns = 0;
+                batches_in_a_row += 1;
+                if batches_in_a_row == BATCHES_PER_YIELD {
+                    batches_in_a_row = 0;
                     tokio::task::yield_now().await;
                 }
             }
-            // Flush the transport before waiting, unless there is something new to send: the unflushed data may belong
-            // to a blocked lane, while other lanes could make progress.
+
+            // Sending the empty batch flushes the transport before the wait. New work interrupts the flush, because the
+            // unflushed data may belong to a blocked lane, while other lanes could make progress.
             if !sink.is_flushed() && !self.outbox.has_work() {
                 tokio::select! {
                     biased;
@@ -285,9 +310,10 @@ impl Session {
                     () = self.outbox.work_available() => {}
                 }
             }
+
             match self.outbox.sleep_until_work().await {
                 WakeReason::HadWork => {}
-                WakeReason::Slept => turns = 0,
+                WakeReason::Slept => batches_in_a_row = 0,
                 WakeReason::Finished => {
                     batch.push(control_frame(&Control::Bye));
                     return self.send(sink, &mut batch, &mut control_queue).await;
@@ -296,27 +322,34 @@ impl Session {
         }
     }
 
-    /// Sends a batch. Control messages and credit that are queued meanwhile go before the rest of it, up to
-    /// [`MAX_OVERTAKING`]. What is beyond stays in the outbox, whose limits disconnect a peer that sends requests and
-    /// does not read the answers.
+    /// Sends a batch. Control messages and credit that are queued meanwhile go before the rest of it.
     async fn send(
         &self,
         sink: &mut dyn FrameSink,
         batch: &mut FrameBatch,
         control_queue: &mut ControlQueue,
     ) -> Result<(), DisconnectReason> {
-        let most = (batch.len() + MAX_OVERTAKING.0, batch.bytes() + MAX_OVERTAKING.1);
+        // Beyond these bounds, control messages stay in the outbox, whose limits disconnect a peer that sends requests
+        // and does not read the answers.
+        let max_frames = batch.len() + MAX_OVERTAKING_FRAMES;
+        let max_bytes = batch.bytes() + MAX_OVERTAKING_BYTES;
+
         while !batch.is_empty() {
-            let (frames, bytes) = (batch.len(), batch.bytes());
-            let listens = frames < most.0 && bytes < most.1;
+            let frames_before = batch.len();
+            let bytes_before = batch.bytes();
+            let may_overtake = frames_before < max_frames && bytes_before < max_bytes;
             tokio::select! {
                 biased;
                 sent = sink.send(batch) => sent?,
-                () = self.outbox.wait_for_control(), if listens => {}
+                () = self.outbox.wait_for_control(), if may_overtake => {}
             }
-            // A cancelled send may have sent some of the frames.
-            self.counters.sent.add_frames(frames - batch.len(), bytes - batch.bytes());
-            if listens && !batch.is_empty() {
+
+            // Even a cancelled send may have sent some of the frames.
+            let sent_frames = frames_before - batch.len();
+            let sent_bytes = bytes_before - batch.bytes();
+            self.counters.sent.add_frames(sent_frames, sent_bytes);
+
+            if may_overtake && !batch.is_empty() {
                 self.outbox.take_control(control_queue);
                 self.put_in_front(control_queue, batch);
             }
@@ -330,18 +363,24 @@ impl Session {
         if control_queue.is_empty() {
             return;
         }
+
+        // The credit is read only now, so that updates cannot overtake each other (protocol rule 13).
         control_queue.credit_due.sort_unstable();
         control_queue.credit_due.dedup();
         self.endpoint
             .credit(self.epoch, &control_queue.credit_due, &mut control_queue.controls);
-        // Behind control frames that are still in the batch, as the control lane is ordered.
+
+        // Control frames that are still in the batch stay ahead of the new ones, as the control lane is ordered.
         let mut frames = Vec::new();
         while let Some(frame) = batch.take_where(|frame| frame.lane == LaneId::CONTROL) {
             frames.push(frame);
         }
         frames.extend(control_queue.frames());
         control_queue.clear();
-        frames.into_iter().rev().for_each(|frame| batch.push_front(frame));
+
+        for frame in frames.into_iter().rev() {
+            batch.push_front(frame);
+        }
     }
 }
 

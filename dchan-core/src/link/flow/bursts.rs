@@ -15,34 +15,41 @@ const HISTORY_ROUNDS: u32 = 5;
 /// A windowed maximum of the burst size over the last rounds.
 #[derive(Debug, Default)]
 pub(super) struct Bursts {
-    /// By how many bytes the confirmations are ahead of the path's rate.
-    ahead: u64,
-    confirmed_at: Duration,
-    /// Of the current period of [`HISTORY_ROUNDS`], and of the one before it.
-    largest: [u64; 2],
+    /// The size of the current burst: by how many bytes the acknowledgements are ahead of the path's rate.
+    current: u64,
+    /// When late data was last acknowledged.
+    acknowledged_at: Duration,
+    /// The largest burst in the current period of [`HISTORY_ROUNDS`].
+    largest_of_period: u64,
+    /// The largest burst in the period before the current one.
+    largest_of_previous: u64,
+    /// The number of rounds that have ended in the current period.
     rounds: u32,
 }
 
 impl Bursts {
-    /// In bytes.
+    /// The size of the largest recent burst, in bytes.
     pub(super) fn largest(&self) -> u64 {
-        self.largest[0].max(self.largest[1])
+        self.largest_of_period.max(self.largest_of_previous)
     }
 
-    /// Records that the peer has confirmed `bytes` that were late. `rate`: the measured rate, in bytes per second.
+    /// Records that the peer has acknowledged `bytes` that were late. `rate` is the measured rate, in bytes per second.
     pub(super) fn on_late(&mut self, bytes: u64, rate: u64, now: Duration) {
-        let since = now.saturating_sub(std::mem::replace(&mut self.confirmed_at, now));
-        // A little more than the rate, or a small error of it would add up to a burst.
-        let expected = bytes_in(since + since / 8, rate);
-        self.ahead = self.ahead.saturating_sub(expected).saturating_add(bytes);
-        self.largest[0] = self.largest[0].max(self.ahead);
+        let elapsed = now.saturating_sub(self.acknowledged_at);
+        self.acknowledged_at = now;
+
+        // An eighth more than the rate is expected. Otherwise a small error in the rate would add up to a burst.
+        let expected = bytes_in(elapsed + elapsed / 8, rate);
+        self.current = self.current.saturating_sub(expected).saturating_add(bytes);
+        self.largest_of_period = self.largest_of_period.max(self.current);
     }
 
     /// Records the end of a round.
     pub(super) fn on_round(&mut self) {
         self.rounds = (self.rounds + 1) % HISTORY_ROUNDS;
         if self.rounds == 0 {
-            self.largest = [0, self.largest[0]];
+            self.largest_of_previous = self.largest_of_period;
+            self.largest_of_period = 0;
         }
     }
 }

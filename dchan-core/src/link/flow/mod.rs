@@ -8,7 +8,7 @@
 //! 14(5), 2016): the rate is the maximum over the last rounds, and the round-trip time is the minimum over the last
 //! seconds. Unlike BBR, this does no pacing, which is left to the transport, and the window follows the round-trip
 //! times of each round. It doubles while they show no queue, and otherwise allows a queue of a quarter of the
-//! bandwidth-delay product.
+//! bandwidth-delay product. A *round* ends when data that was sent during the round has been acknowledged.
 //!
 //! That would underuse a lossy path, so the window also allows for [bursts].
 
@@ -19,7 +19,7 @@ mod round_trip;
 use std::time::Duration;
 
 use bursts::Bursts;
-use rate::{Arrived, Rate};
+use rate::{Acknowledged, Rate};
 use round_trip::RoundTrip;
 
 /// The typical size of a full data frame: 64 KiB and its headers.
@@ -45,9 +45,12 @@ const MAX_WINDOW_ROUND_TRIPS: u32 = 8;
 /// The flow control state of one connection. All times are relative to the start of the connection.
 #[derive(Debug)]
 pub(crate) struct Flow {
+    /// The total bytes that were sent.
     sent: u64,
+    /// The total bytes that the peer has acknowledged.
     received: u64,
     window: u64,
+    /// The upper bound of `window`.
     ceiling: u64,
     bursts: Bursts,
     rate: Rate,
@@ -68,20 +71,23 @@ impl Flow {
         }
     }
 
-    /// How many bytes may be sent after `more` bytes that are about to be sent.
-    pub(crate) fn available(&self, more: u64) -> u64 {
-        self.window.saturating_sub(self.sent + more - self.received)
+    /// How many bytes may be sent after the `pending` bytes that are about to be sent.
+    pub(crate) fn available(&self, pending: u64) -> u64 {
+        self.window.saturating_sub(self.sent + pending - self.received)
     }
 
-    /// The bytes in flight.
-    pub(crate) fn unconfirmed(&self) -> u64 {
+    /// The bytes that were sent, and that the peer has not acknowledged yet.
+    pub(crate) fn in_flight(&self) -> u64 {
         self.sent - self.received
     }
 
-    /// The bytes in flight beyond those that the path holds without a queue, and that the peer need not confirm yet.
+    /// Estimates how many of the bytes in flight wait in a queue on the path.
     pub(crate) fn queued_on_path(&self) -> u64 {
-        let on_path = self.leave_in(self.round_trip.least().unwrap_or_default());
-        self.unconfirmed().saturating_sub(on_path.saturating_add(ACK_INTERVAL_BYTES))
+        // Even without a queue, one round trip's worth of data is in flight, plus less than one step of
+        // acknowledgement.
+        let min_rtt = self.round_trip.min_rtt().unwrap_or_default();
+        let without_queue = self.bytes_sent_in(min_rtt).saturating_add(ACK_INTERVAL_BYTES);
+        self.in_flight().saturating_sub(without_queue)
     }
 
     /// How many bytes may be in flight now.
@@ -95,57 +101,73 @@ impl Flow {
     }
 
     /// How many bytes the connection sends in `time`, at the measured rate. 0 if nothing was measured.
-    pub(crate) fn leave_in(&self, time: Duration) -> u64 {
+    pub(crate) fn bytes_sent_in(&self, time: Duration) -> u64 {
         bytes_in(time, self.rate.highest().unwrap_or(0))
     }
 
     /// Returns the batch size in bytes; the frame that reaches it ends the batch. A transport may deliver a batch as a
     /// whole, which on a slow path would look like data that was [held up](bursts).
-    pub(crate) fn at_once(&self) -> usize {
-        usize::try_from(self.leave_in(TARGET_QUEUE_DELAY).max(ACK_INTERVAL_BYTES))
-            .unwrap_or(usize::MAX)
+    pub(crate) fn batch_size(&self) -> usize {
+        let bytes = self.bytes_sent_in(TARGET_QUEUE_DELAY).max(ACK_INTERVAL_BYTES);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     /// Records that data was sent.
     pub(crate) fn on_sent(&mut self, bytes: u64, now: Duration) {
-        if bytes > 0 {
-            if self.round_trip.is_draining() {
-                // The window is small on purpose, so this rate says nothing about the path.
-                self.rate.on_idle(self.sent);
-            }
-            self.rate.on_sent(self.sent, bytes, self.received, now);
-            self.sent += bytes;
+        if bytes == 0 {
+            return;
         }
+
+        if self.round_trip.is_draining() {
+            // The window is small on purpose, so the rate of this data says nothing about the path.
+            self.rate.on_app_limited(self.sent);
+        }
+        self.rate.on_sent(self.sent, bytes, self.received, now);
+        self.sent += bytes;
     }
 
     /// Records that the connection is application-limited: there is less to send than the window allows.
-    pub(crate) fn on_idle(&mut self) {
-        self.rate.on_idle(self.sent);
+    pub(crate) fn on_app_limited(&mut self) {
+        self.rate.on_app_limited(self.sent);
     }
 
     /// Records the total bytes that the peer has received. Returns false if that is more than was sent.
     pub(crate) fn on_received(&mut self, total: u64, now: Duration) -> bool {
-        let plausible = total <= self.sent;
-        if plausible && total > self.received {
-            let bytes = total - std::mem::replace(&mut self.received, total);
-            if let Some(Arrived { round_trip, new_round }) = self.rate.on_received(total, now) {
-                let rate = self.rate.highest().unwrap_or(0);
-                self.round_trip.on_data(round_trip, new_round, rate, now);
-                // Data that is not late was not held up. If it arrives in a burst, it was sent in one.
-                if self.round_trip.least().is_some_and(|least| round_trip > least * 3 / 2) {
-                    self.bursts.on_late(bytes, rate, now);
-                }
-                if new_round {
-                    self.bursts.on_round();
-                }
-                self.resize();
-            }
+        if total > self.sent {
+            return false;
         }
-        plausible
+        if total > self.received {
+            self.on_progress(total, now);
+        }
+        true
+    }
+
+    /// Updates the measurements and the window, after the peer has acknowledged new data up to `total`.
+    fn on_progress(&mut self, total: u64, now: Duration) {
+        let bytes = total - self.received;
+        self.received = total;
+
+        let Some(Acknowledged { round_trip, is_new_round }) = self.rate.on_received(total, now)
+        else {
+            return;
+        };
+        let rate = self.rate.highest().unwrap_or(0);
+        self.round_trip.on_data(round_trip, is_new_round, rate, now);
+
+        // Only late data can have been held up. Other data arrives in a burst only if it was sent in a burst.
+        let is_late = self.round_trip.min_rtt().is_some_and(|min_rtt| round_trip > min_rtt * 3 / 2);
+        if is_late {
+            self.bursts.on_late(bytes, rate, now);
+        }
+        if is_new_round {
+            self.bursts.on_round();
+        }
+
+        self.resize();
     }
 
     /// Records the round trip of a heartbeat, and computes the window again. Heartbeats are smaller than data frames,
-    /// so this is closer to the path's own delay.
+    /// so their round trip is closer to the path's own delay.
     pub(crate) fn on_heartbeat(&mut self, took: Duration, now: Duration) {
         self.round_trip.on_sample(took, self.rate.highest().unwrap_or(0), now);
         self.resize();
@@ -153,25 +175,37 @@ impl Flow {
 
     /// Computes the window from the measured rate, the shortest round trip and the largest burst.
     fn resize(&mut self) {
-        let (rate, round_trip) = (self.rate.highest(), self.round_trip.least());
-        let (Some(rate), Some(round_trip)) = (rate, round_trip) else {
+        // The initial window stays until both factors of the bandwidth-delay product are measured.
+        let Some(rate) = self.rate.highest() else {
             return;
         };
-        let (gain, frames) = self.round_trip.gain(Duration::from_micros(FRAME * 1_000_000 / rate));
-        let window = self
-            .leave_in(round_trip.mul_f64(gain) + TARGET_QUEUE_DELAY)
-            .saturating_add(frames * FRAME);
+        let Some(min_rtt) = self.round_trip.min_rtt() else {
+            return;
+        };
+
+        let frame_time = Duration::from_micros(FRAME * 1_000_000 / rate);
+        let gain = self.round_trip.gain(frame_time);
+        let time_in_flight = min_rtt.mul_f64(gain.factor) + TARGET_QUEUE_DELAY;
+        let base = self.bytes_sent_in(time_in_flight).saturating_add(gain.extra_frames * FRAME);
+
         let window = if self.round_trip.is_draining() {
-            window.max(DRAIN_WINDOW)
+            base.max(DRAIN_WINDOW)
         } else {
-            let most = self.leave_in(round_trip * MAX_WINDOW_ROUND_TRIPS).saturating_add(FRAME);
-            let batch = FRAME.saturating_add(self.at_once() as u64);
-            let held_up =
-                self.bursts.largest().saturating_sub(batch).saturating_mul(BURSTS_IN_WINDOW);
-            let even = window.max(MIN_WINDOW);
-            even.saturating_add(held_up).min(most).max(even)
+            self.allow_for_bursts(base.max(MIN_WINDOW), min_rtt)
         };
         self.window = window.min(self.ceiling);
+    }
+
+    /// Returns `window` plus the allowance for data that is held up behind lost packets.
+    fn allow_for_bursts(&self, window: u64, min_rtt: Duration) -> u64 {
+        // One batch may arrive as a whole without any loss, so only the excess of a burst was held up.
+        let largest_batch = FRAME.saturating_add(self.batch_size() as u64);
+        let held_up = self.bursts.largest().saturating_sub(largest_batch);
+        let allowance = held_up.saturating_mul(BURSTS_IN_WINDOW);
+
+        // The limit applies only to the allowance. On a short path, `window` itself may exceed it.
+        let limit = self.bytes_sent_in(min_rtt * MAX_WINDOW_ROUND_TRIPS).saturating_add(FRAME);
+        window.saturating_add(allowance).min(limit).max(window)
     }
 }
 

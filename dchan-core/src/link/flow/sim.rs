@@ -128,7 +128,7 @@ impl Sim {
     /// Queues as many frames as flow control allows at once. They arrive as a whole, as in a message of gRPC.
     fn send_batch(&mut self) {
         let mut len = LEN;
-        while len < self.flow.at_once().min(BATCH) as u64 && self.flow.available(len) >= FRAME {
+        while len < self.flow.batch_size().min(BATCH) as u64 && self.flow.available(len) >= FRAME {
             len += LEN;
         }
         self.send(len);
@@ -148,7 +148,7 @@ impl Sim {
             self.send_batch();
         }
         if self.flow.available(0) >= FRAME {
-            self.flow.on_idle();
+            self.flow.on_app_limited();
         }
         if self.now.as_micros().is_multiple_of(HEARTBEAT.as_micros()) {
             self.queue.push_back(Item::Heartbeat(self.now));

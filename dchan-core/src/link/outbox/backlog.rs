@@ -20,7 +20,8 @@ const MAX_ACTIVE_LANES: usize = 512;
 /// Lock-free counters of the unsent bytes and active lanes of one connection.
 #[derive(Debug)]
 pub(crate) struct Backlog {
-    most: AtomicU64,
+    /// The number of unsent bytes above which lanes are blocked.
+    limit: AtomicU64,
     /// The unsent bytes of all lanes, as they have reported them.
     bytes: AtomicU64,
     /// The number of lanes that have something to send.
@@ -30,11 +31,10 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Creates an empty backlog with a limit of `most` bytes. Above the limit, lanes to this peer accept no new
-    /// messages.
-    pub(super) fn new(most: u64) -> Self {
+    /// Creates an empty backlog. Above `limit` bytes, lanes to this peer accept no new messages.
+    pub(super) fn new(limit: u64) -> Self {
         Self {
-            most: AtomicU64::new(most),
+            limit: AtomicU64::new(limit),
             bytes: AtomicU64::new(0),
             lanes: AtomicUsize::new(0),
             blocked_lanes: AtomicUsize::new(0),
@@ -44,35 +44,38 @@ impl Backlog {
     /// The number of waiting bytes above which lanes are blocked.
     #[cfg(test)]
     pub(super) fn limit(&self) -> u64 {
-        self.most.load(SeqCst)
+        self.limit.load(SeqCst)
     }
 
     /// Sets how many bytes may wait before lanes are blocked. Called with each confirmation of data, as the limit
     /// follows the rate of the connection.
-    pub(super) fn set_limit(&self, most: u64) {
-        self.most.store(most, SeqCst);
+    pub(super) fn set_limit(&self, limit: u64) {
+        self.limit.store(limit, SeqCst);
     }
 
-    /// Whether a lane must not accept messages, as too many bytes wait in all lanes together. `waits`: the lane has
-    /// something to send. Otherwise it accepts messages even then, unless very many lanes have something to send.
+    /// Whether a lane must not accept messages, as too many bytes wait in all lanes together. `is_active` means that
+    /// the lane has something to send. Other lanes are blocked only if very many lanes are active.
     #[inline]
-    pub(crate) fn is_full_for(&self, waits: bool) -> bool {
-        let (bytes, most) = (self.bytes.load(SeqCst), self.most.load(SeqCst));
+    pub(crate) fn is_full_for(&self, is_active: bool) -> bool {
+        let bytes = self.bytes.load(SeqCst);
+        let limit = self.limit.load(SeqCst);
+
         // Above half the limit, blocked lanes have priority: new messages would use the capacity that they are waiting
         // for.
-        let full = bytes > most || bytes > most / 2 && self.blocked_lanes.load(SeqCst) > 0;
-        full && (waits || self.lanes.load(Relaxed) >= MAX_ACTIVE_LANES)
+        let is_full = bytes > limit || (bytes > limit / 2 && self.blocked_lanes.load(SeqCst) > 0);
+        is_full && (is_active || self.lanes.load(Relaxed) >= MAX_ACTIVE_LANES)
     }
 
     /// Whether at most half of the limit waits, so that blocked lanes can accept messages again.
     pub(super) fn has_room(&self) -> bool {
-        self.bytes.load(SeqCst) <= self.most.load(SeqCst) / 2
+        self.bytes.load(SeqCst) <= self.limit.load(SeqCst) / 2
     }
 
-    /// Updates the unsent bytes of one lane.
+    /// Records that the unsent bytes of one lane have changed from `before` to `after`.
     #[inline]
-    pub(crate) fn note(&self, before: u64, now: u64) {
-        self.bytes.fetch_add(now.wrapping_sub(before), SeqCst);
+    pub(crate) fn note(&self, before: u64, after: u64) {
+        // If the lane has fewer bytes, both operations wrap around, which subtracts the difference.
+        self.bytes.fetch_add(after.wrapping_sub(before), SeqCst);
     }
 
     /// Sets how many lanes have something to send. From [`MAX_ACTIVE_LANES`] on, a full backlog also blocks lanes in

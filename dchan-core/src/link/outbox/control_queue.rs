@@ -6,6 +6,8 @@ use crate::{Frame, LaneId, wire::Control};
 
 /// The typical size of a control message, in bytes.
 const TYPICAL_CONTROL_BYTES: usize = 32;
+/// Several control messages share a frame only up to this many bytes.
+const MAX_SHARED_BYTES: usize = Frame::MAX / 2;
 
 /// Control messages and credit that the writer is about to send. The writer reuses the memory.
 #[derive(Debug, Default)]
@@ -36,24 +38,36 @@ impl ControlQueue {
     /// Removes the control messages, and encodes them into as few frames as possible. A large message gets a frame of
     /// its own. Lanes in `credit_due` are left out: the caller has added their credit to the messages.
     pub(crate) fn frames(&mut self) -> impl Iterator<Item = Frame> {
-        let room = (TYPICAL_CONTROL_BYTES * self.controls.len()).min(Frame::MAX / 2);
-        let mut payload = Vec::with_capacity(room);
+        let capacity = (TYPICAL_CONTROL_BYTES * self.controls.len()).min(MAX_SHARED_BYTES);
+        let mut encoded = Vec::with_capacity(capacity);
         std::iter::from_fn(move || {
-            while let Some(control) = self.controls.pop_front() {
-                let before = payload.len();
-                payload = control.encode(std::mem::take(&mut payload));
-                if payload.len() > Frame::MAX / 2 {
-                    let rest = if before > 0 {
-                        payload.split_off(before)
-                    } else {
-                        Vec::new()
-                    };
-                    return Some(std::mem::replace(&mut payload, rest));
-                }
-            }
-            (!payload.is_empty()).then(|| std::mem::take(&mut payload))
+            let payload = self.next_payload(&mut encoded)?;
+            Some(Frame::new(LaneId::CONTROL, payload.into()))
         })
-        .map(|payload| Frame::new(LaneId::CONTROL, payload.into()))
+    }
+
+    /// Encodes messages into `encoded` until they fill a frame or none is left, and takes the frame's payload out of
+    /// it. A message that did not fit stays in `encoded` for the next call.
+    fn next_payload(&mut self, encoded: &mut Vec<u8>) -> Option<Vec<u8>> {
+        while let Some(control) = self.controls.pop_front() {
+            let start = encoded.len();
+            *encoded = control.encode(std::mem::take(encoded));
+
+            if encoded.len() > MAX_SHARED_BYTES {
+                // The message that exceeds the limit begins the next frame, unless it is alone in this frame.
+                let rest = if start > 0 {
+                    encoded.split_off(start)
+                } else {
+                    Vec::new()
+                };
+                return Some(std::mem::replace(encoded, rest));
+            }
+        }
+
+        if encoded.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(encoded))
     }
 }
 

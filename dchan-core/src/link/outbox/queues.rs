@@ -16,85 +16,105 @@ use crate::{
     wire::Control,
 };
 
+/// All that waits to be sent on one connection, and the state of its writer.
 pub(super) struct Queues {
     pub(super) control: VecDeque<Control>,
-    /// The size of the lists in `control`, in bytes.
-    pub(super) listed: usize,
+    /// The size of the lists within the messages of `control`, in bytes. Their other fields are small.
+    pub(super) control_bytes: usize,
     /// Incoming lanes whose new credit must be sent to their sending node.
     pub(super) credit_due: Vec<LaneId>,
     /// Complete frames: requests, answers, and final frames of closed lanes.
     pub(super) frames: FrameBatch,
     pub(super) ready: FairQueue<Arc<dyn ReadyLane>>,
     /// Lanes that were filled by a running task. They become ready when that task yields, as it may add more.
-    pub(super) opening: Vec<Arc<dyn ReadyLane>>,
+    pub(super) deferred: Vec<Arc<dyn ReadyLane>>,
     /// Lanes that take no messages until the backlog is smaller.
     pub(super) blocked_lanes: Vec<Weak<dyn ReadyLane>>,
     pub(super) flow: Flow,
-    pub(super) asleep: bool,
-    /// Wakes the writer task while `asleep` is set.
+    /// The writer waits for work. Whoever clears this flag must wake or drive the writer.
+    pub(super) is_writer_asleep: bool,
+    /// Wakes the writer task while `is_writer_asleep` is set.
     pub(super) waker: Option<Waker>,
-    pub(super) finishing: bool,
-    /// An addition to the queue limits, as a count and in bytes. It covers the frames and control messages that this
-    /// node queued when the connection began.
-    pub(super) unasked: (usize, usize),
-    pub(super) overflow: bool,
+    /// Nothing more is added, and the writer closes the connection when it has sent everything.
+    pub(super) is_finishing: bool,
+    /// The size of what this node queued when the connection began. The limits of the queues are higher by as much.
+    pub(super) initial_size: QueueSize,
+    /// The limits were exceeded and queued frames were discarded, so the connection must end.
+    pub(super) has_overflowed: bool,
+}
+
+/// The size of the waiting control messages and complete frames. Messages in lanes, and due credit, do not count.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct QueueSize {
+    pub(super) count: usize,
+    pub(super) bytes: usize,
 }
 
 impl Queues {
-    /// Empty queues. `ceiling`: the most bytes of data that may be in flight.
+    /// Creates empty queues, whose flow control window never exceeds `ceiling` bytes.
     pub(super) fn new(ceiling: u64) -> Self {
         Self {
             control: VecDeque::new(),
-            listed: 0,
+            control_bytes: 0,
             credit_due: Vec::new(),
             frames: FrameBatch::new(),
             ready: FairQueue::new(),
-            opening: Vec::new(),
+            deferred: Vec::new(),
             blocked_lanes: Vec::new(),
             flow: Flow::new(ceiling),
-            asleep: false,
+            is_writer_asleep: false,
             waker: None,
-            finishing: false,
-            unasked: (0, 0),
-            overflow: false,
+            is_finishing: false,
+            initial_size: QueueSize::default(),
+            has_overflowed: false,
         }
     }
 
-    /// Makes the lanes in `opening` ready, so that the writer sends from them. Called when the tasks of their senders
-    /// have yielded to the runtime, or earlier if many lanes wait or the connection is closed.
-    pub(super) fn open(&mut self) {
-        let Self { opening, ready, .. } = self;
-        opening.drain(..).for_each(|lane| ready.push(lane));
+    /// Makes the deferred lanes ready, so that the writer sends from them. Called when the tasks of their senders have
+    /// yielded to the runtime, or earlier if many lanes wait or the connection is closed.
+    pub(super) fn release_deferred(&mut self) {
+        for lane in self.deferred.drain(..) {
+            self.ready.push(lane);
+        }
     }
 
-    /// Queues credit for the lane. Removes duplicates before the list would grow, as a peer can make this node queue a
-    /// lane often.
+    /// Marks the writer as awake, without waking its task. Returns whether it was asleep, in which case the caller must
+    /// drive it.
+    #[inline]
+    pub(super) fn take_over_writer(&mut self) -> bool {
+        std::mem::take(&mut self.is_writer_asleep)
+    }
+
+    /// Queues credit for the lane.
     pub(super) fn send_credit(&mut self, lane: LaneId) {
+        // A peer can make this node queue a lane often, so duplicates are removed before the list would grow.
         if self.credit_due.len() == self.credit_due.capacity() {
             self.credit_due.sort_unstable();
             self.credit_due.dedup();
+            // With at least half of the list free, the next calls do not have to sort it again.
             self.credit_due.reserve(self.credit_due.len() + 1);
         }
         self.credit_due.push(lane);
     }
 
-    /// Reports to flow control if the connection is application-limited. `more` is the number of bytes about to be
-    /// sent.
-    pub(super) fn note_idle(&mut self, more: u64) {
-        if self.ready.is_empty() && self.flow.available(more) >= FRAME {
-            self.flow.on_idle();
+    /// Tells flow control if the connection is application-limited: no lane is ready, although the window allows
+    /// another frame after the `pending` bytes that are about to be sent.
+    pub(super) fn check_app_limited(&mut self, pending: u64) {
+        if self.ready.is_empty() && self.flow.available(pending) >= FRAME {
+            self.flow.on_app_limited();
         }
     }
 
-    /// The number of control messages and complete frames that wait, and the bytes of their lists and payloads.
-    /// Messages in lanes, and credit that is due, do not count.
-    pub(super) fn waiting(&self) -> (usize, usize) {
-        (self.control.len() + self.frames.len(), self.listed + self.frames.bytes())
+    pub(super) fn size(&self) -> QueueSize {
+        QueueSize {
+            count: self.control.len() + self.frames.len(),
+            bytes: self.control_bytes + self.frames.bytes(),
+        }
     }
 
     /// The number of lanes that have something to send.
     pub(super) fn lanes(&self) -> usize {
-        self.ready.len() + self.opening.len()
+        self.ready.len() + self.deferred.len()
     }
 
     /// Whether the writer has anything to do now: to send something, to notify blocked lanes, or to end the connection.
@@ -104,20 +124,20 @@ impl Queues {
             || !self.credit_due.is_empty()
             || !self.frames.is_empty()
             || self.ready.has_next(self.flow.available(0))
-            || self.finishing && self.ready.is_empty()
-            || !self.blocked_lanes.is_empty() && backlog.has_room()
+            || (self.is_finishing && self.ready.is_empty())
+            || (!self.blocked_lanes.is_empty() && backlog.has_room())
     }
 
     /// The number of lanes that wait for credit to be announced, if there is nothing else to send. Otherwise 0.
     pub(super) fn credit_due_alone(&self) -> usize {
-        let alone = self.control.is_empty()
+        let is_alone = self.control.is_empty()
             && self.frames.is_empty()
             && !self.ready.has_next(self.flow.available(0));
-        if alone { self.credit_due.len() } else { 0 }
+        if is_alone { self.credit_due.len() } else { 0 }
     }
 
     /// Whether nothing waits to be sent, not even data that flow control holds back, so that a connection that is closing
-    /// may end. It has no lanes in `opening` then: closing makes them ready.
+    /// may end. Such a connection has no deferred lanes, because closing makes them ready.
     pub(super) fn is_idle(&self) -> bool {
         self.control.is_empty()
             && self.credit_due.is_empty()

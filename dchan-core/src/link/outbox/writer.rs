@@ -2,13 +2,13 @@
 
 use std::{
     future::poll_fn,
-    sync::{Weak, atomic::Ordering::Relaxed},
+    sync::atomic::Ordering::Relaxed,
     task::{Context, Poll},
 };
 
 use tokio::task::yield_now;
 
-use super::{ControlQueue, Outbox, Queues, ReadyLane};
+use super::{ControlQueue, Outbox, Queues};
 use crate::FrameBatch;
 
 /// The target size of a batch, in bytes.
@@ -30,7 +30,7 @@ pub(crate) enum WakeReason {
 impl Queues {
     /// Registers the writer to be woken by the next change that gives it something to do.
     fn sleep<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
-        self.asleep = true;
+        self.is_writer_asleep = true;
         if !self.waker.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
             self.waker = Some(cx.waker().clone());
         }
@@ -47,7 +47,7 @@ impl Queues {
         if self.has_control() {
             std::mem::swap(&mut self.control, &mut control_queue.controls);
             std::mem::swap(&mut self.credit_due, &mut control_queue.credit_due);
-            self.listed = 0;
+            self.control_bytes = 0;
         }
     }
 }
@@ -56,22 +56,26 @@ impl Outbox {
     /// Waits until there is something to send or there are blocked lanes to notify, or until everything is sent and
     /// nothing will follow. If the writer slept, also lets receivers add more credit, so that it is sent together.
     pub(crate) async fn sleep_until_work(&self) -> WakeReason {
-        let mut slept = false;
-        let work = |cx: &mut Context<'_>| {
+        let mut has_slept = false;
+        let is_finished = poll_fn(|cx| {
             let mut queues = self.queues.lock();
             if queues.has_work(&self.backlog) {
-                return Poll::Ready(queues.finishing && queues.is_idle());
+                return Poll::Ready(queues.is_finishing && queues.is_idle());
             }
-            slept = true;
-            queues.note_idle(0);
+
+            has_slept = true;
+            queues.check_app_limited(0);
             queues.sleep(cx)
-        };
-        if poll_fn(work).await {
+        })
+        .await;
+
+        if is_finished {
             return WakeReason::Finished;
         }
-        if !slept {
+        if !has_slept {
             return WakeReason::HadWork;
         }
+
         self.gather_credit().await;
         WakeReason::Slept
     }
@@ -87,10 +91,10 @@ impl Outbox {
     }
 
     /// Waits until the queues meet a condition, which must imply that the writer [has work](Queues::has_work).
-    async fn wait(&self, is_so: impl Fn(&Queues) -> bool) {
+    async fn wait(&self, condition: impl Fn(&Queues) -> bool) {
         poll_fn(|cx| {
             let mut queues = self.queues.lock();
-            if is_so(&queues) {
+            if condition(&queues) {
                 Poll::Ready(())
             } else {
                 queues.sleep(cx)
@@ -103,16 +107,18 @@ impl Outbox {
     /// receivers that take a message would get a frame of its own. Does nothing if the last batch from the peer had a
     /// single frame, as its sender may be waiting for the receipt.
     async fn gather_credit(&self) {
-        if !self.heard_several.load(Relaxed) {
+        if !self.batches_credit.load(Relaxed) {
             return;
         }
-        let mut known = 0;
+
+        let mut gathered = 0;
         for _ in 0..MAX_GATHER_YIELDS {
             let credit_due = self.queues.lock().credit_due_alone();
-            if credit_due <= known {
+            if credit_due <= gathered {
+                // The last yield has brought no more credit, or something else has to be sent.
                 return;
             }
-            known = credit_due;
+            gathered = credit_due;
             yield_now().await;
         }
     }
@@ -120,7 +126,7 @@ impl Outbox {
     /// Whether more control messages and frames have waited than is allowed, as the peer does not read. They were
     /// discarded, so the connection must end.
     pub(crate) fn has_overflowed(&self) -> bool {
-        self.queues.lock().overflow
+        self.queues.lock().has_overflowed
     }
 
     /// Whether the writer has anything to do now: to send something, to notify blocked lanes, or to end the connection.
@@ -138,9 +144,11 @@ impl Outbox {
     /// first, then lanes in turn. Then notifies blocked lanes if the backlog has shrunk enough. Returns the number of
     /// messages that end in the frames from lanes.
     pub(crate) fn fill(&self, control_queue: &mut ControlQueue, batch: &mut FrameBatch) -> u64 {
-        let mut messages = 0;
         let mut queues = self.queues.lock();
         queues.take_control(control_queue);
+
+        // Complete frames do not wait for the window. Those of data lanes still count as in flight, because the peer
+        // acknowledges them.
         while batch.bytes() < BATCH_BYTES
             && let Some(frame) = queues.frames.pop()
         {
@@ -149,42 +157,59 @@ impl Outbox {
             }
             batch.push(frame);
         }
-        let before = batch.bytes();
-        let full = before.saturating_add(queues.flow.at_once());
+
+        // The lanes take turns at filling the bytes of the batch from `lanes_start` to `lanes_end`.
+        let lanes_start = batch.bytes();
+        let lanes_end = lanes_start.saturating_add(queues.flow.batch_size());
+        let mut messages = 0;
         while batch.bytes() < BATCH_BYTES {
-            let more = (batch.bytes() - before) as u64;
-            let room = if batch.bytes() < full {
-                queues.flow.available(more)
+            // Flow control learns of these bytes only after the loop.
+            let pending = (batch.bytes() - lanes_start) as u64;
+            let available = if batch.bytes() < lanes_end {
+                queues.flow.available(pending)
             } else {
                 0
             };
-            let Some(turn) = queues.ready.next(room) else {
-                queues.note_idle(more);
+            let Some(turn) = queues.ready.next(available) else {
+                queues.check_app_limited(pending);
                 break;
             };
+
+            // The poll takes the lane's lock, which comes before the lock of the outbox in the order of locks.
             drop(queues);
-            let held = batch.bytes();
-            let polled = turn.lane.poll(self.epoch, batch, full.min(held + turn.budget));
+            let turn_start = batch.bytes();
+            let turn_end = lanes_end.min(turn_start + turn.budget);
+            let polled = turn.lane.poll(self.epoch, batch, turn_end);
             messages += polled.messages;
             self.backlog.note(polled.waited, polled.waits);
+
             queues = self.queues.lock();
-            queues.ready.done(turn, batch.bytes() - held, polled.more);
+            queues.ready.done(turn, batch.bytes() - turn_start, polled.more);
             if polled.is_busy {
-                // What has been gathered, and any heartbeat, goes out before the lane is tried again.
+                // The frames so far, and any heartbeat, go out before the lane is tried again.
                 break;
             }
         }
-        let sent = batch.bytes() - before;
+
+        let sent = batch.bytes() - lanes_start;
         if sent > 0 {
             queues.flow.on_sent(sent as u64, self.began.elapsed());
         }
         self.backlog.set_lanes(queues.lanes());
+
         if !queues.blocked_lanes.is_empty() && self.backlog.has_room() {
-            let come = std::mem::take(&mut queues.blocked_lanes);
+            let unblocked = std::mem::take(&mut queues.blocked_lanes);
             self.backlog.set_blocked_lanes(0);
+
+            // As above, a lane must not be locked under the lock of the outbox.
             drop(queues);
-            come.iter().filter_map(Weak::upgrade).for_each(ReadyLane::on_room);
+            for lane in &unblocked {
+                if let Some(lane) = lane.upgrade() {
+                    lane.on_room();
+                }
+            }
         }
+
         messages
     }
 }
@@ -199,7 +224,10 @@ mod tests {
     use crate::{
         Frame, LaneId,
         lane::Epoch,
-        link::{flow::FRAME, outbox::Polled},
+        link::{
+            flow::FRAME,
+            outbox::{Polled, ReadyLane},
+        },
         wire::Control,
     };
 
