@@ -1,4 +1,4 @@
-//! Decides whether a channel's broadcasts are worth a stream, and whether that is worth a tree.
+//! Decides whether a channel's broadcasts are worth a stream, and whether the stream is worth a tree.
 //!
 //! A stream costs a round trip for the confirmation, and a tree adds a hop for each level. Both pay only where copies
 //! would otherwise queue on the origin's uplink.
@@ -7,14 +7,33 @@ use std::time::Duration;
 
 use super::Rules;
 
-/// A tree begins when direct copies would need this long to leave the origin, and have at least this many bytes.
-const TREE_BEGINS: (Duration, u64) = (Duration::from_millis(200), 128 * 1024);
-/// A tree ends when direct copies would stay below both of these.
-const TREE_ENDS: (Duration, u64) = (Duration::from_millis(50), 32 * 1024);
-/// A stream begins when it saves this many bytes on connections with several lanes, and ends below the second value.
-const STREAM_SAVES: (u64, u64) = (64 * 1024, 16 * 1024);
+/// A tree begins when direct copies would exceed this threshold.
+const TREE_BEGINS: Threshold = Threshold { time: Duration::from_millis(200), bytes: 128 * 1024 };
+/// A tree ends when direct copies would not exceed this threshold.
+const TREE_ENDS: Threshold = Threshold { time: Duration::from_millis(50), bytes: 32 * 1024 };
+/// A stream begins when it saves this many bytes on connections with several lanes.
+const STREAM_BEGINS_BYTES: u64 = 64 * 1024;
+/// A stream ends when it saves fewer bytes than this.
+const STREAM_ENDS_BYTES: u64 = 16 * 1024;
 /// A reference is no shorter than a message of this size.
 const REFERENCE_BYTES: u64 = 64;
+
+// These times are multiples of `Rules::patience`.
+
+/// The hold doubles if a mode is needed again within this time after its end.
+const QUICK_RETURN: u32 = 4;
+/// The hold doubles up to this time.
+const MAX_HOLD: u32 = 8;
+/// A mode that was needed for long outlasts a pause of up to this time.
+const MAX_PAUSE: u32 = 4;
+
+/// A threshold for the direct copies to all nodes together. They exceed it only if they exceed both fields.
+#[derive(Clone, Copy, Debug)]
+struct Threshold {
+    /// How long the copies need to leave the origin.
+    time: Duration,
+    bytes: u64,
+}
 
 /// How broadcasts reach the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,19 +72,25 @@ impl Load {
         self.nth_highest(1, |node| node.rate)
     }
 
-    /// Whether direct copies exceed both a time and a size. The median leaves out nodes that are slow themselves.
-    fn exceeds(&self, (time, bytes): (Duration, u64)) -> bool {
-        let each = self.nth_highest(self.nodes.len() / 2, |node| node.queued).max(self.waiting);
-        let in_time = (self.rate() as f64 * time.as_secs_f64()) as u64;
-        each.saturating_mul(self.nodes.len() as u64) > in_time.max(bytes)
+    /// Whether direct copies to all nodes would exceed the threshold.
+    fn exceeds(&self, threshold: Threshold) -> bool {
+        // The median leaves out nodes that are slow themselves, which a tree would not help.
+        let median_queued = self.nth_highest(self.nodes.len() / 2, |node| node.queued);
+        let per_node = median_queued.max(self.waiting);
+        let total = per_node.saturating_mul(self.nodes.len() as u64);
+
+        let sent_in_time = (self.rate() as f64 * threshold.time.as_secs_f64()) as u64;
+        total > sent_in_time.max(threshold.bytes)
     }
 
-    /// The bytes that one copy for each node saves.
-    fn duplicates(&self) -> u64 {
-        let lanes: usize = self.nodes.iter().map(|node| node.lanes.saturating_sub(1)).sum();
-        self.waiting.saturating_sub(REFERENCE_BYTES).saturating_mul(lanes as u64)
+    /// The bytes that are saved if each node gets one copy, and its further lanes get references.
+    fn saved_by_stream(&self) -> u64 {
+        let further_lanes: usize = self.nodes.iter().map(|node| node.lanes.saturating_sub(1)).sum();
+        let saved_per_lane = self.waiting.saturating_sub(REFERENCE_BYTES);
+        saved_per_lane.saturating_mul(further_lanes as u64)
     }
 
+    /// The `nth` highest `value` of all nodes, counted from 0. Returns 0 if there are too few nodes.
     fn nth_highest(&self, nth: usize, value: impl Fn(&NodeLoad) -> u64) -> u64 {
         let mut values: Vec<_> = self.nodes.iter().map(value).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));
@@ -78,69 +103,101 @@ impl Load {
 pub(crate) struct Demand {
     rules: Rules,
     mode: Mode,
-    /// When the present mode began, and when it was last needed.
+    /// When the present mode began.
     began_at: Duration,
+    /// When the present mode was last needed.
     needed_at: Duration,
-    /// For how long a mode outlasts its need at least. It doubles if the need returns soon after the end.
+    /// The least time for which a mode is kept after it was last needed.
     hold: Duration,
+    /// When a mode last gave way to a lower one.
     ended_at: Option<Duration>,
 }
 
 impl Demand {
     pub(crate) fn new(rules: Rules) -> Self {
-        let (began_at, needed_at, hold) = Default::default();
-        Self { rules, mode: Mode::Direct, began_at, needed_at, hold, ended_at: None }
+        Self {
+            rules,
+            mode: Mode::Direct,
+            began_at: Duration::ZERO,
+            needed_at: Duration::ZERO,
+            hold: Duration::ZERO,
+            ended_at: None,
+        }
     }
 
     pub(crate) fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Changes to a higher mode at once, and to a lower one after the hold.
+    /// Changes to a higher mode at once, and to a lower one after the hold. Returns the new mode.
     pub(crate) fn update(&mut self, load: &Load, now: Duration) -> Mode {
-        let (needed, patience) = (self.needed(load), self.rules.patience);
+        let needed = self.needed(load);
+
         if needed > self.mode {
-            let is_back = self.ended_at.is_some_and(|at| now.saturating_sub(at) < 4 * patience);
-            self.hold = if is_back {
-                (2 * self.hold).min(8 * patience)
-            } else {
-                patience / 8
-            };
+            self.hold = self.next_hold(now);
             self.began_at = now;
         }
-        // A mode that was needed for long also outlasts a pause, such as the wait for a receiver that was killed.
-        let hold = self.needed_at.saturating_sub(self.began_at).min(4 * patience).max(self.hold);
+
         if needed >= self.mode {
-            (self.mode, self.needed_at) = (needed, now);
-        } else if now.saturating_sub(self.needed_at) > hold {
-            (self.mode, self.ended_at) = (needed, Some(now));
-            (self.began_at, self.needed_at) = (now, now);
+            self.mode = needed;
+            self.needed_at = now;
+        } else if self.is_hold_over(now) {
+            self.mode = needed;
+            self.ended_at = Some(now);
+            self.began_at = now;
+            self.needed_at = now;
         }
+
         self.mode
     }
 
+    /// The hold of a higher mode that begins now. It doubles if the need has returned soon after the last mode ended,
+    /// so that a series of bursts does not build a new tree for each burst.
+    fn next_hold(&self, now: Duration) -> Duration {
+        let patience = self.rules.patience;
+        let has_returned_quickly =
+            self.ended_at.is_some_and(|at| now.saturating_sub(at) < QUICK_RETURN * patience);
+        if has_returned_quickly {
+            (2 * self.hold).min(MAX_HOLD * patience)
+        } else {
+            patience / 8
+        }
+    }
+
+    /// Whether the present mode has been unneeded for long enough to end.
+    fn is_hold_over(&self, now: Duration) -> bool {
+        // A mode that was needed for long also outlasts a pause, such as the wait for a receiver that was killed.
+        let needed_for = self.needed_at.saturating_sub(self.began_at);
+        let hold = needed_for.min(MAX_PAUSE * self.rules.patience).max(self.hold);
+        now.saturating_sub(self.needed_at) > hold
+    }
+
+    /// The mode that this load calls for. The present mode needs less load to stay than it needed to begin.
     fn needed(&self, load: &Load) -> Mode {
-        let tree = if self.mode == Mode::Tree {
+        if load.waiting == 0 {
+            return Mode::Direct;
+        }
+
+        let has_enough_nodes = self.rules.min_nodes.is_some_and(|least| load.nodes.len() >= least);
+        let threshold = if self.mode == Mode::Tree {
             TREE_ENDS
         } else {
             TREE_BEGINS
         };
-        let saves = if self.mode == Mode::Direct {
-            STREAM_SAVES.0
-        } else {
-            STREAM_SAVES.1
-        };
-        let is_eager = self.rules.is_eager;
-        let has_nodes = self.rules.min_nodes.is_some_and(|least| load.nodes.len() >= least);
-        if load.waiting == 0 {
-            Mode::Direct
-        } else if has_nodes && (is_eager || load.exceeds(tree)) {
-            Mode::Tree
-        } else if is_eager || load.duplicates() >= saves {
-            Mode::Star
-        } else {
-            Mode::Direct
+        if has_enough_nodes && (self.rules.is_eager || load.exceeds(threshold)) {
+            return Mode::Tree;
         }
+
+        let min_saved = if self.mode == Mode::Direct {
+            STREAM_BEGINS_BYTES
+        } else {
+            STREAM_ENDS_BYTES
+        };
+        if self.rules.is_eager || load.saved_by_stream() >= min_saved {
+            return Mode::Star;
+        }
+
+        Mode::Direct
     }
 }
 

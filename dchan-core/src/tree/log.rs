@@ -1,6 +1,9 @@
 //! The parts of a stream that a node holds, and their hash.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use bytes::{Bytes, BytesMut};
 
@@ -42,7 +45,8 @@ impl StreamLog {
     /// An upper bound of the log's memory, in bytes. Each byte may also be in a [joined](Self::read_shared) range.
     pub(crate) fn memory(&self) -> u64 {
         let start = self.parts.front().map_or(self.head, |(part, _)| part.offset);
-        2 * (self.head - start) + PART_OVERHEAD * self.parts.len() as u64
+        let bytes = self.head - start;
+        2 * bytes + PART_OVERHEAD * self.parts.len() as u64
     }
 
     /// Appends a part. Ignores it unless it begins at the head, as a former parent may still send others.
@@ -56,8 +60,9 @@ impl StreamLog {
 
     /// The hash of the stream at `offset`. `None` unless a part of the log ends there.
     pub(crate) fn digest_at(&self, offset: u64) -> Option<Digest> {
-        let at = self.parts.binary_search_by_key(&offset, |(part, _)| part.end()).ok()?;
-        Some(self.parts[at].1)
+        let index = self.parts.binary_search_by_key(&offset, |(part, _)| part.end()).ok()?;
+        let (_, digest) = &self.parts[index];
+        Some(*digest)
     }
 
     /// The parts that end after `offset`, in order.
@@ -68,29 +73,42 @@ impl StreamLog {
 
     /// Returns a range of the stream, without a copy if it is within one part. `None` unless the log has all of it.
     pub(crate) fn read(&self, offset: u64, len: usize) -> Option<Bytes> {
-        let end = offset.checked_add(len as u64).filter(|end| *end <= self.head)?;
-        let first = self.parts_from(offset).next().filter(|first| first.offset <= offset)?;
-        let cut = |part: &Part| {
-            let start = offset.saturating_sub(part.offset) as usize;
-            part.body().slice(start..(end.min(part.end()) - part.offset) as usize)
-        };
-        if end <= first.end() {
-            return Some(cut(first));
+        let end = offset.checked_add(len as u64)?;
+        if end > self.head {
+            return None;
         }
+        let first = self.parts_from(offset).next()?;
+        if first.offset > offset {
+            // The start of the range has been trimmed, or precedes the offset at which the log began.
+            return None;
+        }
+
+        if end <= first.end() {
+            return Some(overlap(first, offset..end));
+        }
+
         let mut joined = BytesMut::with_capacity(len);
-        let parts = self.parts_from(offset).take_while(|part| part.offset < end);
-        parts.for_each(|part| joined.extend_from_slice(&cut(part)));
+        for part in self.parts_from(offset).take_while(|part| part.offset < end) {
+            joined.extend_from_slice(&overlap(part, offset..end));
+        }
         Some(joined.freeze())
     }
 
     /// As [`read`](Self::read), for a range that other lanes will ask for too.
     pub(crate) fn read_shared(&mut self, offset: u64, len: usize) -> Option<Bytes> {
-        if let Some(known) = self.joined.get(&offset).filter(|known| known.len() == len) {
+        if let Some(known) = self.joined.get(&offset)
+            && known.len() == len
+        {
             return Some(known.clone());
         }
+
         let bytes = self.read(offset, len)?;
-        let before = self.joined.range(..offset + len as u64).next_back();
-        if len > Part::MAX && before.is_none_or(|(at, known)| at + known.len() as u64 <= offset) {
+
+        // A range is kept only if it overlaps no other kept range, so that each byte is copied at most once and
+        // `memory` stays an upper bound. As kept ranges do not overlap, only the last that begins before its end can.
+        let nearest = self.joined.range(..offset + len as u64).next_back();
+        let overlaps = nearest.is_some_and(|(start, known)| start + known.len() as u64 > offset);
+        if len > Part::MAX && !overlaps {
             self.joined.insert(offset, bytes.clone());
         }
         Some(bytes)
@@ -102,6 +120,13 @@ impl StreamLog {
         self.parts.drain(..count);
         self.joined = self.joined.split_off(&offset);
     }
+}
+
+/// Returns the bytes of a part that lie within a range of the stream, without a copy. The two must overlap.
+fn overlap(part: &Part, range: Range<u64>) -> Bytes {
+    let start = range.start.saturating_sub(part.offset) as usize;
+    let end = (range.end.min(part.end()) - part.offset) as usize;
+    part.body().slice(start..end)
 }
 
 #[cfg(test)]

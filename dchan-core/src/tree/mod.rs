@@ -3,7 +3,8 @@
 //!
 //! The sending node, the *origin*, appends a channel's broadcasts to a *stream*. A node with receivers *follows* the
 //! stream: it gets the bytes from its *parent*, and confirms them to the origin. The lanes to its receivers then send
-//! references in place of the bytes, so order, credit and outcomes are those of any lane.
+//! references in place of the bytes, so order, credit and outcomes are those of any lane. A follower that is the parent
+//! of others is a *relay*, and a follower without children is a *leaf*.
 
 mod demand;
 mod log;
@@ -20,6 +21,15 @@ pub(crate) use self::{
 };
 use crate::Config;
 
+/// The number of children of each relay, and of the origin.
+const FAN_OUT: usize = 2;
+/// The fewest nodes for which a tree is used.
+const MIN_TREE_NODES: usize = 4;
+/// The upper bound of a stream's window, in bytes, however much memory the node has.
+const MAX_WINDOW: u64 = 16 << 20;
+/// The number of times that the origin checks its followers within one [`Rules::patience`].
+const TICKS_PER_PATIENCE: u32 = 24;
+
 /// The settings of a node's streams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
@@ -31,7 +41,7 @@ pub(crate) struct Rules {
     pub(crate) min_nodes: Option<usize>,
     /// The upper bound of the window, in bytes.
     pub(crate) max_window: u64,
-    /// Every broadcast is worth a stream.
+    /// For tests: every broadcast is worth a stream, and passes through a chain of the receiving nodes.
     pub(crate) is_eager: bool,
 }
 
@@ -39,17 +49,21 @@ impl Rules {
     /// Derives the rules from a node's settings.
     pub(crate) fn of(config: &Config) -> Self {
         let is_eager = config.broadcasts.eager;
+        // An eager stream forms a chain, in which two nodes are enough for one of them to relay.
+        let fan_out = if is_eager { 1 } else { FAN_OUT };
+        let min_nodes = if is_eager { 2 } else { MIN_TREE_NODES };
+
         Self {
             patience: config.times.suspect,
-            fan_out: if is_eager { 1 } else { 2 },
-            min_nodes: config.broadcasts.tree.then_some(if is_eager { 2 } else { 4 }),
-            max_window: (config.limits.retained / 16).min(16 << 20),
+            fan_out,
+            min_nodes: config.broadcasts.tree.then_some(min_nodes),
+            max_window: (config.limits.retained / 16).min(MAX_WINDOW),
             is_eager,
         }
     }
 
     /// The interval at which the origin checks its followers.
     pub(crate) fn tick(&self) -> Duration {
-        (self.patience / 24).max(Duration::from_millis(1))
+        (self.patience / TICKS_PER_PATIENCE).max(Duration::from_millis(1))
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! The followers form a heap, in the order in which they have answered. A follower's parent is its nearest ancestor that
 //! may relay, or else the origin, so there is never a cycle. A follower that may not relay is swapped with a leaf.
+//!
+//! The *floor* is the offset up to which all followers have confirmed the stream. A node that fails gets *penalties*,
+//! which restrict its role for a while.
 
 mod judge;
 mod penalty;
@@ -20,8 +23,29 @@ use self::{
 use super::Rules;
 use crate::{NodeId, wire::Order};
 
-/// The window is at least this many bytes, plus some [steps](Plan::step).
+/// The window is at least this many bytes, plus [`MIN_WINDOW_STEPS`].
 const MIN_WINDOW: u64 = 512 * 1024;
+/// The number of [steps](Plan::step) that the smallest window has in addition to [`MIN_WINDOW`].
+const MIN_WINDOW_STEPS: u64 = 4;
+
+/// A [step](Plan::step) has this many bytes for each follower, within the following bounds.
+const STEP_PER_FOLLOWER: u64 = 4096;
+const MIN_STEP: u64 = 64 * 1024;
+const MAX_STEP: u64 = 4 << 20;
+
+/// The interval between two confirmations of less than a step grows by this much with each follower.
+const INTERVAL_PER_FOLLOWER: Duration = Duration::from_micros(2500);
+/// With fewer followers than this, they confirm without any interval.
+const MIN_PACED_FOLLOWERS: usize = 4;
+/// With more followers than this, the interval does not grow any more.
+const MAX_PACED_FOLLOWERS: usize = 40;
+
+// These are the first lengths of penalties, as multiples of `Rules::patience`.
+
+/// A follower that has failed stays a leaf for this long, if it joins again.
+const DEMOTED_AFTER_FAILURE: u32 = 8;
+/// A relay that was slow, or whose child has confirmed altered bytes, stays a leaf for this long.
+const DEMOTED_AS_RELAY: u32 = 40;
 
 /// The followers of one stream, and their parents. Times count from any fixed start.
 #[derive(Debug)]
@@ -29,26 +53,28 @@ pub(crate) struct Plan {
     origin: NodeId,
     rules: Rules,
     followers: BTreeMap<NodeId, Follower>,
-    /// The followers that have answered.
+    /// The followers that have answered. The first `fan_out` positions are the children of the origin.
     heap: Vec<NodeId>,
-    /// They outlast a follower's time in the plan.
+    /// The penalties of each node. They stay when the node is removed, and apply if it joins again.
     penalties: BTreeMap<NodeId, Penalties>,
-    /// The origin feeds all followers itself, because the relays together were slower than that.
+    /// While this holds, the origin feeds all followers itself, because the relays were slower than direct copies.
     flat: Penalty,
-    /// What the slowest follower gets in about a second.
-    recent_bytes: u64,
+    /// The recent rate of the slowest follower, in bytes per second.
+    floor_rate: u64,
     period: Period,
 }
 
 #[derive(Debug)]
 struct Follower {
-    /// The offset at which it has joined.
-    from: u64,
-    /// It has confirmed the stream up to this offset.
-    have: u64,
+    /// The offset at which the follower has joined. It lacks the stream before that.
+    start: u64,
+    /// The offset up to which the follower has confirmed the stream.
+    confirmed: u64,
+    /// The follower is willing to relay. A penalty may still keep it from doing so.
     may_relay: bool,
-    /// All its receivers may miss broadcasts.
+    /// All receivers of the follower may miss broadcasts.
     may_miss: bool,
+    /// `None` until the follower has answered and the plan was arranged.
     parent: Option<NodeId>,
     progress: Progress,
 }
@@ -56,7 +82,7 @@ struct Follower {
 /// A decision of the plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// The follower must be told its parent. `is_move`: it had another one.
+    /// The follower must be told its parent. With `is_move`, it had another parent before.
     Parent { node: NodeId, parent: NodeId, is_move: bool },
     /// The follower must be [removed](Plan::remove).
     Evict(NodeId, Exit),
@@ -96,24 +122,34 @@ impl Exit {
 
 impl Plan {
     pub(crate) fn new(origin: NodeId, rules: Rules) -> Self {
-        let (followers, heap, penalties, flat, period) = Default::default();
-        Self { origin, rules, followers, heap, penalties, flat, recent_bytes: 0, period }
+        Self {
+            origin,
+            rules,
+            followers: BTreeMap::new(),
+            heap: Vec::new(),
+            penalties: BTreeMap::new(),
+            flat: Penalty::default(),
+            floor_rate: 0,
+            period: Period::default(),
+        }
     }
 
-    /// Whether the node may join. One that has failed gets direct copies for a while.
+    /// Whether the node may join. A node that has failed as a follower gets direct copies for a while.
     pub(crate) fn admits(&self, node: NodeId, now: Duration) -> bool {
-        !self.penalties.get(&node).is_some_and(|it| it.excluded.holds(now))
+        !self.penalties.get(&node).is_some_and(|penalties| penalties.excluded.holds(now))
     }
 
     /// Adds a node that was asked to join at the offset `from`. It gets a parent once it has answered.
     pub(crate) fn add(&mut self, node: NodeId, from: u64, now: Duration) {
         if self.followers.is_empty() {
+            // The time without followers must not count towards their rate.
             self.period = Period::new(from, now);
         }
+
         let progress = Progress::new(from, now);
         let follower = Follower {
-            from,
-            have: from,
+            start: from,
+            confirmed: from,
             may_relay: false,
             may_miss: false,
             parent: None,
@@ -135,7 +171,7 @@ impl Plan {
     /// Records a confirmation whose hash was checked.
     pub(crate) fn on_have(&mut self, node: NodeId, offset: u64) {
         if let Some(follower) = self.followers.get_mut(&node) {
-            follower.have = follower.have.max(offset);
+            follower.confirmed = follower.confirmed.max(offset);
         }
     }
 
@@ -151,17 +187,22 @@ impl Plan {
         let Some(follower) = self.followers.remove(&node) else {
             return;
         };
-        if let Some(at) = self.heap.iter().position(|other| *other == node) {
-            self.heap.swap_remove(at);
+        // The last leaf takes the position, so that few followers get another parent.
+        if let Some(position) = self.heap.iter().position(|other| *other == node) {
+            self.heap.swap_remove(position);
         }
-        let patience = self.rules.patience;
+
         if exit != Exit::Unneeded {
+            let patience = self.rules.patience;
             let penalties = self.penalties.entry(node).or_default();
             penalties.excluded.impose(patience, now);
-            penalties.demoted.impose(8 * patience, now);
+            penalties.demoted.impose(DEMOTED_AFTER_FAILURE * patience, now);
         }
+
+        // The follower's relay may be the node that has altered the bytes.
         if exit == Exit::Altered
-            && let Some(parent) = follower.parent.filter(|parent| *parent != self.origin)
+            && let Some(parent) = follower.parent
+            && parent != self.origin
         {
             self.demote(parent, now);
         }
@@ -169,7 +210,7 @@ impl Plan {
 
     /// The offset up to which a follower has confirmed the stream.
     pub(crate) fn have(&self, node: NodeId) -> Option<u64> {
-        self.followers.get(&node).map(|follower| follower.have)
+        self.followers.get(&node).map(|follower| follower.confirmed)
     }
 
     pub(crate) fn parent(&self, node: NodeId) -> Option<NodeId> {
@@ -180,103 +221,132 @@ impl Plan {
     pub(crate) fn has_relays(&self) -> bool {
         self.followers
             .values()
-            .any(|it| it.parent.is_some_and(|parent| parent != self.origin))
+            .any(|follower| follower.parent.is_some_and(|parent| parent != self.origin))
     }
 
     /// The offset up to which all followers have confirmed the stream. `None` without followers.
     pub(crate) fn floor(&self) -> Option<u64> {
-        self.followers.values().map(|follower| follower.have).min()
+        self.followers.values().map(|follower| follower.confirmed).min()
     }
 
     /// How far the stream may be ahead of the [floor](Self::floor), in bytes. This bounds the memory of relays.
     pub(crate) fn window(&self) -> u64 {
-        self.recent_bytes.min(self.rules.max_window).max(MIN_WINDOW + 4 * self.step())
+        // The window is what the slowest follower gets in a second. The lower bound prevails over the upper one.
+        let least = MIN_WINDOW + MIN_WINDOW_STEPS * self.step();
+        self.floor_rate.min(self.rules.max_window).max(least)
     }
 
     /// How often followers must confirm. Each confirmation costs the origin a reference, so many followers confirm less
     /// often than few.
     pub(crate) fn pace(&self) -> Order {
-        let gap = Duration::from_micros(2500) * self.followers.len().min(40) as u32;
-        let gap = if self.followers.len() < 4 { Duration::ZERO } else { gap };
-        let micros = gap.min(self.rules.patience / 8).as_micros() as u32;
+        let followers = self.followers.len();
+        let interval = if followers < MIN_PACED_FOLLOWERS {
+            Duration::ZERO
+        } else {
+            INTERVAL_PER_FOLLOWER * followers.min(MAX_PACED_FOLLOWERS) as u32
+        };
+
+        // The interval stays far below the time after which a follower without progress counts as stalled.
+        let micros = interval.min(self.rules.patience / 8).as_micros() as u32;
         Order::Pace { bytes: self.step() as u32, micros }
     }
 
-    /// The bytes after which a follower confirms at once.
+    /// The number of unconfirmed bytes at which a follower confirms at once.
     fn step(&self) -> u64 {
-        4096 * self.followers.len().clamp(16, 1024) as u64
+        (STEP_PER_FOLLOWER * self.followers.len() as u64).clamp(MIN_STEP, MAX_STEP)
     }
 
     /// The followers that have recently been too slow as relays.
     pub(crate) fn slow_relays(&self, now: Duration) -> impl Iterator<Item = NodeId> {
-        let is_slow = move |node: &NodeId| {
+        self.followers.keys().copied().filter(move |node| {
             self.penalties.get(node).is_some_and(|penalties| penalties.slow.holds(now))
-        };
-        self.followers.keys().copied().filter(is_slow)
+        })
     }
 
-    /// Gives each follower that has answered its parent. Without `has_relays`, that is the origin.
-    pub(crate) fn arrange(&mut self, has_relays: bool, now: Duration) -> Vec<Event> {
-        let has_relays = has_relays && !self.flat.holds(now);
+    /// Gives each follower that has answered its parent, and returns the changes. Without `wants_relays`, the origin is
+    /// the parent of all followers.
+    pub(crate) fn arrange(&mut self, wants_relays: bool, now: Duration) -> Vec<Event> {
+        let uses_relays = wants_relays && !self.flat.holds(now);
         self.move_relays_up(now);
+
         let mut events = Vec::new();
-        for at in 0..self.heap.len() {
-            let node = self.heap[at];
-            let relay = has_relays.then(|| self.relay_for(at, now)).flatten();
+        for position in 0..self.heap.len() {
+            let node = self.heap[position];
+            let relay = if uses_relays {
+                self.relay_for(position, now)
+            } else {
+                None
+            };
             let parent = relay.unwrap_or(self.origin);
+
             let Some(follower) = self.followers.get_mut(&node) else {
                 continue;
             };
-            let before = follower.parent.replace(parent);
-            if before != Some(parent) {
+            let previous = follower.parent.replace(parent);
+            if previous != Some(parent) {
                 follower.progress.on_new_parent(now);
-                events.push(Event::Parent { node, parent, is_move: before.is_some() });
+                events.push(Event::Parent { node, parent, is_move: previous.is_some() });
             }
         }
         events
     }
 
-    /// Swaps each follower that has children and may not relay with the last one that may.
+    /// Swaps each follower that has children in the heap, but may not relay, with a later follower that may.
     fn move_relays_up(&mut self, now: Duration) {
         let floor = self.floor().unwrap_or(0);
-        let with_children = self.heap.len().div_ceil(self.rules.fan_out).saturating_sub(1);
-        for at in 0..with_children {
-            if self.may_relay(self.heap[at], now) {
+        let positions_with_children =
+            self.heap.len().div_ceil(self.rules.fan_out).saturating_sub(1);
+
+        for position in 0..positions_with_children {
+            if self.may_relay(self.heap[position], now) {
                 continue;
             }
-            let relays = (at + 1..self.heap.len()).filter(|it| self.may_relay(self.heap[*it], now));
-            // One that has joined late lacks what its children need next.
-            let has_all = |it: &usize| self.followers[&self.heap[*it]].from <= floor;
-            let Some(relay) = relays.max_by_key(has_all) else {
+
+            // A follower that has joined beyond the floor may lack what its children need next, so the others are
+            // preferred. Among equals, `max_by_key` returns the last, which is most likely a leaf.
+            let replacement = (position + 1..self.heap.len())
+                .filter(|later| self.may_relay(self.heap[*later], now))
+                .max_by_key(|later| self.followers[&self.heap[*later]].start <= floor);
+            let Some(replacement) = replacement else {
                 return;
             };
-            self.heap.swap(at, relay);
+            self.heap.swap(position, replacement);
         }
     }
 
-    /// The nearest ancestor that can feed the follower at this position.
-    fn relay_for(&self, at: usize, now: Duration) -> Option<NodeId> {
-        let node = self.heap[at];
+    /// The nearest ancestor that can feed the follower at this position of the heap. `None` if the origin must feed it.
+    fn relay_for(&self, mut position: usize, now: Duration) -> Option<NodeId> {
+        let node = self.heap[position];
         if self.penalties.get(&node).is_some_and(|penalties| penalties.orphaned.holds(now)) {
             return None;
         }
-        let up = |at: &usize| (at / self.rules.fan_out).checked_sub(1);
-        let mut ancestors = std::iter::successors(up(&at), up).map(|at| self.heap[at]);
-        let have = self.followers[&node].have;
-        ancestors.find(|relay| self.may_relay(*relay, now) && self.followers[relay].from <= have)
+
+        let needed_from = self.followers[&node].confirmed;
+        while let Some(above) = self.position_above(position) {
+            let ancestor = self.heap[above];
+            if self.may_relay(ancestor, now) && self.followers[&ancestor].start <= needed_from {
+                return Some(ancestor);
+            }
+            position = above;
+        }
+        None
     }
 
+    /// The parent of a position in the heap. `None` for the children of the origin, which has no position.
+    fn position_above(&self, position: usize) -> Option<usize> {
+        (position / self.rules.fan_out).checked_sub(1)
+    }
+
+    /// Whether a follower is willing to relay, and no penalty keeps it from doing so.
     fn may_relay(&self, node: NodeId, now: Duration) -> bool {
-        let is_demoted = self.penalties.get(&node).is_some_and(|it| it.demoted.holds(now));
+        let is_demoted =
+            self.penalties.get(&node).is_some_and(|penalties| penalties.demoted.holds(now));
         self.followers[&node].may_relay && !is_demoted
     }
 
     /// Keeps a node from relaying for a while.
     fn demote(&mut self, node: NodeId, now: Duration) {
-        self.penalties
-            .entry(node)
-            .or_default()
-            .demoted
-            .impose(40 * self.rules.patience, now);
+        let penalties = self.penalties.entry(node).or_default();
+        penalties.demoted.impose(DEMOTED_AS_RELAY * self.rules.patience, now);
     }
 }

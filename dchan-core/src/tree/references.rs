@@ -1,8 +1,9 @@
-//! Counts references, so that a follower never drops bytes to which one is still on its way.
+//! Counts references, so that a follower never drops bytes for which a reference is still on its way.
 //!
 //! References travel in the lanes, and `Trim` and `Leave` in the control lane, which can overtake them. Each of these
 //! orders therefore names the number of references that must arrive first. A *round* lasts from one `Trim` to the next.
-//! The origin sends the next only after the follower has applied the last, so the parity identifies a reference's round.
+//! The origin sends a `Trim` only after the follower has applied the previous one. References of at most two rounds are
+//! therefore on their way, and a reference only has to say whether its round is odd.
 
 use crate::wire::Order;
 
@@ -12,8 +13,11 @@ pub(crate) struct SentReferences {
     /// The follower keeps the stream from this offset on.
     kept_from: u64,
     is_odd_round: bool,
+    /// The number of references in the current round.
     in_round: u64,
+    /// The number of references in all rounds together.
     in_all: u64,
+    /// The follower has not applied the last `Trim` yet.
     awaits_trim: bool,
 }
 
@@ -30,17 +34,24 @@ impl SentReferences {
 
     /// Counts a reference, and returns whether its round is odd.
     pub(crate) fn count(&mut self) -> bool {
-        (self.in_round, self.in_all) = (self.in_round + 1, self.in_all + 1);
+        self.in_round += 1;
+        self.in_all += 1;
         self.is_odd_round
     }
 
-    /// Ends the round. `None` if the follower has not applied the last `Trim` yet.
+    /// Ends the round, and returns the order to drop the stream `below` an offset. `None` if the follower has not
+    /// applied the last `Trim` yet.
     pub(crate) fn trim(&mut self, below: u64) -> Option<Order> {
-        if std::mem::replace(&mut self.awaits_trim, true) {
+        if self.awaits_trim {
             return None;
         }
-        (self.kept_from, self.is_odd_round) = (below, !self.is_odd_round);
-        Some(Order::Trim { below, references: std::mem::take(&mut self.in_round) })
+
+        let references = self.in_round;
+        self.in_round = 0;
+        self.is_odd_round = !self.is_odd_round;
+        self.kept_from = below;
+        self.awaits_trim = true;
+        Some(Order::Trim { below, references })
     }
 
     /// Records that the follower has applied the last `Trim`.
@@ -61,11 +72,18 @@ pub(crate) struct ReceivedReferences {
     in_rounds: [u64; 2],
     /// The index of the round that the next `Trim` ends.
     round: usize,
+    /// The number of references in all rounds together.
     in_all: u64,
-    /// The offset and the count of a `Trim` that waits for references.
-    trim: Option<(u64, u64)>,
-    /// The count of the `Leave`.
-    last: Option<u64>,
+    trim: Option<PendingTrim>,
+    /// The total number of references that the origin has sent, once its `Leave` has said so.
+    final_count: Option<u64>,
+}
+
+/// A `Trim` that waits for the references of its round.
+#[derive(Clone, Copy, Debug)]
+struct PendingTrim {
+    below: u64,
+    references: u64,
 }
 
 impl ReceivedReferences {
@@ -77,25 +95,31 @@ impl ReceivedReferences {
 
     /// Records a `Trim`.
     pub(crate) fn on_trim(&mut self, below: u64, references: u64) {
-        self.trim = Some((below, references));
+        self.trim = Some(PendingTrim { below, references });
     }
 
     /// Records the `Leave`.
     pub(crate) fn on_leave(&mut self, references: u64) {
-        self.last = Some(references);
+        self.final_count = Some(references);
     }
 
     /// Returns the offset of the last `Trim` once, when all references of its round have arrived.
     pub(crate) fn take_due_trim(&mut self) -> Option<u64> {
-        let (below, _) = self.trim.take_if(|(_, count)| self.in_rounds[self.round] >= *count)?;
+        let trim = self.trim?;
+        if self.in_rounds[self.round] < trim.references {
+            return None;
+        }
+
+        // The next round keeps its count, because some of its references may have arrived already.
+        self.trim = None;
         self.in_rounds[self.round] = 0;
         self.round ^= 1;
-        Some(below)
+        Some(trim.below)
     }
 
     /// Whether the follower was told to leave, and all references have arrived.
     pub(crate) fn is_over(&self) -> bool {
-        self.last.is_some_and(|last| self.in_all >= last)
+        self.final_count.is_some_and(|count| self.in_all >= count)
     }
 }
 

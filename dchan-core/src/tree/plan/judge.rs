@@ -1,17 +1,32 @@
 //! Finds the edges of a tree that are stalled or slow, and decides which of their two nodes is at fault.
 //!
 //! No message has a deadline, because on a full uplink all are late and direct copies would only add to the load. An
-//! edge is judged by the lag between a parent and its child instead.
+//! edge is judged by the *lag* instead: the bytes that the parent has confirmed and its child has not. Stalls are
+//! checked at each tick, and rates once in each *period*. Protocol rule 75 has the resulting times.
 
 use std::time::Duration;
 
-use super::{Event, Exit, Follower, Plan};
+use super::{DEMOTED_AS_RELAY, Event, Exit, Follower, Plan};
 use crate::NodeId;
 
 /// An edge is slow only if its child is more than this many bytes behind throughout a period.
 const MIN_SLOW_LAG: u64 = 64 * 1024;
 /// The number of consecutive periods after which a slow edge is repaired. One lost packet can spoil a single period.
 const SLOW_PERIODS: u32 = 2;
+
+// These times are multiples of `Rules::patience`.
+
+/// A follower that has got nothing for this long is fed by the origin, or evicted if the origin feeds it already.
+const STARVED_AFTER: u32 = 4;
+/// The origin feeds an orphaned follower for at least this long.
+const ORPHANED_FOR: u32 = 16;
+/// An orphaned follower stays a leaf for at least this long.
+const DEMOTED_AS_ORPHAN: u32 = 32;
+/// The origin feeds all followers for at least this long, if the relays were slower than direct copies.
+const FLAT_FOR: u32 = 40;
+/// A follower whose parent was blamed for its slowness is cleared once it is not slow, but no sooner than this long
+/// after it got a new parent.
+const PROBATION: u32 = 8;
 
 /// The state of the stream at its origin.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +43,7 @@ pub(crate) struct Flow {
 #[derive(Debug, Default)]
 pub(super) struct Period {
     began: Duration,
+    /// The floor of the plan when the period began.
     floor: u64,
     last_tick: Duration,
 }
@@ -38,58 +54,94 @@ impl Period {
     }
 }
 
+/// A follower and the relay that feeds it.
+#[derive(Clone, Copy, Debug)]
+struct Edge {
+    relay: NodeId,
+    child: NodeId,
+}
+
 /// What the origin has observed of one follower.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// What the follower had at the last tick.
-    seen: u64,
-    /// When it last advanced, or had all that its parent has.
+    /// The offset that the follower had confirmed at the last tick.
+    at_last_tick: u64,
+    /// When the follower last advanced, or had all that its parent has.
     fed_at: Duration,
-    /// When it last advanced, or had the whole stream.
+    /// When the follower last advanced, or had the whole stream.
     served_at: Duration,
-    /// When it got its parent.
+    /// When the follower got its parent.
     moved_at: Duration,
-    /// When it reported that it cannot reach that parent.
-    cut_at: Option<Duration>,
-    /// A parent was blamed for its last stall, or for its last slow periods. The next time, it is blamed itself.
-    has_stalled: bool,
-    was_slow: bool,
-    /// What it had when the period began, and its least lag behind its parent since then.
-    at_start: u64,
+    /// When the follower reported that it cannot reach that parent.
+    unreachable_at: Option<Duration>,
+    /// A parent was blamed for the follower's last stall. If the stall goes on, the follower itself is blamed.
+    parent_blamed_for_stall: bool,
+    /// A parent was blamed for the follower's last slow periods. If it is slow again, the follower itself is blamed.
+    parent_blamed_for_slowness: bool,
+    /// The offset that the follower had confirmed when the period began.
+    at_period_start: u64,
+    /// The follower's least lag in this period.
     least_lag: u64,
-    /// It was behind its parent throughout the last period.
+    /// The follower was behind its parent throughout the last period.
     was_behind: bool,
+    /// The number of consecutive periods in which the edge to the parent was slow.
     slow_periods: u32,
 }
 
 impl Progress {
     pub(super) fn new(from: u64, now: Duration) -> Self {
-        Self { seen: from, at_start: from, fed_at: now, served_at: now, ..Self::default() }
+        Self {
+            at_last_tick: from,
+            at_period_start: from,
+            fed_at: now,
+            served_at: now,
+            ..Self::default()
+        }
     }
 
+    /// Forgets what was observed of the edge to the previous parent.
     pub(super) fn on_new_parent(&mut self, now: Duration) {
-        (self.fed_at, self.moved_at, self.cut_at) = (now, now, None);
-        (self.least_lag, self.slow_periods) = (0, 0);
+        self.fed_at = now;
+        self.moved_at = now;
+        self.unreachable_at = None;
+        // The new edge has not had the whole period, and with this lag it cannot count as slow.
+        self.least_lag = 0;
+        self.slow_periods = 0;
     }
 
-    /// Whether the edge to the parent has failed. A new edge has twice the time, because it needs a connection. A report
-    /// waits a little for that of the sibling.
+    /// Whether the edge to the parent has failed.
     fn is_stalled(&self, patience: Duration, now: Duration) -> bool {
-        let is_cut = self.cut_at.is_some_and(|at| now >= at + patience / 8);
-        is_cut || now >= (self.fed_at + patience).max(self.moved_at + 2 * patience)
+        // A report counts only after a short wait, in which the follower's sibling can report the same parent.
+        if self.unreachable_at.is_some_and(|at| now >= at + patience / 8) {
+            return true;
+        }
+
+        // A new edge has twice the time, because it needs a connection.
+        now >= self.fed_at + patience && now >= self.moved_at + 2 * patience
     }
 
+    /// Whether the edge shows the first signs of a stall. The edges of one relay rarely time out at the same tick, so
+    /// this is enough for the sibling of a stalled follower.
     fn may_be_stalled(&self, patience: Duration, now: Duration) -> bool {
-        self.cut_at.is_some() || now >= self.fed_at + patience / 2
+        self.unreachable_at.is_some() || now >= self.fed_at + patience / 2
+    }
+}
+
+impl Follower {
+    /// The bytes that the follower has confirmed in this period.
+    fn gain(&self) -> u64 {
+        self.confirmed - self.progress.at_period_start
     }
 }
 
 impl Plan {
     /// Records that a follower cannot connect to `parent`.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, parent: NodeId, now: Duration) {
-        if let Some(follower) = self.followers.get_mut(&node).filter(|it| it.parent == Some(parent))
+        // The report may be about a former parent.
+        if let Some(follower) = self.followers.get_mut(&node)
+            && follower.parent == Some(parent)
         {
-            follower.progress.cut_at.get_or_insert(now);
+            follower.progress.unreachable_at.get_or_insert(now);
         }
     }
 
@@ -98,156 +150,227 @@ impl Plan {
     pub(crate) fn judge(&mut self, flow: Flow, now: Duration) -> Vec<Event> {
         self.observe(flow.head, now);
         self.repair_stalls(now);
+
         let mut events = self.rescue_starved(now);
         if flow.is_held_up {
-            events.extend(self.missers_behind().map(|node| Event::Evict(node, Exit::Behind)));
+            for node in self.evictable_laggards() {
+                events.push(Event::Evict(node, Exit::Behind));
+            }
         }
+
         if now >= self.period.began + self.rules.patience {
             self.end_period(flow.rate, now);
-            events.extend(self.repair_slowest(flow.rate, now));
+            if let Some(event) = self.repair_slowest(flow.rate, now) {
+                events.push(event);
+            }
         }
+
         events
     }
 
+    /// Updates the progress of each follower at a tick. The origin has the stream up to `head`.
     fn observe(&mut self, head: u64, now: Duration) {
-        // An origin that did not run has not read its followers' confirmations either.
+        // If this tick is very late, the origin did not run, and has not read its followers' confirmations either. The
+        // pause then counts against nobody.
         let was_frozen = now > self.period.last_tick + self.rules.patience / 2 + self.rules.tick();
         self.period.last_tick = now;
-        let lag =
-            |it: &Follower| self.relay_of(it).map_or(head, |it| it.have).saturating_sub(it.have);
-        let lags: Vec<_> = self.followers.values().map(lag).collect();
+
+        let lags: Vec<_> =
+            self.followers.values().map(|follower| self.lag(follower, head)).collect();
         for (follower, lag) in self.followers.values_mut().zip(lags) {
             let progress = &mut follower.progress;
-            let has_advanced = std::mem::replace(&mut progress.seen, follower.have) < follower.have;
-            progress.has_stalled &= !has_advanced;
+            let has_advanced = follower.confirmed > progress.at_last_tick;
+            progress.at_last_tick = follower.confirmed;
             progress.least_lag = if was_frozen { 0 } else { progress.least_lag.min(lag) };
+
+            if has_advanced {
+                progress.parent_blamed_for_stall = false;
+            }
             if has_advanced || was_frozen || lag == 0 {
                 progress.fed_at = now;
             }
-            if has_advanced || was_frozen || follower.have >= head {
+            if has_advanced || was_frozen || follower.confirmed >= head {
                 progress.served_at = now;
             }
         }
     }
 
-    /// Blames a stall on the relay if none of its children gets anything, and otherwise on the child. A node that reaches
-    /// no child will hardly reach a new parent, so the origin feeds it in either case.
+    /// The bytes by which a follower is behind its parent. The origin has the stream up to `head`.
+    fn lag(&self, follower: &Follower, head: u64) -> u64 {
+        let parent_has = self.relay_of(follower).map_or(head, |relay| relay.confirmed);
+        parent_has.saturating_sub(follower.confirmed)
+    }
+
+    /// Blames a stall on the relay if none of its children gets anything, and otherwise on the child. The origin feeds
+    /// the blamed node in either case, because a relay that reaches no child will hardly reach a new parent.
     fn repair_stalls(&mut self, now: Duration) {
         let patience = self.rules.patience;
-        let is_stalled = |it: &Follower| it.progress.is_stalled(patience, now);
-        for (node, relay) in self.edges_where(is_stalled) {
+        let stalled = self.edges_where(|progress| progress.is_stalled(patience, now));
+
+        for Edge { relay, child } in stalled {
             if !self.may_relay(relay, now) {
-                // The node gets another parent anyway.
+                // The relay has been demoted, so the child gets another parent anyway.
                 continue;
             }
-            let is_cut_off = |it: &Follower| it.progress.may_be_stalled(patience, now);
-            let was_orphaned =
-                self.penalties.get(&node).is_some_and(|it| !it.orphaned.is_forgiven(now));
-            let is_suspect = was_orphaned || self.followers[&node].progress.has_stalled;
-            if self.children(relay).all(is_cut_off) && !is_suspect {
+
+            // A child that has stalled before must not get one parent after another demoted.
+            let was_orphaned = self
+                .penalties
+                .get(&child)
+                .is_some_and(|penalties| !penalties.orphaned.is_forgiven(now));
+            let is_child_suspect =
+                was_orphaned || self.followers[&child].progress.parent_blamed_for_stall;
+            let feeds_nobody = self
+                .children(relay)
+                .all(|sibling| sibling.progress.may_be_stalled(patience, now));
+
+            if feeds_nobody && !is_child_suspect {
                 self.orphan(relay, now);
-                self.update_children(relay, |progress| progress.has_stalled = true);
+                for sibling in self.children_mut(relay) {
+                    sibling.progress.parent_blamed_for_stall = true;
+                }
             } else {
-                self.orphan(node, now);
+                self.orphan(child, now);
             }
         }
     }
 
     /// Bounds the wait of a follower if many edges fail at once, as on a network where only the origin reaches all nodes.
+    /// Returns the evictions of the followers that get nothing even from the origin.
     fn rescue_starved(&mut self, now: Duration) -> Vec<Event> {
-        let limit = 4 * self.rules.patience;
-        let starved = self.followers.iter().filter(|(_, it)| now >= it.progress.served_at + limit);
-        let starved: Vec<_> =
-            starved.map(|(node, it)| (*node, self.relay_of(it).is_some())).collect();
-        let mut evicted = Vec::new();
-        for (node, has_relay) in starved {
-            if has_relay {
-                self.orphan(node, now);
+        let limit = STARVED_AFTER * self.rules.patience;
+        let mut orphans = Vec::new();
+        let mut evictions = Vec::new();
+        for (node, follower) in &self.followers {
+            if now < follower.progress.served_at + limit {
+                continue;
+            }
+            if self.relay_of(follower).is_some() {
+                orphans.push(*node);
             } else {
-                evicted.push(Event::Evict(node, Exit::Behind));
+                evictions.push(Event::Evict(*node, Exit::Behind));
             }
         }
-        evicted
+
+        for node in orphans {
+            self.orphan(node, now);
+        }
+        evictions
     }
 
     /// Makes the origin a follower's parent for a while, and the follower a leaf.
     fn orphan(&mut self, node: NodeId, now: Duration) {
         let penalties = self.penalties.entry(node).or_default();
-        penalties.orphaned.impose(16 * self.rules.patience, now);
-        penalties.demoted.impose(32 * self.rules.patience, now);
+        penalties.orphaned.impose(ORPHANED_FOR * self.rules.patience, now);
+        penalties.demoted.impose(DEMOTED_AS_ORPHAN * self.rules.patience, now);
+
+        // The origin gets the full time to feed the follower, before the follower is evicted as starved.
         if let Some(follower) = self.followers.get_mut(&node) {
             follower.progress.served_at = now;
         }
     }
 
-    /// The followers that are half a window behind the leading quarter, and for which no sender has to wait.
-    fn missers_behind(&self) -> impl Iterator<Item = NodeId> {
-        let mut haves: Vec<_> = self.followers.values().map(|follower| follower.have).collect();
-        haves.sort_unstable();
-        let leading = haves.get(haves.len() * 3 / 4).copied().unwrap_or(0);
+    /// The followers that are half a window behind the leading quarter, and for which no sender has to wait, because
+    /// all their receivers may miss broadcasts.
+    fn evictable_laggards(&self) -> impl Iterator<Item = NodeId> {
+        let mut offsets: Vec<_> =
+            self.followers.values().map(|follower| follower.confirmed).collect();
+        offsets.sort_unstable();
+        let leading = offsets.get(offsets.len() * 3 / 4).copied().unwrap_or(0);
         let least = leading.saturating_sub(self.window() / 2);
-        let behind = self.followers.iter().filter(move |(_, it)| it.may_miss && it.have < least);
-        behind.map(|(node, _)| *node)
+
+        self.followers
+            .iter()
+            .filter(move |(_, follower)| follower.may_miss && follower.confirmed < least)
+            .map(|(node, _)| *node)
     }
 
-    /// Counts the periods in which each edge was slow, and adapts the window to the rate.
+    /// Counts the periods in which each edge was slow, adapts the window to the rate, and begins the next period.
     fn end_period(&mut self, origin_rate: u64, now: Duration) {
-        let (seconds, floor) = ((now - self.period.began).as_secs_f64(), self.floor().unwrap_or(0));
-        let (possible, window) = ((origin_rate as f64 * seconds) as u64, self.window());
-        let gain = |it: &Follower| it.have - it.progress.at_start;
-        let is_slow = |child: &Follower| {
-            let Some(relay) = self.relay_of(child) else {
-                return false;
-            };
-            let lag = child.progress.least_lag;
-            let falls_behind = lag > MIN_SLOW_LAG && 3 * gain(child) < gain(relay);
-            // Once the window is full, all followers advance at the rate of the slowest edge.
-            let holds_window = lag > window / 2 && 5 * gain(child) < possible;
-            falls_behind || holds_window
-        };
-        let verdicts: Vec<_> = self.followers.values().map(is_slow).collect();
+        let seconds = (now - self.period.began).as_secs_f64();
+        let possible_gain = (origin_rate as f64 * seconds) as u64;
+
+        // All verdicts come first, because each needs the gain of the parent, which the loop resets.
+        let verdicts: Vec<_> = self
+            .followers
+            .values()
+            .map(|follower| self.is_edge_slow(follower, possible_gain))
+            .collect();
         for (follower, is_slow) in self.followers.values_mut().zip(verdicts) {
             let progress = &mut follower.progress;
-            progress.was_slow &= is_slow || now < progress.moved_at + 8 * self.rules.patience;
+            if !is_slow && now >= progress.moved_at + PROBATION * self.rules.patience {
+                progress.parent_blamed_for_slowness = false;
+            }
             progress.was_behind = progress.least_lag > 0;
             progress.slow_periods = if is_slow { progress.slow_periods + 1 } else { 0 };
-            (progress.at_start, progress.least_lag) = (follower.have, u64::MAX);
+
+            progress.at_period_start = follower.confirmed;
+            progress.least_lag = u64::MAX;
         }
-        let per_second = (floor.saturating_sub(self.period.floor) as f64 / seconds) as u64;
-        self.recent_bytes = per_second.max(self.recent_bytes / 2);
+
+        // The rate rises at once, and falls by at most half in a period.
+        let floor = self.floor().unwrap_or(0);
+        let floor_rate = (floor.saturating_sub(self.period.floor) as f64 / seconds) as u64;
+        self.floor_rate = floor_rate.max(self.floor_rate / 2);
+
         self.period = Period::new(floor, now);
         self.penalties.retain(|_, penalties| !penalties.are_forgiven(now));
     }
 
-    /// Demotes at most one slow relay. If a quarter of the followers seem slow, the cause is not in single nodes. All
-    /// relays are then given up if the origin alone would be faster.
+    /// Whether a relay has fed this child too slowly in this period, in which one of the origin's connections could
+    /// have carried `possible_gain` bytes.
+    fn is_edge_slow(&self, child: &Follower, possible_gain: u64) -> bool {
+        let Some(relay) = self.relay_of(child) else {
+            return false;
+        };
+
+        let lag = child.progress.least_lag;
+        let falls_behind = lag > MIN_SLOW_LAG && 3 * child.gain() < relay.gain();
+        // Once the window is full, all followers advance at the rate of the slowest edge. The child then gains as much
+        // as its relay, so it is compared with the origin.
+        let holds_window = lag > self.window() / 2 && 5 * child.gain() < possible_gain;
+        falls_behind || holds_window
+    }
+
+    /// Demotes at most one slow relay, or gives up all relays.
     fn repair_slowest(&mut self, origin_rate: u64, now: Duration) -> Option<Event> {
-        let slow = self.edges_where(|it| it.progress.slow_periods >= SLOW_PERIODS);
-        let most = self.followers.len() / 4;
-        if slow.len() > most.max(self.rules.fan_out) || self.slow_relays(now).count() >= most.max(1)
-        {
+        let slow_edges = self.edges_where(|progress| progress.slow_periods >= SLOW_PERIODS);
+
+        // If a quarter of the followers seem slow, the cause is not in single nodes. All relays are then given up if
+        // the origin alone would be faster. One slow relay alone can explain `fan_out` slow edges.
+        let quarter = self.followers.len() / 4;
+        let has_many_slow_edges = slow_edges.len() > quarter.max(self.rules.fan_out);
+        let has_many_slow_relays = self.slow_relays(now).count() >= quarter.max(1);
+        if has_many_slow_edges || has_many_slow_relays {
             let direct_rate = origin_rate / self.followers.len().max(1) as u64;
-            let is_flat = !slow.is_empty() && self.recent_bytes < direct_rate;
-            is_flat.then(|| self.flat.impose(40 * self.rules.patience, now))?;
+            if slow_edges.is_empty() || self.floor_rate >= direct_rate {
+                return None;
+            }
+            self.flat.impose(FLAT_FOR * self.rules.patience, now);
             return Some(Event::Flat);
         }
-        let culprit = slow.into_iter().find_map(|(node, relay)| {
-            // Children share their relay's uplink, so on a full one none of them catches up.
-            let is_uplink_full = self.children(relay).all(|it| it.progress.was_behind);
-            if is_uplink_full && !self.followers[&node].progress.was_slow {
-                return Some(relay);
-            }
-            // The node receives slowly, which matters only to its own children.
-            self.children(node).next().map(|_| node)
-        })?;
+
+        let culprit = slow_edges.into_iter().find_map(|edge| self.culprit_of(edge))?;
         self.demote(culprit, now);
-        self.penalties
-            .entry(culprit)
-            .or_default()
-            .slow
-            .impose(40 * self.rules.patience, now);
-        self.update_children(culprit, |progress| progress.was_slow = true);
+        let penalties = self.penalties.entry(culprit).or_default();
+        penalties.slow.impose(DEMOTED_AS_RELAY * self.rules.patience, now);
+        for child in self.children_mut(culprit) {
+            child.progress.parent_blamed_for_slowness = true;
+        }
         Some(Event::Slow(culprit))
+    }
+
+    /// The node to demote for a slow edge. `None` if that would help nobody.
+    fn culprit_of(&self, Edge { relay, child }: Edge) -> Option<NodeId> {
+        // Children share their relay's uplink, so none of them catches up if that uplink is full.
+        let is_uplink_full = self.children(relay).all(|sibling| sibling.progress.was_behind);
+        if is_uplink_full && !self.followers[&child].progress.parent_blamed_for_slowness {
+            return Some(relay);
+        }
+
+        // The child itself receives slowly, which matters only to its own children.
+        let has_children = self.children(child).next().is_some();
+        if has_children { Some(child) } else { None }
     }
 
     /// The follower's parent, unless that is the origin or has left.
@@ -255,18 +378,27 @@ impl Plan {
         self.followers.get(&follower.parent?)
     }
 
-    /// The followers that meet a condition and whose parent is a relay, each with that relay.
-    fn edges_where(&self, is_so: impl Fn(&Follower) -> bool) -> Vec<(NodeId, NodeId)> {
-        let fed = self.followers.iter().filter(|(_, it)| is_so(it) && self.relay_of(it).is_some());
-        fed.filter_map(|(node, it)| Some((*node, it.parent?))).collect()
+    /// The edges from a relay to a child whose progress meets a condition.
+    fn edges_where(&self, condition: impl Fn(&Progress) -> bool) -> Vec<Edge> {
+        let mut edges = Vec::new();
+        for (child, follower) in &self.followers {
+            if condition(&follower.progress)
+                && let Some(relay) = follower.parent
+                && self.followers.contains_key(&relay)
+            {
+                edges.push(Edge { relay, child: *child });
+            }
+        }
+        edges
     }
 
     fn children(&self, relay: NodeId) -> impl Iterator<Item = &Follower> {
         self.followers.values().filter(move |follower| follower.parent == Some(relay))
     }
 
-    fn update_children(&mut self, relay: NodeId, update: impl Fn(&mut Progress)) {
-        let children = self.followers.values_mut().filter(|it| it.parent == Some(relay));
-        children.for_each(|child| update(&mut child.progress));
+    fn children_mut(&mut self, relay: NodeId) -> impl Iterator<Item = &mut Follower> {
+        self.followers
+            .values_mut()
+            .filter(move |follower| follower.parent == Some(relay))
     }
 }

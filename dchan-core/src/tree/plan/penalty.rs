@@ -4,22 +4,24 @@ use std::time::Duration;
 
 /// A penalty lasts at most this many times as long as the first.
 const MAX_FACTOR: u32 = 32;
+/// A penalty is forgiven when this multiple of its length has passed since its end.
+const FORGIVEN_AFTER: u32 = 8;
 
 /// The restrictions on one node.
 #[derive(Debug, Default)]
 pub(super) struct Penalties {
-    /// It does not follow the stream, and gets direct copies.
+    /// The node does not follow the stream, and gets direct copies.
     pub(super) excluded: Penalty,
-    /// It has no children.
+    /// The node has no children.
     pub(super) demoted: Penalty,
-    /// Its parent is the origin.
+    /// The node's parent is the origin.
     pub(super) orphaned: Penalty,
-    /// It counts as a slow relay.
+    /// The node counts as a slow relay.
     pub(super) slow: Penalty,
 }
 
 impl Penalties {
-    /// Whether a new penalty would be as short as if there had been none.
+    /// Whether all penalties are [forgiven](Penalty::is_forgiven), so that the plan can forget the node.
     pub(super) fn are_forgiven(&self, now: Duration) -> bool {
         let all = [&self.excluded, &self.demoted, &self.orphaned, &self.slow];
         all.into_iter().all(|penalty| penalty.is_forgiven(now))
@@ -30,19 +32,21 @@ impl Penalties {
 #[derive(Debug, Default)]
 pub(super) struct Penalty {
     until: Duration,
+    /// The length with which the penalty was last imposed.
     length: Duration,
 }
 
 impl Penalty {
-    /// Imposes the penalty for the time `first`, or for twice as long as the last one if that has ended recently. One that
-    /// still holds lasts for at least `first` from now on.
+    /// Imposes the penalty for the time `first`, or for twice its last length unless it was forgiven. A penalty that
+    /// still holds does not double, and lasts for at least `first` from now on.
     pub(super) fn impose(&mut self, first: Duration, now: Duration) {
         if self.holds(now) {
             self.until = self.until.max(now + first);
             return;
         }
-        let doubled = if self.is_forgiven(now) { first } else { 2 * self.length };
-        self.length = doubled.clamp(first, MAX_FACTOR * first);
+
+        let length = if self.is_forgiven(now) { first } else { 2 * self.length };
+        self.length = length.clamp(first, MAX_FACTOR * first);
         self.until = now + self.length;
     }
 
@@ -50,7 +54,8 @@ impl Penalty {
         now < self.until
     }
 
+    /// Whether the penalty has ended so long ago that the next one is as short as the first.
     pub(super) fn is_forgiven(&self, now: Duration) -> bool {
-        now >= self.until + 8 * self.length
+        now >= self.until + FORGIVEN_AFTER * self.length
     }
 }
