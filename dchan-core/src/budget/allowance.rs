@@ -1,4 +1,4 @@
-//! One lane's share of the node's memory budget.
+//! One lane's share of the node's memory budget. The *held* bytes of a lane are the memory that its messages use now.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,7 @@ pub(crate) struct Allowance {
     reservation: MemoryReservation,
     waiter: Weak<dyn BudgetWaiter>,
     /// The lane waits in the budget's queue.
-    waiting: bool,
+    is_waiting: bool,
 }
 
 impl Allowance {
@@ -21,7 +21,7 @@ impl Allowance {
     /// Creates an allowance of the [minimum](Self::MINIMUM), which reserves nothing from `budget`. `waiter` is the
     /// lane, which receives the memory that it [waits](Self::wait) for.
     pub(crate) fn new(budget: Arc<Budget>, waiter: Weak<dyn BudgetWaiter>) -> Self {
-        Self { reservation: MemoryReservation::new(budget), waiter, waiting: false }
+        Self { reservation: MemoryReservation::new(budget), waiter, is_waiting: false }
     }
 
     /// The lane may accept a message while it uses fewer bytes than this.
@@ -36,8 +36,7 @@ impl Allowance {
         held < self.limit()
     }
 
-    /// Extends the reservation if messages that the lane has accepted have used it up. `held`: the bytes that the lane
-    /// uses now.
+    /// Called after the lane has accepted messages. Extends the reservation if the `held` bytes have used it up.
     #[inline]
     pub(crate) fn on_more(&mut self, held: u64) {
         if !self.has_room(held) {
@@ -53,23 +52,23 @@ impl Allowance {
         self.reservation.grow();
     }
 
-    /// Updates the reservation after messages were settled. `held`: the bytes that the lane uses now. A lane beyond its
-    /// minimum keeps up to one spare block, unless other lanes wait for memory.
+    /// Called after messages were settled. Shrinks the reservation to what the `held` bytes need.
     pub(crate) fn on_less(&mut self, held: u64) {
         let needed = held.saturating_sub(Self::MINIMUM);
-        let spare = if needed == 0 || self.reservation.budget.is_contended() {
-            0
-        } else {
-            BLOCK_BYTES
-        };
+
+        // A lane beyond its minimum keeps up to one spare block, so that it rarely touches the shared budget, unless
+        // other lanes wait for memory.
+        let keeps_spare = needed > 0 && !self.reservation.budget.is_contended();
+        let spare = if keeps_spare { BLOCK_BYTES } else { 0 };
         self.reservation.shrink_to(needed + spare);
     }
 
-    /// Moves the lane, which uses `held` bytes, to `budget`, and releases what it has reserved of the last one. If it
+    /// Moves the lane, which uses `held` bytes, to `budget`, and releases its reservation in the previous budget. If it
     /// waited for memory, it must [`wait`](Self::wait) again. Does nothing if the lane has this budget already.
     pub(crate) fn move_to(&mut self, budget: &Arc<Budget>, held: u64) {
-        if self.reservation.move_to(budget) {
-            self.waiting = false;
+        let has_moved = self.reservation.move_to(budget);
+        if has_moved {
+            self.is_waiting = false;
             self.on_more(held);
         }
     }
@@ -77,19 +76,21 @@ impl Allowance {
     /// Queues the sending side of the lane for more memory, unless it is queued already. The lane gets the memory
     /// through [`BudgetWaiter::on_reserved`].
     pub(crate) fn wait(&mut self) {
-        if !std::mem::replace(&mut self.waiting, true) {
+        if !self.is_waiting {
+            self.is_waiting = true;
             self.reservation.budget.wait(self.waiter.clone());
         }
     }
 
-    /// Adds `reservation`, for which the lane has waited, if that is still `needed` to accept a message. Otherwise, or
-    /// if the lane has moved to another budget since, the reservation is returned.
+    /// Adds the `reservation` for which the lane has waited, if it is still `needed` to accept a message. Otherwise the
+    /// memory goes back to its budget.
     pub(crate) fn on_turn(&mut self, reservation: MemoryReservation, needed: bool) {
         if !Arc::ptr_eq(&self.reservation.budget, &reservation.budget) {
-            // The lane has moved to another budget meanwhile.
+            // The lane has moved to another budget meanwhile, and may be waiting in the queue of that budget.
             return;
         }
-        self.waiting = false;
+
+        self.is_waiting = false;
         if needed {
             self.reservation.merge(reservation);
         }

@@ -31,19 +31,20 @@ const MIN_GRANT_BYTES: u64 = BLOCK_BYTES / 4;
 #[derive(Debug)]
 pub(crate) struct Budget {
     total: u64,
-    /// May exceed `total`, because an accepted message is always kept.
+    /// The bytes that all lanes have reserved. This may exceed `total`, because an accepted message is always kept.
     reserved: AtomicU64,
     /// The length of `queue`, to be read without its lock.
     waiting: AtomicUsize,
     /// The lanes that wait for memory, in the order in which they get it.
     queue: Mutex<VecDeque<Weak<dyn BudgetWaiter>>>,
-    /// Wakes [`serve`](Budget::serve): there may be memory for the first in the queue.
+    /// Wakes [`serve`](Budget::serve): there may be memory for the first lane in the queue.
     freed: Notify,
 }
 
 /// A lane that waits for memory.
 pub(crate) trait BudgetWaiter: Send + Sync + std::fmt::Debug {
-    /// Called with memory for the lane, when its turn in the queue has come. Drop it if it is not needed any more.
+    /// Called with memory for the lane, when its turn in the queue has come. A lane that does not need the memory any
+    /// more drops the reservation.
     fn on_reserved(self: Arc<Self>, reservation: MemoryReservation);
 }
 
@@ -73,7 +74,8 @@ impl Budget {
     pub(crate) async fn serve(self: Arc<Self>) {
         loop {
             self.freed.notified().await;
-            while let Some((waiter, reservation)) = self.next() {
+            while let Some((waiter, reservation)) = self.next_grant() {
+                // If the lane is gone, dropping the reservation returns the memory.
                 if let Some(waiter) = waiter.upgrade() {
                     waiter.on_reserved(reservation);
                 }
@@ -83,12 +85,14 @@ impl Budget {
 
     /// Removes the first waiting lane from the queue, and reserves a block for it, or what is left of the budget.
     /// `None` if no lane waits, or less than [`MIN_GRANT_BYTES`] is left.
-    fn next(self: &Arc<Self>) -> Option<(Weak<dyn BudgetWaiter>, MemoryReservation)> {
+    fn next_grant(self: &Arc<Self>) -> Option<(Weak<dyn BudgetWaiter>, MemoryReservation)> {
         let mut queue = self.queue.lock();
         if queue.is_empty() {
             return None;
         }
-        let bytes = self.take(MIN_GRANT_BYTES)?;
+
+        // The memory comes first, so that the lane keeps its position in the queue if there is none.
+        let bytes = self.reserve_block(MIN_GRANT_BYTES)?;
         let reservation = MemoryReservation { budget: self.clone(), bytes };
         let waiter = queue.pop_front()?;
         self.waiting.store(queue.len(), SeqCst);
@@ -97,11 +101,22 @@ impl Budget {
 
     /// Reserves a block, or the rest of the budget if that is smaller. Returns the size, or `None` if it would be less
     /// than `least`.
-    fn take(&self, least: u64) -> Option<u64> {
-        let left = |reserved: u64| self.total.saturating_sub(reserved).min(BLOCK_BYTES);
-        let more =
-            |reserved: u64| Some(reserved + left(reserved)).filter(|_| left(reserved) >= least);
-        self.reserved.fetch_update(SeqCst, SeqCst, more).ok().map(left)
+    fn reserve_block(&self, least: u64) -> Option<u64> {
+        let updated = self.reserved.fetch_update(SeqCst, SeqCst, |reserved| {
+            let block = self.next_block_size(reserved);
+            if block < least {
+                return None;
+            }
+            Some(reserved + block)
+        });
+
+        let reserved_before = updated.ok()?;
+        Some(self.next_block_size(reserved_before))
+    }
+
+    /// The size of the next block, if `reserved` bytes of the budget are in use.
+    fn next_block_size(&self, reserved: u64) -> u64 {
+        self.total.saturating_sub(reserved).min(BLOCK_BYTES)
     }
 
     /// Adds a lane to the queue. It must not be in it already.
@@ -110,12 +125,14 @@ impl Budget {
         queue.push_back(waiter);
         self.waiting.store(queue.len(), SeqCst);
         drop(queue);
+
         self.notify_if_free(self.reserved.load(SeqCst));
     }
 
-    /// Wakes [`serve`](Self::serve) if a lane waits and there is memory for it. `reserved`: the bytes that all lanes
-    /// have reserved now. It is called after memory is returned, and after a lane is queued: whichever comes last sees
-    /// both.
+    /// Wakes [`serve`](Self::serve) if a lane waits, and the `reserved` bytes of all lanes leave memory for it.
+    ///
+    /// This is called after memory is returned, and after a lane is queued. If both happen at the same time, the later
+    /// call sees both changes, so no wakeup is lost.
     fn notify_if_free(&self, reserved: u64) {
         if reserved + MIN_GRANT_BYTES <= self.total && self.is_contended() {
             self.freed.notify_one();
@@ -124,8 +141,11 @@ impl Budget {
 
     /// How much is reserved and how many lanes wait, for the metrics of the node.
     pub(crate) fn metrics(&self) -> RetainedMetrics {
-        let (bytes, waiting) = (self.reserved.load(SeqCst), self.waiting.load(SeqCst));
-        RetainedMetrics { bytes, limit: self.total, waiting }
+        RetainedMetrics {
+            bytes: self.reserved.load(SeqCst),
+            limit: self.total,
+            waiting: self.waiting.load(SeqCst),
+        }
     }
 
     /// Whether all memory is reserved.
@@ -145,13 +165,15 @@ impl MemoryReservation {
         Self { budget, bytes: 0 }
     }
 
-    /// Begins an empty reservation in another budget. Returns false, and changes nothing, if it is in that already.
+    /// Returns the memory to its budget, and begins an empty reservation in `budget`. Returns false, and changes
+    /// nothing, if the reservation belongs to `budget` already.
     pub(crate) fn move_to(&mut self, budget: &Arc<Budget>) -> bool {
-        let moves = !Arc::ptr_eq(&self.budget, budget);
-        if moves {
-            *self = Self::new(budget.clone());
+        if Arc::ptr_eq(&self.budget, budget) {
+            return false;
         }
-        moves
+
+        *self = Self::new(budget.clone());
+        true
     }
 
     /// Grows the reservation to `bytes`, even beyond the budget: that memory is in use already.
@@ -163,23 +185,29 @@ impl MemoryReservation {
 
     /// Returns what exceeds `bytes` to the budget.
     pub(crate) fn shrink_to(&mut self, bytes: u64) {
-        let less = self.bytes.saturating_sub(bytes);
-        if less > 0 {
-            self.bytes -= less;
-            let before = self.budget.reserved.fetch_sub(less, SeqCst);
-            self.budget.notify_if_free(before - less);
+        let excess = self.bytes.saturating_sub(bytes);
+        if excess == 0 {
+            return;
         }
+
+        self.bytes -= excess;
+        let reserved_before = self.budget.reserved.fetch_sub(excess, SeqCst);
+        self.budget.notify_if_free(reserved_before - excess);
     }
 
     /// Reserves one more block, or what is left of the budget, unless other lanes wait.
     fn grow(&mut self) {
-        if !self.budget.is_contended() {
-            self.bytes += self.budget.take(0).unwrap_or_default();
+        if self.budget.is_contended() {
+            return;
+        }
+        if let Some(block) = self.budget.reserve_block(0) {
+            self.bytes += block;
         }
     }
 
     /// Adds another reservation of the same budget to this one.
     fn merge(&mut self, mut other: Self) {
+        // `other` is left empty, so that dropping it returns nothing to the budget.
         self.bytes += std::mem::take(&mut other.bytes);
     }
 }

@@ -1,3 +1,5 @@
+//! The random faults of the in-memory network: delays, and connections that break.
+
 use std::{ops::Range, time::Duration};
 
 /// The random faults of a [`MemoryNetwork`](super::MemoryNetwork), derived from the network's seed. The default has no

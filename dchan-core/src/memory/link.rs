@@ -1,3 +1,7 @@
+//! One in-memory connection, with its two ends and its faults.
+//!
+//! A *side* is the index of an end: 0 for the end that has dialled, and 1 for the end that has accepted.
+
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -10,15 +14,21 @@ use super::{
 };
 use crate::{Addr, ErrorKind, Frame, FrameBatch, Received};
 
-/// A connection with two ends and a pipe from each of them. End 0 has dialled.
+/// Each send skips one in this many lanes.
+const SKIP_ONE_LANE_IN: u64 = 16;
+/// Each receive takes a random number of frames, up to this one.
+const MAX_FRAMES_PER_RECV: usize = 32;
+
+/// A connection with two ends and a pipe from each of them. All arrays are indexed by side.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) ends: [Addr; 2],
     /// The capacity of each pipe in bytes.
     limit: usize,
     state: Mutex<State>,
-    /// Wakes the reader and the writer of each end.
+    /// Wakes the reader of each end.
     readers: [Notify; 2],
+    /// Wakes the writer of each end.
     writers: [Notify; 2],
 }
 
@@ -30,14 +40,14 @@ struct State {
     pipes: [Pipe; 2],
     uplinks: [Arc<Uplink>; 2],
     /// For each end, whether it sees the connection as broken.
-    severed: [bool; 2],
+    broken: [bool; 2],
     /// The ends that have dropped both of their halves.
     gone: [bool; 2],
     /// The ends that have read their stream to its end.
-    ended: [bool; 2],
+    has_read_all: [bool; 2],
     /// Whether the connection is half-open: only one end sees it as broken. It breaks at both ends when the network is
     /// healed.
-    forgotten: bool,
+    is_half_open: bool,
 }
 
 /// One end of a connection, shared by its two halves. Dropping it closes the end.
@@ -56,19 +66,20 @@ impl Link {
         faults: Faults,
         seed: u64,
     ) -> Arc<Self> {
-        let (uplinks, ends) = (ends.clone().map(|end| end.1), ends.map(|end| end.0));
+        let [(dialler, dialler_uplink), (listener, listener_uplink)] = ends;
         let state = State {
             faults,
             rng: fastrand::Rng::with_seed(seed),
             pipes: Default::default(),
-            uplinks,
-            severed: [false; 2],
+            uplinks: [dialler_uplink, listener_uplink],
+            broken: [false; 2],
             gone: [false; 2],
-            ended: [false; 2],
-            forgotten: false,
+            has_read_all: [false; 2],
+            is_half_open: false,
         };
+
         Arc::new(Self {
-            ends,
+            ends: [dialler, listener],
             limit,
             state: Mutex::new(state),
             readers: Default::default(),
@@ -84,7 +95,7 @@ impl Link {
     /// Returns whether both ends exist and neither sees the connection as broken.
     pub(super) fn is_up(&self) -> bool {
         let state = self.state.lock();
-        state.severed == [false; 2] && state.gone == [false; 2]
+        state.broken == [false; 2] && state.gone == [false; 2]
     }
 
     /// Replaces the faults. Frames in flight keep their delay.
@@ -102,7 +113,9 @@ impl Link {
     pub(super) fn discard_from(&self, from: &Addr) {
         let mut state = self.state.lock();
         for side in 0..2 {
-            state.pipes[side].discards |= self.ends[side] == *from;
+            if self.ends[side] == *from {
+                state.pipes[side].discards = true;
+            }
         }
     }
 
@@ -110,10 +123,12 @@ impl Link {
     pub(super) fn half_open(&self, seen_by: &Addr) {
         let mut state = self.state.lock();
         for side in 0..2 {
-            state.severed[side] |= self.ends[side] == *seen_by;
+            if self.ends[side] == *seen_by {
+                state.broken[side] = true;
+            }
             state.pipes[side].discards = true;
         }
-        state.forgotten = true;
+        state.is_half_open = true;
         drop(state);
         self.wake();
     }
@@ -121,12 +136,14 @@ impl Link {
     /// Stops discarding frames. The connection breaks at both ends if anything was lost or if it is half-open.
     pub(super) fn heal(&self) {
         let mut state = self.state.lock();
-        let lost = state.forgotten
-            || state.pipes.iter().any(|pipe| pipe.discards && pipe.has_undelivered());
+        let has_lost_frames =
+            state.pipes.iter().any(|pipe| pipe.discards && pipe.has_undelivered());
         for pipe in &mut state.pipes {
             pipe.discards = false;
         }
-        if lost {
+
+        // The contract allows no gap in a lane, so a connection that has lost frames cannot go on.
+        if has_lost_frames || state.is_half_open {
             state.break_now();
         }
         drop(state);
@@ -145,8 +162,10 @@ impl State {
     /// Breaks the connection at both ends. Frames in flight are lost. The caller must [wake](Link::wake) both ends if
     /// they may be waiting.
     fn break_now(&mut self) {
-        self.severed = [true; 2];
-        self.pipes.iter_mut().for_each(Pipe::discard_in_flight);
+        self.broken = [true; 2];
+        for pipe in &mut self.pipes {
+            pipe.discard_in_flight();
+        }
     }
 
     /// Whether the peer has dropped both halves of the connection, as far as the end `side` can know.
@@ -157,37 +176,41 @@ impl State {
     /// Moves as many frames as fit from the batch into the pipe from end `side`, skipping some randomly chosen lanes.
     /// Returns whether it moved any.
     fn push(&mut self, side: usize, limit: usize, batch: &mut FrameBatch) -> bool {
-        // Some lanes are blocked at random, so that callers cannot rely on whole batches being sent.
-        let unlucky = self.rng.u64(..16);
-        let blocked = |frame: &Frame| frame.lane.0 % 16 == unlucky;
-        let only_blocked = batch.iter().all(blocked);
-        let mut kept = Vec::new();
-        let mut taken = false;
-        while !self.severed[side] {
-            let Some(frame) = batch.pop() else {
-                break;
-            };
-            if !only_blocked && blocked(&frame) {
-                kept.push(frame);
+        // Some lanes are skipped at random, so that callers cannot rely on whole batches being sent. A send must make
+        // progress, so none is skipped if the batch has no other lanes.
+        let unlucky = self.rng.u64(..SKIP_ONE_LANE_IN);
+        let is_unlucky = |frame: &Frame| frame.lane.0 % SKIP_ONE_LANE_IN == unlucky;
+        let may_skip = !batch.iter().all(is_unlucky);
+
+        let mut skipped = Vec::new();
+        let mut has_sent = false;
+        while !self.broken[side]
+            && let Some(frame) = batch.pop()
+        {
+            if may_skip && is_unlucky(&frame) {
+                skipped.push(frame);
             } else if self.pipes[side].admits(&frame, limit) {
                 self.send_frame(side, frame);
-                taken = true;
+                has_sent = true;
             } else {
                 batch.push_front(frame);
                 break;
             }
         }
-        while let Some(frame) = kept.pop() {
+
+        // The skipped frames go back to the front, in their original order.
+        while let Some(frame) = skipped.pop() {
             batch.push_front(frame);
         }
-        taken
+        has_sent
     }
 
     /// Sends a frame with a random delay. This may break the connection.
     fn send_frame(&mut self, side: usize, frame: Frame) {
         let left_at = self.uplinks[side].send(&frame, Instant::now());
-        let at = left_at + self.faults.draw_delay(&mut self.rng);
-        self.pipes[side].push(frame, at, &mut self.rng);
+        let arrives_at = left_at + self.faults.draw_delay(&mut self.rng);
+        self.pipes[side].push(frame, arrives_at, &mut self.rng);
+
         if self.faults.draw_cut(&mut self.rng) {
             self.break_now();
         }
@@ -211,19 +234,24 @@ impl End {
         loop {
             {
                 let mut state = self.link.state.lock();
-                if state.severed[self.side] || state.peer_gone(self.side) {
+                if state.broken[self.side] || state.peer_gone(self.side) {
                     return Err(ErrorKind::Broken);
                 }
-                if state.push(self.side, self.link.limit, batch) {
-                    let cut = state.severed[self.side];
+
+                let has_sent = state.push(self.side, self.link.limit, batch);
+                if has_sent {
+                    // A random fault may have cut the connection at one of the frames.
+                    let was_cut = state.broken[self.side];
                     drop(state);
-                    if cut {
+                    if was_cut {
                         self.link.wake();
                     }
                     self.link.readers[1 - self.side].notify_one();
                     return Ok(());
                 }
             }
+
+            // The buffer is full. The peer's reader notifies this end when it has taken frames.
             self.link.writers[self.side].notified().await;
         }
     }
@@ -239,9 +267,9 @@ impl End {
                 Found::End => return Ok(Received::End),
                 Found::Nothing => self.link.readers[self.side].notified().await,
                 Found::NothingBefore(at) => {
-                    // Created before the frames are checked: one that is sent later may arrive earlier.
-                    let earlier = self.link.readers[self.side].notified();
-                    let _ = tokio::time::timeout_at(at, earlier).await;
+                    // A new frame ends the wait too, because it may have a shorter delay and arrive earlier.
+                    let changed = self.link.readers[self.side].notified();
+                    let _due_or_changed = tokio::time::timeout_at(at, changed).await;
                 }
             }
         }
@@ -250,15 +278,16 @@ impl End {
     /// Moves frames that have arrived into the batch, and does not wait for any. Fails if the connection is broken.
     fn try_recv(&self, batch: &mut FrameBatch) -> Result<Found, ErrorKind> {
         let state = &mut *self.link.state.lock();
-        if state.severed[self.side] {
+        if state.broken[self.side] {
             return Err(ErrorKind::Broken);
         }
+
         let pipe = &mut state.pipes[1 - self.side];
-        let most = state.rng.usize(1..=32);
+        let most = state.rng.usize(1..=MAX_FRAMES_PER_RECV);
         let found = pipe.pull(Instant::now(), most, batch);
         match found {
             Found::Nothing if state.peer_gone(self.side) => return Err(ErrorKind::Broken),
-            Found::End => state.ended[self.side] = true,
+            Found::End => state.has_read_all[self.side] = true,
             _ => {}
         }
         Ok(found)
@@ -267,9 +296,10 @@ impl End {
     /// Ends this direction after everything that was sent.
     pub(super) fn close(&self) -> Result<(), ErrorKind> {
         let mut state = self.link.state.lock();
-        if state.severed[self.side] || state.peer_gone(self.side) {
+        if state.broken[self.side] || state.peer_gone(self.side) {
             return Err(ErrorKind::Broken);
         }
+
         state.pipes[self.side].closed = true;
         drop(state);
         self.link.readers[1 - self.side].notify_one();
@@ -281,11 +311,13 @@ impl Drop for End {
     fn drop(&mut self) {
         let mut state = self.link.state.lock();
         state.gone[self.side] = true;
-        let ended = state.ended[self.side];
+
+        // Like a socket that is dropped with unread data, the end resets the connection, and its frames in flight are
+        // lost. So `close` alone does not ensure delivery. During a partition, the reset does not reach the peer.
+        let has_read_all = state.has_read_all[self.side];
         let pipe = &mut state.pipes[self.side];
-        // Like a socket that is dropped with unread data: it resets the connection, and frames in flight are lost. So
-        // `close` alone does not ensure delivery.
-        if !(pipe.discards || pipe.closed && ended) {
+        let is_graceful = pipe.closed && has_read_all;
+        if !is_graceful && !pipe.discards {
             pipe.discard_in_flight();
             pipe.closed = false;
         }

@@ -23,6 +23,11 @@ use crate::{Addr, ErrorKind, Transport, TransportError};
 pub use fault::Faults;
 use link::{End, Link};
 
+/// The first port that is assigned for port 0. It begins the range of dynamic ports (RFC 6335).
+const FIRST_DYNAMIC_PORT: u16 = 49152;
+/// After the highest port, the assignment continues with this one.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
 /// A simulated network within one process, for tests and simulations. Cloning it is cheap.
 ///
 /// It guarantees what the [`Transport`] contract requires *and nothing more*. Frames of different lanes are reordered,
@@ -60,10 +65,13 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     rng: fastrand::Rng,
+    /// The buffer size in bytes for each direction of a connection.
     buffer: usize,
     next_port: u16,
+    /// For each listener, the queue of the connections that it has yet to accept.
     listeners: BTreeMap<Addr, mpsc::Sender<Arc<End>>>,
     links: Vec<Weak<Link>>,
+    /// The faults between all nodes that have no entry in `pair_faults`.
     faults: Faults,
     /// Faults between two nodes, by their addresses in order.
     pair_faults: BTreeMap<(Addr, Addr), Faults>,
@@ -90,7 +98,7 @@ impl MemoryNetwork {
         let state = State {
             rng: fastrand::Rng::with_seed(seed),
             buffer,
-            next_port: 49152,
+            next_port: FIRST_DYNAMIC_PORT,
             listeners: BTreeMap::new(),
             links: Vec::new(),
             faults: Faults::default(),
@@ -123,7 +131,9 @@ impl MemoryNetwork {
     /// Sets the random faults between two nodes, in both directions.
     pub fn set_faults_between(&self, a: &Addr, b: &Addr, faults: Faults) {
         let mut state = self.shared.state.lock();
-        state.links_between(a, b).for_each(|link| link.set_faults(&faults));
+        for link in state.links_between(a, b) {
+            link.set_faults(&faults);
+        }
         state.pair_faults.insert(pair(a, b), faults);
     }
 
@@ -139,12 +149,18 @@ impl MemoryNetwork {
     ///
     /// Frames in flight are lost, and both sides get an error. The nodes can reconnect immediately.
     pub fn cut(&self, a: &Addr, b: &Addr) {
-        self.shared.state.lock().links_between(a, b).for_each(|link| link.cut());
+        let state = self.shared.state.lock();
+        for link in state.links_between(a, b) {
+            link.cut();
+        }
     }
 
     /// Breaks all connections in the network.
     pub fn cut_all(&self) {
-        self.shared.state.lock().links().for_each(|link| link.cut());
+        let state = self.shared.state.lock();
+        for link in state.links() {
+            link.cut();
+        }
     }
 
     /// Creates a network partition between two nodes.
@@ -162,7 +178,9 @@ impl MemoryNetwork {
     pub fn black_hole(&self, from: &Addr, to: &Addr) {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.insert((from.clone(), to.clone()));
-        state.links_between(from, to).for_each(|link| link.discard_from(from));
+        for link in state.links_between(from, to) {
+            link.discard_from(from);
+        }
     }
 
     /// Makes the connections between two nodes half-open: they break, but only `seen_by` gets an error.
@@ -170,9 +188,10 @@ impl MemoryNetwork {
     /// To `other`, the connections appear to work, but nothing that it sends arrives. The nodes can reconnect
     /// immediately.
     pub fn half_open(&self, seen_by: &Addr, other: &Addr) {
-        self.shared.state.lock().links_between(seen_by, other).for_each(|link| {
+        let state = self.shared.state.lock();
+        for link in state.links_between(seen_by, other) {
             link.half_open(seen_by);
-        });
+        }
     }
 
     /// Ends any [`partition`](Self::partition), [`black_hole`](Self::black_hole) or [`half_open`](Self::half_open)
@@ -182,7 +201,9 @@ impl MemoryNetwork {
     pub fn heal(&self, a: &Addr, b: &Addr) {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.retain(|(from, to)| pair(from, to) != pair(a, b));
-        state.links_between(a, b).for_each(|link| link.heal());
+        for link in state.links_between(a, b) {
+            link.heal();
+        }
         self.shared.changed.send_replace(());
     }
 
@@ -191,7 +212,9 @@ impl MemoryNetwork {
     pub fn heal_all(&self) {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.clear();
-        state.links().for_each(|link| link.heal());
+        for link in state.links() {
+            link.heal();
+        }
         self.shared.changed.send_replace(());
     }
 
@@ -213,9 +236,10 @@ impl MemoryNetwork {
         if state.listeners.contains_key(&at) {
             return Err(TransportError::new(ErrorKind::InUse, "listen at", &at));
         }
-        let (knock, knocks) = mpsc::channel(transport::BACKLOG);
-        state.listeners.insert(at.clone(), knock);
-        Ok((at, knocks))
+
+        let (sender, accept_queue) = mpsc::channel(transport::BACKLOG);
+        state.listeners.insert(at.clone(), sender);
+        Ok((at, accept_queue))
     }
 
     fn unbind(&self, at: &Addr) {
@@ -225,6 +249,7 @@ impl MemoryNetwork {
     /// Connects to a listener. Hangs while the nodes are partitioned.
     async fn connect(&self, from: &Addr, to: &Addr) -> Result<Arc<End>, TransportError> {
         let mut changed = self.shared.changed.subscribe();
+
         let delay = {
             let state = &mut *self.shared.state.lock();
             state.faults_of(from, to).clone().draw_delay(&mut state.rng)
@@ -232,53 +257,67 @@ impl MemoryNetwork {
         if delay > Duration::ZERO {
             tokio::time::sleep(delay).await;
         }
+
         loop {
+            // This precedes the check for a partition, so that a healing after the check is not missed.
             changed.mark_unchanged();
-            let knock = self.shared.state.lock().knock(from, to)?;
-            if let Some(knock) = knock {
-                let place = knock.reserve_owned().await.map_err(|_| nobody_listens(to))?;
-                // The nodes may have been partitioned meanwhile: then it hangs again.
-                if let Some([mine, theirs]) = self.shared.state.lock().link(from, to) {
-                    place.send(theirs);
+
+            let accept_queue = self.shared.state.lock().accept_queue(from, to)?;
+            if let Some(accept_queue) = accept_queue {
+                let permit = accept_queue.reserve_owned().await.map_err(|_| nobody_listens(to))?;
+                // The nodes may have been partitioned while the listener's queue was full. The dial then hangs again.
+                if let Some([mine, theirs]) = self.shared.state.lock().create_link(from, to) {
+                    permit.send(theirs);
                     return Ok(mine);
                 }
             }
-            // Cannot fail: this network has the sender of `changed`.
+
+            // This cannot fail, because the network has the sender of `changed`.
             let _ = changed.changed().await;
         }
     }
 }
 
 impl State {
-    /// Returns the queue of the listener. `None` while the nodes are partitioned.
-    fn knock(
+    /// Returns the queue of the listener at `to`. `None` while the nodes are partitioned.
+    fn accept_queue(
         &self,
         from: &Addr,
         to: &Addr,
     ) -> Result<Option<mpsc::Sender<Arc<End>>>, TransportError> {
-        if self.is_parted(from, to) {
+        // Across a partition, not even the refusal of a closed port gets through.
+        if self.is_partitioned(from, to) {
             return Ok(None);
         }
-        let found = self.listeners.get(to).cloned();
-        found.map(Some).ok_or_else(|| nobody_listens(to))
+
+        match self.listeners.get(to) {
+            Some(queue) => Ok(Some(queue.clone())),
+            None => Err(nobody_listens(to)),
+        }
     }
 
     /// Creates a connection, and returns its ends, the dialling one first. `None` while the nodes are partitioned.
-    fn link(&mut self, from: &Addr, to: &Addr) -> Option<[Arc<End>; 2]> {
-        if self.is_parted(from, to) {
+    fn create_link(&mut self, from: &Addr, to: &Addr) -> Option<[Arc<End>; 2]> {
+        if self.is_partitioned(from, to) {
             return None;
         }
+
         let faults = self.faults_of(from, to).clone();
-        let ends = [from, to]
-            .map(|end| (end.clone(), self.uplinks.entry(end.clone()).or_default().clone()));
-        let link = Link::new(ends, self.buffer, faults, self.rng.u64(..));
+        let ends = [from, to].map(|addr| {
+            let uplink = self.uplinks.entry(addr.clone()).or_default().clone();
+            (addr.clone(), uplink)
+        });
+        let seed = self.rng.u64(..);
+        let link = Link::new(ends, self.buffer, faults, seed);
+
+        // Connections that have been dropped are forgotten here, so that the list does not grow without bound.
         self.links.retain(|link| link.strong_count() > 0);
         self.links.push(Arc::downgrade(&link));
         Some(link.split())
     }
 
     /// Whether a partition separates two nodes in at least one direction, so that neither can connect to the other.
-    fn is_parted(&self, a: &Addr, b: &Addr) -> bool {
+    fn is_partitioned(&self, a: &Addr, b: &Addr) -> bool {
         self.one_way_partitions.iter().any(|(from, to)| pair(from, to) == pair(a, b))
     }
 
@@ -286,10 +325,11 @@ impl State {
         self.pair_faults.get(&pair(a, b)).unwrap_or(&self.faults)
     }
 
+    /// Returns `at` with the next port at which nobody listens.
     fn free_port(&mut self, at: &Addr) -> Result<Addr, TransportError> {
         for _ in 0..u16::MAX {
             let found = at.with_port(self.next_port);
-            self.next_port = self.next_port.checked_add(1).unwrap_or(1024);
+            self.next_port = self.next_port.checked_add(1).unwrap_or(FIRST_UNPRIVILEGED_PORT);
             if !self.listeners.contains_key(&found) {
                 return Ok(found);
             }

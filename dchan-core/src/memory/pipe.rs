@@ -1,3 +1,7 @@
+//! One direction of an in-memory connection, in which lanes overtake each other at random.
+//!
+//! The *cost* of a frame is the buffer space that it uses while it is in flight.
+
 use std::collections::{BTreeMap, HashMap};
 
 use tokio::time::Instant;
@@ -7,33 +11,47 @@ use crate::{Frame, FrameBatch, LaneId};
 /// One direction of a connection: frames in flight, in the order in which they will arrive.
 #[derive(Debug, Default)]
 pub(super) struct Pipe {
-    /// The frames in flight, keyed by arrival time, position among frames with that time, and sequence number.
-    frames: BTreeMap<(Instant, u64, u64), Frame>,
-    /// For each lane with frames in flight, the arrival time of its last frame and the number of frames.
-    lanes: HashMap<LaneId, Tail>,
+    /// The frames in flight, by their arrival, and by their sequence number if that is the same.
+    frames: BTreeMap<(Arrival, u64), Frame>,
+    /// The lanes that have frames in flight.
+    lanes: HashMap<LaneId, LaneInFlight>,
+    /// The cost of the frames in flight.
     cost: usize,
     /// The cost of all frames that were ever sent.
-    total: u64,
-    /// The lanes whose next frame did not fit, each with the `total` at that time.
+    total_cost: u64,
+    /// The lanes whose next frame did not fit, each with the `total_cost` when the frame was first refused.
     refused: HashMap<LaneId, u64>,
-    next: u64,
+    next_sequence: u64,
     /// The writer has closed its direction: the stream ends after the last frame.
     pub(super) closed: bool,
     /// Everything that is sent is discarded.
     pub(super) discards: bool,
 }
 
+/// When a frame arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Arrival {
+    time: Instant,
+    /// The order among the frames with the same time.
+    position: u64,
+}
+
+/// The frames of one lane that are in flight.
 #[derive(Debug)]
-struct Tail {
-    at: (Instant, u64),
+struct LaneInFlight {
+    last_arrival: Arrival,
     frames: usize,
 }
 
 /// What a reader finds in a pipe.
 pub(super) enum Found {
+    /// At least one frame was moved into the batch.
     Frames,
+    /// No frame is on its way to the reader.
     Nothing,
+    /// The next frame in flight arrives at this time.
     NothingBefore(Instant),
+    /// The writer has closed its direction, and all frames have arrived.
     End,
 }
 
@@ -43,61 +61,75 @@ impl Pipe {
     /// The overhead charged for each frame in addition to its payload, so that empty frames are limited too.
     const FRAME_COST: usize = 64;
 
-    /// Returns whether this frame and the frames in flight fit into `limit` bytes. An empty pipe always accepts one
-    /// frame. So does one that is not full, once as many bytes have arrived as were in flight when it first refused the
-    /// frame: a trickle of small frames could otherwise starve a large one.
+    /// Returns whether the pipe, whose buffer has `limit` bytes, accepts this frame. An empty pipe accepts any frame.
+    /// The pipe remembers a refusal, so that the frame is not refused for ever.
     pub(super) fn admits(&mut self, frame: &Frame, limit: usize) -> bool {
         if self.cost == 0 || self.cost + cost(frame) <= limit {
             return true;
         }
-        let ahead = *self.refused.entry(frame.lane).or_insert(self.total);
-        let arrived = self.total - self.cost as u64;
-        arrived >= ahead && self.cost < limit
+
+        // A trickle of small frames could starve a large one. So a frame may exceed a buffer that is not full, once as
+        // many bytes have arrived as had been sent when it was first refused.
+        let sent_before_refusal = *self.refused.entry(frame.lane).or_insert(self.total_cost);
+        let arrived = self.total_cost - self.cost as u64;
+        arrived >= sent_before_refusal && self.cost < limit
     }
 
-    /// Adds a frame that arrives at `at`, or later if earlier frames of its lane do. Its order among frames of other
+    /// Adds a frame that arrives at `time`, or later if earlier frames of its lane do. Its order among frames of other
     /// lanes with the same time is random.
-    pub(super) fn push(&mut self, frame: Frame, at: Instant, rng: &mut fastrand::Rng) {
-        let place = (at, self.next + rng.u64(..=Self::MAX_REORDERING));
-        let tail = self.lanes.entry(frame.lane).or_insert(Tail { at: place, frames: 0 });
-        if tail.frames > 0 {
-            tail.at = place.max((tail.at.0, tail.at.1 + 1));
+    pub(super) fn push(&mut self, frame: Frame, time: Instant, rng: &mut fastrand::Rng) {
+        let position = self.next_sequence + rng.u64(..=Self::MAX_REORDERING);
+        let mut arrival = Arrival { time, position };
+
+        let lane = self
+            .lanes
+            .entry(frame.lane)
+            .or_insert(LaneInFlight { last_arrival: arrival, frames: 0 });
+        if lane.frames > 0 {
+            // A frame never overtakes the frames of its own lane.
+            let last = lane.last_arrival;
+            arrival = arrival.max(Arrival { time: last.time, position: last.position + 1 });
         }
-        tail.frames += 1;
+        lane.last_arrival = arrival;
+        lane.frames += 1;
+
         self.cost += cost(&frame);
-        self.total += cost(&frame) as u64;
+        self.total_cost += cost(&frame) as u64;
         self.refused.remove(&frame.lane);
-        self.frames.insert((tail.at.0, tail.at.1, self.next), frame);
-        self.next += 1;
+        self.frames.insert((arrival, self.next_sequence), frame);
+        self.next_sequence += 1;
     }
 
-    /// Moves up to `most` frames that have arrived into the batch.
+    /// Moves up to `most` frames that have arrived into the batch. `most` must be at least 1.
     pub(super) fn pull(&mut self, now: Instant, most: usize, batch: &mut FrameBatch) -> Found {
         if self.discards {
             return Found::Nothing;
         }
-        let mut found = Found::Nothing;
-        for _ in 0..most {
-            match self.frames.first_entry() {
-                Some(first) if first.key().0 <= now => {
-                    let frame = first.remove();
-                    self.arrived(&frame);
-                    batch.push(frame);
-                    found = Found::Frames;
-                }
-                Some(first) => {
-                    let at = first.key().0;
-                    return if matches!(found, Found::Frames) {
-                        found
-                    } else {
-                        Found::NothingBefore(at)
-                    };
-                }
-                None if self.closed && matches!(found, Found::Nothing) => return Found::End,
-                None => return found,
-            }
+
+        let mut pulled = 0;
+        while pulled < most
+            && self.next_arrival().is_some_and(|time| time <= now)
+            && let Some((_, frame)) = self.frames.pop_first()
+        {
+            self.arrived(&frame);
+            batch.push(frame);
+            pulled += 1;
         }
-        found
+        if pulled > 0 {
+            return Found::Frames;
+        }
+
+        match self.next_arrival() {
+            Some(time) => Found::NothingBefore(time),
+            None if self.closed => Found::End,
+            None => Found::Nothing,
+        }
+    }
+
+    /// When the next frame in flight arrives.
+    fn next_arrival(&self) -> Option<Instant> {
+        let (arrival, _sequence) = self.frames.keys().next()?;
+        Some(arrival.time)
     }
 
     /// Discards all frames in flight.
@@ -115,9 +147,9 @@ impl Pipe {
     /// Removes a frame from the in-flight accounting, which frees its buffer space.
     fn arrived(&mut self, frame: &Frame) {
         self.cost -= cost(frame);
-        if let Some(tail) = self.lanes.get_mut(&frame.lane) {
-            tail.frames -= 1;
-            if tail.frames == 0 {
+        if let Some(lane) = self.lanes.get_mut(&frame.lane) {
+            lane.frames -= 1;
+            if lane.frames == 0 {
                 self.lanes.remove(&frame.lane);
             }
         }

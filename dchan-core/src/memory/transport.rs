@@ -1,3 +1,5 @@
+//! The transport traits, implemented for the in-memory network.
+
 use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
@@ -18,14 +20,14 @@ pub(super) const BACKLOG: usize = 128;
 pub(super) struct MemoryTransport {
     network: MemoryNetwork,
     /// The source address of the node's outgoing connections.
-    place: Mutex<Addr>,
+    source: Mutex<Addr>,
 }
 
 impl MemoryTransport {
-    /// Creates the transport. `place` is the source address of outgoing connections. If its port is 0,
+    /// Creates the transport. `source` is the source address of outgoing connections. If its port is 0,
     /// [`listen`](Transport::listen) replaces it with the bound address.
-    pub(super) fn new(network: MemoryNetwork, place: Addr) -> Self {
-        Self { network, place: Mutex::new(place) }
+    pub(super) fn new(network: MemoryNetwork, source: Addr) -> Self {
+        Self { network, source: Mutex::new(source) }
     }
 }
 
@@ -36,16 +38,18 @@ impl Transport for MemoryTransport {
     }
 
     async fn listen(&self, at: &Addr) -> Result<Box<dyn Listener>, TransportError> {
-        let (at, knocks) = self.network.bind(at)?;
-        let mut place = self.place.lock();
-        if place.port() == 0 {
-            *place = at.clone();
+        let (at, accept_queue) = self.network.bind(at)?;
+
+        let mut source = self.source.lock();
+        if source.port() == 0 {
+            *source = at.clone();
         }
-        Ok(Box::new(MemoryListener { network: self.network.clone(), at, knocks }))
+
+        Ok(Box::new(MemoryListener { network: self.network.clone(), at, accept_queue }))
     }
 
     async fn dial(&self, to: &Addr) -> Result<Connection, TransportError> {
-        let from = self.place.lock().clone();
+        let from = self.source.lock().clone();
         let end = self.network.connect(&from, to).await?;
         Ok(connection(end))
     }
@@ -54,7 +58,7 @@ impl Transport for MemoryTransport {
 struct MemoryListener {
     network: MemoryNetwork,
     at: Addr,
-    knocks: mpsc::Receiver<Arc<End>>,
+    accept_queue: mpsc::Receiver<Arc<End>>,
 }
 
 impl fmt::Debug for MemoryListener {
@@ -70,7 +74,7 @@ impl Listener for MemoryListener {
     }
 
     async fn accept(&mut self) -> Result<Incoming, TransportError> {
-        match self.knocks.recv().await {
+        match self.accept_queue.recv().await {
             Some(end) => Ok(Incoming::new(end.peer().clone(), async move { Ok(connection(end)) })),
             None => Err(TransportError::new(ErrorKind::Broken, "accept at", &self.at)),
         }
@@ -99,7 +103,8 @@ impl FrameSink for MemorySink {
         if batch.iter().any(|frame| frame.payload.len() > Frame::MAX) {
             return Err(error(ErrorKind::Protocol));
         }
-        // Nothing here waits for the operating system, so two busy nodes would never yield.
+
+        // Nothing here waits for the operating system, so without this two busy nodes would never yield.
         consume_budget().await;
         if batch.is_empty() {
             return Ok(());
@@ -121,9 +126,11 @@ impl FrameSink for MemorySink {
 #[async_trait]
 impl FrameStream for MemoryStream {
     async fn recv(&mut self, batch: &mut FrameBatch) -> Result<Received, TransportError> {
+        // Frames may always be ready, and without this the reader would then never yield.
         consume_budget().await;
-        let error = |kind| TransportError::new(kind, "receive from", self.0.peer());
-        self.0.recv(batch).await.map_err(error)
+
+        let received = self.0.recv(batch).await;
+        received.map_err(|kind| TransportError::new(kind, "receive from", self.0.peer()))
     }
 }
 

@@ -6,12 +6,17 @@ const PREFIX: &str = "dchan://any-host/";
 
 /// Returns the URI for a cluster. The name is percent-encoded (RFC 3986), except for the unreserved characters.
 pub(crate) fn uri_for(cluster: &str) -> String {
-    let encoded = cluster.bytes().map(|byte| match byte {
-        b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    });
-    PREFIX.to_owned() + &encoded.collect::<String>()
+    let mut uri = PREFIX.to_owned();
+    for byte in cluster.bytes() {
+        let is_unreserved =
+            byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
+        if is_unreserved {
+            uri.push(char::from(byte));
+        } else {
+            uri.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    uri
 }
 
 /// Returns the percent-encoded name of the cluster, or `None` if `name` is not such a URI.

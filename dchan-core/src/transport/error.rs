@@ -1,3 +1,5 @@
+//! The errors of transports, and what they reveal about the peer.
+
 use std::{error::Error, io, iter};
 
 use crate::Addr;
@@ -151,11 +153,13 @@ impl TransportError {
     /// program on it.
     pub(crate) fn is_unanswered(&self) -> bool {
         use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        let is_unanswered = |error: &io::Error| {
+
+        if matches!(self.kind, ErrorKind::TimedOut | ErrorKind::Exhausted) {
+            return true;
+        }
+        self.io_cause().is_some_and(|error| {
             matches!(error.kind(), HostUnreachable | NetworkUnreachable | TimedOut)
-        };
-        matches!(self.kind, ErrorKind::TimedOut | ErrorKind::Exhausted)
-            || self.io_cause().is_some_and(is_unanswered)
+        })
     }
 
     /// Returns whether this machine cannot send to the address, for example because it has no IPv6 or no free port.

@@ -1,3 +1,5 @@
+//! Frames, and the batches in which they pass between the core and a transport.
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;

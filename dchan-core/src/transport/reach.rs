@@ -35,28 +35,36 @@ impl Addr {
         connect: impl FnMut(SocketAddr) -> F,
     ) -> Result<T, TransportError> {
         let resolved = RESOLVER.resolve(self).await;
-        let resolved = resolved.map_err(|error| TransportError::io("dial", self, error))?;
-        let reached = first(resolved, connect, weight).await;
-        reached.unwrap_or_else(|| Err(TransportError::new(ErrorKind::Unreachable, "dial", self)))
+        let addresses = resolved.map_err(|error| TransportError::io("dial", self, error))?;
+
+        match race(addresses, connect, weight).await {
+            Some(outcome) => outcome,
+            // The host has no address.
+            None => Err(TransportError::new(ErrorKind::Unreachable, "dial", self)),
+        }
     }
 }
 
 /// Ranks a failure at one address by how much it reveals about the host. A missing route reveals nothing, and a closed
-/// port may be open at another address.
+/// port may be open at another address. So a missing route ranks lowest, then a closed port, and then any other
+/// failure.
 fn weight(error: &TransportError) -> (bool, bool) {
     (!error.is_without_route(), !error.is_port_closed())
 }
 
 /// Starts staggered connection attempts, one per address. Returns the first success, or else the last of the failures
 /// with the greatest `weight`. Returns `None` if there is no address.
-async fn first<T, E, W: Ord, F: Future<Output = Result<T, E>>>(
+async fn race<T, E, W: Ord, F: Future<Output = Result<T, E>>>(
     addresses: impl IntoIterator<Item = SocketAddr>,
     mut connect: impl FnMut(SocketAddr) -> F,
     weight: impl Fn(&E) -> W,
 ) -> Option<Result<T, E>> {
-    let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+    let mut addresses = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
     let mut failure = None;
+
     loop {
+        // Each pass starts one more attempt. When all are started, the wait has no limit.
         let ended = match addresses.next() {
             Some(address) => {
                 attempts.push(connect(address));
@@ -64,6 +72,7 @@ async fn first<T, E, W: Ord, F: Future<Output = Result<T, E>>>(
             }
             None => Ok(attempts.next().await),
         };
+
         match ended {
             Ok(Some(Ok(connected))) => return Some(Ok(connected)),
             Ok(Some(Err(error))) => {
@@ -71,7 +80,9 @@ async fn first<T, E, W: Ord, F: Future<Output = Result<T, E>>>(
                     failure = Some(error);
                 }
             }
+            // All attempts have failed.
             Ok(None) => return failure.map(Err),
+            // The attempts so far go on, and the next address joins them.
             Err(_elapsed) => {}
         }
     }
@@ -94,7 +105,7 @@ mod tests {
             sleep(Duration::from_millis(after)).await;
             answer
         };
-        let reached = first((0..answers.len()).map(address), connect, |error| *error != 0).await;
+        let reached = race((0..answers.len()).map(address), connect, |error| *error != 0).await;
         (reached, began.elapsed().as_millis() as u64)
     }
 
@@ -134,7 +145,7 @@ mod tests {
                 };
                 Err::<(), _>(TransportError::io("dial", &to, error))
             };
-            let failed = first(addresses, connect, weight).await.unwrap().unwrap_err();
+            let failed = race(addresses, connect, weight).await.unwrap().unwrap_err();
             assert!(failed.is_port_closed(), "{failed:?}");
         }
     }

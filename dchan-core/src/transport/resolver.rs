@@ -47,6 +47,7 @@ type LookUp = dyn Fn(&Addr) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 /// The addresses of a host, or why there are none.
 type Answer = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 
+/// What the resolver knows of one address.
 #[derive(Default)]
 struct Name {
     /// The last answer, and when it arrived.
@@ -79,15 +80,22 @@ impl Resolver {
 
     /// Returns whether dials of this address wait for their first answer, or have only just got it.
     pub(crate) fn holds_up(&self, addr: &Addr) -> bool {
-        self.names.lock().get(addr).is_some_and(|name| match &name.last {
+        let names = self.names.lock();
+        let Some(name) = names.get(addr) else {
+            return false;
+        };
+
+        match &name.last {
             Some((_, arrived)) => arrived.elapsed() < REFRESH_TIMEOUT,
             None => name.running.is_some(),
-        })
+        }
     }
 
-    /// Starts a lookup unless one is running. Returns the place of its answer, and the last answer if that is recent.
+    /// Starts a lookup unless one is running. Returns the cell for its answer, and the last answer if that is recent.
     fn start_lookup(&self, addr: &Addr) -> io::Result<(Arc<SetOnce<Answer>>, Option<Answer>)> {
         let mut names = self.names.lock();
+
+        // Old answers of all addresses are forgotten here, as the resolver has no task that could do it.
         names.retain(|_, name| {
             name.last.take_if(|(_, arrived)| arrived.elapsed() > MAX_ANSWER_AGE);
             name.last.is_some() || name.running.is_some()
@@ -99,15 +107,20 @@ impl Resolver {
             return Ok((running.clone(), last));
         }
 
-        // A runtime would wait for a blocking task when it shuts down, and other runtimes may need the answer.
+        // The lookup gets a thread of its own. A runtime would wait for a blocking task when it shuts down, and other
+        // runtimes may need the answer.
         let resolver = self.clone();
         let addr = addr.clone();
         thread::Builder::new()
             .name("dchan-dns".into())
             .spawn(move || resolver.run_lookup(addr))?;
-        Ok((name.running.insert(Arc::default()).clone(), last))
+
+        // The thread cannot deliver its answer before this, because it needs the lock of `names`.
+        let running = name.running.insert(Arc::default());
+        Ok((running.clone(), last))
     }
 
+    /// Blocks until the lookup has ended, and gives its answer to the waiting dials and to the next ones.
     fn run_lookup(&self, addr: Addr) {
         let began = Instant::now();
         let answer = (self.look_up)(&addr).map_err(|error| (error.kind(), error.to_string()));

@@ -1,3 +1,5 @@
+//! The backoff with which a transport goes on after an error of its listening socket.
+
 use std::{io, time::Duration};
 
 /// EBADF, EINVAL and ENOTSOCK: the socket is closed, or was never listening.
@@ -47,6 +49,7 @@ impl SocketRetry {
         if DEAD_SOCKET_ERRNOS.contains(&code) {
             return None;
         }
+
         self.pause = (self.pause * 2).clamp(Self::MIN_BACKOFF, Self::MAX_BACKOFF);
         Some(self.pause)
     }
