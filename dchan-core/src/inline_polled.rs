@@ -75,8 +75,10 @@ where
     /// If another thread is polling the future, this only runs `act`. When that thread's poll returns, it schedules a
     /// [task](Schedule) to poll the future again.
     pub fn poll_after<T>(self: &Arc<Self>, act: impl FnOnce() -> T) -> T {
+        // The guard is taken first, so that the wakeup in `act` does not schedule a task.
         let guard = PollGuard::begin(self);
         let result = act();
+
         if let Some(mut guard) = guard {
             guard.poll();
         }
@@ -89,8 +91,12 @@ where
         let Some(mut guard) = PollGuard::begin(self) else {
             return Poll::Pending;
         };
+
         guard.poll();
-        guard.take_output().map_or(Poll::Pending, Poll::Ready)
+        match guard.take_output() {
+            Some(output) => Poll::Ready(output),
+            None => Poll::Pending,
+        }
     }
 
     /// Removes and returns the future, so that it is not polled again. Blocks while another thread is polling it. If
@@ -112,6 +118,8 @@ where
     /// Records the event. Schedules a task only if no thread polls the future: otherwise that thread sees the event
     /// afterwards.
     fn wake_by_ref(this: &Arc<Self>) {
+        // Dropping a `PollGuard` writes `is_polled` and then reads `has_event`, the mirror image of these steps. With
+        // `SeqCst`, at least one of the two threads sees the other's write, so no wakeup is lost.
         this.has_event.store(true, SeqCst);
         if !this.is_polled.load(SeqCst) {
             S::schedule(this);
@@ -122,7 +130,7 @@ where
 /// The right to poll the future. One thread has it at a time.
 struct PollGuard<'a, F: Future, S: Schedule<F>> {
     future: &'a Arc<InlinePolled<F, S>>,
-    /// `Some` until this is dropped.
+    /// The lock of the future. It is `None` only while the guard is being dropped.
     state: Option<MutexGuard<'a, State<F>>>,
     /// The future has ended while this thread polled it.
     has_ended: bool,
@@ -146,13 +154,16 @@ where
         let Some(state) = self.state.as_deref_mut() else {
             return;
         };
-        // Events until here are covered by this poll.
+
+        // This poll covers all events until here. A swap, unlike a store, also makes the work of their wakers visible.
         self.future.has_event.swap(false, SeqCst);
         let State::Running(future) = state else {
             return;
         };
+
         let waker = waker_ref(self.future);
-        if let Poll::Ready(output) = Pin::new(future).poll(&mut Context::from_waker(&waker)) {
+        let polled = Pin::new(future).poll(&mut Context::from_waker(&waker));
+        if let Poll::Ready(output) = polled {
             *state = State::Ended(output);
             self.has_ended = true;
         }
@@ -164,6 +175,7 @@ where
         if !matches!(state, State::Ended(_)) {
             return None;
         }
+
         match std::mem::replace(state, State::Taken) {
             State::Ended(output) => Some(output),
             State::Running(_) | State::Taken => None,
@@ -176,7 +188,9 @@ impl<F: Future, S: Schedule<F>> Drop for PollGuard<'_, F, S> {
         self.future.is_polled.store(false, SeqCst);
         // Release the lock first. Otherwise the scheduled task would find it held, and leave the wakeup to this thread.
         drop(self.state.take());
-        // The task that waits for the output may be another one.
+
+        // A task must poll again if the future was woken during this poll. It must also learn that the future has
+        // ended, because this thread may not be the one that waits for the output.
         if self.has_ended || self.future.has_event.load(SeqCst) {
             S::schedule(self.future);
         }

@@ -159,6 +159,7 @@ impl Requests {
         if body.len() > Self::MAX {
             return Err(RequestError::TooLarge { len: body.len() });
         }
+
         let at = at.clone();
         self.call(within, |deadline, reply| Call::Ask(Ask { to, at, body, deadline, reply }))
             .await
@@ -168,15 +169,15 @@ impl Requests {
     async fn call<T>(
         &self,
         within: Duration,
-        call: impl FnOnce(Instant, oneshot::Sender<Result<T, RequestError>>) -> Call,
+        make_call: impl FnOnce(Instant, oneshot::Sender<Result<T, RequestError>>) -> Call,
     ) -> Result<T, RequestError> {
         let deadline = Instant::now() + within;
         let (reply, answer) = oneshot::channel();
+
+        // The deadline also covers the wait for space in the queue. If either channel closes, the node has stopped.
         let asked = async {
-            self.calls
-                .send(call(deadline, reply))
-                .await
-                .map_err(|_| RequestError::Stopped)?;
+            let call = make_call(deadline, reply);
+            self.calls.send(call).await.map_err(|_| RequestError::Stopped)?;
             answer.await.map_err(|_| RequestError::Stopped)?
         };
         timeout_at(deadline, asked).await.map_err(|_| RequestError::TimedOut)?

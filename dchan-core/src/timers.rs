@@ -21,6 +21,9 @@ use tokio::{
 use self::driver::{SleepEntry, TimerDriver};
 pub(crate) use self::stalls::{RuntimeWatch, on_delivery};
 
+/// Stands in for a time that is too long to be added to an instant. It is about 34 years.
+const FOREVER: Duration = Duration::from_secs(1 << 30);
+
 /// Timers for periodic work that do not add latency to messages.
 ///
 /// tokio passes the time until its next timer as a timeout to each wait for I/O. While any tokio timer is pending, each
@@ -45,7 +48,7 @@ pub(crate) use self::stalls::{RuntimeWatch, on_delivery};
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Timers {
-    /// Exists while any timer is waited for.
+    /// The pending sleeps own the driver, so it exists only while there are any.
     driver: Arc<Mutex<Weak<TimerDriver>>>,
 }
 
@@ -63,6 +66,7 @@ pub struct Sleep(Kind);
 enum Kind {
     Tokio(Pin<Box<tokio::time::Sleep>>),
     TimerDriver(SleepEntry),
+    /// The sleep has completed, and has released its timer.
     Done,
 }
 
@@ -74,8 +78,7 @@ impl Timers {
     /// Panics if called outside a tokio runtime, or in a runtime without I/O and time enabled.
     pub fn sleep(&self, time: Duration) -> Sleep {
         let now = Instant::now();
-        // About 34 years, which is as good as for ever.
-        self.sleep_until(now.checked_add(time).unwrap_or(now + Duration::from_secs(1 << 30)))
+        self.sleep_until(now.checked_add(time).unwrap_or(now + FOREVER))
     }
 
     /// Returns a future that completes at `deadline`.
@@ -84,6 +87,7 @@ impl Timers {
     ///
     /// Panics if called outside a tokio runtime, or in a runtime without I/O and time enabled.
     pub fn sleep_until(&self, deadline: Instant) -> Sleep {
+        // A current-thread runtime may have paused its clock, which only tokio's own timers follow.
         if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread
             && let Some(driver) = self.driver()
         {
@@ -98,11 +102,17 @@ impl Timers {
         if let Some(driver) = known.upgrade() {
             return Some(driver);
         }
-        let driver = TimerDriver::start()
-            .inspect_err(|error| tracing::debug!(%error, "using the timers of tokio"))
-            .ok()?;
-        *known = Arc::downgrade(&driver);
-        Some(driver)
+
+        match TimerDriver::start() {
+            Ok(driver) => {
+                *known = Arc::downgrade(&driver);
+                Some(driver)
+            }
+            Err(error) => {
+                tracing::debug!(%error, "using the timers of tokio");
+                None
+            }
+        }
     }
 }
 
@@ -121,7 +131,10 @@ pub(crate) fn in_runtime<F: Future + Unpin>(
 ) -> impl Future<Output = F::Output> + use<F> {
     let runtime = runtime.clone();
     poll_fn(move |cx| {
-        let _entered = Handle::try_current().is_err().then(|| runtime.enter());
+        let _entered = match Handle::try_current() {
+            Ok(_) => None,
+            Err(_) => Some(runtime.enter()),
+        };
         Pin::new(&mut future).poll(cx)
     })
 }
@@ -131,7 +144,7 @@ impl Future for Sleep {
 
     /// Continues with a timer of tokio if the driver fails.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let done = match &mut self.0 {
+        let is_done = match &mut self.0 {
             Kind::Tokio(sleep) => sleep.as_mut().poll(cx).is_ready(),
             Kind::TimerDriver(entry) => match entry.poll(cx) {
                 Ok(poll) => poll.is_ready(),
@@ -142,9 +155,10 @@ impl Future for Sleep {
             },
             Kind::Done => true,
         };
-        if !done {
+        if !is_done {
             return Poll::Pending;
         }
+
         self.0 = Kind::Done;
         Poll::Ready(())
     }

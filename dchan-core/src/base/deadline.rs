@@ -28,11 +28,15 @@ impl Deadline {
 
     /// Returns whether the deadline has passed by either clock.
     pub fn has_passed(&self) -> bool {
-        let by_boot_clock = self.since_boot.zip(since_boot());
-        Instant::now() >= self.instant || by_boot_clock.is_some_and(|(due, now)| now >= due)
+        let has_passed_by_boot_clock = match (self.since_boot, since_boot()) {
+            (Some(due), Some(now)) => now >= due,
+            _ => false,
+        };
+        Instant::now() >= self.instant || has_passed_by_boot_clock
     }
 }
 
+/// Returns the time by a clock that counts a suspend. `None` where tokio's clock has to do.
 fn since_boot() -> Option<Duration> {
     // A simulation must not depend on the real time.
     if environment::current().is_some() {

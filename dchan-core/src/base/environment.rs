@@ -50,7 +50,7 @@ pub trait Environment: Send + Sync {
     /// Returns how long the next piece of work takes that only reads.
     fn read_latency(&self) -> Duration;
 
-    /// Returns the place for the schemas that this process has learned, which a real process keeps in a `static`.
+    /// Returns the cell for the schemas that this process has learned, which a real process keeps in a `static`.
     fn schemas(&self) -> &OnceLock<Box<dyn Any + Send + Sync>>;
 
     /// Learns of something that the process has just done.
@@ -83,7 +83,7 @@ pub enum Step {
     Began { fence: u64 },
 }
 
-/// Tells a simulation of a step. `step` is not called anywhere else.
+/// Tells a simulation of a step. Outside a simulation, `step` is not called.
 #[inline]
 pub fn observe(step: impl FnOnce() -> Step) {
     if let Some(environment) = current() {
@@ -122,6 +122,7 @@ pub trait OpenFile: Send + Sync {
 
 /// Runs `code` as a part of the process that has this environment.
 pub fn enter<T>(environment: Arc<dyn Environment>, code: impl FnOnce() -> T) -> T {
+    /// Restores the previous environment, even if `code` panics.
     struct Restore(Option<Arc<dyn Environment>>);
 
     impl Drop for Restore {
@@ -130,13 +131,14 @@ pub fn enter<T>(environment: Arc<dyn Environment>, code: impl FnOnce() -> T) -> 
         }
     }
 
-    let _restore = Restore(CURRENT.replace(Some(environment)));
+    let previous = CURRENT.replace(Some(environment));
+    let _restore = Restore(previous);
     code()
 }
 
 /// Returns the environment of the simulated process that is running, or `None` outside a simulation.
 pub fn current() -> Option<Arc<dyn Environment>> {
-    // A thread that is exiting may still drop a node.
+    // A thread that is exiting may still drop a node after its thread-local values are gone, where `with` would panic.
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
@@ -166,7 +168,9 @@ pub fn spawn_reading<T: Send + 'static>(
     spawn_after(|environment| environment.read_latency(), Box::new(work))
 }
 
-/// Boxing lets all callers with the same result share tokio's task code.
+/// Runs `work` in tokio's blocking pool, or in a simulation after the `latency` that the environment chooses.
+///
+/// The work is boxed, so that all callers with the same type of result share tokio's task code.
 fn spawn_after<T: Send + 'static>(
     latency: fn(&dyn Environment) -> Duration,
     work: Box<dyn FnOnce() -> T + Send>,
@@ -174,9 +178,10 @@ fn spawn_after<T: Send + 'static>(
     let Some(environment) = current() else {
         return tokio::task::spawn_blocking(work);
     };
-    let latency = latency(&*environment);
+
+    let delay = latency(&*environment);
     let working = async move {
-        sleep(latency).await;
+        sleep(delay).await;
         work()
     };
     tokio::spawn(adopted(environment, Box::pin(working)))
@@ -197,12 +202,16 @@ pub fn unpredictable() -> u64 {
     }
 }
 
+/// Makes `future` a task of a simulated process. The returned future never completes if that process is killed.
 fn adopted<T: Send + 'static>(
     environment: Arc<dyn Environment>,
     future: BoxFuture<'static, T>,
 ) -> BoxFuture<'static, T> {
+    // An environment adopts only futures without a result, so the output takes a detour through a channel.
     let (finished, output) = oneshot::channel();
-    let running = environment.adopt(Box::pin(future.map(|output| drop(finished.send(output)))));
+    let reporting = future.map(|output| drop(finished.send(output)));
+    let running = environment.adopt(Box::pin(reporting));
+
     Box::pin(async move {
         running.await;
         match output.await {

@@ -1,3 +1,5 @@
+//! A boxed future, which saves the application from compiling the code behind a public `async fn`.
+
 use std::{
     fmt,
     pin::Pin,
@@ -14,7 +16,7 @@ use parking_lot::Mutex;
 /// message.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Erased<'a, T>(
-    /// It is never locked. It makes the future `Sync`, which public futures must stay.
+    /// The mutex is never locked. It makes the future `Sync`, which public futures must stay.
     Mutex<BoxFuture<'a, T>>,
 );
 

@@ -11,13 +11,13 @@ use tracing::{debug, warn};
 pub use super::fs::sync_dir;
 use super::fs::{self, File};
 
-/// Users filter by it, so it stays when the code moves.
+/// The target of this module's log lines. Users filter by it, so it does not follow the module's path.
 const LOG_TARGET: &str = "dchan_core::internal::files";
 /// The name of the lock file in a locked directory.
 pub const LOCK: &str = "lock";
 /// The length of a lock file's first line, which holds the process id. All releases read exactly this many bytes.
 const HOLDER_LEN: usize = 20;
-/// The maximum number of bytes that are read from a note.
+/// The maximum number of bytes that are read from a [note](DirLock::note), which follows that line.
 const MAX_NOTE_LEN: u64 = 256;
 
 /// Keeps a directory locked until it is dropped.
@@ -45,7 +45,11 @@ impl LockError {
     fn new(error: TryLockError, file: &File, path: &Path) -> Self {
         match error {
             TryLockError::WouldBlock => {
-                Self::InUse { holder: holder(file).map_or("unknown".into(), |id| id.to_string()) }
+                let holder = match holder(file) {
+                    Some(process_id) => process_id.to_string(),
+                    None => "unknown".into(),
+                };
+                Self::InUse { holder }
             }
             TryLockError::Error(source) => Self::Io { path: path.into(), source },
         }
@@ -56,14 +60,17 @@ impl DirLock {
     /// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(LOCK);
-        let failed = |source| LockError::Io { path: path.clone(), source };
-        let file = File::open(&path, true).map_err(failed)?;
+        let file = File::open(&path, true)
+            .map_err(|source| LockError::Io { path: path.clone(), source })?;
         file.try_lock().map_err(|error| LockError::new(error, &file, &path))?;
-        let line = format!("{:<1$}\n", std::process::id(), HOLDER_LEN - 1);
+
+        // The padded line overwrites the last holder's id completely, and leaves the note behind it intact.
+        let line = format!("{:<width$}\n", std::process::id(), width = HOLDER_LEN - 1);
         // The id only helps to find the process, so a full disk must not prevent the start.
         if let Err(error) = file.write_at(line.as_bytes(), 0) {
             debug!(target: LOG_TARGET, %error, ?path, "the lock file does not name this process");
         }
+
         Ok(Self(file))
     }
 
@@ -111,19 +118,23 @@ fn holder(file: &File) -> Option<u32> {
 
 /// Replaces a small file atomically and fsyncs it. After a crash, the file has either the old or the new content.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let file = File::open(new.as_ref(), true)?;
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+
+    // An earlier attempt may have left the temporary file behind, with longer content.
+    let file = File::open(temporary.as_ref(), true)?;
     file.set_len(0)?;
     file.write_at(bytes, 0)?;
     file.sync_all()?;
     drop(file);
-    fs::rename(new.as_ref(), path)?;
+
+    // The content is on the disk before it gets the name, and fsyncing the directory makes the name durable.
+    fs::rename(temporary.as_ref(), path)?;
     sync_dir(parent(path))
 }
 
-/// Creates a directory and its missing parents, and fsyncs each new directory entry. They are their owner's alone,
-/// while those that exist keep their modes.
+/// Creates a directory and its missing parents, and fsyncs each new directory entry. On Unix, only the owner can enter
+/// the new directories, while existing ones keep their modes.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     if fs::try_exists(path)? {
         return if fs::is_dir(path) {
@@ -135,11 +146,15 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 
     create_dir(parent(path))?;
     match fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => sync_dir(parent(path)),
+        Ok(()) => {}
+        // Another thread or process has created the directory meanwhile, and may not have fsynced its entry yet.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        Err(error) => return Err(error),
     }
+    sync_dir(parent(path))
 }
 
+/// Returns the directory that contains `path`. For a bare name, that is the working directory.
 fn parent(path: &Path) -> &Path {
     path.parent()
         .filter(|parent| !parent.as_os_str().is_empty())

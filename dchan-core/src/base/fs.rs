@@ -25,6 +25,7 @@ impl File {
         if let Some(opened) = simulated(|disk| disk.open(path, may_create)) {
             return Ok(Self(Kind::Simulated(opened?)));
         }
+
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(may_create).truncate(false);
         Ok(Self(Kind::Real(options.open(path)?)))
@@ -98,7 +99,14 @@ impl File {
     pub fn try_lock(&self) -> Result<(), TryLockError> {
         match &self.0 {
             Kind::Real(file) => file.try_lock(),
-            Kind::Simulated(file) => file.try_lock().then_some(()).ok_or(TryLockError::WouldBlock),
+            Kind::Simulated(file) => {
+                let is_acquired = file.try_lock();
+                if is_acquired {
+                    Ok(())
+                } else {
+                    Err(TryLockError::WouldBlock)
+                }
+            }
         }
     }
 
@@ -156,8 +164,10 @@ pub fn try_exists(path: &Path) -> io::Result<bool> {
         return Ok(true);
     }
 
-    // With a slash at its end, the path would stand for the target.
-    let Ok(target) = fs::read_link(path.components().as_path()) else {
+    // The path may still be a link without a target. A slash at its end is removed, because with it the path would
+    // stand for the target.
+    let link = path.components().as_path();
+    let Ok(target) = fs::read_link(link) else {
         return Ok(false);
     };
     Err(io::Error::other(format!(
@@ -179,16 +189,24 @@ pub fn is_dir(path: &Path) -> bool {
 
 /// Returns the time of the last modification, if it is known.
 pub fn modified(path: &Path) -> Option<SystemTime> {
-    simulated(|_| None).unwrap_or_else(|| fs::metadata(path).ok()?.modified().ok())
+    // A simulated file system keeps no times.
+    if environment::current().is_some() {
+        return None;
+    }
+    fs::metadata(path).ok()?.modified().ok()
 }
 
 /// Lists the names in a directory, in any order.
 pub fn names(dir: &Path) -> io::Result<Vec<String>> {
-    simulated(|disk| disk.names(dir)).unwrap_or_else(|| {
-        fs::read_dir(dir)?
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect()
-    })
+    if let Some(names) = simulated(|disk| disk.names(dir)) {
+        return names;
+    }
+
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    Ok(names)
 }
 
 /// Creates a directory in an existing one. On Unix, only its owner can enter it.
@@ -215,9 +233,12 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 
 /// Removes an empty directory.
 pub fn remove_dir(path: &Path) -> io::Result<()> {
-    let removed = simulated(|disk| match disk.names(path)?.is_empty() {
-        true => disk.remove(path),
-        false => Err(io::ErrorKind::DirectoryNotEmpty.into()),
+    let removed = simulated(|disk| {
+        // The simulated `remove` would also remove the content.
+        if !disk.names(path)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        disk.remove(path)
     });
     removed.unwrap_or_else(|| fs::remove_dir(path))
 }
@@ -230,15 +251,15 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
 /// Fsyncs a directory, on Unix only. Until then, a power failure can undo the creation, renaming or removal of a file
 /// in it.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
+    if let Some(synced) = simulated(|disk| disk.sync_dir(path)) {
+        return synced;
+    }
+
     // Not every system can open a directory.
-    let real = || {
-        if cfg!(unix) {
-            fs::File::open(path)?.sync_all()
-        } else {
-            Ok(())
-        }
-    };
-    simulated(|disk| disk.sync_dir(path)).unwrap_or_else(real)
+    if cfg!(unix) {
+        fs::File::open(path)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Runs an operation on the simulated file system. Returns `None` outside a simulation.

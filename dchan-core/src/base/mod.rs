@@ -1,4 +1,4 @@
-//! The ground floor of all dchan crates: tasks, files and the wall clock, which a simulation can replace, and small types
+//! What all dchan crates build on: tasks, files and the wall clock, which a simulation can replace, and small types
 //! that need nothing of a node. The other crates reach it through [`internal`](crate::internal).
 
 mod deadline;

@@ -5,12 +5,15 @@ use std::time::Duration;
 /// The reason with which a worker asks for a delay that uses no attempt. Earlier releases count an attempt for it.
 pub const SNOOZED: &str = "its worker has snoozed it";
 
-/// The reason of an attempt that was ended for the sake of another job. It is repeated without counting, unless it was the
-/// last. Releases up to 0.5 always count it.
+/// The reason of an attempt that was ended for the sake of another job. Such an attempt does not count, unless it was
+/// the last one. Releases up to 0.5 always count it.
 pub const INTERRUPTED: &str = "its command was ended because of another job";
 
 /// The second delay of a backoff that begins with zero, which doubling would never raise.
 const DELAY_AFTER_ZERO: Duration = Duration::from_secs(1);
+
+/// A delay doubles at most this many times, so that its factor fits into 32 bits.
+const MAX_DOUBLINGS: u32 = 30;
 
 /// Why a receiver did not finish a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,9 +95,9 @@ impl ExponentialBackoff {
         if self.first.is_zero() && failures > 1 {
             return Self { first: DELAY_AFTER_ZERO, ..self }.after(failures - 1);
         }
-        self.first
-            .saturating_mul(1 << failures.saturating_sub(1).min(30))
-            .min(self.longest)
+
+        let doublings = failures.saturating_sub(1).min(MAX_DOUBLINGS);
+        self.first.saturating_mul(1 << doublings).min(self.longest)
     }
 }
 

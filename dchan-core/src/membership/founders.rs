@@ -1,3 +1,5 @@
+//! The founders of a cluster, which vote on changes to the view, and the changes to their set.
+
 use serde::Serialize;
 
 use crate::{Addr, NodeId};

@@ -1,3 +1,5 @@
+//! What a membership reports about itself: its health and its metrics.
+
 use serde::Serialize;
 
 /// The status of a membership, as seen by its own node.

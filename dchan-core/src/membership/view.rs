@@ -1,8 +1,13 @@
+//! The membership view, and the meaning of each change to it.
+
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::Change;
 use crate::{Addr, Boot, ClusterId, Incarnation, Namespace, NodeId, ReceiverId, Version};
+
+/// The version of a sound view is below this, so that further changes cannot make it overflow.
+const VERSION_LIMIT: u64 = u64::MAX / 2;
 
 /// A snapshot of the nodes and receivers of a cluster, as cached by one node.
 ///
@@ -56,17 +61,25 @@ impl View {
     /// In a consistent view, every receiver belongs to the current process of its node, the index by node contains the
     /// same receivers, and the version is far from overflowing.
     pub fn is_sound(&self) -> bool {
-        let listed = |((_, id), node): (&(Namespace, ReceiverId), &NodeId)| {
-            self.nodes.get(node).is_some_and(|entry| entry.boot == id.boot)
-        };
-        let by_node = |(node, keys): (&NodeId, &OrdSet<(Namespace, ReceiverId)>)| {
-            keys.iter().all(|key| self.receivers.get(key) == Some(node))
-        };
-        let counted: usize = self.by_node.values().map(OrdSet::len).sum();
-        self.receivers.iter().all(listed)
-            && self.by_node.iter().all(by_node)
-            && counted == self.receivers.len()
-            && self.version.0 < u64::MAX / 2
+        let are_receivers_current = self
+            .receivers
+            .iter()
+            .all(|((_, id), node)| self.nodes.get(node).is_some_and(|entry| entry.boot == id.boot));
+        are_receivers_current && self.is_index_exact() && self.version.0 < VERSION_LIMIT
+    }
+
+    /// Returns whether `by_node` lists each receiver under its node, and nothing else.
+    fn is_index_exact(&self) -> bool {
+        let mut indexed = 0;
+        for (node, keys) in &self.by_node {
+            if keys.iter().any(|key| self.receivers.get(key) != Some(node)) {
+                return false;
+            }
+            indexed += keys.len();
+        }
+
+        // All entries of the index are right, so it lacks none if it has as many as there are receivers.
+        indexed == self.receivers.len()
     }
 
     /// Returns the receivers of a channel, each with the node that it runs on.
@@ -74,6 +87,7 @@ impl View {
         &self,
         namespace: &Namespace,
     ) -> impl Iterator<Item = (ReceiverId, NodeId)> {
+        // The receivers are sorted by channel, so those of one channel follow its lowest possible id.
         let first = ReceiverId { boot: Boot(0), counter: 0 };
         self.receivers
             .range((namespace.clone(), first)..)
@@ -117,32 +131,9 @@ impl View {
     fn apply_one(&mut self, change: &Change) {
         match change {
             Change::Node { id, entry } => self.put_node(*id, entry),
-            Change::NodeGone { id, incarnation } => {
-                if self.nodes.get(id).is_some_and(|known| known.incarnation <= *incarnation) {
-                    self.nodes.remove(id);
-                    self.drop_receivers(*id, |_| true);
-                }
-            }
-            Change::Receiver { namespace, id, node } => {
-                if self.nodes.get(node).is_some_and(|known| known.boot == id.boot) {
-                    let key = (namespace.clone(), *id);
-                    // If two nodes claim the same boot id, the last one gets the receiver.
-                    if let Some(before) = self.receivers.insert(key.clone(), *node)
-                        && let Some(keys) = self.by_node.get_mut(&before)
-                    {
-                        keys.remove(&key);
-                    }
-                    self.by_node.entry(*node).or_default().insert(key);
-                }
-            }
-            Change::ReceiverGone { namespace, id } => {
-                let key = (namespace.clone(), *id);
-                if let Some(node) = self.receivers.remove(&key)
-                    && let Some(keys) = self.by_node.get_mut(&node)
-                {
-                    keys.remove(&key);
-                }
-            }
+            Change::NodeGone { id, incarnation } => self.remove_node(*id, *incarnation),
+            Change::Receiver { namespace, id, node } => self.put_receiver(namespace, *id, *node),
+            Change::ReceiverGone { namespace, id } => self.remove_receiver(namespace, *id),
         }
     }
 
@@ -157,13 +148,53 @@ impl View {
                 self.drop_receivers(id, |receiver| receiver.boot != entry.boot);
             }
         }
+
         self.nodes.insert(id, entry.clone());
     }
 
-    /// Removes the receivers of a node for which `gone` returns true.
-    fn drop_receivers(&mut self, node: NodeId, gone: impl Fn(&ReceiverId) -> bool) {
+    /// Removes a node and its receivers, unless it has joined again with a later incarnation.
+    fn remove_node(&mut self, id: NodeId, incarnation: Incarnation) {
+        if self.nodes.get(&id).is_some_and(|known| known.incarnation <= incarnation) {
+            self.nodes.remove(&id);
+            self.drop_receivers(id, |_| true);
+        }
+    }
+
+    /// Adds a receiver, if it belongs to the process that the view lists for its node.
+    fn put_receiver(&mut self, namespace: &Namespace, id: ReceiverId, node: NodeId) {
+        let is_current = self.nodes.get(&node).is_some_and(|known| known.boot == id.boot);
+        if !is_current {
+            return;
+        }
+
+        // If two nodes claim the same boot id, the last one gets the receiver.
+        let key = (namespace.clone(), id);
+        let previous_node = self.receivers.insert(key.clone(), node);
+        if let Some(previous_node) = previous_node {
+            self.unindex(previous_node, &key);
+        }
+        self.by_node.entry(node).or_default().insert(key);
+    }
+
+    fn remove_receiver(&mut self, namespace: &Namespace, id: ReceiverId) {
+        let key = (namespace.clone(), id);
+        if let Some(node) = self.receivers.remove(&key) {
+            self.unindex(node, &key);
+        }
+    }
+
+    /// Removes a receiver from the index of its node.
+    fn unindex(&mut self, node: NodeId, key: &(Namespace, ReceiverId)) {
+        if let Some(keys) = self.by_node.get_mut(&node) {
+            keys.remove(key);
+        }
+    }
+
+    /// Removes the receivers of a node for which `is_gone` returns true.
+    fn drop_receivers(&mut self, node: NodeId, is_gone: impl Fn(&ReceiverId) -> bool) {
         let keys = self.by_node.remove(&node).unwrap_or_default();
-        let (gone, kept): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(_, id)| gone(id));
+        let (gone, kept): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(_, id)| is_gone(id));
+
         for key in gone {
             self.receivers.remove(&key);
         }

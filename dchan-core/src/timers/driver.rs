@@ -20,6 +20,8 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
+const NANOS_PER_MILLI: u128 = 1_000_000;
+
 /// A handle to the task that wakes sleepers. The task ends when the last sleep is over.
 #[derive(Debug)]
 pub(super) struct TimerDriver {
@@ -30,19 +32,22 @@ pub(super) struct TimerDriver {
 #[derive(Debug)]
 struct DriverState {
     timer: AsyncFd<OwnedFd>,
+    /// Deadlines are rounded up to full milliseconds since this time.
     began: Instant,
     sleepers: Mutex<Sleepers>,
 }
 
 #[derive(Debug, Default)]
 struct Sleepers {
-    /// By deadline, and a number that distinguishes equal deadlines.
+    /// The wakers of the pending sleeps, earliest first.
     wakers: BTreeMap<Key, Waker>,
-    next: u64,
+    /// The serial number of the last key.
+    last_serial: u64,
     /// When the system's timer expires, if it is set.
-    set: Option<Instant>,
+    armed_for: Option<Instant>,
 }
 
+/// The deadline of a sleep, and a serial number that distinguishes equal deadlines.
 type Key = (Instant, u64);
 
 /// One pending sleep.
@@ -50,13 +55,13 @@ type Key = (Instant, u64);
 pub(super) struct SleepEntry {
     driver: Arc<TimerDriver>,
     deadline: Instant,
-    /// Set when it is first polled.
+    /// The key among the driver's sleepers, from the first poll on.
     key: Option<Key>,
 }
 
 impl TimerDriver {
-    /// Creates the timer of the system, and spawns the task that wakes sleepers. Called for a wait while there is no
-    /// other one.
+    /// Creates the timer of the system, and spawns the task that wakes sleepers. Called when a sleep begins while no
+    /// other sleep is pending.
     ///
     /// # Errors
     ///
@@ -69,8 +74,11 @@ impl TimerDriver {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         let timer = AsyncFd::with_interest(timer, Interest::READABLE)?;
-        let (began, sleepers) = (Instant::now(), Mutex::default());
-        let state = Arc::new(DriverState { timer, began, sleepers });
+
+        let state =
+            Arc::new(DriverState { timer, began: Instant::now(), sleepers: Mutex::default() });
+        // This task needs no `environment::task`: a simulation in virtual time has a current-thread runtime, and
+        // therefore no driver.
         let task = AbortOnDropHandle::new(tokio::spawn(state.clone().run()));
         Ok(Arc::new(Self { state, _task: task }))
     }
@@ -78,16 +86,16 @@ impl TimerDriver {
     /// When the timer of the system expires. `None` if it is not set.
     #[cfg(test)]
     pub(super) fn set_for(&self) -> Option<Instant> {
-        self.state.sleepers.lock().set
+        self.state.sleepers.lock().armed_for
     }
 }
 
 impl DriverState {
     /// Wakes sleepers whose deadline has passed, until the [`TimerDriver`] is dropped or the runtime ends.
     async fn run(self: Arc<Self>) {
-        // Fails only when the runtime ends, and all sleepers with it.
+        // The wait fails only when the runtime ends, and all sleepers with it.
         while let Ok(mut readable) = self.timer.readable().await {
-            // Before the timer is set again, so that its next expiry is not lost.
+            // The readiness is cleared before the timer is set again, so that its next expiry is not lost.
             readable.clear_ready();
             self.wake_due();
         }
@@ -97,9 +105,9 @@ impl DriverState {
     /// expired.
     fn wake_due(&self) {
         self.change(|sleepers| {
-            // The timer has expired. If that was early, it is set again.
-            sleepers.set = None;
-            sleepers.due(Instant::now())
+            // The timer has expired, so it must be set again even if it was early and the first deadline is the same.
+            sleepers.armed_for = None;
+            sleepers.take_due(Instant::now())
         });
     }
 
@@ -108,42 +116,53 @@ impl DriverState {
     fn change(&self, change: impl FnOnce(&mut Sleepers) -> BTreeMap<Key, Waker>) {
         let mut sleepers = self.sleepers.lock();
         let mut woken = change(&mut sleepers);
-        if sleepers.set(&self.timer).is_err() {
+        if sleepers.arm(&self.timer).is_err() {
             woken.append(&mut sleepers.wakers);
         }
         drop(sleepers);
-        woken.into_values().for_each(Waker::wake);
+
+        for waker in woken.into_values() {
+            waker.wake();
+        }
     }
 
     /// Rounds up to a full millisecond, so that deadlines that are close to each other expire together.
     fn round_up(&self, deadline: Instant) -> Instant {
-        let grains = deadline.saturating_duration_since(self.began).as_nanos().div_ceil(1_000_000);
-        let after = u64::try_from(grains).ok().map(Duration::from_millis);
-        after.and_then(|after| self.began.checked_add(after)).unwrap_or(deadline)
+        let nanos = deadline.saturating_duration_since(self.began).as_nanos();
+        let Ok(millis) = u64::try_from(nanos.div_ceil(NANOS_PER_MILLI)) else {
+            return deadline;
+        };
+        self.began.checked_add(Duration::from_millis(millis)).unwrap_or(deadline)
     }
 }
 
 impl Sleepers {
-    /// Removes sleepers whose deadline has passed.
-    fn due(&mut self, now: Instant) -> BTreeMap<Key, Waker> {
+    /// Removes and returns the sleepers whose deadline has passed.
+    fn take_due(&mut self, now: Instant) -> BTreeMap<Key, Waker> {
         let later = self.wakers.split_off(&(now, u64::MAX));
         std::mem::replace(&mut self.wakers, later)
     }
 
     /// Sets the timer for the earliest deadline, or clears it if there is none.
-    fn set(&mut self, timer: &AsyncFd<OwnedFd>) -> io::Result<()> {
-        let first = self.wakers.first_key_value().map(|((at, _), _)| *at);
-        if first == self.set {
+    fn arm(&mut self, timer: &AsyncFd<OwnedFd>) -> io::Result<()> {
+        let earliest = self.wakers.keys().next().map(|(deadline, _)| *deadline);
+        if earliest == self.armed_for {
             return Ok(());
         }
-        let left = first.map_or(Duration::ZERO, |at| {
-            // Zero would clear the timer.
-            at.saturating_duration_since(Instant::now()).max(Duration::from_nanos(1))
-        });
+
+        // A time of zero clears the timer, so a deadline that has passed gets the shortest other time.
+        let left = match earliest {
+            Some(deadline) => {
+                deadline.saturating_duration_since(Instant::now()).max(Duration::from_nanos(1))
+            }
+            None => Duration::ZERO,
+        };
         let once = Itimerspec { it_interval: timespec(Duration::ZERO), it_value: timespec(left) };
-        self.set = None;
+
+        // If the call fails, the timer counts as not set.
+        self.armed_for = None;
         timerfd_settime(timer.get_ref(), TimerfdTimerFlags::empty(), &once)?;
-        self.set = first;
+        self.armed_for = earliest;
         Ok(())
     }
 }
@@ -175,14 +194,15 @@ impl SleepEntry {
         if self.deadline <= Instant::now() {
             return Ok(Poll::Ready(()));
         }
+
         let state = &*self.driver.state;
         let mut sleepers = state.sleepers.lock();
         let key = *self.key.get_or_insert_with(|| {
-            sleepers.next += 1;
-            (self.deadline, sleepers.next)
+            sleepers.last_serial += 1;
+            (self.deadline, sleepers.last_serial)
         });
         sleepers.wakers.insert(key, cx.waker().clone());
-        sleepers.set(&state.timer)?;
+        sleepers.arm(&state.timer)?;
         Ok(Poll::Pending)
     }
 }
@@ -192,6 +212,8 @@ impl Drop for SleepEntry {
         let Some(key) = self.key else {
             return;
         };
+
+        // No sleeper is woken, but the timer moves on if it was set for this sleep.
         self.driver.state.change(|sleepers| {
             sleepers.wakers.remove(&key);
             BTreeMap::new()

@@ -17,14 +17,14 @@ pub(super) struct SleepEntry {
 }
 
 impl TimerDriver {
-    /// Does nothing, and exists only because the driver that uses `timerfd` has it.
+    /// Does nothing, and exists only because the driver for `timerfd` has this function.
     pub(super) fn start() -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self))
     }
 }
 
 impl SleepEntry {
-    pub(super) fn new(_alarm: Arc<TimerDriver>, deadline: Instant) -> Self {
+    pub(super) fn new(_driver: Arc<TimerDriver>, deadline: Instant) -> Self {
         Self { deadline }
     }
 

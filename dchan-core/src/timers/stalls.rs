@@ -35,7 +35,7 @@ const MIN_LOGGED_STALL: Duration = Duration::from_secs(1);
 static WATCH: Watch = Watch {
     nodes: Mutex::new(Nodes { runtimes: Vec::new(), are_watched: false }),
     changed: Condvar::new(),
-    rests: AtomicBool::new(false),
+    is_resting: AtomicBool::new(false),
 };
 
 /// The state that the watchdog thread shares with the nodes.
@@ -43,14 +43,14 @@ struct Watch {
     nodes: Mutex<Nodes>,
     /// Wakes the watchdog from the idle interval.
     changed: Condvar,
-    /// The watchdog is using the idle interval.
-    rests: AtomicBool,
+    /// The watchdog *rests*: it is using the idle interval.
+    is_resting: AtomicBool,
 }
 
 struct Nodes {
     /// One entry per node, even if several nodes share a runtime.
     runtimes: Vec<Arc<Watched>>,
-    /// The thread runs. It ends when no node is left.
+    /// The watchdog thread is running. It ends when no node is left.
     are_watched: bool,
 }
 
@@ -64,9 +64,10 @@ struct Watched {
     threads: Mutex<Threads>,
 }
 
+/// The worker threads of one runtime.
 struct Threads {
     all: Vec<Worker>,
-    /// Since when all of them have been blocked, if that was logged.
+    /// Since when all threads have been blocked, once that has lasted for [`MIN_LOGGED_STALL`].
     blocked_since: Option<Instant>,
 }
 
@@ -74,11 +75,30 @@ struct Threads {
 #[derive(Clone, Copy)]
 struct Worker {
     /// How often the thread has parked or unparked. The number is odd while it is parked.
-    waits: u64,
-    /// How long it has worked. tokio updates this between tasks.
+    parks: u64,
+    /// How long the thread has worked. tokio updates this between tasks.
     worked: Duration,
-    /// Since when neither has changed.
+    /// Since when both values have been the same.
     since: Instant,
+}
+
+impl Worker {
+    fn is_parked(&self) -> bool {
+        !self.parks.is_multiple_of(2)
+    }
+
+    /// Whether the thread has been running without any visible progress for a whole interval.
+    fn is_blocked(&self, now: Instant) -> bool {
+        !self.is_parked() && now.duration_since(self.since) >= CHECK_INTERVAL
+    }
+}
+
+/// What a check finds in a runtime.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    /// All worker threads are parked.
+    Idle,
+    Busy,
 }
 
 /// A guard that keeps a runtime monitored until it is dropped.
@@ -90,7 +110,7 @@ impl RuntimeWatch {
     /// that was woken last on the blocked thread stays in that thread's LIFO slot, where no other thread can steal it.
     pub(crate) fn start(span: Span, unstick: impl Fn() + Send + Sync + 'static) -> Self {
         let runtime = Handle::current();
-        let worker = Worker { waits: 0, worked: Duration::ZERO, since: Instant::now() };
+        let worker = Worker { parks: 0, worked: Duration::ZERO, since: Instant::now() };
         let all = vec![worker; runtime.metrics().num_workers()];
         let threads = Mutex::new(Threads { all, blocked_since: None });
         let watched = Arc::new(Watched {
@@ -100,18 +120,21 @@ impl RuntimeWatch {
             log: LogLimit::default(),
             threads,
         });
+
         let mut nodes = WATCH.nodes.lock();
         nodes.runtimes.push(watched.clone());
         if !nodes.are_watched {
             match thread::Builder::new().name("dchan-stalls".into()).spawn(watch) {
                 Ok(_detached) => nodes.are_watched = true,
-                // The next node tries again.
+                // The next node that starts tries again.
                 Err(error) => {
+                    // The lock is released first, because subscribers of the log may start and drop nodes.
                     drop(nodes);
                     warn!(%error, "no thread can be started: a task that blocks its thread may cut this node off");
                 }
             }
         }
+
         Self(watched)
     }
 }
@@ -127,61 +150,69 @@ impl Drop for RuntimeWatch {
 /// start to compute.
 #[inline]
 pub(crate) fn on_delivery() {
-    if WATCH.rests.load(Relaxed) {
+    if WATCH.is_resting.load(Relaxed) {
         end_rest();
     }
 }
 
 #[cold]
 fn end_rest() {
-    if WATCH.rests.swap(false, Relaxed) {
+    let was_resting = WATCH.is_resting.swap(false, Relaxed);
+    if was_resting {
         WATCH.changed.notify_one();
     }
 }
 
 impl Watched {
     /// Spawns a task if some threads of the runtime are blocked and others idle. Logs if all have been blocked for
-    /// [`MIN_LOGGED_STALL`]. Returns whether all are idle.
-    fn look(self: &Arc<Self>) -> bool {
+    /// [`MIN_LOGGED_STALL`].
+    fn check(self: &Arc<Self>) -> Activity {
         let mut threads = self.threads.lock();
-        let (metrics, now) = (self.runtime.metrics(), Instant::now());
+        let metrics = self.runtime.metrics();
+        let now = Instant::now();
+
         for (index, worker) in threads.all.iter_mut().enumerate() {
-            let waits = metrics.worker_park_unpark_count(index);
+            let parks = metrics.worker_park_unpark_count(index);
             let worked = metrics.worker_total_busy_duration(index);
-            if (waits, worked) != (worker.waits, worker.worked) {
-                *worker = Worker { waits, worked, since: now };
+            if parks != worker.parks || worked != worker.worked {
+                *worker = Worker { parks, worked, since: now };
             }
         }
-        let busy = threads.all.iter().filter(|worker| worker.waits.is_multiple_of(2)).count();
-        let (are_all_busy, is_idle) = (busy == threads.all.len(), busy == 0);
-        let is_blocked = |worker: &Worker| {
-            worker.waits.is_multiple_of(2) && now.duration_since(worker.since) >= CHECK_INTERVAL
-        };
-        // A thread that runs many short tasks polls I/O and timers between them. Waking another thread in that case
-        // would spread the tasks of a connection over several threads.
-        if !are_all_busy && threads.all.iter().any(is_blocked) {
+
+        let count = threads.all.len();
+        let busy = threads.all.iter().filter(|worker| !worker.is_parked()).count();
+        let are_all_busy = busy == count;
+
+        // Being busy is not enough: a thread that runs many short tasks polls I/O and timers between them. Waking
+        // another thread in that case would spread the tasks of a connection over several threads.
+        if !are_all_busy && threads.all.iter().any(|worker| worker.is_blocked(now)) {
             let watched = self.clone();
             self.runtime.spawn(async move { (watched.unstick)() });
         }
-        let since = threads.all.iter().map(|worker| worker.since).max();
-        let blocked_since = since.filter(|since| are_all_busy && now - *since >= MIN_LOGGED_STALL);
-        let before = std::mem::replace(&mut threads.blocked_since, blocked_since);
-        let count = threads.all.len();
+
+        // The whole runtime is blocked since the last progress of any of its threads.
+        let last_progress = threads.all.iter().map(|worker| worker.since).max();
+        let blocked_since =
+            last_progress.filter(|since| are_all_busy && now - *since >= MIN_LOGGED_STALL);
+        let was_blocked_since = std::mem::replace(&mut threads.blocked_since, blocked_since);
         drop(threads);
-        if before != blocked_since {
-            self.log(before, blocked_since, now, count);
+
+        if was_blocked_since != blocked_since {
+            self.log(was_blocked_since, blocked_since, now, count);
         }
-        is_idle
+
+        if busy == 0 { Activity::Idle } else { Activity::Busy }
     }
 
-    /// Logs that all threads of the runtime are blocked, or have been until `now`.
-    fn log(&self, before: Option<Instant>, since: Option<Instant>, now: Instant, threads: usize) {
+    /// Logs that a stall of all threads has `ended`, that one is `ongoing`, or both. Each is given by its start.
+    fn log(&self, ended: Option<Instant>, ongoing: Option<Instant>, now: Instant, threads: usize) {
         let _in_node = self.span.enter();
         let seconds = |since: Instant| (now - since).as_secs_f32();
-        if let Some(before) = before {
-            info!(seconds = seconds(before), "the tokio runtime is no longer blocked");
+
+        if let Some(since) = ended {
+            info!(seconds = seconds(since), "the tokio runtime is no longer blocked");
         }
-        if let Some(since) = since
+        if let Some(since) = ongoing
             && let Some(held) = self.log.pass("blocked")
         {
             warn!(
@@ -196,25 +227,35 @@ impl Watched {
 
 /// Monitors all runtimes until no node is left.
 fn watch() {
-    let mut idle = 0;
+    let mut idle_checks = 0;
     let mut nodes = WATCH.nodes.lock();
     while !nodes.runtimes.is_empty() {
+        // The checks run without the lock, because subscribers of the log may start and drop nodes.
         let runtimes = nodes.runtimes.clone();
-        // Subscribers of the log may start and drop nodes.
         drop(nodes);
-        let are_busy = runtimes.iter().filter(|runtime| !runtime.look()).count() > 0;
+
+        let mut is_any_busy = false;
+        for runtime in &runtimes {
+            let activity = runtime.check();
+            is_any_busy |= activity == Activity::Busy;
+        }
         drop(runtimes);
-        idle = if are_busy { 0 } else { idle + 1 };
+        idle_checks = if is_any_busy { 0 } else { idle_checks + 1 };
+
         nodes = WATCH.nodes.lock();
-        if idle < CHECKS_UNTIL_IDLE {
+        if idle_checks < CHECKS_UNTIL_IDLE {
             WATCH.changed.wait_for(&mut nodes, CHECK_INTERVAL);
             continue;
         }
-        WATCH.rests.store(true, Relaxed);
+
+        WATCH.is_resting.store(true, Relaxed);
         WATCH.changed.wait_for(&mut nodes, IDLE_CHECK_INTERVAL);
-        if !WATCH.rests.swap(false, Relaxed) {
-            idle = 0;
+        let is_still_resting = WATCH.is_resting.swap(false, Relaxed);
+        if !is_still_resting {
+            // `on_delivery` has ended the rest, and the application may be about to compute.
+            idle_checks = 0;
         }
     }
+
     nodes.are_watched = false;
 }
