@@ -1,4 +1,7 @@
 //! Work on the copy of a stopped node: reading it, salvaging it, and its part in the recovery of a cluster.
+//!
+//! A *salvage* makes a new copy of what can still be read of a sole voter's damaged copy. A *recovery* makes an intact
+//! copy the only voter, when the other founders are lost (protocol rule 69).
 
 use std::{
     collections::BTreeMap,
@@ -44,13 +47,17 @@ pub struct StoppedCopy<S> {
     state: PhantomData<fn() -> S>,
 }
 
+/// The part of a [`StoppedCopy`] that does not depend on the type of the state.
 struct Replayed {
     /// The group's directory, which a copy that was set aside does not have.
     home: Option<Home>,
+    /// Keeps a member from starting on the directory.
     read_lock: Option<DirLock>,
     disk: Arc<Disk>,
     group: GroupId,
+    /// The latest term of a vote or an entry.
     term: u64,
+    /// The time of the group when the copy was read, in microseconds.
     time: u64,
     applied: Applied,
     blobs: BlobIndex,
@@ -93,7 +100,10 @@ impl<S: StateMachine> StoppedCopy<S> {
         let Some(place) = blobs.places().get(blob) else {
             return Ok(None);
         };
-        Ok(Some(place.read(disk, &*disk.file(place.file)?)?.into()))
+
+        let file = disk.file(place.file)?;
+        let bytes = place.read(disk, &file)?;
+        Ok(Some(bytes.into()))
     }
 
     /// Replaces the copy of a sole voter by a new one with what could be read, and sets the old one aside. Returns the
@@ -111,28 +121,34 @@ impl Replayed {
     fn read(dir: &Path, state_type: StateType) -> io::Result<Self> {
         let config = GroupConfig::new(dir.into());
         let home = Home::new(&config);
-        let (disk, read_lock, home) = match home.has_copy()? {
-            true => (home.disk(), home.lock_to_read()?, Some(home)),
-            false => (Disk::new(config.dir, Fsync(true), config.segment), None, None),
+
+        // `dir` is either the group's directory, which has the copy in it, or itself a copy that was set aside.
+        let is_home = home.has_copy()?;
+        let read_lock = if is_home { home.lock_to_read()? } else { None };
+        let disk = if is_home {
+            home.disk()
+        } else {
+            Disk::new(config.dir, Fsync(true), config.segment)
         };
+
         let Stored { scan, contents: Contents { header, state, mut blobs }, .. } =
             Stored::read(&disk, state_type)?;
-        let (first, mut applied) = (header.applied.next_index(), Applied::new(header, state));
-        for slot in scan.slots.iter().filter(|slot| slot.id.index >= first) {
-            applied.apply(
-                &slot.decode(&slot.read(&disk)?)?,
-                Some(slot),
-                &mut blobs,
-                &mut RecentBlobs::default(),
-            )?;
+
+        let first_unapplied = header.applied.next_index();
+        let mut applied = Applied::new(header, state);
+        for slot in scan.slots.iter().filter(|slot| slot.id.index >= first_unapplied) {
+            let entry = slot.read_entry(&disk)?;
+            applied.apply(&entry, Some(slot), &mut blobs, &mut RecentBlobs::default())?;
         }
-        let voted = scan.meta.vote.map_or(0, |vote| vote.leader_id.term);
+
+        let term_of_vote = scan.meta.vote.map_or(0, |vote| vote.leader_id.term);
+        let term_of_log = applied.header.applied.map_or(0, |last| last.leader_id.term);
         Ok(Self {
-            home,
+            home: is_home.then_some(home),
             read_lock,
             disk,
             group: scan.meta.group,
-            term: voted.max(applied.header.applied.map_or(0, |last| last.leader_id.term)),
+            term: term_of_vote.max(term_of_log),
             time: scan.mark.clocks.extrapolate().max(applied.header.time),
             applied,
             blobs,
@@ -141,55 +157,84 @@ impl Replayed {
     }
 
     fn salvage(mut self) -> io::Result<Vec<u64>> {
-        let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidInput, reason);
         let home = self.home.as_ref().ok_or_else(|| refused("this copy has been set aside"))?;
-        let members = &self.applied.header.membership;
-        let host = match members.voter_ids().collect::<Vec<_>>()[..] {
-            [voter] => members.get_node(&voter).cloned(),
-            [] => return Err(refused("nothing is left of this copy")),
-            _ => None,
-        };
-        let host =
-            host.ok_or_else(|| refused("the group has other voters: use one of their copies"))?;
+        let host = self.sole_voter()?;
+
         // A learner may have entries that are lost here, so the new copy is that of another group.
         let group = GroupId { random: environment::unpredictable(), ..self.group };
-        let mut lost = Vec::new();
-        // Creating the copy takes the lock for writing.
+
+        // Creating the copy takes the lock for writing, so the lock for reading must be given up.
         self.read_lock = None;
+
+        let mut lost = Vec::new();
         home.create_copy(|disk| {
             lost = self.write_salvaged(disk, group, host)?;
-            home.set_aside(Aside::Damaged).map(drop)
+            // The old copy makes way only once the new one is complete.
+            home.set_aside(Aside::Damaged)?;
+            Ok(())
         })?;
         home.store(Knowledge::Known(group))?;
         Ok(lost)
     }
 
+    /// Returns the node of the group's only voter. Fails if there is not exactly one.
+    fn sole_voter(&self) -> io::Result<Host> {
+        let members = &self.applied.header.membership;
+        let voters: Vec<_> = members.voter_ids().collect();
+        let host = match voters[..] {
+            [] => return Err(refused("nothing is left of this copy")),
+            [voter] => members.get_node(&voter).cloned(),
+            _ => None,
+        };
+        host.ok_or_else(|| refused("the group has other voters: use one of their copies"))
+    }
+
     /// Writes a new copy whose checkpoint has the state and the intact blobs. Returns the other blobs.
     fn write_salvaged(&self, disk: &Arc<Disk>, group: GroupId, host: Host) -> io::Result<Vec<u64>> {
-        let (member, term) = (environment::unpredictable(), self.term + SKIPPED_TERMS);
+        let member = environment::unpredictable();
+        let term = self.term + SKIPPED_TERMS;
+
+        // The checkpoint ends with a made-up entry, whose configuration has the new member as the only voter.
         let last = Some(log_id(term, self.applied.header.applied.next_index()));
         let membership =
             StoredMembership::new(last, Membership::from(BTreeMap::from([(member, host)])));
         let header = Header { applied: last, membership, ..self.applied.header.clone() };
+
+        // The log is empty, and begins after that entry.
         let mut log = LogWriter::create(disk, group, member, Reading::at(self.time))?;
         log.vote(Vote::new(term, member))?;
         log.flush(Reading::at(self.time))?;
         log.purge(last, None)?;
+
         let mut checkpoint = CheckpointWriter::new(disk, &header)?;
-        checkpoint.state().map_or(Ok(()), self.applied.state.freeze_any())?;
-        let (mut from, mut to) =
-            (BlobReader::new(self.disk.clone()), BlobWriter::new(disk.clone()));
+        let frozen = self.applied.state.freeze_any();
+        if let Some(section) = checkpoint.state() {
+            frozen(section)?;
+        }
+
+        let mut old_files = BlobReader::new(self.disk.clone());
+        let mut new_files = BlobWriter::new(disk.clone());
         let mut lost = Vec::new();
         for (blob, place) in self.blobs.places().iter() {
-            match split_damage(from.read(*place))? {
-                Ok(bytes) => checkpoint.place(blob, to.write(bytes, place.checksum)?)?,
-                Err(_) => lost.push(blob),
+            match split_damage(old_files.read(*place))? {
+                Ok(bytes) => {
+                    let new_place = new_files.write(bytes, place.checksum)?;
+                    checkpoint.place(blob, new_place)?;
+                }
+                Err(_damage) => lost.push(blob),
             }
         }
-        to.finish()?;
-        Checkpoint::publish(disk, &checkpoint.finish()?.0)?;
+
+        new_files.finish()?;
+        let (temporary, _handle) = checkpoint.finish()?;
+        Checkpoint::publish(disk, &temporary)?;
         Ok(lost)
     }
+}
+
+/// Returns the error for a copy that a salvage is not meant for.
+fn refused(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
 
 /// What the data directory of a survivor has of the replicated queues.
@@ -227,8 +272,11 @@ impl GroupRecovery {
         if !fs::try_exists(&home.path)? || !home.has_copy()? {
             return Ok(Self { home, found: SurvivingQueues::Absent, changed_at: None });
         }
-        let (found, changed_at) = split_damage(examine(&home.disk()))?
-            .unwrap_or_else(|error| (SurvivingQueues::Damaged(error.to_string()), None));
+
+        let (found, changed_at) = match split_damage(examine(&home.disk()))? {
+            Ok(examined) => examined,
+            Err(damage) => (SurvivingQueues::Damaged(damage.to_string()), None),
+        };
         Ok(Self { home, found, changed_at })
     }
 
@@ -240,34 +288,44 @@ impl GroupRecovery {
         let SurvivingQueues::Intact { last_term, .. } = self.found else {
             return Ok(());
         };
+
         self.home.prepare()?;
         let disk = self.home.disk();
         let mut stored = Stored::read(&disk, StateType::of::<Skipped>())?;
         stored.check(&disk)?;
         let mut log = stored.resume(&disk)?;
+
         log.set_epoch(epoch)?;
-        let (group, member) = (log.meta().group, log.meta().member);
+        let group = log.meta().group;
+        let member = log.meta().member;
         self.home.store(Knowledge::Known(group))?;
-        let term = log.meta().vote.map_or(0, |vote| vote.leader_id.term).max(last_term) + 1;
+
+        // The log gets the entry that a leader of the next term would append to remove all other members.
+        let term_of_vote = log.meta().vote.map_or(0, |vote| vote.leader_id.term);
+        let term = term_of_vote.max(last_term) + 1;
         let voters = Membership::from(BTreeMap::from([(member, Host::new(node, addr))]));
+        let entry = Entry {
+            log_id: log_id(term, stored.scan.last().next_index()),
+            payload: EntryPayload::Membership(voters),
+        };
         log.vote(Vote::new(term, member))?;
-        let log_id = log_id(term, stored.scan.last().next_index());
-        log.append(&Entry { log_id, payload: EntryPayload::Membership(voters) })?;
+        log.append(&entry)?;
         log.flush(stored.scan.mark.clocks)?;
         log.mark.sync()
     }
 }
 
+/// Verifies a copy and the blobs of its checkpoint. Returns where the copy ends, and when it got its last change.
 fn examine(disk: &Arc<Disk>) -> io::Result<(SurvivingQueues, Option<SystemTime>)> {
     let mut stored = Stored::read(disk, StateType::of::<Skipped>())?;
     stored.check(disk)?;
+
     let mut reader = BlobReader::new(disk.clone());
-    stored
-        .contents
-        .blobs
-        .places()
-        .iter()
-        .try_for_each(|(_, place)| reader.read(*place).map(drop))?;
+    for (_, place) in stored.contents.blobs.places().iter() {
+        reader.read(*place)?;
+    }
+
+    // The checkpoint can be ahead of the log, if the copy has stopped just after it has installed a snapshot.
     let ends = [stored.scan.last(), stored.contents.header.applied];
     let found = match ends.into_iter().flatten().max_by_key(|last| last.index) {
         None => SurvivingQueues::Absent,
@@ -284,7 +342,8 @@ fn examine(disk: &Arc<Disk>) -> io::Result<(SurvivingQueues, Option<SystemTime>)
 fn last_change(disk: &Disk, stored: &Stored) -> io::Result<Option<SystemTime>> {
     let mut time = stored.contents.header.time;
     for slot in stored.scan.slots.iter().rev() {
-        if let EntryPayload::Normal(Data::Batch(batch)) = slot.decode(&slot.read(disk)?)?.payload {
+        let entry = slot.read_entry(disk)?;
+        if let EntryPayload::Normal(Data::Batch(batch)) = entry.payload {
             time = time.max(batch.time);
             break;
         }
@@ -316,6 +375,7 @@ impl StateMachine for Skipped {
     }
 
     fn load(from: &mut dyn io::Read) -> io::Result<Self> {
-        io::copy(from, &mut io::sink()).map(|_| Self)
+        io::copy(from, &mut io::sink())?;
+        Ok(Self)
     }
 }

@@ -1,4 +1,6 @@
 //! The index from blobs to their places in files, and sequential reading and writing of blobs.
+//!
+//! A blob is *alive* from the entry that keeps it until the entry that releases it.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -14,7 +16,7 @@ const BUFFER_LEN: usize = 256 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) file: u32,
-    pub(crate) at: u32,
+    pub(crate) offset: u32,
     pub(crate) len: u32,
     pub(crate) checksum: u32,
 }
@@ -28,7 +30,7 @@ pub(crate) struct BlobIndex {
     usage: BTreeMap<u32, Usage>,
 }
 
-/// What is alive in one file.
+/// The number and the total size of the live blobs in one file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) blobs: u64,
@@ -62,7 +64,9 @@ impl BlobIndex {
         let usage = self.usage.entry(place.file).or_default();
         usage.blobs += 1;
         usage.bytes += u64::from(place.len);
-        usage.end = usage.end.max(u64::from(place.at) + u64::from(place.len));
+        usage.end = usage.end.max(u64::from(place.offset) + u64::from(place.len));
+
+        // A blob that a compaction has moved stops counting for its old file.
         if let Some(old) = self.places.insert(blob, place) {
             self.subtract(old);
         }
@@ -74,10 +78,12 @@ impl BlobIndex {
         }
     }
 
+    /// Takes a blob out of the usage of its file.
     fn subtract(&mut self, place: Place) {
         let Some(usage) = self.usage.get_mut(&place.file) else {
             return;
         };
+
         usage.blobs -= 1;
         usage.bytes -= u64::from(place.len);
         if usage.blobs == 0 {
@@ -87,23 +93,27 @@ impl BlobIndex {
 
     /// Returns the files that hold the blobs. It is damage if one is missing or too short.
     pub(crate) fn files(&self, disk: &Disk) -> io::Result<Vec<Arc<DataFile>>> {
-        let checked = self.usage.iter().map(|(number, usage)| match disk.file(*number)? {
-            file if file.size() < usage.end => Err(damaged(format!("{} is cut off", file.name()))),
-            file => Ok(file),
-        });
-        checked.collect()
+        let mut files = Vec::new();
+        for (number, usage) in &self.usage {
+            let file = disk.file(*number)?;
+            if file.size() < usage.end {
+                return Err(damaged(format!("{} is cut off", file.name())));
+            }
+            files.push(file);
+        }
+        Ok(files)
     }
 }
 
 impl Place {
     /// Returns the offset after the blob.
     pub(crate) fn end(self) -> u32 {
-        self.at + self.len
+        self.offset + self.len
     }
 
-    /// Reads and verifies the blob in `file`, which has the number of this place.
+    /// Reads and verifies the blob. `file` must be the file that this place names.
     pub(crate) fn read(self, disk: &Disk, file: &DataFile) -> io::Result<Vec<u8>> {
-        let bytes = disk.read(file, self.at.into(), self.len as usize)?;
+        let bytes = disk.read(file, self.offset.into(), self.len as usize)?;
         self.verify(&bytes)?;
         Ok(bytes)
     }
@@ -112,18 +122,21 @@ impl Place {
         if crc32fast::hash(bytes) == self.checksum {
             return Ok(());
         }
-        let Self { at, file, .. } = self;
-        Err(damaged(format!("the payload at byte {at} of file {file} does not match its checksum")))
+
+        let Self { offset, file, .. } = self;
+        Err(damaged(format!(
+            "the payload at byte {offset} of file {file} does not match its checksum"
+        )))
     }
 }
 
-/// Reads blobs whose places mostly ascend. Its user must keep their files from being collected.
+/// Reads blobs whose places mostly ascend. Its user must hold their [`DataFile`]s, so that those are not deleted.
 pub(crate) struct BlobReader {
     disk: Arc<Disk>,
     window: Window,
 }
 
-/// The bytes at an offset of a file.
+/// The part of a file that was read last. It begins at the offset `start`.
 #[derive(Default)]
 struct Window {
     file: u32,
@@ -138,31 +151,44 @@ impl BlobReader {
 
     /// Reads and verifies a blob.
     pub(crate) fn read(&mut self, place: Place) -> io::Result<&[u8]> {
-        let (at, len) = (place.at as usize, place.len as usize);
-        let Window { file, start, bytes } = &self.window;
-        if *file != place.file || at < *start || at + len > start + bytes.len() {
+        let offset = place.offset as usize;
+        let len = place.len as usize;
+
+        if !self.window.contains(place) {
             let file = self.disk.file(place.file)?;
-            let ahead = (file.size() as usize).saturating_sub(at).min(BUFFER_LEN);
-            let bytes = self.disk.read_ahead(&file, at as u64, len, ahead)?;
-            self.window = Window { file: place.file, start: at, bytes };
+            let wanted = (file.size() as usize).saturating_sub(offset).min(BUFFER_LEN);
+            let bytes = self.disk.read_ahead(&file, offset as u64, len, wanted)?;
+            self.window = Window { file: place.file, start: offset, bytes };
         }
-        let bytes = &self.window.bytes[at - self.window.start..][..len];
+
+        let bytes = &self.window.bytes[offset - self.window.start..][..len];
         place.verify(bytes)?;
         Ok(bytes)
+    }
+}
+
+impl Window {
+    fn contains(&self, place: Place) -> bool {
+        let start = place.offset as usize;
+        let end = start + place.len as usize;
+        self.file == place.file && self.start <= start && end <= self.start + self.bytes.len()
     }
 }
 
 /// Writes blobs into new files, one after the other.
 pub(crate) struct BlobWriter {
     disk: Arc<Disk>,
-    full: Vec<Arc<DataFile>>,
+    /// The files that are complete.
+    closed: Vec<Arc<DataFile>>,
+    /// The file that takes the next blob. It is only created when there is such a blob.
     open: Option<(Arc<DataFile>, File)>,
+    /// The blobs that have not been written to the open file yet.
     buffer: Vec<u8>,
 }
 
 impl BlobWriter {
     pub(crate) fn new(disk: Arc<Disk>) -> Self {
-        Self { disk, full: Vec::new(), open: None, buffer: Vec::new() }
+        Self { disk, closed: Vec::new(), open: None, buffer: Vec::new() }
     }
 
     /// Adds a blob that has this checksum.
@@ -171,10 +197,13 @@ impl BlobWriter {
             Some(open) => open,
             None => &*self.open.insert(self.disk.create(Kind::Blobs)?),
         };
-        let at = file.size() + self.buffer.len() as u64;
-        let place = Place { file: file.number, at: at as u32, len: bytes.len() as u32, checksum };
+
+        let offset = file.size() + self.buffer.len() as u64;
+        let place =
+            Place { file: file.number, offset: offset as u32, len: bytes.len() as u32, checksum };
         self.buffer.extend_from_slice(bytes);
-        if at + bytes.len() as u64 >= self.disk.segment {
+
+        if offset + bytes.len() as u64 >= self.disk.segment {
             self.close_file()?;
         } else if self.buffer.len() >= BUFFER_LEN {
             self.write_buffer()?;
@@ -185,10 +214,10 @@ impl BlobWriter {
     /// Makes the blobs durable, and returns their files.
     pub(crate) fn finish(mut self) -> io::Result<Vec<Arc<DataFile>>> {
         self.close_file()?;
-        if !self.full.is_empty() {
+        if !self.closed.is_empty() {
             self.disk.fsync.dir(&self.disk.path)?;
         }
-        Ok(self.full)
+        Ok(self.closed)
     }
 
     fn close_file(&mut self) -> io::Result<()> {
@@ -196,7 +225,7 @@ impl BlobWriter {
         let Some((file, handle)) = self.open.take() else {
             return Ok(());
         };
-        self.full.push(file);
+        self.closed.push(file);
         self.disk.fsync.file(&handle)
     }
 
@@ -204,6 +233,7 @@ impl BlobWriter {
         let Some((file, handle)) = &self.open else {
             return Ok(());
         };
+
         self.disk.claim(self.buffer.len())?;
         handle.write_at(&self.buffer, file.size())?;
         file.set_size(file.size() + self.buffer.len() as u64);

@@ -1,4 +1,6 @@
 //! The checkpoint: a file with a header, the state, and the places of the blobs, each in a section.
+//!
+//! A checkpoint is written under a temporary name. It is *in effect* once it has been renamed, which publishes it.
 
 use std::{
     io::{self, Read, Write},
@@ -25,14 +27,16 @@ const NAME: &str = "checkpoint";
 /// The length of a blob's number and place in the file.
 pub(crate) const PLACE_LEN: usize = 24;
 
-/// What the group itself has made of the applied entries. It is the same on all members.
+/// What follows from the applied entries besides the state. It is the same on all members.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     /// The latest time of an entry.
     pub(crate) time: u64,
+    /// Whether an entry has recorded that every founder has had an entry of this group.
     pub(crate) is_established: bool,
+    /// The number that the next blob gets.
     pub(crate) next_blob: u64,
 }
 
@@ -70,21 +74,23 @@ impl Checkpoint {
         header: Header,
         blobs: &BlobIndex,
     ) -> io::Result<Self> {
-        let (size, files) = (handle.size()?, blobs.files(disk)?);
+        let size = handle.size()?;
+        let files = blobs.files(disk)?;
         Ok(Self { disk: disk.clone(), header, handle, size, blob_bytes: blobs.bytes(), files })
     }
 
     /// Opens the checkpoint file that is in effect, if there is one.
     pub(crate) fn open_file(disk: &Disk) -> io::Result<Option<Arc<File>>> {
         match File::open_to_read(&disk.path.join(NAME)) {
+            Ok(file) => Ok(Some(Arc::new(file))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            opened => Ok(Some(Arc::new(opened.map_err(in_file(NAME))?))),
+            Err(error) => Err(in_file(NAME)(error)),
         }
     }
 
     /// Loads the state and the places of the blobs.
-    pub(crate) fn load(&self, of: StateType) -> io::Result<Contents> {
-        Contents::read(&self.disk, &self.handle, of)
+    pub(crate) fn load(&self, state_type: StateType) -> io::Result<Contents> {
+        Contents::read(&self.disk, &self.handle, state_type)
     }
 
     /// Returns a reader at the beginning of the state.
@@ -94,7 +100,8 @@ impl Checkpoint {
         Ok(reader)
     }
 
-    /// Puts a finished checkpoint file into effect. An error stops the copy, as it leaves open which one is in effect.
+    /// Puts a finished checkpoint file into effect. An error stops the copy, because it is unknown then whether the old
+    /// or the new checkpoint is in effect.
     pub(crate) fn publish(disk: &Disk, temporary: &DataFile) -> io::Result<()> {
         disk.check()?;
         let renamed = fs::rename(&disk.path_of(temporary), &disk.path.join(NAME));
@@ -110,20 +117,28 @@ impl Contents {
         Self { header: Header::default(), state: (state_type.new)(), blobs: BlobIndex::default() }
     }
 
-    pub(crate) fn read(disk: &Arc<Disk>, file: &Arc<File>, of: StateType) -> io::Result<Self> {
+    /// Reads and verifies a whole checkpoint file.
+    pub(crate) fn read(
+        disk: &Arc<Disk>,
+        file: &Arc<File>,
+        state_type: StateType,
+    ) -> io::Result<Self> {
         let mut reader = BlockReader::new(disk.clone(), file.clone());
-        let mut read = || -> io::Result<Self> {
-            let header = read_header(&mut reader)?;
-            let mut state = read_state(&mut reader, of)?;
-            let mut blobs = BlobIndex::default();
-            blobs.next = header.next_blob;
-            while let Some((blob, place)) = read_place(&mut reader)? {
-                blobs.insert(blob, place);
-            }
-            state.on_loaded_any(&|blob| blobs.size(blob));
-            Ok(Self { header, state, blobs })
-        };
-        read().map_err(in_file(NAME))
+        Self::read_sections(&mut reader, state_type).map_err(in_file(NAME))
+    }
+
+    fn read_sections(reader: &mut BlockReader, state_type: StateType) -> io::Result<Self> {
+        let header = read_header(reader)?;
+        let mut state = read_state(reader, state_type)?;
+
+        let mut blobs = BlobIndex::default();
+        blobs.next = header.next_blob;
+        while let Some((blob, place)) = read_place(reader)? {
+            blobs.insert(blob, place);
+        }
+
+        state.on_loaded_any(&|blob| blobs.size(blob));
+        Ok(Self { header, state, blobs })
     }
 }
 
@@ -131,6 +146,7 @@ impl Contents {
 pub(crate) struct CheckpointWriter {
     file: Arc<DataFile>,
     blocks: BlockWriter,
+    /// Whether the section of the state is still open.
     is_in_state: bool,
 }
 
@@ -148,13 +164,15 @@ impl CheckpointWriter {
         if self.is_in_state { Some(&mut self.blocks) } else { None }
     }
 
+    /// Adds the place of a blob. The first one ends the state.
     pub(crate) fn place(&mut self, blob: u64, place: Place) -> io::Result<()> {
         self.end_state()?;
+
         let mut bytes = [0; PLACE_LEN];
         bytes[..8].copy_from_slice(&blob.to_le_bytes());
-        let fields = [place.file, place.at, place.len, place.checksum];
-        for (bytes, field) in bytes[8..].chunks_mut(4).zip(fields) {
-            bytes.copy_from_slice(&field.to_le_bytes());
+        let fields = [place.file, place.offset, place.len, place.checksum];
+        for (word, field) in bytes[8..].chunks_mut(4).zip(fields) {
+            word.copy_from_slice(&field.to_le_bytes());
         }
         self.blocks.write_all(&bytes)
     }
@@ -162,48 +180,58 @@ impl CheckpointWriter {
     /// Fsyncs the file, and returns it for [`Checkpoint::publish`].
     pub(crate) fn finish(mut self) -> io::Result<(Arc<DataFile>, Arc<File>)> {
         self.end_state()?;
-        Ok((self.file, Arc::new(self.blocks.finish()?)))
+        let handle = self.blocks.finish()?;
+        Ok((self.file, Arc::new(handle)))
     }
 
     fn end_state(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.is_in_state) {
-            self.blocks.end_section()
-        } else {
-            Ok(())
+        if !self.is_in_state {
+            return Ok(());
         }
+
+        self.is_in_state = false;
+        self.blocks.end_section()
     }
 }
 
-/// Reads the next blob's number and place from the last section.
+/// Reads the next blob's number and place from the last section. Returns `None` at the end of that section.
 pub(crate) fn read_place(reader: &mut BlockReader) -> io::Result<Option<(u64, Place)>> {
     let mut bytes = [0; PLACE_LEN];
     let len = reader.read(&mut bytes)?;
     if len == 0 {
         return Ok(None);
     }
+    // A place can continue in the next block.
     reader.read_exact(&mut bytes[len..])?;
-    let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| bytes[4 * at + byte]));
-    let place = Place { file: word(2), at: word(3), len: word(4), checksum: word(5) };
-    Ok(Some((u64::from(word(0)) | u64::from(word(1)) << 32, place)))
+
+    let word =
+        |index: usize| u32::from_le_bytes(std::array::from_fn(|byte| bytes[4 * index + byte]));
+    let blob = u64::from(word(0)) | u64::from(word(1)) << 32;
+    let place = Place { file: word(2), offset: word(3), len: word(4), checksum: word(5) };
+    Ok(Some((blob, place)))
 }
 
 fn read_header(reader: &mut BlockReader) -> io::Result<Header> {
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes)?;
-    reader.next_section()?;
+    reader.next_section();
     unseal(NAME, &bytes)
 }
 
-/// Loads the state. If it refuses bytes that are intact, that is no damage: a later version has written them.
-fn read_state(reader: &mut BlockReader, of: StateType) -> io::Result<Box<dyn AnyState>> {
-    let loaded = (of.load)(reader);
+/// Loads the state, and goes on to the places.
+fn read_state(reader: &mut BlockReader, state_type: StateType) -> io::Result<Box<dyn AnyState>> {
+    let loaded = (state_type.load)(reader);
     if let Some(error) = reader.error.take() {
         return Err(error);
     }
+
+    // The bytes have matched their checksums. So if the state machine does not understand them, that is no damage: a
+    // later version has written them.
     let state = loaded.map_err(|error| unsupported(format!("the state is not valid: {error}")))?;
-    if reader.next_section()? {
-        Ok(state)
-    } else {
-        Err(unsupported("the state has unread bytes"))
+    if reader.has_unread_bytes()? {
+        return Err(unsupported("the state has unread bytes"));
     }
+
+    reader.next_section();
+    Ok(state)
 }

@@ -2,14 +2,20 @@
 
 use std::io;
 
-/// `EIO`, and on Linux `EBADMSG` and `EUCLEAN`. On Windows, `ERROR_CRC` and `ERROR_DATA_CHECKSUM_ERROR`.
-const UNREADABLE_CODES: &[i32] = match (cfg!(windows), cfg!(target_os = "linux")) {
-    (true, _) => &[23, 323],
-    (_, true) => &[5, 74, 117],
-    _ => &[5],
+/// The codes with which the system reports that it cannot read what was stored.
+const UNREADABLE_CODES: &[i32] = if cfg!(windows) {
+    // ERROR_CRC and ERROR_DATA_CHECKSUM_ERROR
+    &[23, 323]
+} else if cfg!(target_os = "linux") {
+    // EIO, EBADMSG and EUCLEAN
+    &[5, 74, 117]
+} else {
+    // EIO
+    &[5]
 };
 
-/// Marks the damage that the system has reported.
+/// The content of an I/O error that had one of the [`UNREADABLE_CODES`]. It tells such an error from the damage that
+/// dchan's own checksums have found.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unreadable(String);
@@ -33,15 +39,22 @@ pub(crate) enum Failure {
 
 impl From<&io::Error> for Failure {
     fn from(error: &io::Error) -> Self {
-        match error.kind() {
-            _ if is_unreadable(error) => Self::Unreadable(error.to_string()),
-            _ if is_damage(error) => Self::Damaged(error.to_string()),
-            io::ErrorKind::Unsupported => Self::Unsupported(error.to_string()),
-            _ => Self::Transient(error.to_string()),
+        let reason = error.to_string();
+
+        // An unreadable file also passes for damage, so it is looked for first.
+        if is_unreadable(error) {
+            Self::Unreadable(reason)
+        } else if is_damage(error) {
+            Self::Damaged(reason)
+        } else if error.kind() == io::ErrorKind::Unsupported {
+            Self::Unsupported(reason)
+        } else {
+            Self::Transient(reason)
         }
     }
 }
 
+/// Returns whether an error means that a file has changed, is missing or is cut off.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     matches!(error.kind(), InvalidData | NotFound | UnexpectedEof)
@@ -55,8 +68,9 @@ pub(crate) fn unsupported(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, reason.into())
 }
 
-/// Classifies the error of a read. File systems with checksums report damage as an error of the device.
-pub(crate) fn of_read(error: io::Error) -> io::Error {
+/// Turns the error of a read into damage, if it has one of the [`UNREADABLE_CODES`]. File systems with checksums report
+/// damage as an error of the device.
+pub(crate) fn classify_read_error(error: io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) if UNREADABLE_CODES.contains(&code) => unreadable(error.to_string()),
         _ => error,
@@ -71,7 +85,7 @@ fn is_unreadable(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Unreadable>())
 }
 
-/// Returns a function that adds the name of a file to an error.
+/// Returns a function that adds the name of a file to an error. The error stands for the same [`Failure`] afterwards.
 pub(crate) fn in_file(name: &str) -> impl Fn(io::Error) -> io::Error {
     move |error| {
         let reason = format!("{name}: {error}");

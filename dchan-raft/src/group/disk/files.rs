@@ -1,4 +1,6 @@
 //! The directory of one copy while it is in use: its numbered files, its free space, and the jobs that work on it.
+//!
+//! A *job* is here a closure that runs on a thread that may block, and has nothing to do with the jobs of a queue.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,7 +10,6 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use dchan_core::internal::{
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    failure::{Failure, damaged, in_file, is_damage, of_read},
+    failure::{Failure, classify_read_error, damaged, in_file, is_damage},
     small_file::Fsync,
 };
 use crate::group::latency::Latency;
@@ -27,13 +28,17 @@ use crate::group::latency::Latency;
 /// The number of files that stay open for reading.
 const MAX_HANDLES: usize = 32;
 
+/// The range of the size at which a file is full, in bytes. Offsets in files must fit into 32 bits.
+const MIN_SEGMENT: u64 = 1 << 10;
+const MAX_SEGMENT: u64 = 1 << 30;
+
 /// The directory of a copy. After its first failure, and once it is closed, all work on it fails.
 pub(crate) struct Disk {
     pub(crate) path: PathBuf,
     pub(crate) fsync: Fsync,
     /// The size at which a file is full, in bytes.
     pub(crate) segment: u64,
-    /// The writes to the log, each until its fsync.
+    /// How long the writes to the log take, each including its fsync.
     pub(crate) writes: Latency,
     pub(crate) reads: Latency,
     table: Mutex<Table>,
@@ -47,12 +52,13 @@ pub(crate) struct Disk {
     jobs: TaskTracker,
 }
 
+/// The numbered files of the directory.
 #[derive(Default)]
 struct Table {
     files: BTreeMap<u32, Arc<DataFile>>,
     /// The highest number that was used.
-    last: u32,
-    /// The most recently opened files come last.
+    last_number: u32,
+    /// The files that are open for reading, by their numbers. The most recently opened ones come last.
     handles: VecDeque<(u32, Arc<File>)>,
 }
 
@@ -80,7 +86,7 @@ impl Disk {
         Arc::new(Self {
             path,
             fsync,
-            segment: segment.clamp(1 << 10, 1 << 30),
+            segment: segment.clamp(MIN_SEGMENT, MAX_SEGMENT),
             writes: Latency::default(),
             reads: Latency::default(),
             table: Mutex::default(),
@@ -93,13 +99,16 @@ impl Disk {
     }
 
     /// Finds the numbered files in the directory.
-    pub(crate) fn list(&self) -> io::Result<()> {
+    pub(crate) fn find_files(&self) -> io::Result<()> {
         let mut names = fs::names(&self.path)?;
         names.sort();
+
         for file in names.iter().filter_map(|name| DataFile::parse(name)) {
-            file.set_size(File::open_to_read(&self.path_of(&file))?.size()?);
+            let size = File::open_to_read(&self.path_of(&file))?.size()?;
+            file.set_size(size);
+
             let mut table = self.table.lock();
-            table.last = table.last.max(file.number);
+            table.last_number = table.last_number.max(file.number);
             table.files.insert(file.number, Arc::new(file));
         }
         Ok(())
@@ -127,9 +136,10 @@ impl Disk {
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        let reading = self.reads.begin();
+        // The measurement includes the wait for a thread, and ends with the job.
+        let measurement = self.reads.begin();
         let job = environment::spawn_reading(self.tracked(move || {
-            let _reading = reading;
+            let _measurement = measurement;
             job()
         }));
         async move { job.await? }
@@ -144,20 +154,22 @@ impl Disk {
         let token = self.jobs.token();
         move || {
             let _token = token;
-            disk.check().and_then(|()| job())
+            disk.check()?;
+            job()
         }
     }
 
     /// Describes what has been slow for some seconds.
     pub(crate) fn slowness(&self) -> Option<String> {
-        let seconds = |time: Duration| time.as_secs_f64();
         if let Some(time) = self.reads.hanging() {
-            return Some(format!("a read has been hanging for {:.0} s", seconds(time)));
+            return Some(format!("a read has been hanging for {:.0} s", time.as_secs_f64()));
         }
         if let Some(time) = self.writes.hanging() {
-            return Some(format!("a write has been hanging for {:.0} s", seconds(time)));
+            return Some(format!("a write has been hanging for {:.0} s", time.as_secs_f64()));
         }
-        Some(format!("each write takes about {:.1} s", seconds(self.writes.slow()?)))
+
+        let time = self.writes.slow()?;
+        Some(format!("each write takes about {:.1} s", time.as_secs_f64()))
     }
 
     /// Fails if the copy has failed or is closed. Long jobs call this between their steps.
@@ -173,13 +185,14 @@ impl Disk {
         io::Error::other("this node's copy of the replicated queues is not in use")
     }
 
-    /// Stops the copy because of an error. Only the first one counts.
+    /// Stops the copy because of an error. Only the first error is kept as its failure.
     pub(crate) fn fail(&self, error: &io::Error) {
         self.stop(error.into());
     }
 
     /// Stops the copy for this reason, unless it has stopped.
     pub(crate) fn stop(&self, failure: Failure) {
+        // The jobs of a copy that was closed fail as well, which is no failure of the copy.
         if !self.stopped.is_cancelled() {
             self.failure.get_or_init(|| failure);
         }
@@ -201,10 +214,11 @@ impl Disk {
     /// Creates an empty file with a new number. The directory is not fsynced.
     pub(crate) fn create(&self, kind: Kind) -> io::Result<(Arc<DataFile>, File)> {
         let mut table = self.table.lock();
-        table.last += 1;
-        let file = Arc::new(DataFile { number: table.last, kind, size: AtomicU64::new(0) });
+        table.last_number += 1;
+        let file = Arc::new(DataFile { number: table.last_number, kind, size: AtomicU64::new(0) });
         table.files.insert(file.number, file.clone());
         drop(table);
+
         let handle = File::open(&self.path_of(&file), true).map_err(in_file(&file.name()))?;
         Ok((file, handle))
     }
@@ -223,36 +237,40 @@ impl Disk {
         self.path.join(file.name())
     }
 
-    /// Reads `len` bytes of a file, and up to `ahead` bytes in all if those can be read too.
+    /// Reads at least `needed` bytes of a file, and `wanted` bytes if that is more and they can be read.
     pub(crate) fn read_ahead(
         &self,
         file: &DataFile,
-        at: u64,
-        len: usize,
-        ahead: usize,
+        offset: u64,
+        needed: usize,
+        wanted: usize,
     ) -> io::Result<Vec<u8>> {
-        match self.read(file, at, len.max(ahead)) {
-            Err(error) if is_damage(&error) && ahead > len => self.read(file, at, len),
+        match self.read(file, offset, needed.max(wanted)) {
+            // The damage may lie beyond the bytes that are needed.
+            Err(error) if is_damage(&error) && wanted > needed => self.read(file, offset, needed),
             read => read,
         }
     }
 
     /// Reads `len` bytes of a file.
-    pub(crate) fn read(&self, file: &DataFile, at: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, file: &DataFile, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         self.check()?;
+
         let _measurement = self.reads.begin();
         let mut bytes = vec![0; len];
-        let read = self.handle(file).and_then(|handle| handle.read_at(&mut bytes, at));
-        read.map_err(|error| in_file(&file.name())(of_read(error)))?;
+        let read = self.handle(file).and_then(|handle| handle.read_at(&mut bytes, offset));
+        read.map_err(|error| in_file(&file.name())(classify_read_error(error)))?;
         Ok(bytes)
     }
 
+    /// Returns a handle for reading a file, which is opened if necessary.
     fn handle(&self, file: &DataFile) -> io::Result<Arc<File>> {
-        let is_it = |(number, _): &&(u32, Arc<File>)| *number == file.number;
-        if let Some((_, handle)) = self.table.lock().handles.iter().rfind(is_it) {
-            return Ok(handle.clone());
+        if let Some(handle) = self.table.lock().find_handle(file.number) {
+            return Ok(handle);
         }
+
         let handle = Arc::new(File::open_to_read(&self.path_of(file))?);
+
         let mut table = self.table.lock();
         if table.handles.len() == MAX_HANDLES {
             table.handles.pop_front();
@@ -263,33 +281,37 @@ impl Disk {
 
     /// Returns whether [`collect`](Self::collect) would delete a file.
     pub(crate) fn has_unused_files(&self) -> bool {
-        self.table.lock().files.values().any(|file| Arc::strong_count(file) == 1)
+        self.table.lock().files.values().any(is_unused)
     }
 
     /// Deletes the files that nothing refers to.
     pub(crate) fn collect(&self) -> io::Result<()> {
         let mut table = self.table.lock();
-        let unused = table.files.values().filter(|file| Arc::strong_count(file) == 1);
-        let unused: Vec<_> = unused.cloned().collect();
-        // After a failed write, it is unknown what the files on the disk refer to. Whoever has failed says so before it
-        // drops its references.
+        let unused: Vec<_> = table.files.values().filter(|file| is_unused(file)).cloned().collect();
+
+        // After a failed write, it is unknown what the files on the disk refer to, so nothing may be deleted. A job that
+        // fails stops the copy before it drops its references, which is why this check comes after the search.
         self.check()?;
+
         for file in &unused {
             table.files.remove(&file.number);
             table.handles.retain(|(number, _)| *number != file.number);
         }
         drop(table);
+
         for file in unused {
             match fs::remove_file(&self.path_of(&file)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
+                // A file is missing if its creation has failed, or if it was published as the checkpoint.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
             }
         }
+
         self.measure();
         Ok(())
     }
 
-    /// Measures the free space. If the system does not tell, there is always room.
+    /// Measures the free space. If the system does not tell, it counts as unlimited.
     pub(crate) fn measure(&self) {
         let free = fs::simulated(|disk| disk.space().1).or_else(|| free_bytes(&self.path));
         self.free.store(free.unwrap_or(u64::MAX), Relaxed);
@@ -299,8 +321,9 @@ impl Disk {
         self.free.load(Relaxed)
     }
 
-    /// Counts written bytes until the next measurement.
+    /// Subtracts written bytes from the free space, which is an estimate until the next measurement.
     pub(crate) fn on_written(&self, bytes: u64) {
+        // The update cannot fail, as the closure always returns a value.
         let _ = self
             .free
             .fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
@@ -335,17 +358,28 @@ impl Disk {
         self.segment / 16
     }
 
+    /// Returns whether less than the [`reserve`](Self::reserve) is free.
     pub(crate) fn lacks_room(&self) -> bool {
         self.free() < self.reserve()
     }
 }
 
+impl Table {
+    fn find_handle(&self, file: u32) -> Option<Arc<File>> {
+        let (_, handle) = self.handles.iter().rfind(|(number, _)| *number == file)?;
+        Some(handle.clone())
+    }
+}
+
 impl DataFile {
+    /// Returns the file with this name, unless that is not the name of a numbered file. The size is left at 0.
     fn parse(name: &str) -> Option<Self> {
         let (number, extension) = name.split_once('.')?;
         let kinds = [Kind::Segment, Kind::Blobs, Kind::Temporary];
         let kind = kinds.into_iter().find(|kind| kind.extension() == extension)?;
         let file = Self { number: number.parse().ok()?, kind, size: AtomicU64::new(0) };
+
+        // Another spelling of the number, such as one without the leading zeros, names another file.
         (file.name() == name).then_some(file)
     }
 
@@ -372,10 +406,19 @@ impl Kind {
     }
 }
 
+/// Returns whether only the table refers to a file.
+fn is_unused(file: &Arc<DataFile>) -> bool {
+    Arc::strong_count(file) == 1
+}
+
 #[cfg(unix)]
 fn free_bytes(path: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(path).ok().filter(|found| found.f_blocks > 0)?;
-    Some(found.f_bavail.saturating_mul(found.f_frsize))
+    let stats = rustix::fs::statvfs(path).ok()?;
+    if stats.f_blocks == 0 {
+        // The file system does not report its size.
+        return None;
+    }
+    Some(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 #[cfg(not(unix))]

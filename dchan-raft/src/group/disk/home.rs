@@ -1,4 +1,7 @@
 //! The directory of the group on one node: what the node knows of the group, its copy, and copies that were set aside.
+//!
+//! A copy that cannot be used any more is *set aside*: it is renamed, so that an operator can still export its jobs.
+//! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65).
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -24,7 +27,9 @@ use crate::group::{
 /// The name of the group's directory in a node's data directory.
 pub const DIR_NAME: &str = "replicated";
 
+/// The file with the node's [`Knowledge`].
 const KNOWLEDGE: &str = "group";
+/// The directory of the copy that is in use.
 pub(crate) const COPY: &str = "copy";
 /// A copy that is being created.
 const NEW_COPY: &str = "copy.new";
@@ -77,37 +82,54 @@ pub(crate) struct Home {
 
 impl Home {
     pub(crate) fn new(config: &GroupConfig) -> Self {
-        let (path, fsync) = (config.dir.clone(), Fsync(config.fsync));
-        Self { path, fsync, segment: config.segment, lock: Mutex::new(None) }
+        Self {
+            path: config.dir.clone(),
+            fsync: Fsync(config.fsync),
+            segment: config.segment,
+            lock: Mutex::new(None),
+        }
     }
 
     /// Returns what the node knows, and whether it has a copy.
     ///
-    /// Damage never makes a group known, because nobody may be able to finish its birth. If no file names the group, it
-    /// is an unnamed one of the epoch `epoch`.
+    /// Damage never makes a group [known](Knowledge::Known): the group's birth may be impossible to finish, and the node
+    /// would then never help to found another. If no file names the group, it is an unnamed one of the epoch `epoch`.
     pub(crate) fn open(&self, epoch: u32) -> io::Result<(Option<Knowledge>, bool)> {
         if !fs::try_exists(&self.path)? {
             return Ok((None, false));
         }
+
+        // A killed process may have left a copy half created or half deleted, or a rename that is not durable yet.
         self.prepare()?;
         self.remove_dir(NEW_COPY)?;
         self.remove_dir(OLD_COPY)?;
-        // A killed process may have left a rename that is not durable yet.
         self.fsync.dir(&self.path)?;
-        let is_stored = fs::try_exists(&self.path.join(KNOWLEDGE))?;
+
+        // A file that is damaged is read as `None`, like one that is missing.
+        let has_knowledge_file = fs::try_exists(&self.path.join(KNOWLEDGE))?;
         let stored = split_damage(small_file::read(&self.path, KNOWLEDGE))?.ok();
         let has_copy = self.has_copy()?;
-        let of_copy = split_damage(Meta::read(&self.path.join(COPY)))?.ok().map(|meta| meta.group);
-        let knowledge = match (stored, of_copy) {
+        let meta = split_damage(Meta::read(&self.path.join(COPY)))?.ok();
+        let group_of_copy = meta.map(|meta| meta.group);
+
+        let knowledge = match (stored, group_of_copy) {
+            // The knowledge is lost, or a crash has come between creating the copy and storing the knowledge. A copy
+            // alone does not prove that its group is established.
             (None | Some(Knowledge::Promised { .. }), Some(group)) => Knowledge::Founding(group),
+            // A recovery or a salvage has given the copy another group, and was interrupted before it stored that.
             (Some(stored), Some(group)) if stored.group() != group => Knowledge::Known(group),
+            // The copy cannot name its group, so it is taken for that of the promise.
             (Some(Knowledge::Promised { group, .. }), None) if has_copy => {
                 Knowledge::Founding(group)
             }
             (Some(stored), _) => stored,
-            (None, None) if is_stored || has_copy => Knowledge::Founding(GroupId::unnamed(epoch)),
+            // There are files of some group, but all that would name it are damaged.
+            (None, None) if has_knowledge_file || has_copy => {
+                Knowledge::Founding(GroupId::unnamed(epoch))
+            }
             (None, None) => return Ok((None, false)),
         };
+
         if stored != Some(knowledge) {
             self.store(knowledge)?;
         }
@@ -135,6 +157,7 @@ impl Home {
     ) -> io::Result<()> {
         self.prepare()?;
         self.remove_dir(NEW_COPY)?;
+
         let new = self.path.join(NEW_COPY);
         fs::create_dir(&new)?;
         fill(&Disk::new(new.clone(), self.fsync, self.segment))?;
@@ -147,29 +170,43 @@ impl Home {
         self.remove_dir(OLD_COPY)
     }
 
-    /// Moves the copy out of the way, and returns its new path. Deletes the oldest damaged copies, but never
-    /// another one, which may have the only copy of some jobs.
+    /// Moves the copy out of the way, and returns its new path. Deletes the oldest damaged copies. Those that were set
+    /// aside for other reasons are never deleted, as they may have jobs that exist nowhere else.
     pub(crate) fn set_aside(&self, reason: Aside) -> io::Result<PathBuf> {
-        let (prefix, kept) = match reason {
+        let (prefix, max_kept) = match reason {
             Aside::Damaged => ("damaged-", MAX_DAMAGED),
             Aside::Superseded => ("superseded-", usize::MAX),
             Aside::Diverged => (DIVERGED, usize::MAX),
             Aside::Foreign => ("foreign-", usize::MAX),
         };
-        let number_of = |name: &String| name.strip_prefix(prefix)?.parse::<u32>().ok();
-        let mut numbers: Vec<_> = fs::names(&self.path)?.iter().filter_map(number_of).collect();
-        numbers.sort_unstable();
-        let name = format!("{prefix}{}", numbers.last().map_or(1, |last| u64::from(*last) + 1));
+        let earlier = self.numbers_with_prefix(prefix)?;
+        let number = earlier.last().map_or(1, |last| u64::from(*last) + 1);
+        let name = format!("{prefix}{number}");
+
         // An operator may have removed a damaged copy already.
         if self.has_copy()? {
             self.rename(COPY, &name)?;
-            for old in numbers.iter().rev().skip(kept - 1) {
-                let old = format!("{prefix}{old}");
+
+            // The copy that was just renamed is one of those that are kept.
+            for old_number in earlier.iter().rev().skip(max_kept - 1) {
+                let old = format!("{prefix}{old_number}");
                 self.remove_dir(&old)?;
                 warn!(target: TARGET, path = %self.path.join(old).display(), "an older damaged copy of the replicated queues is deleted");
             }
         }
+
         Ok(self.path.join(name))
+    }
+
+    /// Returns the numbers of the copies that were set aside under this prefix, in ascending order.
+    fn numbers_with_prefix(&self, prefix: &str) -> io::Result<Vec<u32>> {
+        let names = fs::names(&self.path)?;
+        let mut numbers: Vec<_> = names
+            .iter()
+            .filter_map(|name| name.strip_prefix(prefix)?.parse::<u32>().ok())
+            .collect();
+        numbers.sort_unstable();
+        Ok(numbers)
     }
 
     /// Returns the path of a copy that was set aside because it has diverged, and that no operator has removed yet.
@@ -177,6 +214,7 @@ impl Home {
         if !fs::try_exists(&self.path)? {
             return Ok(None);
         }
+
         let names = fs::names(&self.path)?.into_iter().filter(|name| name.starts_with(DIVERGED));
         Ok(names.min().map(|name| self.path.join(name)))
     }
@@ -184,6 +222,7 @@ impl Home {
     /// Creates and locks the directory, unless that has been done.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         files::create_dir(&self.path)?;
+
         let mut lock = self.lock.lock();
         if lock.is_none() {
             *lock = Some(DirLock::acquire(&self.path).map_err(|error| self.lock_error(error))?);

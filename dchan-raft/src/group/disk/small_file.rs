@@ -1,4 +1,6 @@
 //! Small files with a version and a checksum, which are replaced atomically.
+//!
+//! A *sealed* value is the prefix with the version of the format, the encoded value, and a checksum.
 
 use std::{io, path::Path};
 
@@ -8,7 +10,7 @@ use dchan_core::internal::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::failure::{damaged, in_file, of_read, unsupported};
+use super::failure::{classify_read_error, damaged, in_file, unsupported};
 use crate::{group::types::PREFIX, types::decode};
 
 /// A file that is longer is damaged.
@@ -28,9 +30,18 @@ impl Fsync {
     }
 }
 
+/// Reads and verifies the value in a file.
 pub(crate) fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<T> {
-    let read = || unseal(name, &File::open_to_read(&dir.join(name))?.read_up_to(MAX_LEN, 0)?);
-    read().map_err(of_read).map_err(in_file(name))
+    let sealed = read_bytes(dir, name, MAX_LEN)?;
+    unseal(name, &sealed).map_err(in_file(name))
+}
+
+/// Reads a file up to `max_len` bytes, without verifying them.
+pub(super) fn read_bytes(dir: &Path, name: &str, max_len: u64) -> io::Result<Vec<u8>> {
+    File::open_to_read(&dir.join(name))
+        .and_then(|file| file.read_up_to(max_len, 0))
+        .map_err(classify_read_error)
+        .map_err(in_file(name))
 }
 
 /// Replaces a file. After a crash, it has either the old or the new content.
@@ -40,15 +51,18 @@ pub(crate) fn write(
     value: &impl Serialize,
     fsync: Fsync,
 ) -> io::Result<()> {
-    let (path, bytes) = (dir.join(name), seal(name, value)?);
+    let path = dir.join(name);
+    let bytes = seal(name, value)?;
     if fsync.0 {
         return files::replace(&path, &bytes).map_err(in_file(name));
     }
-    let new = path.with_extension("new");
-    let file = File::open(&new, true)?;
+
+    // `files::replace` always fsyncs, so its other steps are repeated here.
+    let temporary = path.with_extension("new");
+    let file = File::open(&temporary, true)?;
     file.set_len(0)?;
     file.write_at(&bytes, 0)?;
-    fs::rename(&new, &path)
+    fs::rename(&temporary, &path)
 }
 
 /// Encodes a value between the prefix and a checksum, which also covers the name of its file.
@@ -63,6 +77,8 @@ pub(crate) fn seal(name: &str, value: &impl Serialize) -> io::Result<Vec<u8>> {
 pub(crate) fn unseal<T: DeserializeOwned>(name: &str, sealed: &[u8]) -> io::Result<T> {
     let verified = sealed.split_last_chunk().filter(|(bytes, sum)| checksum(name, bytes) == **sum);
     let (bytes, _) = verified.ok_or_else(|| damaged("the checksum does not match"))?;
+
+    // The bytes are as they were written, so it is no damage if they cannot be decoded.
     let value = bytes.strip_prefix(&PREFIX).and_then(|bytes| decode(bytes).ok());
     value.ok_or_else(|| unsupported("the format is that of a later version of dchan"))
 }

@@ -3,7 +3,9 @@
 //! The mark is written after each fsync of the log, and is itself fsynced a little later. After a power failure it may
 //! be older, which detects less but never raises a false alarm. It also holds the latest reading of the clocks.
 //!
-//! The second half of a slot has the last entry that the copy knows as committed. No honest leader ever contradicts it.
+//! The file has two *slots*, which are written alternately, so that a torn write leaves the previous mark intact. The
+//! first half of a slot has the mark. The second half has the id of the last entry that the copy knows as committed,
+//! which only a leader that has lost entries contradicts (protocol rule 81).
 
 use std::{io, path::Path};
 
@@ -12,27 +14,33 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    failure::{damaged, in_file, of_read},
-    small_file::{Fsync, seal, unseal},
+    failure::{damaged, in_file},
+    small_file::{Fsync, read_bytes, seal, unseal},
 };
 use crate::group::{clock::Reading, types::LogId};
 
 const NAME: &str = "mark";
 
-/// The size of a slot, in bytes. The file has two slots, which are written alternately, each in its own sector.
+/// The size of a slot, in bytes. Each slot has a sector of its own.
 const SLOT_BYTES: usize = 512;
 
 /// Where the id of the committed entry is in a slot. Release 0.4 neither reads nor changes it.
 const COMMITTED_AT: usize = SLOT_BYTES / 2;
 
-/// A position in the log: the number of a segment, and an offset in it.
-pub(crate) type Position = (u32, u32);
+/// A position in the log. Later positions compare as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The number of the segment.
+    pub(crate) segment: u32,
+    pub(crate) offset: u32,
+}
 
-/// The content of a slot.
+/// The content of the first half of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
     /// The slot with the higher number is the later one.
     pub(crate) sequence: u64,
+    /// The log is fsynced up to here.
     pub(crate) end: Position,
     pub(crate) clocks: Reading,
 }
@@ -42,7 +50,8 @@ pub(crate) struct Watermark {
     file: File,
     fsync: Fsync,
     state: Mutex<State>,
-    /// It has a lock of its own, which is never held during a write.
+    /// The last entry that was noted as committed, whether or not that has been written. It is apart from `state`,
+    /// which stays locked during a write, so that applying an entry never waits for the disk here.
     committed: Mutex<Option<LogId>>,
 }
 
@@ -53,6 +62,12 @@ struct State {
     committed: Option<LogId>,
     /// The sequence number of the last mark that was fsynced.
     synced: u64,
+}
+
+impl Position {
+    pub(crate) fn start_of(segment: u32) -> Self {
+        Self { segment, offset: 0 }
+    }
 }
 
 impl Mark {
@@ -70,15 +85,20 @@ impl Watermark {
         file.set_len(2 * SLOT_BYTES as u64)?;
         let state = Mutex::new(State { mark, committed: None, synced: mark.sequence });
         let watermark = Self { file, fsync, state, committed: Mutex::default() };
+
+        // Each write goes to the other slot.
         watermark.write(|_| {})?;
         watermark.write(|_| {})?;
         watermark.sync()?;
         Ok(watermark)
     }
 
-    /// Records that the log is fsynced up to `end`. Call this before anybody is told so.
+    /// Records that the log is fsynced up to `end`. Call this before any record up to there is acknowledged.
     pub(crate) fn advance(&self, end: Position, clocks: Reading) -> io::Result<()> {
-        self.write(|mark| (mark.end, mark.clocks) = (end, clocks))
+        self.write(|mark| {
+            mark.end = end;
+            mark.clocks = clocks;
+        })
     }
 
     /// Notes that an entry is committed. The next write records that.
@@ -91,7 +111,7 @@ impl Watermark {
         *self.committed.lock()
     }
 
-    /// Writes the mark, if a clock has been set or an entry has been committed since the last one.
+    /// Writes the mark, if a clock has been set or an entry has been committed since the last write.
     pub(crate) fn update(&self, clocks: Reading) -> io::Result<()> {
         let written = *self.state.lock();
         let is_outdated =
@@ -105,6 +125,7 @@ impl Watermark {
 
     /// Fsyncs the latest mark, unless that has been done.
     pub(crate) fn sync(&self) -> io::Result<()> {
+        // The lock is not held during the fsync, so that the writer of the log can go on advancing the mark.
         let State { mark, synced, .. } = *self.state.lock();
         if mark.sequence != synced {
             self.fsync.file(&self.file).map_err(in_file(NAME))?;
@@ -113,19 +134,22 @@ impl Watermark {
         Ok(())
     }
 
+    /// Changes the mark, and writes it over the older of the two slots.
     fn write(&self, change: impl FnOnce(&mut Mark)) -> io::Result<()> {
         let State { mark, committed, .. } = &mut *self.state.lock();
         change(mark);
         mark.sequence += 1;
         *committed = *self.committed.lock();
+
+        // Until an entry is noted as committed, the second half of the slot keeps what it had when it was opened.
         let mut slot = encode(mark)?;
         if let Some(committed) = committed {
             slot.resize(COMMITTED_AT, 0);
             slot.extend(encode(committed)?);
         }
-        self.file
-            .write_at(&slot, mark.sequence % 2 * SLOT_BYTES as u64)
-            .map_err(in_file(NAME))
+
+        let offset = (mark.sequence % 2) * SLOT_BYTES as u64;
+        self.file.write_at(&slot, offset).map_err(in_file(NAME))
     }
 }
 
@@ -136,16 +160,19 @@ pub(crate) fn read_committed(dir: &Path) -> io::Result<Option<LogId>> {
 
 /// Returns the intact values at this offset of the slots.
 fn read_slots<T: DeserializeOwned>(dir: &Path, offset: usize) -> io::Result<Vec<T>> {
-    let read = || File::open_to_read(&dir.join(NAME))?.read_up_to(2 * SLOT_BYTES as u64, 0);
-    let bytes = read().map_err(of_read).map_err(in_file(NAME))?;
-    let parse = |slot: &[u8]| {
-        let (len, rest) = slot.get(offset..)?.split_first()?;
-        unseal(NAME, rest.get(..usize::from(*len))?).ok()
-    };
-    Ok(bytes.chunks(SLOT_BYTES).filter_map(parse).collect())
+    let bytes = read_bytes(dir, NAME, 2 * SLOT_BYTES as u64)?;
+    let slots = bytes.chunks(SLOT_BYTES);
+    Ok(slots.filter_map(|slot| decode(slot.get(offset..)?)).collect())
 }
 
-/// Encodes a value behind its length.
+/// Returns the value with which `bytes` begin, if it is intact. This is the inverse of [`encode`].
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (len, rest) = bytes.split_first()?;
+    let sealed = rest.get(..usize::from(*len))?;
+    unseal(NAME, sealed).ok()
+}
+
+/// Seals a value, and puts one byte with its length in front.
 fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = seal(NAME, value)?;
     bytes.insert(0, bytes.len() as u8);

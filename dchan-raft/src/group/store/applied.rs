@@ -22,7 +22,7 @@ use crate::group::{
     types::{Batch, Data, Entry, StoredMembership, size_of_entry},
 };
 
-/// The state, and what the group knows of the entries that have led to it.
+/// The state, with the header that a checkpoint of it would have.
 pub(crate) struct Applied {
     pub(crate) header: Header,
     pub(crate) state: Box<dyn AnyState>,
@@ -35,7 +35,7 @@ pub(crate) struct Applied {
 pub(crate) struct Backlog {
     /// Their size in the log.
     pub(crate) log: u64,
-    /// A guess at the most that they add to a checkpoint.
+    /// An estimate of the most that they add to the size of a checkpoint.
     pub(crate) growth: u64,
 }
 
@@ -65,6 +65,7 @@ impl Applied {
                 output = Some(self.apply_batch(batch, slot, blobs, recent)?);
             }
         }
+
         self.header.applied = Some(entry.log_id);
         self.backlog.log += size_of_entry(entry) as u64;
         Ok(output)
@@ -77,25 +78,35 @@ impl Applied {
         index: &mut BlobIndex,
         recent: &mut RecentBlobs,
     ) -> io::Result<Box<dyn Any + Send>> {
+        // The state is promised a time that never decreases.
         self.header.time = self.header.time.max(batch.time);
-        let (now, offsets) =
-            (Duration::from_micros(self.header.time), slot.offsets(&batch.payloads));
-        let first = index.next;
+        let now = Duration::from_micros(self.header.time);
+
+        let first_blob = index.next;
         let mut blobs = EntryBlobs {
             index,
             kept: Vec::with_capacity(batch.payloads.len()),
             payloads: &batch.payloads,
             file: slot.file.number,
-            offsets,
+            offsets: slot.offsets(&batch.payloads),
         };
+
+        // A panic may leave the state half changed. It becomes an error, after which the state is never stored.
         let apply = AssertUnwindSafe(|| self.state.apply_any(&batch.command, now, &mut blobs));
-        let applied =
+        let output =
             catch_unwind(apply).unwrap_or_else(|_| Err(io::Error::other("it has panicked")));
-        recent.push(Kept { first, payloads: batch.payloads.clone(), indexes: blobs.kept });
-        let kept = blobs.index.next - self.header.next_blob;
+
+        recent.push(Kept {
+            first: first_blob,
+            payloads: batch.payloads.clone(),
+            indexes: blobs.kept,
+        });
+        let new_blobs = blobs.index.next - self.header.next_blob;
         self.header.next_blob = blobs.index.next;
-        self.backlog.growth += batch.command.len() as u64 + kept * PLACE_LEN as u64;
-        applied.map_err(|error| {
+        self.backlog.growth += batch.command.len() as u64 + new_blobs * PLACE_LEN as u64;
+
+        // The entry is intact, so an error is no damage: this program does not understand it.
+        output.map_err(|error| {
             unsupported(format!("the entry {} cannot be applied: {error}", slot.id.index))
         })
     }
@@ -107,16 +118,26 @@ struct EntryBlobs<'a> {
     /// The indexes of the payloads that have become blobs.
     kept: Vec<usize>,
     payloads: &'a [Bytes],
+    /// The number of the segment that has the entry.
     file: u32,
+    /// Where each payload is in that segment.
     offsets: Vec<u32>,
 }
 
 impl Blobs for EntryBlobs<'_> {
     fn keep(&mut self, payload: usize) -> Option<u64> {
-        let (bytes, at, blob) =
-            (self.payloads.get(payload)?, self.offsets[payload], self.index.next);
-        let (len, checksum) = (bytes.len() as u32, crc32fast::hash(bytes));
-        self.index.insert(blob, Place { file: self.file, at, len, checksum });
+        let bytes = self.payloads.get(payload)?;
+
+        // Nothing is written: the blob is the payload where it lies in the log.
+        let place = Place {
+            file: self.file,
+            offset: self.offsets[payload],
+            len: bytes.len() as u32,
+            checksum: crc32fast::hash(bytes),
+        };
+
+        let blob = self.index.next;
+        self.index.insert(blob, place);
         self.index.next += 1;
         self.kept.push(payload);
         Some(blob)

@@ -1,11 +1,13 @@
 //! Chooses the files whose live blobs the next checkpoint moves, so that the files can be deleted.
+//!
+//! A file is chosen if it is *sparse*, which means that much of it is not alive, or if it is one of many small files.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::Store;
 use crate::group::disk::{DataFile, Kind};
 
-/// The number of small files from which on they are merged, even if all their blobs are alive.
+/// Once there are so many small files, they are merged, even if all their blobs are alive.
 const MAX_SMALL_FILES: usize = 16;
 
 /// A checkpoint moves so many blobs, or an eighth of all if that is more. Each takes 80 bytes of memory meanwhile.
@@ -14,6 +16,7 @@ const MAX_MOVED_BLOBS: u64 = 1 << 16;
 /// The files that a checkpoint should empty.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
+    /// The numbers of the files.
     pub(crate) files: BTreeSet<u32>,
     /// The space that this frees, in bytes.
     pub(crate) gain: u64,
@@ -23,34 +26,47 @@ pub(crate) struct Compaction {
 struct Candidate {
     number: u32,
     size: u64,
-    live: u64,
-    blobs: u64,
+    live_bytes: u64,
+    live_blobs: u64,
 }
 
 impl Compaction {
     /// Chooses among the files that only the checkpoint keeps, the emptiest first, as far as there is room.
     pub(crate) fn plan(store: &Store) -> Self {
-        let (disk, mut plan) = (&store.disk, Self::default());
+        let disk = &store.disk;
         let Some(checkpoint) = store.checkpoint() else {
-            return plan;
+            return Self::default();
         };
-        let first = store.log.segments().first().map_or(0, |file| file.number);
-        let is_purged = |file: &&Arc<DataFile>| file.kind != Kind::Segment || file.number < first;
-        let mut candidates = measure(store, checkpoint.files.iter().filter(is_purged));
-        candidates.sort_by_key(|file| (file.live * 1024 / file.size.max(1), file.number));
-        let is_small = |file: &Candidate| file.size < disk.segment / 8;
-        let merges = candidates.iter().filter(|file| is_small(file)).count() >= MAX_SMALL_FILES;
-        let room = disk.free().saturating_sub(disk.checkpoint_size() + 2 * disk.last_reserve());
-        let mut budget = room.min((4 * disk.segment).max(2 * checkpoint.size));
+
+        // A segment that is still part of the log would stay, even without any blob.
+        let first_segment = store.log.segments().first().map_or(0, |file| file.number);
+        let outside_log = checkpoint
+            .files
+            .iter()
+            .filter(|file| file.kind != Kind::Segment || file.number < first_segment);
+        let mut candidates = measure(store, outside_log);
+        candidates.sort_by_key(|file| (file.live_share(), file.number));
+
+        let small_files = candidates.iter().filter(|file| file.is_small(disk.segment)).count();
+        let merges_small_files = small_files >= MAX_SMALL_FILES;
+
+        // The old files are only deleted afterwards, so the moved blobs need space beside them and the new checkpoint.
+        let space = disk.free().saturating_sub(disk.checkpoint_size() + 2 * disk.last_reserve());
+        let max_moved_bytes = (4 * disk.segment).max(2 * checkpoint.size);
+        let mut bytes_left = space.min(max_moved_bytes);
         let lacks_room = disk.lacks_room();
-        let most_blobs = MAX_MOVED_BLOBS.max(store.blobs.lock().places().len() as u64 / 8);
+        let all_blobs = store.blobs.lock().places().len() as u64;
+        let max_moved_blobs = MAX_MOVED_BLOBS.max(all_blobs / 8);
+
+        let mut plan = Self::default();
         let mut moved_blobs = 0;
         for file in candidates {
-            let is_due = file.is_sparse(lacks_room) || (merges && is_small(&file));
-            if is_due && file.live <= budget && moved_blobs < most_blobs {
-                budget -= file.live;
-                moved_blobs += file.blobs;
-                plan.gain += file.size.saturating_sub(file.live);
+            let is_due =
+                file.is_sparse(lacks_room) || (merges_small_files && file.is_small(disk.segment));
+            if is_due && file.live_bytes <= bytes_left && moved_blobs < max_moved_blobs {
+                bytes_left -= file.live_bytes;
+                moved_blobs += file.live_blobs;
+                plan.gain += file.gain();
                 plan.files.insert(file.number);
             }
         }
@@ -60,20 +76,39 @@ impl Compaction {
     /// Returns the space that compacting these segments would free once they are purged, in bytes.
     pub(crate) fn gain_of(store: &Store, segments: &[Arc<DataFile>]) -> u64 {
         let lacks_room = store.disk.lacks_room();
-        let sparse = measure(store, segments.iter())
-            .into_iter()
-            .filter(|file| file.is_sparse(lacks_room));
-        sparse.map(|file| file.size.saturating_sub(file.live)).sum()
+        let candidates = measure(store, segments.iter());
+        candidates
+            .iter()
+            .filter(|file| file.is_sparse(lacks_room))
+            .map(Candidate::gain)
+            .sum()
     }
 }
 
 impl Candidate {
     /// Returns whether less than half of the file is alive, or less than three quarters if the disk lacks room.
     fn is_sparse(&self, lacks_room: bool) -> bool {
-        self.live * 4 < self.size * if lacks_room { 3 } else { 2 }
+        let quarters = if lacks_room { 3 } else { 2 };
+        self.live_bytes * 4 < self.size * quarters
+    }
+
+    /// Returns whether the file has less than an eighth of the size of a full segment.
+    fn is_small(&self, segment: u64) -> bool {
+        self.size < segment / 8
+    }
+
+    /// Returns how much of the file is alive, in 1024ths.
+    fn live_share(&self) -> u64 {
+        self.live_bytes * 1024 / self.size.max(1)
+    }
+
+    /// Returns the space that compacting the file frees, in bytes.
+    fn gain(&self) -> u64 {
+        self.size.saturating_sub(self.live_bytes)
     }
 }
 
+/// Looks up what is alive in each of these files.
 fn measure<'a>(store: &Store, files: impl Iterator<Item = &'a Arc<DataFile>>) -> Vec<Candidate> {
     let blobs = store.blobs.lock();
     let mut candidates = Vec::new();
@@ -82,8 +117,8 @@ fn measure<'a>(store: &Store, files: impl Iterator<Item = &'a Arc<DataFile>>) ->
         candidates.push(Candidate {
             number: file.number,
             size: file.size(),
-            live: usage.bytes,
-            blobs: usage.blobs,
+            live_bytes: usage.bytes,
+            live_blobs: usage.blobs,
         });
     }
     candidates

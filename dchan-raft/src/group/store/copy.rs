@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeSet,
     io,
+    ops::Range,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -26,7 +27,7 @@ use crate::{
     group::{
         clock::Clock,
         disk::{
-            Disk,
+            DataFile, Disk,
             blobs::{BlobIndex, BlobReader, BlobWriter, Place},
             checkpoint::{Checkpoint, CheckpointWriter, Contents, Header},
             failure::damaged,
@@ -46,7 +47,7 @@ const BLOBS_PER_LOCK: usize = 8192;
 /// The most bytes that one step of a verification reads, apart from its last blob.
 const BYTES_PER_VERIFICATION: u64 = 4 << 20;
 
-/// After this time, the blobs that have been read do not wait for further ones.
+/// After this time, [`Store::read_blobs`] returns the blobs that it has, and reads no further ones.
 const MAX_READING_TIME: Duration = Duration::from_millis(50);
 
 /// Reading so many bytes between two blobs costs less than a second system call.
@@ -71,26 +72,36 @@ impl Stored {
             Some(file) => Contents::read(disk, file, state_type)?,
             None => Contents::empty(state_type),
         };
+
+        // The checkpoint must have all purged entries, and the log must agree with it on its last entry.
         let applied = contents.header.applied;
-        let contradicts =
-            |id| applied.is_some_and(|applied| applied != id && applied.index == id.index);
-        if applied.next_index() < scan.meta.purged.next_index()
-            || scan.slots.iter().any(|slot| contradicts(slot.id))
-        {
+        let has_gap = applied.next_index() < scan.meta.purged.next_index();
+        let is_contradicted = applied.is_some_and(|last| {
+            scan.slots.iter().any(|slot| slot.id.index == last.index && slot.id != last)
+        });
+        if has_gap || is_contradicted {
             return Err(damaged("the checkpoint is missing or does not belong to the log"));
         }
+
         Ok(Self { scan, contents, checkpoint_file })
     }
 
     /// Fails if the log is damaged, or if a file with blobs is missing or cut off.
     pub(crate) fn check(&mut self, disk: &Disk) -> io::Result<()> {
-        self.scan.damage.take().map_or(Ok(()), Err)?;
-        self.contents.blobs.files(disk).map(drop)
+        if let Some(damage) = self.scan.damage.take() {
+            return Err(damage);
+        }
+
+        self.contents.blobs.files(disk)?;
+        Ok(())
     }
 
     /// Finishes what a crash has interrupted, and returns the writer of the log. The copy must have been checked.
     pub(crate) fn resume(&mut self, disk: &Arc<Disk>) -> io::Result<LogWriter> {
         let mut writer = LogWriter::resume(disk, &self.scan)?;
+
+        // The log ends before the checkpoint if, for example, a crash has come between the installation of a snapshot
+        // and the purge that follows it. The next entry must be the one after the checkpoint.
         let applied = self.contents.header.applied;
         if self.scan.last().next_index() < applied.next_index() {
             writer.purge(applied, None)?;
@@ -101,6 +112,7 @@ impl Stored {
     }
 }
 
+/// A copy that is open.
 pub(crate) struct Store {
     pub(crate) group: GroupId,
     pub(crate) member: MemberId,
@@ -115,6 +127,7 @@ pub(crate) struct Store {
     pub(crate) recent: Mutex<RecentBlobs>,
     /// The last entry that the copy knew as committed when it was opened.
     pub(crate) committed: Option<LogId>,
+    /// The checkpoint that is in effect.
     checkpoint: Mutex<Option<Arc<Checkpoint>>>,
     /// Set while openraft starts. It then reads entries only for their ids and memberships.
     pub(crate) is_starting: AtomicBool,
@@ -131,11 +144,16 @@ impl Store {
         stored.check(disk)?;
         let writer = stored.resume(disk)?;
         let Stored { scan, contents: Contents { header, state, blobs }, checkpoint_file } = stored;
-        let describe = |file| Checkpoint::new(disk, file, header.clone(), &blobs).map(Arc::new);
-        let checkpoint = checkpoint_file.map(describe).transpose()?;
+
+        let checkpoint = match checkpoint_file {
+            Some(file) => Some(Arc::new(Checkpoint::new(disk, file, header.clone(), &blobs)?)),
+            None => None,
+        };
         disk.set_checkpoint_size(checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.size));
+
         clock.resume(scan.mark.clocks);
         clock.raise(header.time);
+
         let committed = read_committed(&disk.path)?.max(header.applied);
         let lineage = lineage_file::read(disk, &scan, header.applied)?;
         let store = Self {
@@ -153,7 +171,10 @@ impl Store {
             checkpoint: Mutex::new(checkpoint),
             is_starting: AtomicBool::new(false),
         };
+
+        // The log and the checkpoint hold their files by now. All others were left over when the copy stopped.
         disk.collect()?;
+
         observe(|| Step::Opened {
             member: store.member,
             term: store.log.vote().map_or(0, |vote| vote.leader_id.term),
@@ -168,7 +189,8 @@ impl Store {
 
     /// Describes the log for a comparison with that of another member.
     pub(crate) fn summary(&self) -> LogSummary {
-        // In this order, the lineage has the committed entry, and the term is not older than either.
+        // The three values are read one after the other while the log goes on. In this order, the lineage includes the
+        // committed entry, and the term is not older than any entry in the lineage.
         let committed = self.applied.lock().header.applied.max(self.committed);
         let lineage = self.log.lineage();
         let term = self.log.vote().map_or(0, |vote| vote.leader_id.term);
@@ -182,18 +204,21 @@ impl Store {
 
     /// Applies a committed entry, as soon as its payloads are fsynced here.
     pub(crate) async fn apply(&self, entry: &Entry) -> io::Result<Output> {
+        // The payloads of a batch become blobs where they lie in the log, so the entry's slot must be known.
         let slot = match batch_of(entry) {
             Some(_) => Some(self.log.slot_of(entry.log_id).await?),
             None => None,
         };
+
         let mut applied = self.applied.lock();
-        let growth = applied.backlog.growth;
-        let output =
+        let growth_before = applied.backlog.growth;
+        let result =
             applied.apply(entry, slot.as_ref(), &mut self.blobs.lock(), &mut self.recent.lock());
         // The copy stops while the state is still locked, so that no checkpoint gets half of an entry.
-        let output = output.inspect_err(|error| self.disk.fail(error))?;
-        self.disk
-            .set_checkpoint_size(self.disk.checkpoint_size() + applied.backlog.growth - growth);
+        let output = result.inspect_err(|error| self.disk.fail(error))?;
+
+        let growth = applied.backlog.growth - growth_before;
+        self.disk.set_checkpoint_size(self.disk.checkpoint_size() + growth);
         self.clock.raise(applied.header.time);
         self.log.note_committed(entry.log_id);
         Ok(Output { value: Mutex::new(output) })
@@ -201,10 +226,12 @@ impl Store {
 
     /// Reads a blob, or returns `None` if it has been released. Blocks.
     pub(crate) fn read_blob(&self, blob: u64) -> io::Result<Option<Bytes>> {
-        Ok(self.read_run(blob, &[], 0)?.pop().flatten())
+        let mut run = self.read_run(blob, &[], 0)?;
+        Ok(run.pop().flatten())
     }
 
-    /// Reads a blob, and with the same system call those of the `next` that follow it closely in its file. Blocks.
+    /// Reads a *run* with one system call: `blob`, and as many of the `next` blobs as follow it closely in its file and
+    /// end within `max_bytes` of its beginning. If `blob` has been released, the run is a single `None`. Blocks.
     fn read_run(
         &self,
         blob: u64,
@@ -212,38 +239,52 @@ impl Store {
         max_bytes: usize,
     ) -> io::Result<Vec<Option<Bytes>>> {
         self.disk.check()?;
+
         let blobs = self.blobs.lock();
         let Some(first) = blobs.places().get(blob).copied() else {
-            let unknown = || io::Error::other(format!("the blob {blob} has not been applied here"));
-            return if blob < blobs.next {
-                Ok(vec![None])
-            } else {
-                Err(unknown())
-            };
+            let is_released = blob < blobs.next;
+            if is_released {
+                return Ok(vec![None]);
+            }
+            return Err(io::Error::other(format!("the blob {blob} has not been applied here")));
         };
+
         let mut run = vec![first];
         let mut end = first.end();
         for place in next.iter().map_while(|blob| blobs.places().get(*blob)) {
-            let is_near = place.file == first.file && (end..=end + MAX_GAP).contains(&place.at);
-            if !is_near || (place.end() - first.at) as usize > max_bytes {
+            let is_near = place.file == first.file && (end..=end + MAX_GAP).contains(&place.offset);
+            if !is_near || (place.end() - first.offset) as usize > max_bytes {
                 break;
             }
             run.push(*place);
             end = place.end();
         }
+
+        // The file is looked up under the lock, as a compaction could otherwise move the blobs and delete it.
         let file = self.disk.file(first.file);
         drop(blobs);
 
-        let read = || -> io::Result<_> {
-            let bytes = self.disk.read(&*file?, first.at.into(), (end - first.at) as usize)?;
-            let cut = |place: &Place| {
-                let own = &bytes[(place.at - first.at) as usize..][..place.len as usize];
-                // A slice would keep the whole run in memory for as long as one of its jobs runs.
-                place.verify(own).map(|()| Some(Bytes::copy_from_slice(own)))
-            };
-            run.iter().map(cut).collect()
-        };
-        read().inspect_err(|error| self.disk.fail(error))
+        file.and_then(|file| self.read_places(&file, first.offset..end, &run))
+            .inspect_err(|error| self.disk.fail(error))
+    }
+
+    /// Reads a range of a file, and returns the verified blobs at `places`, which lie within that range. Blocks.
+    fn read_places(
+        &self,
+        file: &DataFile,
+        range: Range<u32>,
+        places: &[Place],
+    ) -> io::Result<Vec<Option<Bytes>>> {
+        let bytes = self.disk.read(file, range.start.into(), (range.end - range.start) as usize)?;
+
+        let mut blobs = Vec::with_capacity(places.len());
+        for place in places {
+            let blob = &bytes[(place.offset - range.start) as usize..][..place.len as usize];
+            place.verify(blob)?;
+            // A slice would keep the whole run in memory for as long as one of its jobs runs.
+            blobs.push(Some(Bytes::copy_from_slice(blob)));
+        }
+        Ok(blobs)
     }
 
     /// Reads the first of these blobs, and more of them while that is quick and takes less than `max_bytes`. Blocks.
@@ -253,61 +294,89 @@ impl Store {
         max_bytes: usize,
     ) -> io::Result<Vec<Option<Bytes>>> {
         let began = Instant::now();
-        let mut all = Vec::new();
+        let mut read = Vec::new();
         let mut bytes = 0;
-        while let [blob, next @ ..] = &blobs[all.len()..] {
+
+        while let [blob, next @ ..] = &blobs[read.len()..] {
             let run = self.read_run(*blob, next, max_bytes - bytes)?;
             bytes += run.iter().flatten().map(Bytes::len).sum::<usize>();
-            all.extend(run);
+            read.extend(run);
+
             if bytes >= max_bytes || began.elapsed() >= MAX_READING_TIME {
                 break;
             }
         }
-        Ok(all)
+        Ok(read)
     }
 
-    /// Verifies some blobs from the number `first` on, and returns the number with which to go on. Blocks.
+    /// Verifies some blobs from the number `first` on. Returns the number with which to go on, or `None` if there was no
+    /// blob left. Blocks.
     pub(crate) fn verify_blobs(&self, first: u64) -> io::Result<Option<u64>> {
-        let (blobs, mut bytes) = (self.blobs.lock(), 0);
-        let next = blobs.places().iter_from(first).take(BLOBS_PER_LOCK).take_while(|(_, place)| {
+        let blobs = self.blobs.lock();
+        let mut chosen = Places::new();
+        let mut bytes = 0;
+        for (blob, place) in blobs.places().iter_from(first).take(BLOBS_PER_LOCK) {
+            if bytes >= BYTES_PER_VERIFICATION {
+                break;
+            }
             bytes += u64::from(place.len);
-            bytes - u64::from(place.len) < BYTES_PER_VERIFICATION
-        });
-        let next: Places = next.map(|(blob, place)| (blob, *place)).collect();
-        let numbers: BTreeSet<_> = next.iter().map(|(_, place)| place.file).collect();
+            chosen.push((blob, *place));
+        }
+
+        // The files are held from here on, so that no compaction deletes them while they are read.
+        let numbers: BTreeSet<_> = chosen.iter().map(|(_, place)| place.file).collect();
         let files = numbers.into_iter().map(|number| self.disk.file(number));
-        let _files = files.collect::<io::Result<Vec<_>>>()?;
+        let _held_files = files.collect::<io::Result<Vec<_>>>()?;
         drop(blobs);
+
         let mut reader = BlobReader::new(self.disk.clone());
-        next.iter().try_for_each(|(_, place)| reader.read(*place).map(drop))?;
-        Ok(next.last().map(|(blob, _)| blob + 1))
+        for (_, place) in &chosen {
+            reader.read(*place)?;
+        }
+        Ok(chosen.last().map(|(blob, _)| blob + 1))
     }
 
     /// Replaces the checkpoint by one of the present state, and moves the live blobs out of the files `sparse`. Unless
     /// it has stopped the copy, an error changes nothing. Blocks.
     pub(crate) fn write_checkpoint(&self, sparse: &BTreeSet<u32>) -> io::Result<Arc<Checkpoint>> {
         let _writing = self.writing.lock();
+
+        // The state and the index are copied under one lock, so that they match. The check comes under that lock too,
+        // because an entry that has failed may have left the state half changed.
         let applied = self.applied.lock();
         self.disk.check()?;
-        let (header, frozen) = (applied.header.clone(), applied.state.freeze_any());
-        let (backlog, blobs) = (applied.backlog, self.blobs.lock().clone());
+        let header = applied.header.clone();
+        let frozen = applied.state.freeze_any();
+        let backlog = applied.backlog;
+        let blobs = self.blobs.lock().clone();
         drop(applied);
+
         let (checkpoint, moved) = self.replace_checkpoint(header, frozen, blobs, sparse)?;
-        for moved in moved.chunks(BLOBS_PER_LOCK) {
-            let mut blobs = self.blobs.lock();
-            for (blob, place) in moved {
-                if blobs.places().get(*blob).is_some() {
-                    blobs.insert(*blob, *place);
-                }
-            }
-        }
+        self.update_places(&moved);
+
+        // The entries that were applied meanwhile stay in the backlog.
         let mut applied = self.applied.lock();
         applied.backlog.log -= backlog.log;
         applied.backlog.growth -= backlog.growth;
         self.disk.set_checkpoint_size(checkpoint.size + applied.backlog.growth);
         drop(applied);
+
+        // The previous checkpoint holds the emptied files, so it goes only now that the index has the new places.
         let _previous = self.checkpoint.lock().replace(checkpoint.clone());
         Ok(checkpoint)
+    }
+
+    /// Enters the new places of moved blobs into the index. Entries can be applied between the steps.
+    fn update_places(&self, moved: &[(u64, Place)]) {
+        for step in moved.chunks(BLOBS_PER_LOCK) {
+            let mut blobs = self.blobs.lock();
+            for (blob, place) in step {
+                // A blob that was released while the checkpoint was written must not come back.
+                if blobs.places().get(*blob).is_some() {
+                    blobs.insert(*blob, *place);
+                }
+            }
+        }
     }
 
     /// Writes a checkpoint and puts it into effect. Returns it with the new places of the moved blobs.
@@ -320,21 +389,32 @@ impl Store {
     ) -> io::Result<(Arc<Checkpoint>, Places)> {
         let disk = &self.disk;
         let mut writer = CheckpointWriter::new(disk, &header)?;
-        // An error of the state must not pass for damage.
-        writer.state().map_or(Ok(()), frozen).map_err(io::Error::other)?;
-        let (mut from, mut to) = (BlobReader::new(disk.clone()), BlobWriter::new(disk.clone()));
+        if let Some(section) = writer.state() {
+            // The error loses its kind here, as an error of the state machine must not pass for damage.
+            frozen(section).map_err(io::Error::other)?;
+        }
+
+        let mut old_files = BlobReader::new(disk.clone());
+        let mut new_files = BlobWriter::new(disk.clone());
         let mut moved = Vec::new();
-        for (blob, mut place) in blobs.places().iter().map(|(blob, place)| (blob, *place)) {
+        for (blob, place) in blobs.places().iter() {
+            let mut place = *place;
             if sparse.contains(&place.file) {
-                place = to.write(from.read(place)?, place.checksum)?;
+                let bytes = old_files.read(place)?;
+                place = new_files.write(bytes, place.checksum)?;
                 moved.push((blob, place));
             }
             writer.place(blob, place)?;
         }
-        let _new_files = to.finish()?;
+
+        // Nothing else keeps the new files from being deleted until the checkpoint holds them.
+        let _held_files = new_files.finish()?;
         let (temporary, handle) = writer.finish()?;
-        moved.iter().for_each(|(blob, place)| blobs.insert(*blob, *place));
+        for (blob, place) in &moved {
+            blobs.insert(*blob, *place);
+        }
         let checkpoint = Checkpoint::new(disk, handle, header, &blobs)?;
+
         lineage_file::write(disk, self.log.lineage(), checkpoint.header.applied)?;
         Checkpoint::publish(disk, &temporary)?;
         Ok((Arc::new(checkpoint), moved))
@@ -344,16 +424,18 @@ impl Store {
     pub(crate) fn install(&self, received: Received) -> io::Result<()> {
         let _writing = self.writing.lock();
         let Received { temporary, checkpoint, lineage } = received;
-        // A log that reaches the snapshot's last entry stays, as openraft has truncated it if it has differed.
-        let applied = checkpoint.header.applied;
-        if self.log.last().next_index() < applied.next_index() {
+
+        // A log that reaches the snapshot's last entry agrees with the snapshot, or openraft would have truncated it.
+        // Such a log keeps its own lineage, which goes further.
+        let last_entry = checkpoint.header.applied;
+        if self.log.last().next_index() < last_entry.next_index() {
             self.log.set_lineage(lineage);
         }
-        lineage_file::write(&self.disk, self.log.lineage(), applied)?;
+        lineage_file::write(&self.disk, self.log.lineage(), last_entry)?;
         Checkpoint::publish(&self.disk, &temporary)?;
 
-        // The memory may not suffice for two states. No entry is applied and no checkpoint is taken before the new one
-        // is in place, and an error stops the copy.
+        // The memory may not suffice for two states, so the old state is freed first. The empty state in its place is
+        // never stored: no entry is applied and no checkpoint is taken meanwhile, and an error stops the copy.
         let outdated = std::mem::replace(&mut self.applied.lock().state, (self.state_type.new)());
         drop(outdated);
         let loaded = checkpoint.load(self.state_type);
@@ -363,14 +445,17 @@ impl Store {
         self.clock.raise(header.time);
         let mut applied = self.applied.lock();
         self.disk.set_checkpoint_size(checkpoint.size);
-        let previous = (
-            std::mem::replace(&mut *applied, Applied::new(header, state)),
-            std::mem::replace(&mut *self.blobs.lock(), blobs),
-            self.checkpoint.lock().replace(Arc::new(checkpoint)),
-        );
-        // Freeing a large index takes long.
+        let previous_applied = std::mem::replace(&mut *applied, Applied::new(header, state));
+        let mut index = self.blobs.lock();
+        let previous_index = std::mem::replace(&mut *index, blobs);
+        let previous_checkpoint = self.checkpoint.lock().replace(Arc::new(checkpoint));
+        drop(index);
         drop(applied);
-        drop(previous);
+
+        // Freeing a large index takes long, so it is done without the locks.
+        drop(previous_applied);
+        drop(previous_index);
+        drop(previous_checkpoint);
         Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! Keeps the lineage of a copy's log across checkpoints and snapshots.
 //!
 //! The file is replaced before each checkpoint, and has the lineage up to the checkpoint's last entry. The rest follows
-//! from the log. Releases up to 0.5 ignore the file, so it can be missing or behind. Less is known then, but nothing wrong.
+//! from the log. Releases up to 0.5 ignore the file, so it can be missing or behind. The lineage then covers fewer
+//! terms, but is still right about those.
 
 use std::io;
 
@@ -32,17 +33,18 @@ pub(super) fn read(disk: &Disk, scan: &Scan, applied: Option<LogId>) -> io::Resu
         lineage.truncate(applied);
     }
     if lineage.last().next_index() < scan.meta.purged.next_index() {
+        // The entries between the end of the file and the beginning of the log are gone, and a lineage has no gaps.
         lineage = Lineage::after(scan.meta.purged);
     }
 
     let first = lineage.last().next_index();
     for slot in scan.slots.iter().filter(|slot| slot.id.index >= first) {
-        lineage.push(slot.id, || slot.decode(&slot.read(disk)?))?;
+        lineage.push(slot.id, || slot.read_entry(disk))?;
     }
     Ok(lineage)
 }
 
-/// Reads the file. Its loss costs no job, so that is no reason to give the copy up.
+/// Reads the file. If it is missing or damaged, the lineage is empty. No job is lost with it, so the copy stays in use.
 fn read_stored(disk: &Disk) -> io::Result<Lineage> {
     let stored = split_damage(small_file::read(&disk.path, NAME))?;
     if let Err(error) = &stored

@@ -1,4 +1,6 @@
 //! The log, with group commit: changes queue up, and one blocking job at a time writes all that have gathered.
+//!
+//! An entry can be read before that job has written it, as the [`LogIndex`] has it from the moment that it is appended.
 
 use std::{io, ops::Range, sync::Arc};
 
@@ -20,6 +22,10 @@ use crate::{
     },
 };
 
+/// For reading, a segment is divided into parts of this length. One job reads the entries that begin in one part.
+const READ_PART_LEN: u32 = 1 << 20;
+
+/// The log and the vote of one copy.
 pub(crate) struct Log {
     disk: Arc<Disk>,
     clock: Arc<Clock>,
@@ -29,6 +35,7 @@ pub(crate) struct Log {
     writer: Mutex<LogWriter>,
     mark: Arc<Watermark>,
     pub(crate) election_hold: ElectionHold,
+    /// Notified when entries have been fsynced, and the index has their slots.
     flushed: Notify,
     /// Notified when the log has got or lost a segment.
     pub(crate) segments_changed: Notify,
@@ -36,24 +43,31 @@ pub(crate) struct Log {
     pub(crate) all_committed: Notify,
 }
 
+/// What the writing job is asked to do.
 enum Change {
-    Append(Vec<Entry>, IOFlushed<TypeConfig>, Measurement),
+    Append(Vec<Entry>, Completion),
     Vote(Vote),
-    /// A vote that is fsynced together with the next record.
+    /// A vote that [only confirms](only_confirms) the stored one. It is fsynced together with the next record.
     ConfirmedVote(Vote),
     Truncate(u64),
     Purge(LogId),
     /// Continues in a new segment, so that the present one can be released.
     Roll,
-    /// Is answered when all changes before it are durable.
+    /// Is answered when all changes before it are durable, except for a `ConfirmedVote`.
     Barrier(oneshot::Sender<()>),
+}
+
+/// The callback that tells openraft that an append is fsynced, and the measurement of how long that takes.
+struct Completion {
+    callback: IOFlushed<TypeConfig>,
+    measurement: Measurement,
 }
 
 /// Appended entries that wait for the same fsync.
 #[derive(Default)]
 struct Unflushed {
     slots: Vec<Slot>,
-    callbacks: Vec<(IOFlushed<TypeConfig>, Measurement)>,
+    completions: Vec<Completion>,
 }
 
 impl Log {
@@ -66,8 +80,11 @@ impl Log {
     ) -> Self {
         let mut index = LogIndex::default();
         index.lineage = lineage;
-        (index.vote, index.purged) = (writer.meta().vote, writer.meta().purged);
-        (index.slots, index.segments) = (scan.slots, writer.segments());
+        index.vote = writer.meta().vote;
+        index.purged = writer.meta().purged;
+        index.slots = scan.slots;
+        index.segments = writer.segments();
+
         Self {
             disk,
             clock,
@@ -116,51 +133,56 @@ impl Log {
         self.index.lock().segments.clone()
     }
 
-    /// Returns the segments that a purge of the entries before `index` would release, if the log were rolled first.
-    pub(crate) fn segments_before(&self, index: u64) -> Vec<Arc<DataFile>> {
-        let log = self.index.lock();
-        let kept = log.slots.get(log.slot_position(index));
-        let is_before =
-            |file: &&Arc<DataFile>| kept.is_none_or(|kept| file.number < kept.file.number);
-        log.segments.iter().take_while(is_before).cloned().collect()
-    }
-
-    /// Returns the first index of the last `bytes` bytes of the log, rounded down to the beginning of a segment.
-    pub(crate) fn index_of_last_bytes(&self, bytes: u64) -> u64 {
-        let (log, mut later) = (self.index.lock(), 0);
-        let first = log.segments.iter().rfind(|file| {
-            later += file.size();
-            later >= bytes
-        });
-        let Some(first) = first else {
-            return 0;
+    /// Returns the segments that a purge of the entries before the index `first_kept` would release, if the log were
+    /// rolled first.
+    pub(crate) fn segments_before(&self, first_kept: u64) -> Vec<Arc<DataFile>> {
+        let index = self.index.lock();
+        let Some(kept) = index.slots.get(index.slot_position(first_kept)) else {
+            return index.segments.clone();
         };
-        let at = log.slots.partition_point(|slot| slot.file.number < first.number);
-        log.slots.get(at).map_or(log.last().next_index(), |slot| slot.id.index)
+
+        let before = index.segments.iter().take_while(|file| file.number < kept.file.number);
+        before.cloned().collect()
     }
 
-    /// Returns the first entries of a range that the log has. Unless it is only one, they have at most `max_bytes`.
+    /// Returns the first index of the last `bytes` bytes of the log, rounded down to the beginning of a segment. Returns
+    /// 0 if the log is shorter.
+    pub(crate) fn index_of_last_bytes(&self, bytes: u64) -> u64 {
+        let index = self.index.lock();
+        let mut bytes_from_here = 0;
+        for segment in index.segments.iter().rev() {
+            bytes_from_here += segment.size();
+            if bytes_from_here >= bytes {
+                return index.first_index_from(segment.number);
+            }
+        }
+        0
+    }
+
+    /// Returns the first entries of a range that the log has. They take at most `max_bytes`, but the first entry is
+    /// returned whatever its size.
     pub(crate) async fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let (slots, recent) = self.index.lock().select(range, max_bytes);
         if slots.is_empty() {
             return Ok(recent);
         }
+
         let mut entries =
             self.read_slots(&slots).await.inspect_err(|error| self.disk.fail(error))?;
         entries.extend(recent);
         Ok(entries)
     }
 
-    /// Reads entries in parts, and decodes them on the calling task. If the threads that read held all of them, the heap
-    /// of each would keep that memory for good.
+    /// Reads entries in parts, and decodes them on the calling task. If the threads that read were to hold all entries,
+    /// the heap of each such thread would keep that memory for good.
     async fn read_slots(&self, slots: &[Slot]) -> io::Result<Vec<Entry>> {
-        const PART_LEN: u32 = 1 << 20;
-        let part_of = |slot: &Slot| (slot.file.number, slot.at / PART_LEN);
         let mut entries = Vec::with_capacity(slots.len());
-        for part in slots.chunk_by(|one, next| part_of(one) == part_of(next)) {
-            let (disk, owned) = (self.disk.clone(), part.to_vec());
-            let read = move || owned.iter().map(|slot| slot.read(&disk)).collect();
-            let records: Vec<_> = self.disk.run_reads(read).await?;
+        for part in slots.chunk_by(is_in_same_part) {
+            let disk = self.disk.clone();
+            let to_read = part.to_vec();
+            let job = move || to_read.iter().map(|slot| slot.read(&disk)).collect();
+            let records: Vec<_> = self.disk.run_reads(job).await?;
+
             for (slot, record) in part.iter().zip(records) {
                 entries.push(slot.decode(&record)?);
             }
@@ -168,19 +190,22 @@ impl Log {
         Ok(entries)
     }
 
-    /// Waits until an entry is fsynced, and returns where it is. The other voters may have committed it earlier.
+    /// Waits until an entry is fsynced, and returns where it is. Even a committed entry may have to be waited for, as
+    /// the other voters can commit it without this member.
     pub(crate) async fn slot_of(&self, id: LogId) -> io::Result<Slot> {
         loop {
+            // The wait begins before the search, so that no flush between the two is missed.
             let flushed = self.flushed.notified();
             let found = {
-                let log = self.index.lock();
-                log.slots.get(log.slot_position(id.index)).cloned()
+                let index = self.index.lock();
+                index.slots.get(index.slot_position(id.index)).cloned()
             };
             match found {
                 Some(slot) if slot.id == id => return Ok(slot),
                 Some(_) => return Err(io::Error::other(format!("{id} is not in the log"))),
                 None => {}
             }
+
             self.disk
                 .stopped
                 .run_until_cancelled(flushed)
@@ -196,21 +221,26 @@ impl Log {
         callback: IOFlushed<TypeConfig>,
     ) -> io::Result<()> {
         self.disk.check()?;
+
         let is_congested = {
-            let mut log = self.index.lock();
+            let mut index = self.index.lock();
             for entry in &entries {
-                log.push(entry.clone())?;
+                index.push(entry.clone())?;
             }
-            log.is_congested()
+            index.is_congested()
         };
-        self.submit([Change::Append(entries, callback, self.disk.writes.begin())]);
+
+        let measurement = self.disk.writes.begin();
+        self.submit([Change::Append(entries, Completion { callback, measurement })]);
+
+        // Entries stay in memory until they are fsynced. Holding openraft up bounds that memory on a slow disk.
         if is_congested {
-            self.complete(None).await
-        } else {
-            Ok(())
+            self.submit_and_wait(None).await?;
         }
+        Ok(())
     }
 
+    /// Stores a vote. It waits for the disk, unless the vote [only confirms](only_confirms) the stored one.
     pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vote) -> io::Result<()> {
         if only_confirms(&vote, self.vote()) {
             self.disk.check()?;
@@ -218,13 +248,16 @@ impl Log {
             self.submit([Change::ConfirmedVote(vote)]);
             return Ok(());
         }
+
         let _measurement = self.disk.writes.begin();
-        self.election_hold.during(self.complete(Some(Change::Vote(vote)))).await
+        let write = self.submit_and_wait(Some(Change::Vote(vote)));
+        self.election_hold.during(write).await
     }
 
     /// Removes the entries from an index on.
     pub(crate) async fn truncate(self: &Arc<Self>, from: u64) -> io::Result<()> {
-        self.election_hold.during(self.complete(Some(Change::Truncate(from)))).await
+        let write = self.submit_and_wait(Some(Change::Truncate(from)));
+        self.election_hold.during(write).await
     }
 
     /// Removes the entries up to `upto`. It waits for the disk only if that moves the end of the log, after a snapshot.
@@ -232,16 +265,16 @@ impl Log {
         let moves_end = self.last().next_index() <= upto.index;
         self.index.lock().purge(upto);
         self.submit([Change::Purge(upto)]);
+
         if moves_end {
-            self.election_hold.during(self.complete(None)).await
-        } else {
-            Ok(())
+            self.election_hold.during(self.submit_and_wait(None)).await?;
         }
+        Ok(())
     }
 
     /// Continues in a new segment, unless the present one is nearly empty.
     pub(crate) async fn roll(self: &Arc<Self>) -> io::Result<()> {
-        self.complete(Some(Change::Roll)).await
+        self.submit_and_wait(Some(Change::Roll)).await
     }
 
     /// Notes that an entry is committed. The next write of the watermark records that.
@@ -268,27 +301,29 @@ impl Log {
         self.mark.sync()
     }
 
-    /// Submits a change, and waits until it and all earlier ones are durable.
-    async fn complete(self: &Arc<Self>, change: Option<Change>) -> io::Result<()> {
-        let (done, is_done) = oneshot::channel();
-        self.submit(change.into_iter().chain([Change::Barrier(done)]));
-        match self.disk.stopped.run_until_cancelled(is_done).await {
+    /// Submits a change if there is one, and waits until all changes so far are durable.
+    async fn submit_and_wait(self: &Arc<Self>, change: Option<Change>) -> io::Result<()> {
+        let (sender, done) = oneshot::channel();
+        self.submit(change.into_iter().chain([Change::Barrier(sender)]));
+
+        match self.disk.stopped.run_until_cancelled(done).await {
             Some(Ok(())) => Ok(()),
             _ => Err(Disk::stopped_error()),
         }
     }
 
+    /// Queues changes, and starts the writing job unless it is running.
     fn submit(self: &Arc<Self>, changes: impl IntoIterator<Item = Change>) {
         let mut queue = self.queue.lock();
         let is_idle = queue.is_none();
         queue.get_or_insert_default().extend(changes);
         drop(queue);
+
         if is_idle {
             let log = self.clone();
-            drop(
-                self.disk
-                    .run(move || log.write_queue().inspect_err(|error| log.disk.fail(error))),
-            );
+            let job = move || log.write_queue().inspect_err(|error| log.disk.fail(error));
+            // The job runs without its future. An error stops the copy, which is how those who wait learn of it.
+            drop(self.disk.run(job));
         }
     }
 
@@ -297,6 +332,7 @@ impl Log {
         let writer = &mut *self.writer.lock();
         while let Some(changes) = self.take_queue() {
             self.disk.check()?;
+
             let mut unflushed = Unflushed::default();
             for change in changes {
                 self.write(writer, change, &mut unflushed)?;
@@ -306,28 +342,39 @@ impl Log {
         Ok(())
     }
 
+    /// Takes the changes that have gathered. If there are none, the writing job must end.
     fn take_queue(&self) -> Option<Vec<Change>> {
         let mut queue = self.queue.lock();
-        let changes = queue.take().filter(|changes| !changes.is_empty())?;
+        let changes = queue.take()?;
+        if changes.is_empty() {
+            // The queue is left as `None`, so the next change starts another job.
+            return None;
+        }
+
         *queue = Some(Vec::new());
         Some(changes)
     }
 
+    /// Carries out one change. Appended entries are only added to `unflushed`.
     fn write(
         &self,
         writer: &mut LogWriter,
         change: Change,
         unflushed: &mut Unflushed,
     ) -> io::Result<()> {
+        // Only consecutive appends share an fsync. Any other change finds the entries before it durable, and their slots
+        // in the index.
         if !matches!(change, Change::Append(..)) {
             self.flush(writer, unflushed)?;
         }
+
         match change {
-            Change::Append(entries, callback, measurement) => {
+            Change::Append(entries, completion) => {
                 for entry in &entries {
-                    unflushed.slots.push(writer.append(entry)?);
+                    let slot = writer.append(entry)?;
+                    unflushed.slots.push(slot);
                 }
-                unflushed.callbacks.push((callback, measurement));
+                unflushed.completions.push(completion);
             }
             Change::Vote(vote) => {
                 writer.vote(vote)?;
@@ -340,55 +387,80 @@ impl Log {
                 writer.flush(self.clock.reading())?;
                 self.index.lock().truncate(from);
             }
-            Change::Purge(upto) => self.release(writer, Some(upto))?,
-            Change::Roll if writer.end() >= self.disk.segment / 16 => {
-                writer.roll()?;
-                let purged = writer.meta().purged;
-                self.release(writer, purged)?;
-            }
-            Change::Roll => {}
+            Change::Purge(upto) => self.write_purge(writer, Some(upto))?,
+            Change::Roll => self.write_roll(writer)?,
+            // The caller may have stopped waiting.
             Change::Barrier(done) => _ = done.send(()),
         }
         Ok(())
     }
 
+    /// Fsyncs the appended entries, gives their slots to the index, and then tells openraft.
     fn flush(&self, writer: &mut LogWriter, unflushed: &mut Unflushed) -> io::Result<()> {
-        let Unflushed { slots, callbacks } = std::mem::take(unflushed);
-        if callbacks.is_empty() {
+        let Unflushed { slots, completions } = std::mem::take(unflushed);
+        if completions.is_empty() {
             return Ok(());
         }
+
         writer.flush(self.clock.reading())?;
-        let mut log = self.index.lock();
-        let tail = log.segments.last().map(|file| file.number);
-        if slots.last().is_some_and(|slot| Some(slot.file.number) != tail) {
-            log.segments = writer.segments();
+
+        // The writer rolls by itself when an entry finds the segment full.
+        let mut index = self.index.lock();
+        let known_tail = index.segments.last().map(|file| file.number);
+        let has_rolled = slots.last().is_some_and(|slot| Some(slot.file.number) != known_tail);
+        if has_rolled {
+            index.segments = writer.segments();
             self.segments_changed.notify_one();
         }
-        log.on_flushed(slots);
-        drop(log);
+        index.on_flushed(slots);
+        drop(index);
+
         self.flushed.notify_waiters();
-        for (callback, measurement) in callbacks {
+        for Completion { callback, measurement } in completions {
             drop(measurement);
             callback.io_completed(Ok(()));
         }
         Ok(())
     }
 
+    /// Continues in a new segment, unless the present one is nearly empty.
+    fn write_roll(&self, writer: &mut LogWriter) -> io::Result<()> {
+        let is_nearly_empty = writer.end() < self.disk.segment / 16;
+        if is_nearly_empty {
+            return Ok(());
+        }
+
+        writer.roll()?;
+
+        // Repeating the last purge releases the former tail if all its entries are purged, and shows the new segment to
+        // the index.
+        let purged = writer.meta().purged;
+        self.write_purge(writer, purged)
+    }
+
     /// Makes a purge durable, and releases the segments that hold no entry after it.
-    fn release(&self, writer: &mut LogWriter, purged: Option<LogId>) -> io::Result<()> {
-        let (gone, first_kept) = {
-            let log = self.index.lock();
-            let gone = log.slot_position(purged.next_index());
-            (gone, log.slots.get(gone).cloned())
-        };
+    fn write_purge(&self, writer: &mut LogWriter, purged: Option<LogId>) -> io::Result<()> {
+        // Only the writing job changes the slots, so these stay valid while the index is unlocked.
+        let index = self.index.lock();
+        let purged_slots = index.slot_position(purged.next_index());
+        let first_kept = index.slots.get(purged_slots).cloned();
+        drop(index);
+
         writer.flush(self.clock.reading())?;
         writer.purge(purged, first_kept.as_ref())?;
-        let mut log = self.index.lock();
-        log.slots.drain(..gone);
-        let needed = 2 * log.slots.len();
-        log.slots.shrink_to(needed);
-        log.segments = writer.segments();
+
+        let mut index = self.index.lock();
+        index.slots.drain(..purged_slots);
+        // The memory of a log that was long is given back.
+        let capacity = 2 * index.slots.len();
+        index.slots.shrink_to(capacity);
+        index.segments = writer.segments();
         self.segments_changed.notify_one();
         Ok(())
     }
+}
+
+/// Returns whether two entries are read by the same job.
+fn is_in_same_part(one: &Slot, next: &Slot) -> bool {
+    one.file.number == next.file.number && one.offset / READ_PART_LEN == next.offset / READ_PART_LEN
 }

@@ -1,4 +1,7 @@
 //! What is known of the log without reading it: where its entries are, and the latest entries themselves.
+//!
+//! An entry is in `recent` from the moment that it is appended, and gets its slot once it is fsynced. So the two lists
+//! overlap: the oldest entries have only a slot, and the newest ones are only in memory.
 
 use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
@@ -15,6 +18,16 @@ use crate::{
 /// The memory for entries that are on the disk already, in bytes.
 const MAX_RECENT: usize = 4 << 20;
 
+/// The memory for all entries, in bytes, beyond which an append waits for the disk.
+const MAX_UNFLUSHED: usize = 16 * MAX_RECENT;
+
+/// Estimates of the memory that an entry and each of its payloads take besides their bytes.
+const ENTRY_OVERHEAD: usize = 128;
+const PAYLOAD_OVERHEAD: usize = 64;
+
+/// How many of the last items a search looks at before it bisects.
+const LINEAR_SEARCH_LEN: usize = 4;
+
 #[derive(Default)]
 pub(super) struct LogIndex {
     pub(super) vote: Option<Vote>,
@@ -23,7 +36,7 @@ pub(super) struct LogIndex {
     /// The entries that are fsynced, after those that are purged on the disk. Only the writer changes these.
     pub(super) slots: VecDeque<Slot>,
     pub(super) segments: Vec<Arc<DataFile>>,
-    /// It includes the purged entries, and those that are not fsynced yet.
+    /// The lineage of the whole log, including the purged entries and those that are not fsynced yet.
     pub(super) lineage: Lineage,
     /// The last entries, including all that are not fsynced yet.
     recent: VecDeque<Entry>,
@@ -31,10 +44,16 @@ pub(super) struct LogIndex {
 }
 
 impl LogIndex {
+    /// Returns the id of the last entry, which may be purged.
     pub(super) fn last(&self) -> Option<LogId> {
-        let recent = self.recent.back().map(|entry| entry.log_id);
-        let last = recent.or(self.slots.back().map(|slot| slot.id));
-        last.filter(|last| last.index >= self.purged.next_index()).or(self.purged)
+        let last_recent = self.recent.back().map(|entry| entry.log_id);
+        let last_flushed = self.slots.back().map(|slot| slot.id);
+
+        match last_recent.or(last_flushed) {
+            Some(last) if last.index >= self.purged.next_index() => Some(last),
+            // The slots of purged entries stay until the purge is on the disk, and a snapshot can purge beyond them.
+            _ => self.purged,
+        }
     }
 
     pub(super) fn push(&mut self, entry: Entry) -> io::Result<()> {
@@ -46,20 +65,25 @@ impl LogIndex {
 
     /// Returns whether entries arrive much faster than the disk takes them.
     pub(super) fn is_congested(&self) -> bool {
-        self.recent_bytes > 16 * MAX_RECENT
+        self.recent_bytes > MAX_UNFLUSHED
     }
 
     /// Adds the slots of fsynced entries, and frees the memory of older ones.
     pub(super) fn on_flushed(&mut self, slots: Vec<Slot>) {
         self.slots.extend(slots);
-        let flushed = self.slots.back().map(|slot| slot.id).next_index();
-        // The last flushed entry is about to be applied and replicated, however large it is.
-        let is_old = |entry: &Entry| entry.log_id.index + 1 < flushed;
-        while self.recent_bytes > MAX_RECENT && self.recent.front().is_some_and(is_old) {
-            self.recent_bytes -= self.recent.pop_front().as_ref().map_or(0, memory_of);
+        let first_unflushed = self.slots.back().map(|slot| slot.id).next_index();
+
+        // The last flushed entry stays in memory however large it is, as it is about to be applied and replicated.
+        while self.recent_bytes > MAX_RECENT
+            && let Some(oldest) = self.recent.front()
+            && oldest.log_id.index + 1 < first_unflushed
+        {
+            self.recent_bytes -= memory_of(oldest);
+            self.recent.pop_front();
         }
     }
 
+    /// Removes the entries from an index on.
     pub(super) fn truncate(&mut self, from: u64) {
         self.slots.truncate(self.slot_position(from));
         let void = self.recent.drain(self.recent_position(from)..);
@@ -67,6 +91,7 @@ impl LogIndex {
         self.lineage.truncate(self.last());
     }
 
+    /// Hides the entries up to `upto` from readers. Their slots stay until the writer has made the purge durable.
     pub(super) fn purge(&mut self, upto: LogId) {
         self.purged = Some(upto);
         let gone = self.recent.drain(..self.recent_position(upto.index + 1));
@@ -78,40 +103,65 @@ impl LogIndex {
         position(&self.slots, |slot| slot.id.index < index)
     }
 
+    /// Returns the index of the first fsynced entry in this segment or a later one, or else that of the next entry.
+    pub(super) fn first_index_from(&self, segment: u32) -> u64 {
+        let earlier = self.slots.partition_point(|slot| slot.file.number < segment);
+        match self.slots.get(earlier) {
+            Some(slot) => slot.id.index,
+            None => self.last().next_index(),
+        }
+    }
+
+    /// Returns the number of entries in memory before the entry `index`.
     fn recent_position(&self, index: u64) -> usize {
         position(&self.recent, |entry| entry.log_id.index < index)
     }
 
-    /// Returns the first entries of a range: those that must be read, and then those in memory. Unless it is only one
-    /// entry, they have at most `max_bytes`.
+    /// Returns the first entries of a range: those that must be read, and then those in memory. Together they take at
+    /// most `max_bytes`, but the first entry is returned whatever its size.
     pub(super) fn select(&self, range: Range<u64>, max_bytes: usize) -> (Vec<Slot>, Vec<Entry>) {
         let start = range.start.max(self.purged.next_index());
         let first_recent = self.recent.front().map_or(u64::MAX, |entry| entry.log_id.index);
         let mut bytes = 0usize;
-        let mut fits = |size: usize| {
-            let is_first = bytes == 0;
-            bytes = bytes.saturating_add(size);
-            is_first || bytes <= max_bytes
-        };
-        let slots = self.slots.range(self.slot_position(start)..).take_while(|slot| {
-            slot.id.index < range.end.min(first_recent) && fits(slot.len as usize)
-        });
-        let slots = slots.cloned().collect();
-        let recent = self.recent.range(self.recent_position(start)..);
-        let recent =
-            recent.take_while(|entry| entry.log_id.index < range.end && fits(size_of_entry(entry)));
-        (slots, recent.cloned().collect())
+
+        let mut to_read = Vec::new();
+        for slot in self.slots.range(self.slot_position(start)..) {
+            if slot.id.index >= range.end.min(first_recent) {
+                break;
+            }
+            bytes = bytes.saturating_add(slot.len as usize);
+            if bytes > max_bytes && !to_read.is_empty() {
+                return (to_read, Vec::new());
+            }
+            to_read.push(slot.clone());
+        }
+
+        let mut in_memory = Vec::new();
+        for entry in self.recent.range(self.recent_position(start)..) {
+            if entry.log_id.index >= range.end {
+                break;
+            }
+            bytes = bytes.saturating_add(size_of_entry(entry));
+            let is_first = to_read.is_empty() && in_memory.is_empty();
+            if bytes > max_bytes && !is_first {
+                break;
+            }
+            in_memory.push(entry.clone());
+        }
+
+        (to_read, in_memory)
     }
 }
 
 /// Like `partition_point`, but looks at the last items first, as nearly all searches are for those.
 fn position<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> usize {
-    match items.iter().rev().take(4).position(&is_before) {
+    match items.iter().rev().take(LINEAR_SEARCH_LEN).position(&is_before) {
         Some(later) => items.len() - later,
         None => items.partition_point(is_before),
     }
 }
 
 fn memory_of(entry: &Entry) -> usize {
-    128 + size_of_entry(entry) + 64 * batch_of(entry).map_or(0, |batch| batch.payloads.len())
+    let payloads = batch_of(entry).map_or(0, |batch| batch.payloads.len());
+    ENTRY_OVERHEAD + size_of_entry(entry) + PAYLOAD_OVERHEAD * payloads
 }

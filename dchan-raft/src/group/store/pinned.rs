@@ -19,9 +19,12 @@ pub struct PinnedBlobs {
 impl PinnedBlobs {
     pub(crate) fn new(store: &Store) -> io::Result<Self> {
         let disk = store.disk.clone();
+        let reader = BlobReader::new(disk.clone());
+
+        // The files are looked up under the lock, as a compaction could otherwise move the blobs and delete them.
         let index = store.blobs.lock();
-        let _files = index.files(&disk)?;
-        Ok(Self { index: index.clone(), reader: BlobReader::new(disk.clone()), disk, _files })
+        let files = index.files(&disk)?;
+        Ok(Self { disk, index: index.clone(), reader, _files: files })
     }
 
     /// Returns whether a blob was alive.

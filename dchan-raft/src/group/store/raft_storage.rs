@@ -31,12 +31,15 @@ const MAX_READ: usize = 1 << 20;
 pub(crate) type Raft = openraft::Raft<TypeConfig, RaftStorage>;
 pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 
+/// The content of a snapshot, which openraft only passes on.
 pub(crate) enum SnapshotData {
     /// The checkpoint of a copy.
     Stored(Arc<Checkpoint>),
+    /// A snapshot that has arrived from the leader, and is to be installed.
     Received(Box<Received>),
 }
 
+/// Serves openraft both as its log and as its state machine.
 #[derive(Clone)]
 pub(crate) struct RaftStorage(pub(crate) Arc<Store>);
 
@@ -49,8 +52,8 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
             return self.0.log.read(half_open(&range), usize::MAX).await;
         }
 
-        // openraft looks for memberships in 64 entries at a time, whose batches could take 100 MB. It applies none of
-        // these entries, because the commit index is not stored.
+        // While it starts, openraft looks for memberships in 64 entries at a time, whose batches could take 100 MB. The
+        // batches can be left out: openraft applies none of these entries, because it is not told the commit index.
         self.entries_stream(range).await.map_ok(without_batch).try_collect().await
     }
 
@@ -63,18 +66,23 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         Ok(entries)
     }
 
-    /// The default reads the whole range into memory.
+    /// Reads the range in parts. openraft's own implementation would read all of it into memory.
     async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
         let start = (self.0.log.clone(), half_open(&range));
-        let batches = stream::try_unfold(start, |(log, range)| async move {
+        let parts = stream::try_unfold(start, |(log, range)| async move {
             let entries = log.read(range.clone(), MAX_READ).await?;
-            let rest = entries.last().map(|last| (log, last.log_id.index + 1..range.end));
-            io::Result::Ok(rest.map(|rest| (stream::iter(entries).map(io::Result::Ok), rest)))
+            let Some(last) = entries.last() else {
+                return io::Result::Ok(None);
+            };
+
+            let rest = last.log_id.index + 1..range.end;
+            let part = stream::iter(entries).map(io::Result::Ok);
+            io::Result::Ok(Some((part, (log, rest))))
         });
-        batches.try_flatten().boxed()
+        parts.try_flatten().boxed()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -141,13 +149,13 @@ impl RaftStateMachine<TypeConfig> for RaftStorage {
         Ok(())
     }
 
-    /// The member writes checkpoints by itself, and then has openraft ask for the latest one. So a checkpoint that
-    /// fails does not end Raft.
+    /// Returns the latest checkpoint, and writes a new one only if openraft insists. The member writes checkpoints by
+    /// itself, and then has openraft ask for the latest one. So a checkpoint that fails does not end Raft.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         if force {
             Some(Builder::Write(self.0.clone()))
         } else {
-            self.0.checkpoint().map(Builder::Done)
+            self.0.checkpoint().map(Builder::Existing)
         }
     }
 
@@ -159,7 +167,11 @@ impl RaftStateMachine<TypeConfig> for RaftStorage {
         let store = self.0.clone();
         let install = move || match data {
             SnapshotData::Received(received) => store.install(*received),
-            SnapshotData::Stored(checkpoint) => store.install(copy_of(checkpoint, &store)?),
+            // openraft's test suite hands the snapshot of one store directly to another.
+            SnapshotData::Stored(checkpoint) => {
+                let received = transfer_locally(checkpoint, &store)?;
+                store.install(received)
+            }
         };
         self.0.disk.run(install).await
     }
@@ -169,9 +181,12 @@ impl RaftStateMachine<TypeConfig> for RaftStorage {
     }
 }
 
+/// How openraft gets a snapshot.
 pub(crate) enum Builder {
+    /// A new checkpoint is written.
     Write(Arc<Store>),
-    Done(Arc<Checkpoint>),
+    /// This checkpoint is the snapshot.
+    Existing(Arc<Checkpoint>),
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -179,13 +194,13 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let store = match self {
-            Self::Done(checkpoint) => return Ok(snapshot_of(checkpoint.clone())),
+            Self::Existing(checkpoint) => return Ok(snapshot_of(checkpoint.clone())),
             Self::Write(store) => store.clone(),
         };
+
         let disk = store.disk.clone();
-        disk.run(move || store.write_checkpoint(&BTreeSet::new()))
-            .await
-            .map(snapshot_of)
+        let checkpoint = disk.run(move || store.write_checkpoint(&BTreeSet::new())).await?;
+        Ok(snapshot_of(checkpoint))
     }
 }
 
@@ -201,10 +216,11 @@ fn snapshot_of(checkpoint: Arc<Checkpoint>) -> Snapshot {
 }
 
 /// Transfers the checkpoint of another copy in this process. Blocks.
-fn copy_of(checkpoint: Arc<Checkpoint>, to: &Store) -> io::Result<Received> {
+fn transfer_locally(checkpoint: Arc<Checkpoint>, to: &Store) -> io::Result<Received> {
     let size = Outgoing::size_of(&checkpoint);
     let mut incoming = Incoming::new(&to.disk, checkpoint.header.clone(), size)?;
     let mut outgoing = Outgoing::new(checkpoint)?;
+
     while let Some(part) = outgoing.next_part()? {
         incoming.add(&part)?;
     }

@@ -9,6 +9,7 @@ use crate::group::types::Payloads;
 /// The memory that a payload takes besides its bytes.
 const OVERHEAD: usize = 128;
 
+/// The payloads of the last entries that have kept blobs. The default has no memory, and keeps nothing.
 #[derive(Default)]
 pub(crate) struct RecentBlobs {
     /// The limit for `bytes`.
@@ -35,10 +36,13 @@ impl RecentBlobs {
 
     /// Returns a blob, even if it has been released.
     pub(crate) fn get(&self, blob: u64) -> Option<Bytes> {
-        let later = self.entries.partition_point(|kept| kept.first <= blob);
-        let kept = &self.entries[later.checked_sub(1)?];
-        let index = kept.indexes.get(usize::try_from(blob - kept.first).ok()?)?;
-        Some(kept.payloads[*index].clone())
+        // The blob can only stem from the last entry whose first blob is not after it.
+        let first_later = self.entries.partition_point(|kept| kept.first <= blob);
+        let kept = &self.entries[first_later.checked_sub(1)?];
+
+        let position = usize::try_from(blob - kept.first).ok()?;
+        let payload = *kept.indexes.get(position)?;
+        Some(kept.payloads[payload].clone())
     }
 
     /// Adds blobs whose numbers exceed all earlier ones.
@@ -46,8 +50,10 @@ impl RecentBlobs {
         if kept.indexes.is_empty() {
             return;
         }
+
         self.bytes += kept.memory();
         self.entries.push_back(kept);
+
         while self.bytes > self.max_bytes
             && let Some(oldest) = self.entries.pop_front()
         {
@@ -57,6 +63,7 @@ impl RecentBlobs {
 }
 
 impl Kept {
+    /// Counts all payloads of the entry, as those that have not become blobs are held too.
     fn memory(&self) -> usize {
         self.payloads.iter().map(|payload| OVERHEAD + payload.len()).sum()
     }

@@ -25,8 +25,10 @@ use crate::{
 /// The size of a part in bytes, apart from its last blob.
 const PART_LEN: usize = 512 << 10;
 
+/// What one request carries of a snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Part {
+    /// The next bytes of the encoded state.
     State(Bytes),
     /// Blobs in ascending order, each with its number and its checksum.
     Blobs(Vec<(u64, u32, Bytes)>),
@@ -36,15 +38,18 @@ pub(crate) enum Part {
 
 /// The sending end.
 pub(crate) struct Outgoing {
+    /// Keeps the files with the blobs from being deleted.
     _checkpoint: Arc<Checkpoint>,
     reader: BlockReader,
     blobs: BlobReader,
+    /// Whether `reader` is still in the section of the state.
     is_in_state: bool,
 }
 
 impl Outgoing {
     pub(crate) fn new(checkpoint: Arc<Checkpoint>) -> io::Result<Self> {
-        let (reader, blobs) = (checkpoint.reader()?, BlobReader::new(checkpoint.disk.clone()));
+        let reader = checkpoint.reader()?;
+        let blobs = BlobReader::new(checkpoint.disk.clone());
         Ok(Self { _checkpoint: checkpoint, reader, blobs, is_in_state: true })
     }
 
@@ -53,6 +58,7 @@ impl Outgoing {
         checkpoint.size + checkpoint.blob_bytes
     }
 
+    /// Reads the next part, or returns `None` after the last one.
     pub(crate) fn next_part(&mut self) -> io::Result<Option<Part>> {
         if self.is_in_state {
             let mut bytes = Vec::new();
@@ -60,21 +66,30 @@ impl Outgoing {
             if !bytes.is_empty() {
                 return Ok(Some(Part::State(bytes.into())));
             }
-            self.reader.next_section()?;
+
+            self.reader.next_section();
             self.is_in_state = false;
         }
-        let (mut blobs, mut len) = (Vec::new(), 0);
-        while len < PART_LEN
-            && let Some((blob, place)) = read_place(&mut self.reader)?
-        {
-            blobs.push((blob, place.checksum, Bytes::copy_from_slice(self.blobs.read(place)?)));
+
+        let mut blobs = Vec::new();
+        let mut len = 0;
+        while len < PART_LEN {
+            let Some((blob, place)) = read_place(&mut self.reader)? else {
+                break;
+            };
+            let bytes = self.blobs.read(place)?;
+            blobs.push((blob, place.checksum, Bytes::copy_from_slice(bytes)));
             len += PLACE_LEN + place.len as usize;
         }
-        Ok((!blobs.is_empty()).then_some(Part::Blobs(blobs)))
+
+        if blobs.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Part::Blobs(blobs)))
     }
 }
 
-/// The receiving end. If it is dropped, its files are collected.
+/// The receiving end. If it is dropped, the next [`Disk::collect`] deletes its files.
 pub(crate) struct Incoming {
     disk: Arc<Disk>,
     header: Header,
@@ -84,7 +99,7 @@ pub(crate) struct Incoming {
     /// The lowest number that the next blob may have.
     next_blob: u64,
     /// The number of bytes that may still arrive.
-    left: u64,
+    bytes_left: u64,
 }
 
 /// A snapshot that is on the disk and checked, but not in effect.
@@ -95,10 +110,13 @@ pub(crate) struct Received {
 }
 
 impl Incoming {
+    /// Begins to receive a snapshot for which the sender has announced `size` bytes.
     pub(crate) fn new(disk: &Arc<Disk>, header: Header, size: u64) -> io::Result<Self> {
-        let (checkpoint, blobs) =
-            (CheckpointWriter::new(disk, &header)?, BlobWriter::new(disk.clone()));
+        let checkpoint = CheckpointWriter::new(disk, &header)?;
+        let blobs = BlobWriter::new(disk.clone());
+        // A leader of release 0.5 or earlier sends no lineage.
         let lineage = Lineage::after(header.applied);
+
         Ok(Self {
             disk: disk.clone(),
             header,
@@ -106,34 +124,41 @@ impl Incoming {
             blobs,
             lineage,
             next_blob: 0,
-            left: size,
+            bytes_left: size,
         })
     }
 
+    /// Checks the next part, and stores it.
     pub(crate) fn add(&mut self, part: &Part) -> io::Result<()> {
         match part {
             Part::State(bytes) => {
                 self.count(bytes.len())?;
-                self.checkpoint
-                    .state()
-                    .ok_or_else(|| invalid("state after blobs"))?
-                    .write_all(bytes)
+                let section =
+                    self.checkpoint.state().ok_or_else(|| invalid("state after blobs"))?;
+                section.write_all(bytes)?;
             }
-            Part::Blobs(blobs) => blobs
-                .iter()
-                .try_for_each(|(blob, sum, bytes)| self.add_blob(*blob, *sum, bytes)),
-            Part::Lineage(lineage) if lineage.is_sound(self.header.applied) => {
+            Part::Blobs(blobs) => {
+                for (blob, checksum, bytes) in blobs {
+                    self.add_blob(*blob, *checksum, bytes)?;
+                }
+            }
+            Part::Lineage(lineage) => {
+                if !lineage.is_sound(self.header.applied) {
+                    return Err(invalid("a lineage that does not fit it"));
+                }
                 self.lineage = lineage.clone();
-                Ok(())
             }
-            Part::Lineage(_) => Err(invalid("a lineage that does not fit it")),
         }
+        Ok(())
     }
 
     /// Fsyncs the snapshot, and checks that it can be loaded.
     pub(crate) fn finish(self, state_type: StateType) -> io::Result<Received> {
-        let _blob_files = self.blobs.finish()?;
+        // Nothing else keeps the new files from being deleted until the checkpoint holds them.
+        let _held_files = self.blobs.finish()?;
         let (temporary, handle) = self.checkpoint.finish()?;
+
+        // The state is only checked and not kept, as the member still has its own state in memory.
         let contents = Contents::read(&self.disk, &handle, state_type.only_checked())?;
         let checkpoint = Checkpoint::new(&self.disk, handle, self.header, &contents.blobs)?;
         Ok(Received { temporary, lineage: self.lineage, checkpoint })
@@ -147,14 +172,16 @@ impl Incoming {
         if crc32fast::hash(bytes) != checksum {
             return Err(invalid("a blob that does not match its checksum"));
         }
+
         self.next_blob = blob + 1;
         let place = self.blobs.write(bytes, checksum)?;
         self.checkpoint.place(blob, place)
     }
 
+    /// Counts bytes against the announced size, which is all that the free space was checked for.
     fn count(&mut self, bytes: usize) -> io::Result<()> {
-        let left = self.left.checked_sub(bytes as u64);
-        self.left = left.ok_or_else(|| invalid("more bytes than it has announced"))?;
+        let left = self.bytes_left.checked_sub(bytes as u64);
+        self.bytes_left = left.ok_or_else(|| invalid("more bytes than it has announced"))?;
         Ok(())
     }
 }
