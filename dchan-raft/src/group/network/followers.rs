@@ -1,7 +1,10 @@
 //! What a leader has heard from its followers, beyond what openraft keeps.
+//!
+//! A disk has *room* while its reserve is free. A follower is *full* if it has refused entries or a snapshot for lack
+//! of space, and has taken nothing since.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -23,16 +26,18 @@ use crate::group::{
 /// For how long after the last part of a snapshot its receiver counts as catching up.
 const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 
-/// After so many failed snapshots in a row, the parts of another one are no progress.
+/// After so many failed snapshots in a row, the parts of a further snapshot do not count as progress. A member that
+/// takes all parts again and again, but can never install them, is then reported as stalled.
 const MAX_FAILED_SNAPSHOTS: u32 = 2;
 
+/// What this member knows of the others. It lasts for as long as the copy runs, across terms.
 pub(crate) struct Followers {
     me: MemberId,
     disk: Arc<Disk>,
     /// The time after which a follower that has not answered counts as missing.
     timeout: Duration,
     state: Mutex<State>,
-    /// The first index that some member still needs. A follower has it from its leader.
+    /// The first index that some member still needs. The leader computes it, and sends it to its followers.
     needed_from: AtomicU64,
     /// The entries before this index are to be purged.
     purged_before: AtomicU64,
@@ -41,6 +46,7 @@ pub(crate) struct Followers {
 #[derive(Default)]
 struct State {
     members: Arc<StoredMembership>,
+    /// The members that have answered at least once.
     followers: BTreeMap<MemberId, Follower>,
     replications: BTreeMap<MemberId, Replication>,
 }
@@ -48,24 +54,27 @@ struct State {
 /// How the replication to a member goes, whether or not it answers.
 #[derive(Default)]
 struct Replication {
-    /// The requests with entries. Each includes the member's fsync.
+    /// How long the requests with entries take. Each includes the member's fsync.
     appends: Latency,
+    /// When the member has last got entries or a part of a snapshot.
     progressed_at: Option<Instant>,
-    /// The last error since then.
+    /// The last error since `progressed_at`.
     error: Option<String>,
+    /// The number of snapshots that have failed since the member last acknowledged anything.
     failed_snapshots: u32,
 }
 
+/// What the answers of one member have told.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Follower {
     heard_at: Instant,
     pub(crate) condition: Condition,
-    /// The last entry that it has acknowledged, with the term in which it has done so.
+    /// The term of the follower's last acknowledgement, and the last entry that it has acknowledged then.
     matched: Option<(u64, LogId)>,
-    /// What it has refused last, unless it has taken something since.
+    /// What the follower has refused last, unless it has taken something since.
     refused: Option<Refused>,
-    /// When it last took a part of a snapshot.
-    received_at: Option<Instant>,
+    /// When the follower last took a part of a snapshot.
+    part_taken_at: Option<Instant>,
 }
 
 /// What a follower has no room for.
@@ -77,10 +86,17 @@ pub(super) enum Refused {
 
 impl Followers {
     pub(crate) fn new(me: MemberId, disk: Arc<Disk>, timeout: Duration) -> Self {
-        let (needed_from, purged_before) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { me, disk, timeout, state: Mutex::default(), needed_from, purged_before }
+        Self {
+            me,
+            disk,
+            timeout,
+            state: Mutex::default(),
+            needed_from: AtomicU64::new(0),
+            purged_before: AtomicU64::new(0),
+        }
     }
 
+    /// Takes a new configuration, and forgets the members that are not in it.
     pub(crate) fn set_members(&self, members: Arc<StoredMembership>) {
         let mut state = self.state.lock();
         state.followers.retain(|member, _| members.get_node(member).is_some());
@@ -90,25 +106,34 @@ impl Followers {
 
     pub(crate) fn on_answer(&self, member: MemberId, condition: Condition) {
         let heard_at = Instant::now();
-        let new = Follower { heard_at, condition, matched: None, refused: None, received_at: None };
+        let new =
+            Follower { heard_at, condition, matched: None, refused: None, part_taken_at: None };
+
         let mut state = self.state.lock();
         let follower = state.followers.entry(member).or_insert(new);
-        (follower.heard_at, follower.condition) = (heard_at, condition);
+        follower.heard_at = heard_at;
+        follower.condition = condition;
     }
 
     /// Records that a follower has acknowledged the entries up to `last` to the leader of `term`.
     pub(crate) fn on_matched(&self, member: MemberId, term: u64, last: Option<LogId>) {
         let state = &mut *self.state.lock();
+        let Some(follower) = state.followers.get_mut(&member) else {
+            return;
+        };
+
+        // The answer to a heartbeat usually acknowledges nothing new. It is no progress, and no sign of free space.
         let matched = last.map(|last| (term, last));
-        if let Some(follower) = state.followers.get_mut(&member)
-            && matched > follower.matched
-        {
-            follower.matched = matched;
-            follower.refused = None;
-            let replication = state.replications.entry(member).or_default();
-            replication.failed_snapshots = 0;
-            replication.on_progress();
+        if matched <= follower.matched {
+            return;
         }
+
+        follower.matched = matched;
+        follower.refused = None;
+
+        let replication = state.replications.entry(member).or_default();
+        replication.failed_snapshots = 0;
+        replication.on_progress();
     }
 
     pub(super) fn on_error(&self, member: MemberId, error: String) {
@@ -129,11 +154,10 @@ impl Followers {
     /// Returns when a member has last got entries or a part of a snapshot, and the last error since then.
     pub(crate) fn progress(&self, member: MemberId) -> (Option<Instant>, Option<String>) {
         let state = self.state.lock();
-        state
-            .replications
-            .get(&member)
-            .map(|it| (it.progressed_at, it.error.clone()))
-            .unwrap_or_default()
+        match state.replications.get(&member) {
+            Some(replication) => (replication.progressed_at, replication.error.clone()),
+            None => (None, None),
+        }
     }
 
     pub(super) fn on_full(&self, member: MemberId, condition: Condition, refused: Refused) {
@@ -141,9 +165,14 @@ impl Followers {
         self.update(member, |follower| follower.refused = Some(refused));
     }
 
+    /// Records that a member has taken the offer of a snapshot or one of its parts, or has installed it.
     pub(crate) fn on_part_taken(&self, member: MemberId) {
-        let now = Some(Instant::now());
-        self.update(member, |follower| (follower.received_at, follower.refused) = (now, None));
+        let now = Instant::now();
+        self.update(member, |follower| {
+            follower.part_taken_at = Some(now);
+            follower.refused = None;
+        });
+
         let mut state = self.state.lock();
         let replication = state.replications.entry(member).or_default();
         if replication.failed_snapshots < MAX_FAILED_SNAPSHOTS {
@@ -159,63 +188,75 @@ impl Followers {
 
     /// Returns the last entry that a follower has acknowledged in this term.
     pub(crate) fn matched(&self, member: MemberId, term: u64) -> Option<LogId> {
-        self.state.lock().followers.get(&member)?.matched(term)
+        self.state.lock().matched(member, term)
     }
 
     /// Returns whether a majority has an entry of this term without `member`. The leader counts as having it.
-    pub(crate) fn is_spare(&self, member: MemberId, term: u64, entry: Option<LogId>) -> bool {
+    pub(crate) fn has_majority_without(
+        &self,
+        member: MemberId,
+        term: u64,
+        entry: Option<LogId>,
+    ) -> bool {
         let state = self.state.lock();
-        let matched = |voter| state.followers.get(&voter).and_then(|it| it.matched(term));
-        let has_it =
-            |voter: MemberId| voter == self.me || (voter != member && matched(voter) >= entry);
-        let has_majority = |voters: &BTreeSet<_>| {
-            voters.iter().filter(|it| has_it(**it)).count() > voters.len() / 2
-        };
-        state.members.get_joint_config().iter().all(has_majority)
+
+        // During a change of the voters, both the old and the new ones need a majority.
+        state.members.get_joint_config().iter().all(|voters| {
+            let holders = voters.iter().filter(|&&voter| {
+                voter == self.me || (voter != member && state.matched(voter, term) >= entry)
+            });
+            holders.count() > voters.len() / 2
+        })
     }
 
     /// Returns a follower, if it has answered lately.
     pub(crate) fn answering(&self, member: MemberId) -> Option<Follower> {
-        self.state
-            .lock()
-            .followers
-            .get(&member)
-            .copied()
-            .filter(|follower| self.answers(follower))
-    }
-
-    fn answers(&self, follower: &Follower) -> bool {
-        follower.heard_at.elapsed() < self.timeout
+        self.state.lock().answering(member, self.timeout).copied()
     }
 
     /// Returns whether a follower receives a snapshot, or has just done so, and then needs the entries after it.
     pub(crate) fn is_any_catching_up(&self) -> bool {
         let state = self.state.lock();
-        let mut times = state.followers.values().filter_map(|follower| follower.received_at);
+        let mut times = state.followers.values().filter_map(|follower| follower.part_taken_at);
         times.any(|time| time.elapsed() < CATCH_UP_TIME)
     }
 
     /// Names the voters without room, if that leaves no majority that answers and has room.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         let state = self.state.lock();
-        let answering = |member| state.followers.get(&member).filter(|it| self.answers(it));
-        let has_room = |member: &&MemberId| match **member {
-            me if me == self.me => !self.disk.lacks_room(),
-            other => answering(other).is_some_and(Follower::has_room),
-        };
-        let has_majority =
-            |voters: &BTreeSet<_>| voters.iter().filter(has_room).count() > voters.len() / 2;
-        if state.members.get_joint_config().iter().all(has_majority) {
+        let majority_has_room = state.members.get_joint_config().iter().all(|voters| {
+            let with_room = voters.iter().filter(|&&voter| self.has_room(&state, voter));
+            with_room.count() > voters.len() / 2
+        });
+        if majority_has_room {
             return None;
         }
-        let described = state.members.voter_ids().filter_map(|voter| {
-            let addr = &state.members.get_node(&voter)?.addr;
-            if voter == self.me {
-                return self.own_lack_of_room(addr);
-            }
-            answering(voter).filter(|it| !it.has_room()).map(|it| it.describe_lack(addr))
-        });
-        described.reduce(|all, next| format!("{all}; {next}"))
+
+        // Silent voters are not named, so the result is `None` if the majority fails only because of them.
+        let lacks = state.members.voter_ids().filter_map(|voter| self.lack_of(&state, voter));
+        lacks.reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Returns whether a voter has room, and is either this member or answers.
+    fn has_room(&self, state: &State, voter: MemberId) -> bool {
+        if voter == self.me {
+            return !self.disk.lacks_room();
+        }
+        state.answering(voter, self.timeout).is_some_and(Follower::has_room)
+    }
+
+    /// Describes the disk of a voter, if that is known to lack room.
+    fn lack_of(&self, state: &State, voter: MemberId) -> Option<String> {
+        let addr = &state.members.get_node(&voter)?.addr;
+        if voter == self.me {
+            return self.own_lack_of_room(addr);
+        }
+
+        let follower = state.answering(voter, self.timeout)?;
+        if follower.has_room() {
+            return None;
+        }
+        Some(follower.describe_lack(addr))
     }
 
     /// Returns how many bytes a majority of the voters has free beyond its reserve, or all that answer if they are fewer.
@@ -228,22 +269,28 @@ impl Followers {
             voters += 1;
             if voter == self.me {
                 spare.push(self.disk.free().saturating_sub(self.disk.reserve()));
-            } else if let Some(follower) = state.followers.get(&voter).filter(|it| self.answers(it))
-            {
+            } else if let Some(follower) = state.answering(voter, self.timeout) {
                 spare.push(follower.spare_room());
             }
         }
 
+        // With the largest first, the value in the middle is the most that a majority has.
         spare.sort_unstable_by(|a, b| b.cmp(a));
         let of_majority = *spare.get(voters / 2).or(spare.last())?;
+
         // A disk whose free space is unknown counts down from the largest number.
-        (of_majority < u64::MAX / 2).then_some(of_majority)
+        let is_known = of_majority < u64::MAX / 2;
+        is_known.then_some(of_majority)
     }
 
     /// Describes the disk of this member, which has the address `addr`, if it lacks the reserve.
     pub(crate) fn own_lack_of_room(&self, addr: &str) -> Option<String> {
-        let (free, needed) = (self.disk.free(), self.disk.reserve());
-        (free < needed).then(|| describe_lack(addr, free, needed))
+        let free = self.disk.free();
+        let needed = self.disk.reserve();
+        if free >= needed {
+            return None;
+        }
+        Some(describe_lack(addr, free, needed))
     }
 
     pub(crate) fn needed_from(&self) -> u64 {
@@ -254,16 +301,22 @@ impl Followers {
         self.needed_from.store(index, Relaxed);
     }
 
-    /// Finds the first index that a follower of this term's leader still needs. A follower without room needs a
-    /// snapshot instead, which is small once the jobs are done.
+    /// Finds the first index that a follower still needs. Call it on the leader of `term`.
     pub(crate) fn update_needed_from(&self, term: u64) {
         let state = self.state.lock();
-        let others = state.members.nodes().filter(|(member, _)| **member != self.me);
-        let needed = others.filter_map(|(member, _)| match state.followers.get(member) {
-            Some(follower) if follower.is_full() => None,
-            follower => Some(follower.and_then(|follower| follower.matched(term)).next_index()),
-        });
-        self.set_needed_from(needed.min().unwrap_or(u64::MAX));
+        let mut needed_from = u64::MAX;
+        for (member, _) in state.members.nodes() {
+            // No entries are kept for a full follower. It gets a snapshot, which is small once the jobs are done.
+            let is_full = state.followers.get(member).is_some_and(Follower::is_full);
+            if *member == self.me || is_full {
+                continue;
+            }
+
+            // A member that has acknowledged nothing in this term may need the whole log.
+            needed_from = needed_from.min(state.matched(*member, term).next_index());
+        }
+
+        self.set_needed_from(needed_from);
     }
 
     pub(crate) fn purged_before(&self) -> u64 {
@@ -272,6 +325,20 @@ impl Followers {
 
     pub(crate) fn set_purged_before(&self, index: u64) {
         self.purged_before.fetch_max(index, Relaxed);
+    }
+}
+
+impl State {
+    /// Returns the last entry that a follower has acknowledged in this term.
+    fn matched(&self, member: MemberId, term: u64) -> Option<LogId> {
+        self.followers.get(&member)?.matched(term)
+    }
+
+    /// Returns a follower, if it has answered within `timeout`.
+    fn answering(&self, member: MemberId, timeout: Duration) -> Option<&Follower> {
+        self.followers
+            .get(&member)
+            .filter(|follower| follower.heard_at.elapsed() < timeout)
     }
 }
 
@@ -285,7 +352,10 @@ impl Replication {
 impl Follower {
     /// Returns the last entry that it has acknowledged in this term.
     pub(crate) fn matched(&self, term: u64) -> Option<LogId> {
-        self.matched.filter(|(of, _)| *of == term).map(|(_, last)| last)
+        match self.matched {
+            Some((matched_in, last)) if matched_in == term => Some(last),
+            _ => None,
+        }
     }
 
     /// Returns whether it has refused the last entries or snapshot for lack of room.
@@ -293,7 +363,8 @@ impl Follower {
         self.refused.is_some()
     }
 
-    /// Returns whether it can take payloads. Its reserve is of no use while it has no room for what it has missed.
+    /// Returns whether the follower can take payloads. A full follower cannot, even with its reserve free, because it
+    /// must first take the entries or the snapshot that it has refused.
     fn has_room(&self) -> bool {
         !self.is_full() && self.condition.free >= self.condition.reserve
     }

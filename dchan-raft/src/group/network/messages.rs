@@ -1,4 +1,7 @@
-//! The requests between members and their responses. Each is the prefix, and then a value in postcard's encoding.
+//! The requests between members and their responses. Each is the [`PREFIX`], and then a value in postcard's encoding.
+//!
+//! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65). Its *first voters* are those
+//! of its first configuration.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -20,17 +23,21 @@ use crate::{
 
 /// The node service for heartbeats and votes. Each service has its own lane, so these never wait behind payloads.
 const CONTROL: u8 = 32;
+/// The node service for requests with entries.
 const ENTRIES: u8 = 33;
+/// The node service for the transfer of snapshots.
 const SNAPSHOTS: u8 = 34;
+/// The node service for the requests that are answered with a [`Report`].
 const STATUS: u8 = 35;
 pub(crate) const SERVICES: [u8; 4] = [CONTROL, ENTRIES, SNAPSHOTS, STATUS];
 
 /// The limit of a message, in bytes. These services take that much whatever the node's limit is.
 const MAX_MESSAGE: usize = 4 << 20;
 
+/// A request to a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Asks for a [`Report`], as the next three do after their work.
+    /// Only asks for a [`Report`]. `Bind`, `Invite` and `Dismiss` get a report too, once they are carried out.
     Survey,
     Bind(Bind),
     /// The leader asks a founder to keep a copy.
@@ -55,40 +62,44 @@ pub(crate) struct Bind {
     pub(crate) group: GroupId,
     /// Whether the node is to be a first voter.
     pub(crate) votes: bool,
-    /// A group whose birth cannot be finished.
+    /// A group whose birth cannot be finished, and which the node is to give up for this one.
     pub(crate) replaces: Option<GroupId>,
 }
 
+/// A request to one member.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Rpc {
-    /// Tells a first voter that the group has begun, as every other request to it does too.
+    /// Tells a first voter that the group has begun, so that it creates its copy. Any other request has that effect too.
     Begin,
     Append(Append),
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
+    /// The leader hands the leadership over.
     Transfer(TransferLeaderRequest<TypeConfig>),
-    /// The member has lost entries that it has acknowledged.
+    /// Tells the member that it has lost entries which it has acknowledged. Its copy then counts as damaged.
     Reverted,
-    /// Begins the transfer of a snapshot that needs `size` bytes.
+    /// Begins the transfer of a snapshot that needs `size` bytes. `transfer` is a random id, which the parts repeat.
     Offer {
         transfer: u64,
         vote: Vote,
         header: Header,
         size: u64,
     },
-    /// The parts are numbered from 0.
+    /// A part of the snapshot. The parts are numbered from 0.
     Part {
         transfer: u64,
         number: u64,
         part: Part,
     },
+    /// Ends the transfer of a snapshot that had so many parts, and has it installed.
     Install {
         transfer: u64,
         parts: u64,
     },
-    /// Asks for a [`LogSummary`]. Only a node that has announced the feature gets this request and the next.
+    /// Asks for a [`LogSummary`]. Only a node that has announced that it compares logs gets this request.
     Summary,
-    /// A leader with a majority lacks entries that the member must keep.
+    /// Tells the member that a leader with a majority lacks entries which the member must keep. Its copy then stops.
+    /// Only a node that has announced that it compares logs gets this request.
     Diverged,
 }
 
@@ -104,6 +115,7 @@ pub(crate) struct Append {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
 }
 
+/// The answer to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Refused(String),
@@ -122,7 +134,7 @@ pub(crate) enum Response {
 /// What a follower tells its leader with each answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Condition {
-    /// The highest version of the state that it understands.
+    /// The highest version of the state that the follower understands.
     pub(crate) version: u32,
     /// The free bytes on its disk.
     pub(crate) free: u64,
@@ -135,46 +147,43 @@ pub(crate) struct Condition {
 /// What a node knows of the group, and has of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// The highest version of the state that it understands.
+    /// The highest version of the state that the node understands.
     pub(crate) version: u32,
     pub(crate) standing: Standing,
     pub(crate) copy: CopyState,
     /// The id of its running copy, or else of its next one.
     pub(crate) member: MemberId,
+    /// Why the node does not take part, and the remedy.
     pub(crate) fault: Option<String>,
 }
 
+/// What a node knows of the existence of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Standing {
     /// The node has not read its directory.
     Unread,
-    /// It knows no group in its epoch. `ballot` is that of its promise, or 0.
-    Free {
-        epoch: u32,
-        ballot: u64,
-    },
-    /// It is a first voter, or damage has left open whether its group exists. It is blank until it has had an entry of
-    /// a leader, and may not know the voters till then.
-    Founding {
-        group: GroupId,
-        is_blank: bool,
-        voters: Vec<MemberId>,
-    },
+    /// The node knows no group in its epoch. `ballot` is that of its promise, or 0.
+    Free { epoch: u32, ballot: u64 },
+    /// The node is a first voter, or damage has left open whether its group exists. Its copy is blank until it has had
+    /// an entry of a leader, and may not know the voters till then.
+    Founding { group: GroupId, is_blank: bool, voters: Vec<MemberId> },
+    /// The node knows that this group exists.
     Known(GroupId),
 }
 
+/// Whether a node has a copy, and can use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CopyState {
     Absent,
     Running,
-    /// It can never be used again.
+    /// The copy can never be used again.
     Unusable,
-    /// It may be used again later.
+    /// The copy does not run, but may be used again later.
     Unavailable,
 }
 
 impl Request {
-    /// Like [`encode`], into a buffer that need not grow.
+    /// Like [`encode`], but entries go into a buffer that is large enough from the start.
     pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {
         let Self::Member { rpc: Rpc::Append(append), .. } = self else {
             return encode(self);
@@ -183,6 +192,7 @@ impl Request {
         encode_into(self, Vec::with_capacity(capacity_for(size)))
     }
 
+    /// Returns the node service that carries this request.
     pub(crate) fn service(&self) -> u8 {
         match self {
             Self::Member { rpc, .. } => match rpc {
@@ -215,5 +225,10 @@ fn encode_into(message: &impl Serialize, mut buffer: Vec<u8>) -> Result<Bytes, p
 
 /// Decodes untrusted bytes. Returns `None` for another format or another group's number.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    dchan_core::decode(bytes.strip_prefix(&PREFIX).filter(|_| bytes.len() <= MAX_MESSAGE)?)
+    if bytes.len() > MAX_MESSAGE {
+        return None;
+    }
+
+    let value = bytes.strip_prefix(&PREFIX)?;
+    dchan_core::decode(value)
 }

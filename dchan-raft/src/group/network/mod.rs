@@ -40,24 +40,29 @@ pub(crate) async fn ask(
     within: Duration,
 ) -> Result<Response, AskError> {
     let bytes = request.encode().map_err(|error| AskError::Refused(error.to_string()))?;
-    let answer = node.ask_live_node::<Bytes, Bytes>(to, request.service(), bytes, silence, within);
-    match answer.await.map(|bytes| messages::decode(&bytes)) {
-        Ok(Some(Response::Refused(reason))) => Err(AskError::Refused(reason)),
-        Ok(Some(response)) => Ok(response),
-        Ok(None) => Err(AskError::Invalid("its format is unknown")),
-        Err(CallError::NoServer { .. }) => Err(AskError::NoService),
-        Err(error) => Err(AskError::Unanswered(error)),
+    let call = node.ask_live_node::<Bytes, Bytes>(to, request.service(), bytes, silence, within);
+    let answer = match call.await {
+        Ok(answer) => answer,
+        Err(CallError::NoServer { .. }) => return Err(AskError::NoService),
+        Err(error) => return Err(AskError::Unanswered(error)),
+    };
+
+    match messages::decode(&answer) {
+        Some(Response::Refused(reason)) => Err(AskError::Refused(reason)),
+        Some(response) => Ok(response),
+        None => Err(AskError::Invalid("its format is unknown")),
     }
 }
 
-/// Returns the process that requests to a node go to, if it has announced that it compares the contents of logs.
+/// Returns the process that runs a node, if that has announced that it compares the contents of logs. Processes of
+/// release 0.5 or earlier do not, and must not be sent summary requests or lineages.
 pub(crate) fn comparing_process(node: &Node, of: NodeId) -> Result<Option<Boot>, AskError> {
     let view = node.view().borrow().clone();
     let entry = view.nodes.get(&of).ok_or(AskError::NoService)?;
     Ok(entry.tags.contains_key(LINEAGE_TAG).then_some(entry.boot))
 }
 
-/// Words an error for an operator, who looks at a node and not at the servers of a channel.
+/// Describes an error for an operator. The texts of [`CallError`] speak of a channel's servers, and not of a node.
 fn describe(error: &CallError) -> String {
     match error {
         CallError::Busy { .. } | CallError::TimedOut { .. } => "it does not answer".into(),

@@ -1,4 +1,7 @@
 //! The interface through which openraft sends requests to other members.
+//!
+//! openraft trusts its peers, so each response is checked here before openraft gets it. A log *covers* another if it
+//! has all entries that Raft would let the other member keep (protocol rule 81).
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,9 +54,10 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// How long entries gather for a follower that the last commit has not needed. It then takes several with one fsync.
 /// This is also the most that a commit can be delayed if another follower fails just then.
-const SPARE_LINGER: Duration = Duration::from_millis(4);
+const LINGER: Duration = Duration::from_millis(4);
 
-/// With more bytes than this, a request is worth its fsync, and its follower may be catching up.
+/// There is no linger after a request with more bytes than this. Such a request is worth its fsync, and its follower
+/// may be catching up.
 const MAX_LINGER_BYTES: usize = 128 << 10;
 
 /// A command of this length takes about a millisecond to apply.
@@ -76,18 +80,19 @@ pub(crate) struct Peer {
     network: Network,
     member: MemberId,
     node: NodeId,
-    /// The term in which this leader has last found that its log covers the member's, and the member's process then.
+    /// The term and the member's process for which this leader has last found that its log covers the member's.
     compared: Mutex<Option<(u64, Boot)>>,
 }
 
 /// Which request of a stream is sent next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// Even one that only announces a commit. The member then applies a long command while the leader does.
+    /// Any request, even one that only announces a commit. The member then applies a long command while the leader does.
     Any,
-    /// One with entries, which would otherwise wait behind an announcement. It has the commit index, as heartbeats do.
+    /// The next request with entries. Announcements are skipped, as the entries would wait behind them. The member
+    /// still learns the commit index, from that request or from a heartbeat.
     Entries,
-    /// The same, after [`SPARE_LINGER`].
+    /// Like `Entries`, but only after [`LINGER`].
     EntriesLater,
 }
 
@@ -100,6 +105,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Peer {
+    /// Sends a request to the member, and waits up to `within` for its response.
     async fn call(&self, rpc: Rpc, within: Duration) -> Result<Response, AskError> {
         let Network { node, store, timing, .. } = &self.network;
         let request = Request::Member { group: store.group, member: self.member, rpc };
@@ -114,10 +120,12 @@ impl Peer {
     /// Compares the logs, once for each term and each process of the member, which may have been started with other
     /// files. Returns the vote that deposes this leader, if the logs differ and the member has a later term.
     ///
-    /// A member whose log is not covered gets no entries, heartbeats or snapshots, so it keeps all that it has. The
-    /// leader's duties have it set aside.
+    /// A member whose log is not covered gets no entries, heartbeats or snapshots, so it keeps all that it has. It is
+    /// left to the leader's duties to have that member's copy set aside.
     async fn compare_logs(&self, own: &Vote) -> Result<Option<Vote>, AskError> {
         let term = own.leader_id.term;
+
+        // The process is looked up again after each comparison, as the member may have been restarted meanwhile.
         while let Some(process) = comparing_process(&self.network.node, self.node)?
             && *self.compared.lock() != Some((term, process))
         {
@@ -125,7 +133,8 @@ impl Peer {
             if self.network.store.summary().covers(&theirs) {
                 *self.compared.lock() = Some((term, process));
             } else if theirs.term > term {
-                return self.check_rejection(own, Vote::new(theirs.term, self.member)).map(Some);
+                let higher = self.check_rejection(own, Vote::new(theirs.term, self.member))?;
+                return Ok(Some(higher));
             } else {
                 return Err(AskError::Refused("it has entries that the leader lacks".into()));
             }
@@ -133,6 +142,7 @@ impl Peer {
         Ok(None)
     }
 
+    /// Asks the member for the summary of its log.
     async fn summary(&self) -> Result<LogSummary, AskError> {
         match self.call(Rpc::Summary, self.network.timing.request).await? {
             Response::Summary(summary) => Ok(summary),
@@ -145,47 +155,59 @@ impl Peer {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult<TypeConfig>, AskError> {
-        let (followers, has_entries) = (&self.network.followers, !request.entries.is_empty());
-        let (vote, prev, last) = (request.vote, request.prev_log_id, last_of(&request));
+        let followers = &self.network.followers;
+        let has_entries = !request.entries.is_empty();
+        let vote = request.vote;
+        let prev = request.prev_log_id;
+        let last = last_of(&request);
+
         if let Some(higher) = self.compare_logs(&vote).await? {
             return Ok(Err(AppendError::HigherVote(higher)));
         }
 
-        // openraft purges nothing while it streams entries to a follower that is behind.
+        // openraft purges nothing while it streams entries to a follower that is behind. The error ends that stream, so
+        // that the purge can take place.
         if has_entries && prev.next_index() < followers.purged_before() {
             return Err(AskError::Refused("it is too far behind, and gets a snapshot".into()));
         }
+
+        // This is read before the request is sent. What the member acknowledges later says nothing about this answer.
         let matched = followers.matched(self.member, vote.leader_id.term);
+
         let append = Append {
             time: self.network.clock.now(),
             needed_from: followers.needed_from(),
             may_refuse: has_entries && followers.lack_of_room().is_none(),
             request,
         };
-        let within = if has_entries {
-            DISK_TIMEOUT
+        let answer = if has_entries {
+            // The answer to entries waits for the member's fsync.
+            let _measurement = followers.appends(self.member).begin();
+            self.call(Rpc::Append(append), DISK_TIMEOUT).await
         } else {
-            self.network.timing.request
+            self.call(Rpc::Append(append), self.network.timing.request).await
         };
-        let measurement = has_entries.then(|| followers.appends(self.member).begin());
-        let answer = self.call(Rpc::Append(append), within).await;
-        drop(measurement);
         let (mut response, condition) = match answer? {
             Response::Appended(response, condition) => (response, condition),
             Response::Full(condition) => return Err(self.on_full(condition, Refused::Entries)),
             _ => return Err(AskError::UNEXPECTED),
         };
+
         match &mut response {
             AppendEntriesResponse::Success => {}
             AppendEntriesResponse::HigherVote(higher) => {
-                *higher = self.check_rejection(&vote, *higher)?
+                *higher = self.check_rejection(&vote, *higher)?;
             }
+            // The member lacks an entry that it has never acknowledged, which is an ordinary conflict.
             AppendEntriesResponse::Conflict if prev.next_index() > matched.next_index() => {}
+            // The member lacks an entry that it has acknowledged in this term.
             AppendEntriesResponse::Conflict if prev.is_some() => {
                 return Err(self.on_reverted().await);
             }
+            // No log conflicts before its first entry, and no release takes only some of the entries.
             _ => return Err(AskError::UNEXPECTED),
         }
+
         followers.on_answer(self.member, condition);
         if matches!(response, AppendEntriesResponse::Success) {
             followers.on_matched(self.member, vote.leader_id.term, last);
@@ -193,32 +215,36 @@ impl Peer {
         response.for_openraft(prev, last).ok_or(AskError::UNEXPECTED)
     }
 
-    /// Sends the next request of a stream. Returns its answer, and what is to follow it.
+    /// Sends the next request of a stream. Returns its answer and what is to follow it, or `None` at the stream's end.
     async fn append_next(
         &self,
         input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
         next: Next,
     ) -> Option<(Answer<AppendResult<TypeConfig>>, Next)> {
         if next == Next::EntriesLater {
-            tokio::time::sleep(SPARE_LINGER).await;
+            tokio::time::sleep(LINGER).await;
         }
         let mut request = input.next().await?;
         while next != Next::Any && request.entries.is_empty() {
             request = input.next().await?;
         }
+
         let term = request.vote.leader_id.term;
         let last = last_of(&request);
-        let is_small =
-            (1..=MAX_LINGER_BYTES).contains(&request.entries.iter().map(size_of_entry).sum());
-        let is_long = request
+        let size: usize = request.entries.iter().map(size_of_entry).sum();
+        let is_small = (1..=MAX_LINGER_BYTES).contains(&size);
+        let has_long_command = request
             .entries
             .iter()
             .filter_map(batch_of)
             .any(|batch| batch.command.len() >= LONG_COMMAND);
+
         let result = self.append(request).await.map_err(|error| self.on_error(error));
-        let next = if is_long {
+
+        let next = if has_long_command {
             Next::Any
-        } else if is_small && self.network.followers.is_spare(self.member, term, last) {
+        } else if is_small && self.network.followers.has_majority_without(self.member, term, last) {
+            // The others were quicker, so the next commit probably does not wait for this member either.
             Next::EntriesLater
         } else {
             Next::Entries
@@ -232,22 +258,26 @@ impl Peer {
         unreachable(error)
     }
 
+    /// Notes that the member has no space for entries or a snapshot.
     fn on_full(&self, condition: Condition, refused: Refused) -> AskError {
         self.network.followers.on_full(self.member, condition, refused);
         AskError::Refused("its disk is full".into())
     }
 
-    /// Tells a follower that it has lost entries, so that it becomes a new member. openraft must not learn of it.
+    /// Tells a follower that it has lost entries, so that it becomes a new member. openraft gets an error in place of
+    /// the conflict, because it does not allow a follower's log to go back.
     async fn on_reverted(&self) -> AskError {
-        let told = self.call(Rpc::Reverted, self.network.timing.request).await;
-        told.err().unwrap_or(AskError::Invalid("it has lost entries"))
+        match self.call(Rpc::Reverted, self.network.timing.request).await {
+            Ok(_) => AskError::Invalid("it has lost entries"),
+            Err(error) => error,
+        }
     }
 
     /// Checks the vote in the response to a request that had the vote `own`.
     fn check_vote(&self, own: &Vote, answered: &Vote) -> Result<(), AskError> {
-        let own =
-            Own { member: self.network.store.member, term: own.leader_id.term, committed: None };
-        own.check_term(answered).map_err(AskError::Invalid)
+        let member = self.network.store.member;
+        let known = Own { member, term: own.leader_id.term, committed: None };
+        known.check_term(answered).map_err(AskError::Invalid)
     }
 
     /// Checks the vote for which the member has rejected this leader, and returns the vote to adopt.
@@ -256,11 +286,13 @@ impl Peer {
         Ok(answered_vote::of_rejection(own, answered, self.member))
     }
 
+    /// Sends a request for a vote or a pre-vote, in which this member has the vote `own`.
     async fn request_vote(
         &self,
         own: Vote,
         rpc: Rpc,
     ) -> Result<VoteResponse<TypeConfig>, AskError> {
+        // A vote is fsynced before it is granted, and a pre-vote is not.
         let within = if matches!(rpc, Rpc::Vote(_)) {
             DISK_TIMEOUT
         } else {
@@ -269,6 +301,7 @@ impl Peer {
         let Response::Voted(mut response) = self.call(rpc, within).await? else {
             return Err(AskError::UNEXPECTED);
         };
+
         self.check_vote(&own, &response.vote)?;
         check_log_id(response.last_log_id, &response.vote).map_err(AskError::Invalid)?;
         response.vote = answered_vote::of_voter(&own, response.vote, self.member);
@@ -283,13 +316,16 @@ impl Peer {
     ) -> Result<VoteResponse<TypeConfig>, AskError> {
         let voting = self.request_vote(request.vote, Rpc::PreVote(request.into()));
         if comparing_process(&self.network.node, self.node)?.is_none() {
+            // The member is of a release that cannot summarise its log.
             return voting.await;
         }
 
         let (response, theirs) = join(voting, self.summary()).await;
         let mut response = response?;
-        response.vote_granted =
-            response.vote_granted && self.network.store.summary().covers(&theirs?);
+        // A refusal is passed on even if the request for the summary has failed.
+        if response.vote_granted {
+            response.vote_granted = self.network.store.summary().covers(&theirs?);
+        }
         Ok(response)
     }
 
@@ -303,14 +339,19 @@ impl Peer {
             return Ok(higher);
         }
 
-        let (transfer, header) = (environment::unpredictable(), checkpoint.header.clone());
-        let (last, size) = (header.applied, Outgoing::size_of(&checkpoint));
+        let transfer = environment::unpredictable();
+        let header = checkpoint.header.clone();
+        let last = header.applied;
+        let size = Outgoing::size_of(&checkpoint);
+
+        // A member that has a later vote, or no space, says so at once, and gets no parts.
         let mut response =
             self.call(Rpc::Offer { transfer, vote, header, size }, DISK_TIMEOUT).await?;
         if let Response::Done = response {
             let parts = self.send_parts(transfer, checkpoint).await?;
             response = self.call(Rpc::Install { transfer, parts }, INSTALL_TIMEOUT).await?;
         }
+
         match response {
             Response::Installed(answered) if answered == vote => {
                 self.network.followers.on_part_taken(self.member);
@@ -331,7 +372,9 @@ impl Peer {
         transfer: u64,
         checkpoint: Arc<Checkpoint>,
     ) -> Result<u64, AskError> {
-        let (disk, mut number) = (checkpoint.disk.clone(), 0);
+        let disk = checkpoint.disk.clone();
+        let mut number = 0;
+
         if comparing_process(&self.network.node, self.node)?.is_some() {
             let mut lineage = self.network.store.log.lineage();
             lineage.truncate(checkpoint.header.applied);
@@ -342,12 +385,16 @@ impl Peer {
         let mut outgoing = read(&disk, move || Outgoing::new(checkpoint)).await?;
         loop {
             self.network.followers.on_part_taken(self.member);
+
+            // The job that reads must own `outgoing`, and hands it back with the part.
             let (part, rest) = read(&disk, move || Ok((outgoing.next_part()?, outgoing))).await?;
+            outgoing = rest;
             let Some(part) = part else {
                 return Ok(number);
             };
+
             self.send_part(transfer, number, part).await?;
-            (outgoing, number) = (rest, number + 1);
+            number += 1;
         }
     }
 
@@ -370,7 +417,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.append(request).await.map_err(unreachable)
     }
 
-    /// Sends one request at a time.
+    /// Sends one request at a time. The stream of responses ends with the first one that is no success.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -383,7 +430,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let responses = stream::unfold(Some((input, Next::Any)), move |state| async move {
             let (mut input, next) = state?;
             let (result, next) = peer.append_next(&mut input, next).await?;
-            let rest = matches!(result, Ok(Ok(_))).then_some((input, next));
+            let rest = match result {
+                Ok(Ok(_)) => Some((input, next)),
+                _ => None,
+            };
             Some((result, rest))
         });
         Box::pin(async move { Ok(Box::pin(responses) as BoxStream<'s, _>) })
@@ -408,6 +458,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
+        // On a slow disk, the next election would otherwise begin before the last one is decided (protocol rule 79).
         if self.network.store.log.election_hold.is_active(self.network.timing.election_min) {
             return Err(unreachable(AskError::Refused("this member has only just voted".into())));
         }
@@ -424,15 +475,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let SnapshotData::Stored(checkpoint) = snapshot.snapshot else {
             return Err(ReplicationClosed::new("the snapshot is not in effect").into());
         };
+
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
             sent = self.send_snapshot(vote, checkpoint) => sent,
         };
-        if sent.is_err() {
-            self.network.followers.on_snapshot_failed(self.member);
+
+        match sent {
+            Ok(answered) => Ok(SnapshotResponse::new(answered)),
+            Err(error) => {
+                self.network.followers.on_snapshot_failed(self.member);
+                Err(self.on_error(error).into())
+            }
         }
-        Ok(SnapshotResponse::new(sent.map_err(|error| self.on_error(error))?))
     }
 
     async fn transfer_leader(
@@ -442,12 +498,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Answer<TransferLeaderResponse<TypeConfig>> {
         match self.call(Rpc::Transfer(request), self.network.timing.request).await {
             Ok(Response::Transferred(response)) => Ok(response),
-            other => Err(unreachable(other.err().unwrap_or(AskError::UNEXPECTED))),
+            Ok(_) => Err(unreachable(AskError::UNEXPECTED)),
+            Err(error) => Err(unreachable(error)),
         }
     }
 }
 
-/// Reads from this member's own copy, which an error stops.
+/// Runs a job that reads from this member's own copy. An error stops the copy.
 async fn read<T: Send + 'static>(
     disk: &Arc<Disk>,
     job: impl FnOnce() -> std::io::Result<T> + Send + 'static,

@@ -21,19 +21,26 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 24;
 /// The most voters and learners together.
 const MAX_MEMBERS: usize = 256;
 
-/// The violation of a leader whose majority has lost committed entries. Only a leader of release 0.5 or earlier commits
-/// it: later ones compare the logs first.
+/// The violation in the requests of a leader whose majority has lost committed entries. Only a leader of release 0.5 or
+/// earlier sends such a request, as later releases compare the logs first.
 pub(crate) const CONTRADICTION: &str = "an entry that contradicts a committed one";
 
 /// The result of a check. The error describes the violation.
 pub(crate) type Validity = Result<(), &'static str>;
 
-/// What the member knows that checks a message.
+/// What a member knows of itself, against which the messages of others are checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Own {
     pub(crate) member: MemberId,
     pub(crate) term: u64,
     pub(crate) committed: Option<LogId>,
+}
+
+/// The role in which a member sends a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Candidate,
+    Leader,
 }
 
 impl Own {
@@ -45,11 +52,11 @@ impl Own {
                 self.check_append(&append.request)
             }
             Rpc::Vote(request) | Rpc::PreVote(request) => {
-                self.check_sender(&request.vote, false)?;
+                self.check_sender(&request.vote, Sender::Candidate)?;
                 check_log_id(request.last_log_id, &request.vote)
             }
             Rpc::Transfer(request) => {
-                self.check_sender(request.from_leader(), true)?;
+                self.check_sender(request.from_leader(), Sender::Leader)?;
                 check_log_id(request.last_log_id().copied(), request.from_leader())
             }
             Rpc::Offer { vote, header, .. } => self.check_snapshot(vote, header),
@@ -62,14 +69,18 @@ impl Own {
         }
     }
 
+    /// Checks that the leader with this vote can have a snapshot with this header.
     pub(crate) fn check_snapshot(&self, vote: &Vote, header: &Header) -> Validity {
-        self.check_sender(vote, true)?;
+        self.check_sender(vote, Sender::Leader)?;
+
         let last = header.applied.ok_or("a snapshot of nothing")?;
         check_log_id(Some(last), vote)?;
         self.check_against_committed(last, vote)?;
         check_number(header.time.max(header.next_blob))?;
-        let since = header.membership.log_id().ok_or("a snapshot without a configuration")?;
-        if since > last || !share_a_log(since, last) {
+
+        let configured_at =
+            header.membership.log_id().ok_or("a snapshot without a configuration")?;
+        if configured_at > last || !share_a_log(configured_at, last) {
             return Err("a configuration after the end of its snapshot");
         }
         check_membership(header.membership.membership())
@@ -77,10 +88,12 @@ impl Own {
 
     /// Checks that the entries follow each other without a gap, and that none is of a later term than the leader.
     fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Validity {
-        let (vote, mut last) = (&request.vote, request.prev_log_id);
-        self.check_sender(vote, true)?;
-        check_log_id(last, vote)?;
+        let vote = &request.vote;
+        self.check_sender(vote, Sender::Leader)?;
+        check_log_id(request.prev_log_id, vote)?;
         check_log_id(request.leader_commit, vote)?;
+
+        let mut last = request.prev_log_id;
         for entry in &request.entries {
             if entry.log_id.index != last.next_index() || Some(entry.log_id) < last {
                 return Err("an entry that does not follow the last one");
@@ -92,6 +105,9 @@ impl Own {
                 check_membership(members)?;
             }
         }
+
+        // Each id in the request is from the leader's log. So it must fit both to what the leader has committed, and to
+        // what this member has.
         let entries = request.entries.iter().map(|entry| entry.log_id);
         for id in request.prev_log_id.into_iter().chain(entries).chain(request.leader_commit) {
             if request.leader_commit.is_some_and(|committed| !share_a_log(id, committed)) {
@@ -102,7 +118,8 @@ impl Own {
         Ok(())
     }
 
-    /// Checks an id from the log of a leader. Unless that leader is deposed, its log has all committed entries.
+    /// Checks an id from the log of a leader, which must have all committed entries. A leader of an earlier term need
+    /// not have them, and is left to openraft to reject.
     fn check_against_committed(&self, id: LogId, vote: &Vote) -> Validity {
         let contradicts = self.committed.is_some_and(|committed| !share_a_log(id, committed));
         let is_current = vote.leader_id.term >= self.term;
@@ -114,16 +131,17 @@ impl Own {
     }
 
     /// Checks the vote of a request. A leader's vote must be committed, and a candidate's must not.
-    fn check_sender(&self, vote: &Vote, committed: bool) -> Validity {
+    fn check_sender(&self, vote: &Vote, sender: Sender) -> Validity {
         self.check_term(vote)?;
         if vote.leader_id.voted_for == self.member {
             return Err("a vote for its receiver");
         }
-        if vote.committed != committed {
-            Err("a vote of the wrong kind")
-        } else {
-            Ok(())
+
+        let is_leader = sender == Sender::Leader;
+        if vote.committed != is_leader {
+            return Err("a vote of the wrong kind");
         }
+        Ok(())
     }
 
     /// Checks the term of a vote in a request or in a response.
@@ -139,6 +157,7 @@ impl Own {
 
 /// Returns whether two ids can be in one log, in which later entries never have earlier terms.
 fn share_a_log(one: LogId, other: LogId) -> bool {
+    // Ids are ordered by their terms first. Within one log, that gives the same order as their indexes.
     one.index.cmp(&other.index) == one.cmp(&other)
 }
 
@@ -164,6 +183,7 @@ fn check_number(number: u64) -> Validity {
 }
 
 fn check_membership(members: &Membership) -> Validity {
+    // There are two sets of voters during a change, and one otherwise.
     let configs = members.get_joint_config();
     if !(1..=2).contains(&configs.len()) || configs.iter().any(|voters| voters.is_empty()) {
         return Err("a configuration without voters");
@@ -171,10 +191,8 @@ fn check_membership(members: &Membership) -> Validity {
     if members.nodes().count() > MAX_MEMBERS {
         return Err("a configuration with too many members");
     }
-    let has_node = |voter| members.get_node(voter).is_some();
-    if configs.iter().flatten().all(has_node) {
-        Ok(())
-    } else {
-        Err("a voter without a node")
+    if configs.iter().flatten().any(|voter| members.get_node(voter).is_none()) {
+        return Err("a voter without a node");
     }
+    Ok(())
 }
