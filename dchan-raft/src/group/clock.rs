@@ -10,6 +10,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+/// If the two clocks of a [`Reading`] move against each other by more microseconds than this, one of them was set.
+const MAX_DRIFT_MICROS: u128 = 250_000;
+
 /// One member's clock.
 pub(crate) struct Clock(Mutex<State>);
 
@@ -22,11 +25,14 @@ struct State {
     source: Source,
 }
 
+/// Where the time of a clock comes from.
 #[derive(PartialEq)]
 enum Source {
+    /// The member has no time yet, and its clock stands still.
     None,
     /// The time follows from the wall clock, which may have been set while the member was stopped.
     Estimate,
+    /// The time is that of a leader, which may be this member.
     Leader,
 }
 
@@ -64,10 +70,12 @@ impl Clock {
         Reading::at(self.now())
     }
 
-    /// Takes the time of the leader. It replaces an estimate even if that was later, or a wrong wall clock on one
-    /// member would end all delays once that member leads.
+    /// Takes the time of the leader.
     pub(crate) fn follow(&self, time: u64) {
         let mut state = self.0.lock();
+
+        // A time from a leader never goes back, but an estimate is replaced even if it was later. Otherwise a wrong wall
+        // clock on one member would end all delays once that member leads.
         let floor = if state.source == Source::Leader { state.floor } else { 0 };
         *state = State { floor, ..State::new(time, Source::Leader) };
     }
@@ -82,7 +90,8 @@ impl Clock {
     pub(crate) fn raise(&self, time: u64) {
         let mut state = self.0.lock();
         if state.now() < time {
-            (state.base, state.at) = (time, Instant::now());
+            state.base = time;
+            state.at = Instant::now();
         }
     }
 }
@@ -92,6 +101,7 @@ impl State {
         Self { base: time, at: Instant::now(), floor: time, source }
     }
 
+    /// Returns the time of the group, and raises the floor to it.
     fn now(&mut self) -> u64 {
         if self.source != Source::None {
             let elapsed = self.at.elapsed().as_micros() as u64;
@@ -110,12 +120,18 @@ impl Reading {
 
     /// Returns the present time of the group, if the wall clock has not been set since this reading.
     pub(crate) fn extrapolate(self) -> u64 {
-        self.time.saturating_add(Self::at(0).wall.saturating_sub(self.wall))
+        let wall_now = Self::at(0).wall;
+        let elapsed = wall_now.saturating_sub(self.wall);
+        self.time.saturating_add(elapsed)
     }
 
     /// Returns whether one of the two clocks was set between two readings.
     pub(crate) fn differs_from(self, other: Self) -> bool {
-        let offset = |reading: Self| i128::from(reading.wall) - i128::from(reading.time);
-        offset(self).abs_diff(offset(other)) > 250_000
+        self.offset().abs_diff(other.offset()) > MAX_DRIFT_MICROS
+    }
+
+    /// Returns how far the wall clock is ahead of the group's. That stays the same while both clocks just run.
+    fn offset(self) -> i128 {
+        i128::from(self.wall) - i128::from(self.time)
     }
 }

@@ -44,8 +44,13 @@ impl Timing {
     /// the membership.
     pub(crate) fn new(times: &Times) -> Self {
         let heartbeat = times.heartbeat.max(Duration::from_millis(2)) * 5 / 2;
-        let election_min = times.election_min.max(heartbeat * 6 / 5);
-        let election_max = times.election_max.max(election_min + heartbeat * 6 / 5);
+
+        // openraft demands that the three times ascend, in whole milliseconds. As the heartbeat has at least 5 ms, a
+        // fifth more is enough for that.
+        let above_heartbeat = heartbeat * 6 / 5;
+        let election_min = times.election_min.max(above_heartbeat);
+        let election_max = times.election_max.max(election_min + above_heartbeat);
+
         Self { heartbeat, election_min, election_max, request: times.request }
     }
 
@@ -58,15 +63,17 @@ impl Timing {
             election_timeout_min: millis(self.election_min),
             election_timeout_max: millis(self.election_max),
             max_payload_entries: 4096,
-            // openraft counts entries, so the member takes checkpoints and purges the log by itself.
+            // openraft's policies count entries and not bytes, so the member takes checkpoints and purges by itself.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             api_channel_size: Some(1024),
             notification_channel_size: Some(4096),
             enable_elect: false,
             enable_pre_vote: Some(true),
-            // The commit index is not stored, and a fencing token must not be used by two processes.
+            // A restarted leader must be elected again: openraft is not told the commit index, and the fencing token of
+            // a term must not be used by two processes.
             enable_leader_restore: Some(false),
+            // A follower that has lost entries becomes a new member instead.
             allow_log_reversion: Some(false),
             backoff: Some("50ms 100ms 200ms ...500ms".into()),
             ..openraft::Config::default()

@@ -8,12 +8,13 @@ use tokio::time::Instant;
 
 /// An operation that takes this long is slow. A healthy disk needs a few milliseconds.
 const SLOW: Duration = Duration::from_millis(200);
-/// Slowness counts once consecutive slow operations have taken this long together. A single one then hangs.
+/// Slowness counts once consecutive slow operations have taken this long together. A single operation that has been
+/// pending for this long *hangs*.
 const LASTING: Duration = Duration::from_secs(4);
-/// After this time without an operation, nothing is known.
+/// After this time without an operation, earlier slowness does not count.
 const STALE: Duration = Duration::from_secs(30);
 
-/// Clones share the measurements.
+/// The measurements of one kind of operation. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Latency(Arc<Mutex<State>>);
 
@@ -21,14 +22,16 @@ pub(crate) struct Latency(Arc<Mutex<State>>);
 struct State {
     /// When each pending operation has begun, by its number.
     pending: BTreeMap<u64, Instant>,
-    begun: u64,
+    /// The number of the operation that has begun last.
+    last_number: u64,
     /// The times of the last operations, the latest first.
     recent: [Duration; 4],
     last_end: Option<Instant>,
     /// The number of operations since the last one that was not slow, and their time together.
     slow_count: u32,
     slow_time: Duration,
-    all: Durations,
+    /// The times of all operations that have ended.
+    histogram: Durations,
 }
 
 /// An operation. It ends when this is dropped.
@@ -38,26 +41,32 @@ pub(crate) struct Measurement {
 }
 
 impl Latency {
+    /// Begins to measure an operation.
     pub(crate) fn begin(&self) -> Measurement {
         let mut state = self.0.lock();
-        state.begun += 1;
-        let number = state.begun;
+        state.last_number += 1;
+        let number = state.last_number;
         state.pending.insert(number, Instant::now());
         Measurement { latency: self.clone(), number }
     }
 
     /// Returns for how long an operation has been pending, if it hangs.
     pub(crate) fn hanging(&self) -> Option<Duration> {
-        Some(self.0.lock().longest_pending()).filter(|time| *time >= LASTING)
+        let longest = self.0.lock().longest_pending();
+        if longest >= LASTING { Some(longest) } else { None }
     }
 
     /// Returns how long an operation takes, if all have been slow for some seconds.
     pub(crate) fn slow(&self) -> Option<Duration> {
-        self.hanging().or_else(|| {
-            let state = self.0.lock();
-            let is_lasting = state.slow_time >= LASTING && !state.is_stale();
-            is_lasting.then(|| state.slow_time / state.slow_count)
-        })
+        if let Some(time) = self.hanging() {
+            return Some(time);
+        }
+
+        let state = self.0.lock();
+        if state.slow_time < LASTING || state.is_stale() {
+            return None;
+        }
+        Some(state.slow_time / state.slow_count)
     }
 
     /// Returns the longest time of the last few and the pending operations, or `None` if none has ended yet.
@@ -68,12 +77,13 @@ impl Latency {
     }
 
     pub(crate) fn histogram(&self) -> Durations {
-        self.0.lock().all.clone()
+        self.0.lock().histogram.clone()
     }
 }
 
 impl State {
     fn longest_pending(&self) -> Duration {
+        // The operation with the lowest number has begun first.
         self.pending.values().next().map_or(Duration::ZERO, Instant::elapsed)
     }
 
@@ -82,10 +92,11 @@ impl State {
     }
 
     fn record(&mut self, time: Duration) {
-        self.all.record(time);
+        self.histogram.record(time);
         self.recent.rotate_right(1);
         self.recent[0] = time;
         self.last_end = Some(Instant::now());
+
         if time >= SLOW {
             self.slow_count = self.slow_count.saturating_add(1);
             self.slow_time += time;

@@ -1,11 +1,17 @@
 //! A compact, copy-on-write map for keys that are sequence numbers.
+//!
+//! A key has two parts. Its *high* part selects a chunk, and its *low* part, one byte, is looked up in that chunk.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
-const CHUNK_LEN: usize = 256;
+/// The number of bits in the low part of a key.
+const LOW_BITS: u32 = u8::BITS;
+
+/// The most entries in a chunk.
+const CHUNK_LEN: usize = 1 << LOW_BITS;
 
 /// The memory that a chunk takes besides its entries, in bytes.
 const CHUNK_OVERHEAD: usize = 160;
@@ -16,6 +22,7 @@ const CHUNK_OVERHEAD: usize = 160;
 /// so a checkpoint can take a copy of millions of values while it holds a lock.
 #[derive(Debug)]
 pub struct SeqMap<T> {
+    /// The chunks by the high part of their keys. None of them is empty.
     chunks: BTreeMap<u64, Arc<Chunk<T>>>,
     len: usize,
 }
@@ -23,6 +30,7 @@ pub struct SeqMap<T> {
 /// The entries whose keys differ only in their lowest byte, in ascending order.
 #[derive(Clone, Debug)]
 struct Chunk<T> {
+    /// The low parts of the keys. The value of each is at the same position in `values`.
     keys: VecDeque<u8>,
     values: VecDeque<T>,
 }
@@ -65,53 +73,68 @@ impl<T: Clone> SeqMap<T> {
 
     /// Returns the value of a key.
     pub fn get(&self, key: u64) -> Option<&T> {
-        let chunk = self.chunks.get(&(key >> 8))?;
-        Some(&chunk.values[chunk.find(key).ok()?])
+        let chunk = self.chunks.get(&(key >> LOW_BITS))?;
+        let position = chunk.find(key).ok()?;
+        Some(&chunk.values[position])
     }
 
     /// Returns the value of a key for changing it.
     pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
-        let chunk = self.chunks.get_mut(&(key >> 8))?;
-        let at = chunk.find(key).ok()?;
-        Some(&mut Arc::make_mut(chunk).values[at])
+        let chunk = self.chunks.get_mut(&(key >> LOW_BITS))?;
+        let position = chunk.find(key).ok()?;
+        Some(&mut Arc::make_mut(chunk).values[position])
     }
 
     /// Sets the value of a key, and returns its previous value.
     pub fn insert(&mut self, key: u64, value: T) -> Option<T> {
+        let high = key >> LOW_BITS;
+
         // After a full chunk, the next one probably fills up too.
-        let is_dense = self
+        let follows_full_chunk = self
             .chunks
             .last_key_value()
-            .is_some_and(|(high, last)| high + 1 == key >> 8 && last.keys.len() == CHUNK_LEN);
-        let empty = || Arc::new(Chunk::with_capacity(if is_dense { CHUNK_LEN } else { 0 }));
-        let chunk = Arc::make_mut(match self.chunks.last_entry() {
-            Some(last) if *last.key() == key >> 8 => last.into_mut(),
-            _ => self.chunks.entry(key >> 8).or_insert_with(empty),
-        });
+            .is_some_and(|(last_high, last)| last_high + 1 == high && last.keys.len() == CHUNK_LEN);
+        let capacity = if follows_full_chunk { CHUNK_LEN } else { 0 };
+
+        // Most keys belong to the last chunk, which is found without a search.
+        let shared = match self.chunks.last_entry() {
+            Some(last) if *last.key() == high => last.into_mut(),
+            _ => self
+                .chunks
+                .entry(high)
+                .or_insert_with(|| Arc::new(Chunk::with_capacity(capacity))),
+        };
+        let chunk = Arc::make_mut(shared);
+
         match chunk.find(key) {
-            Ok(at) => return Some(std::mem::replace(&mut chunk.values[at], value)),
-            Err(at) => {
-                chunk.keys.insert(at, key as u8);
-                chunk.values.insert(at, value);
+            Ok(position) => Some(std::mem::replace(&mut chunk.values[position], value)),
+            Err(position) => {
+                chunk.keys.insert(position, key as u8);
+                chunk.values.insert(position, value);
+                self.len += 1;
+                None
             }
         }
-        self.len += 1;
-        None
     }
 
     /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: u64) -> Option<T> {
-        let shared = self.chunks.get_mut(&(key >> 8))?;
-        let at = shared.find(key).ok()?;
+        let high = key >> LOW_BITS;
+        let shared = self.chunks.get_mut(&high)?;
+        let position = shared.find(key).ok()?;
+
+        // A chunk that a clone shares is copied here, which a missing key must not cause.
         let chunk = Arc::make_mut(shared);
-        chunk.keys.remove(at);
-        let value = chunk.values.remove(at);
+        chunk.keys.remove(position);
+        let value = chunk.values.remove(position);
+
         if chunk.keys.is_empty() {
-            self.chunks.remove(&(key >> 8));
+            self.chunks.remove(&high);
         } else if chunk.keys.len() * 4 <= chunk.keys.capacity() {
             chunk.keys.shrink_to_fit();
             chunk.values.shrink_to_fit();
         }
+
         self.len -= 1;
         value
     }
@@ -133,9 +156,12 @@ impl<T: Clone> SeqMap<T> {
 
     /// Iterates over the entries whose key is at least `first`, in ascending order.
     pub fn iter_from(&self, first: u64) -> impl Iterator<Item = (u64, &T)> {
-        let entries = self.chunks.range(first >> 8..).flat_map(|(high, chunk)| {
-            chunk.keys.iter().map(move |low| high << 8 | u64::from(*low)).zip(&chunk.values)
+        let entries = self.chunks.range(first >> LOW_BITS..).flat_map(|(high, chunk)| {
+            let keys = chunk.keys.iter().map(move |low| high << LOW_BITS | u64::from(*low));
+            keys.zip(&chunk.values)
         });
+
+        // The first chunk can begin with lower keys.
         entries.skip_while(move |(key, _)| *key < first)
     }
 }
@@ -148,8 +174,12 @@ impl<T> Chunk<T> {
     /// Returns the position of a key, or else the one at which it belongs.
     fn find(&self, key: u64) -> Result<usize, usize> {
         let low = key as u8;
-        // Keys mostly come at the back and leave at the front, which leaves no gaps.
-        let guess = usize::from(low.wrapping_sub(self.keys.front().copied().unwrap_or(0)));
+
+        // Keys mostly come at the back and leave at the front, which leaves no gaps. The position of a key is then its
+        // distance from the first key.
+        let first = self.keys.front().copied().unwrap_or(0);
+        let guess = usize::from(low.wrapping_sub(first));
+
         if self.keys.get(guess) == Some(&low) {
             Ok(guess)
         } else if self.keys.back() < Some(&low) {

@@ -24,6 +24,9 @@ pub const MAX_ENTRY: usize = 2 << 20;
 /// of the group among those of its cluster.
 pub(crate) const PREFIX: [u8; 2] = [1, 0];
 
+/// The approximate size of an entry's record without its batch, in bytes.
+const RECORD_OVERHEAD: usize = 24;
+
 /// The log target of the group.
 pub(crate) const TARGET: &str = "dchan_raft::group";
 
@@ -54,6 +57,7 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 
 /// Returns the epoch of the cluster, which each recovery raises.
 pub(crate) fn epoch_of(view: &View) -> u32 {
+    // The epoch is the upper half of the view's version.
     (view.version.0 >> 32) as u32
 }
 
@@ -78,7 +82,9 @@ impl GroupId {
     /// Parses the value of [`MEMBER_TAG`].
     pub(crate) fn parse(tag: &str) -> Option<Self> {
         let (epoch, random) = tag.split_once('.')?;
-        Some(Self { epoch: epoch.parse().ok()?, random: u64::from_str_radix(random, 16).ok()? })
+        let epoch = epoch.parse().ok()?;
+        let random = u64::from_str_radix(random, 16).ok()?;
+        Some(Self { epoch, random })
     }
 }
 
@@ -120,7 +126,7 @@ pub(crate) struct Batch {
     /// The time of the group, in microseconds.
     pub(crate) time: u64,
     pub(crate) command: Bytes,
-    /// These come last, so that their places follow from the end of their record.
+    /// The payloads must stay the last field, because their offsets in a segment are computed from the record's end.
     pub(crate) payloads: Payloads,
 }
 
@@ -152,7 +158,9 @@ impl Serialize for Payloads {
 impl Batch {
     /// Returns the size when encoded, to within one percent and a few bytes.
     pub(crate) fn size(&self) -> usize {
-        self.command.len() + self.payloads.iter().map(|payload| payload.len() + 1).sum::<usize>()
+        // One byte is counted for the length of each payload, although a long payload needs more.
+        let payloads: usize = self.payloads.iter().map(|payload| payload.len() + 1).sum();
+        self.command.len() + payloads
     }
 }
 
@@ -166,11 +174,12 @@ pub(crate) fn batch_of(entry: &Entry) -> Option<&Batch> {
 
 /// Returns the approximate size of an entry's record, in bytes.
 pub(crate) fn size_of_entry(entry: &Entry) -> usize {
-    24 + batch_of(entry).map_or(0, Batch::size)
+    RECORD_OVERHEAD + batch_of(entry).map_or(0, Batch::size)
 }
 
 /// Returns a capacity for a buffer that is to hold the encoding of so many bytes of entries.
 pub(crate) fn capacity_for(size: usize) -> usize {
+    // The margin covers the error of `Batch::size`, and the fields around the entries.
     size + size / 64 + 256
 }
 
