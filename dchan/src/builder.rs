@@ -459,15 +459,13 @@ impl Builder {
         let node = Node::new(node, self.data_dir.as_deref(), lane, identity.map(|(id, _)| id));
         #[cfg(feature = "queue")]
         {
-            replica.into_iter().for_each(|config| {
-                node.queues()
-                    .replicated()
-                    .keep(config, dchan_jobs::wall_clock::WallClock::System)
-            });
+            if let Some(config) = replica {
+                node.replicated().keep(config, dchan_jobs::wall_clock::WallClock::System);
+            }
             if self.keeps_queues {
-                node.queues().keep_all().await;
+                node.local_queues().keep_all().await;
             } else if self.data_dir.is_some() {
-                node.queues().offer_with_replicated();
+                node.local_queues().offer_with_replicated();
             }
         }
         Ok(node)

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
-use dchan_jobs::{PushError, PushOutcome, QueueError, ReplicatedQueue, report::copy_rows};
+use dchan_jobs::{
+    PushError, PushOutcome, QueueError, ReplicatedQueue, client::Client, report::copy_rows,
+};
 pub use dchan_jobs::{
     check_backup,
+    export::Export,
     exported::ExportedJob,
     listed::{FoundJob, JobView},
     stopped::StoppedQueues,
 };
 use dchan_local_queue::QueueAt;
-pub use dchan_local_queue::{export::Export, owner::other_owner};
+pub use dchan_local_queue::owner::other_owner;
 
 use crate::{Node, overview::CopyRow};
 
@@ -20,9 +23,9 @@ pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {
     QueueAt::new(node, at)
 }
 
-/// Returns a handle for the replicated queues, which follows their leader.
-pub fn replicated_queues(node: &Node) -> QueueAt {
-    QueueAt::replicated(node.queues())
+/// Returns the node's client of the replicated queues, which follows their leader.
+pub fn queue_client(node: &Node) -> &Client {
+    node.replicated().client()
 }
 
 /// Returns what a replicated queue knows of an id.
@@ -31,7 +34,7 @@ pub async fn find_job(
     queue: &Namespace,
     id: JobId,
 ) -> Result<Option<FoundJob>, QueueError> {
-    Ok(node.queues().replicated().client().find(Some(queue.clone()), id).await?.pop())
+    Ok(queue_client(node).find(Some(queue.clone()), id).await?.pop())
 }
 
 /// Reads a job of a replicated queue.
@@ -40,17 +43,17 @@ pub async fn read_job(
     queue: &Namespace,
     id: JobId,
 ) -> Result<Option<(Headers, StoredMessage)>, QueueError> {
-    Ok(node.queues().replicated().client().read(queue, id).await?)
+    Ok(queue_client(node).read(queue, id).await?)
 }
 
 /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
 pub async fn has_replicated_queues(node: &Node) -> Result<bool, QueueError> {
-    Ok(node.queues().replicated().client().is_in_use().await?)
+    Ok(queue_client(node).is_in_use().await?)
 }
 
 /// Returns the leader of the replicated queues and their copies, or `None` if the cluster has never had such queues.
 pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, QueueError> {
-    let client = node.queues().replicated().client();
+    let client = queue_client(node);
     if !client.is_in_use().await? {
         return Ok(None);
     }
@@ -60,7 +63,7 @@ pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, Queue
 
 /// Returns a handle for a replicated queue, without creating that.
 pub fn unopened(node: &Node, queue: &Namespace) -> ReplicatedQueue<()> {
-    ReplicatedQueue::new(queue.clone(), (**node).clone(), node.queues().replicated().clone())
+    ReplicatedQueue::new(queue.clone(), (**node).clone(), node.replicated().clone())
 }
 
 /// Adds an exported job to a replicated queue, and keeps its id taken for the time `remember` after its end. Small jobs
@@ -71,6 +74,6 @@ pub async fn import(
     job: ExportedJob,
     remember: Duration,
 ) -> Result<PushOutcome, PushError<()>> {
-    let client = node.queues().replicated().client();
+    let client = queue_client(node);
     client.import(queue, job, remember).await.map_err(|error| error.for_push(()))
 }

@@ -8,7 +8,9 @@ use dchan_core::{
 };
 use dchan_core::{ShutdownError, internal::Erased};
 #[cfg(feature = "queue")]
-use dchan_jobs::{Backup, OpenJobs, QueueChange, QueueError, founders::change_founders};
+use dchan_jobs::{
+    Backup, OpenJobs, QueueChange, QueueError, founders::change_founders, replicated::Replicated,
+};
 #[cfg(feature = "queue")]
 use dchan_local_queue::{
     OpenQueue, QueueAt, StrandedJobs,
@@ -19,7 +21,7 @@ use dchan_local_queue::{
 };
 use tracing::warn;
 
-use crate::overview::{Overview, offer};
+use crate::overview::{Overview, ReportedQueues, offer};
 
 /// A handle to a running node, which is this process's member of the cluster.
 ///
@@ -44,8 +46,12 @@ use crate::overview::{Overview, offer};
 #[derive(Clone)]
 pub struct Node {
     core: dchan_core::Node,
+    /// This node's part in the replicated queues, the singletons and the backups.
     #[cfg(feature = "queue")]
-    queues: Arc<Queues>,
+    replicated: Arc<Replicated>,
+    /// The local queues. The replicated ones know them only through the trait `LocalQueues`.
+    #[cfg(feature = "queue")]
+    local_queues: Arc<Queues>,
     #[cfg(feature = "queue")]
     announcer: Arc<Announcer>,
     #[cfg(feature = "http")]
@@ -64,20 +70,29 @@ impl Node {
     ) -> Self {
         #[cfg(feature = "opentelemetry")]
         crate::traces::begin();
+
         #[cfg(feature = "queue")]
-        let queues = Queues::new(&core, data_dir, lane * 4, lasting_id);
+        let replicated = Replicated::new(&core);
         #[cfg(feature = "queue")]
-        let offered = offer(&core, queues.clone());
-        #[cfg(not(feature = "queue"))]
-        let offered = offer(&core, ());
-        if let Err(error) = offered {
+        let local_queues = Queues::new(&core, replicated.clone(), data_dir, lane * 4, lasting_id);
+
+        let reported = ReportedQueues {
+            #[cfg(feature = "queue")]
+            replicated: replicated.clone(),
+            #[cfg(feature = "queue")]
+            local: local_queues.clone(),
+        };
+        if let Err(error) = offer(&core, reported) {
             warn!(%error, "other nodes cannot see what this one does");
         }
+
         Self {
             #[cfg(feature = "queue")]
-            announcer: Announcer::start(queues.clone()),
+            announcer: Announcer::start(local_queues.clone()),
             #[cfg(feature = "queue")]
-            queues,
+            replicated,
+            #[cfg(feature = "queue")]
+            local_queues,
             #[cfg(feature = "http")]
             http: None,
             core,
@@ -90,7 +105,9 @@ impl Node {
         let backend = crate::http::Backend {
             node: self.core.that_lets_stop(),
             #[cfg(feature = "queue")]
-            queues: Arc::downgrade(&self.queues),
+            replicated: Arc::downgrade(&self.replicated),
+            #[cfg(feature = "queue")]
+            local_queues: Arc::<Queues>::downgrade(&self.local_queues),
             #[cfg(feature = "queue")]
             known_queues: Default::default(),
             #[cfg(feature = "queue")]
@@ -108,8 +125,13 @@ impl Node {
     }
 
     #[cfg(feature = "queue")]
-    pub(crate) fn queues(&self) -> &Arc<Queues> {
-        &self.queues
+    pub(crate) fn replicated(&self) -> &Arc<Replicated> {
+        &self.replicated
+    }
+
+    #[cfg(feature = "queue")]
+    pub(crate) fn local_queues(&self) -> &Arc<Queues> {
+        &self.local_queues
     }
 
     /// Opens a job queue. Configure the returned [`OpenJobs`], then await it.
@@ -146,12 +168,7 @@ impl Node {
     #[doc(alias = "persistent")]
     #[doc(alias = "quorum")]
     pub fn jobs<T>(&self, name: &str) -> OpenJobs<T> {
-        OpenJobs::new(
-            self.core.clone(),
-            self.queues.replicated().clone(),
-            self.queues.clone(),
-            name,
-        )
+        OpenJobs::new(self.core.clone(), self.replicated.clone(), self.local_queues.clone(), name)
     }
 
     /// Returns a task that runs on one node of the cluster at a time. Each node that can do it calls
@@ -169,7 +186,7 @@ impl Node {
     #[cfg(feature = "queue")]
     #[doc(alias = "leader election")]
     pub fn singleton(&self, name: &str) -> dchan_jobs::Singleton {
-        dchan_jobs::Singleton::new(self.core.clone(), self.queues.replicated().clone(), name)
+        dchan_jobs::Singleton::new(self.core.clone(), self.replicated.clone(), name)
     }
 
     /// Writes all [queues](Self::jobs) to a file, as of one moment, while work goes on: their jobs, settings, limits, pauses,
@@ -183,7 +200,7 @@ impl Node {
     /// Returns a [`BackupError`](crate::BackupError), also if the cluster has never had a queue.
     #[cfg(feature = "queue")]
     pub fn backup(&self, file: impl AsRef<Path>) -> Backup {
-        Backup::write(self.core.clone(), self.queues.replicated().clone(), file.as_ref().into())
+        Backup::write(self.core.clone(), self.replicated.clone(), file.as_ref().into())
     }
 
     /// Restores a [backup](Self::backup) into queues that are absent or empty. `dchan restore` does the same.
@@ -203,7 +220,7 @@ impl Node {
     /// A restore that is dropped or has failed can be repeated with the same file. To give it up, delete its queues.
     #[cfg(feature = "queue")]
     pub fn restore(&self, file: impl AsRef<Path>) -> Backup {
-        Backup::restore(self.core.clone(), self.queues.replicated().clone(), file.as_ref().into())
+        Backup::restore(self.core.clone(), self.replicated.clone(), file.as_ref().into())
     }
 
     /// Ends a [restore](Self::restore), and returns the number of its queues. Queues and schedules go on, unless they were
@@ -215,7 +232,7 @@ impl Node {
     /// [`QueueError::Unconfirmed`], some queues may be resumed, and another call resumes the rest.
     #[cfg(feature = "queue")]
     pub async fn resume_restored(&self) -> Result<usize, QueueError> {
-        dchan_jobs::resume_restored(self.queues.replicated().client()).await
+        dchan_jobs::resume_restored(self.replicated.client()).await
     }
 
     /// Opens a local queue, whose jobs are on one disk and are lost with it. Configure the returned [`OpenQueue`], then
@@ -238,7 +255,7 @@ impl Node {
     /// If the future is dropped, the queue may or may not have been opened. Later calls are not affected.
     #[cfg(feature = "queue")]
     pub fn queue<T>(&self, name: &str) -> OpenQueue<T> {
-        OpenQueue::new(self.core.clone(), self.queues.clone(), name)
+        OpenQueue::new(self.core.clone(), self.local_queues.clone(), name)
     }
 
     /// Returns the ids of the nodes that may have queues on their disks.
@@ -251,7 +268,7 @@ impl Node {
     /// the [replicated queues](crate::ReplicatedQueue) if that node leads them.
     #[cfg(feature = "queue")]
     pub fn queues_at(&self, at: NodeId) -> QueueAt {
-        QueueAt::with_led(&self.queues, at)
+        QueueAt::with_led(&self.local_queues, at)
     }
 
     /// Applies a change to the named queue on all nodes that may store it, concurrently. `dchan jobs` does the same.
@@ -274,7 +291,7 @@ impl Node {
         name: &Namespace,
         change: QueueChange,
     ) -> Vec<(NodeId, Result<usize, QueueError>)> {
-        change_everywhere(&self.core, self.queues.replicated().client(), name, &change)
+        change_everywhere(&self.core, self.replicated.client(), name, &change)
             .await
             .nodes
     }
@@ -297,7 +314,7 @@ impl Node {
     /// If the future is dropped, the change may or may not take effect. If it does, the queues move by themselves.
     #[cfg(feature = "queue")]
     pub async fn change_founders(&self, change: FounderChange) -> Result<(), MembershipError> {
-        change_founders(&self.core, self.queues.replicated().client(), change).await
+        change_founders(&self.core, self.replicated.client(), change).await
     }
 
     /// Makes a name a [replicated queue](crate::ReplicatedQueue), moves the jobs that all nodes have under this name
@@ -317,7 +334,7 @@ impl Node {
     /// If the future is dropped, the moves that have begun go on, even after a restart.
     #[cfg(feature = "queue")]
     pub async fn replicate_queue(&self, name: &Namespace) -> Result<usize, QueueError> {
-        replicate_everywhere(&self.queues, name).await
+        replicate_everywhere(&self.local_queues, name).await
     }
 
     /// Returns the jobs that are out of reach, because the nodes that store them have shut down or were lost.
@@ -406,11 +423,14 @@ impl Node {
         Erased::new(async move {
             #[cfg(feature = "queue")]
             let result = {
-                self.queues.stop();
-                let farewells =
-                    vec![self.announcer.farewell(), self.queues.replicated().begin_shutdown()];
+                self.local_queues.stop();
+                let farewells = vec![self.announcer.farewell(), self.replicated.begin_shutdown()];
                 let result = QueueHost(&self.core).shutdown(time, farewells).await;
-                self.queues.closed().await;
+
+                // A local queue that is still being opened must be registered before it can be closed.
+                self.local_queues.opened().await;
+                self.replicated.closed().await;
+                self.local_queues.closed().await;
                 self.announcer.log_remaining_jobs();
                 result
             };

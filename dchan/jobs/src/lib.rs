@@ -68,6 +68,8 @@ pub mod entry;
 #[doc(hidden)]
 pub mod excerpt;
 #[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
 pub mod exported;
 #[doc(hidden)]
 pub mod founders;

@@ -41,14 +41,8 @@ const BULK_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(3600), ..Q
 pub struct QueueAt {
     node: Node,
     at: NodeId,
-    scope: Scope,
-}
-
-/// The queues that a [`QueueAt`] covers.
-enum Scope {
-    Own,
-    OwnAndLed(Arc<Replicated>),
-    Replicated(Arc<Replicated>),
+    /// Set if the handle includes the replicated queues while the node `at` leads them.
+    replicated: Option<Arc<Replicated>>,
 }
 
 /// Returns the nodes that may have queues on their disk.
@@ -143,21 +137,12 @@ async fn change_replicated(
 impl QueueAt {
     /// Creates a handle with which `node` sends requests for the own queues of the node `at`.
     pub fn new(node: &Node, at: NodeId) -> Self {
-        Self { node: node.that_lets_stop(), at, scope: Scope::Own }
+        Self { node: node.that_lets_stop(), at, replicated: None }
     }
 
     /// Creates a handle that includes the replicated queues whenever the node `at` leads them.
     pub fn with_led(queues: &Queues, at: NodeId) -> Self {
-        Self {
-            scope: Scope::OwnAndLed(queues.replicated().clone()),
-            ..Self::new(queues.node(), at)
-        }
-    }
-
-    /// Creates a handle for the replicated queues alone, whichever node leads them.
-    pub fn replicated(queues: &Queues) -> Self {
-        let (node, scope) = (queues.node(), Scope::Replicated(queues.replicated().clone()));
-        Self { scope, ..Self::new(node, node.id()) }
+        Self { replicated: Some(queues.replicated().clone()), ..Self::new(queues.node(), at) }
     }
 
     /// Returns the status of all queues on the node, including queues that [failed to
@@ -329,9 +314,6 @@ impl QueueAt {
         request: impl Fn() -> Request,
         timeouts: Timeouts,
     ) -> Result<Option<Answer>, QueueError> {
-        if let Scope::Replicated(replicated) = &self.scope {
-            return merge(replicated.client(), request(), None).await.map(Some);
-        }
         let own = match ask(&self.node, self.at, OPERATIONS, &request, timeouts).await {
             Err(CallError::NoServer { .. }) if self.may_lack_service() => None,
             answer => Some(checked(answer)?),
@@ -356,9 +338,6 @@ impl QueueAt {
         request: impl Fn() -> Request,
         timeouts: Timeouts,
     ) -> Result<Answer, QueueError> {
-        if let Scope::Replicated(replicated) = &self.scope {
-            return merge(replicated.client(), request(), None).await;
-        }
         let own = match ask_only(&self.node, self.at, OPERATIONS, request(), timeouts).await {
             Err(CallError::NoServer { .. }) => None,
             answer => Some(checked(answer)?),
@@ -371,7 +350,7 @@ impl QueueAt {
 
     /// Returns the client of the replicated queues if they count as queues of the node.
     async fn client_if_leader(&self) -> Result<Option<&Client>, QueueError> {
-        let Scope::OwnAndLed(replicated) = &self.scope else {
+        let Some(replicated) = &self.replicated else {
             return Ok(None);
         };
         Ok(replicated.client().is_leader(self.at).await?.then(|| replicated.client()))

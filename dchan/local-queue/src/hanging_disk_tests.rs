@@ -9,6 +9,7 @@ use std::{
 
 use dchan::testing::Cluster;
 use dchan_core::{Headers, JobId, Namespace, StoredMessage};
+use dchan_jobs::replicated::Replicated;
 use dchan_test_support::{soon, until};
 use futures::poll;
 use parking_lot::{Condvar, Mutex};
@@ -85,7 +86,9 @@ impl World {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(1).await;
-        let queues = Queues::new(&cluster.node(0), Some(dir.path()), LONGEST_HANG, None);
+        let node = cluster.node(0);
+        let queues =
+            Queues::new(&node, Replicated::new(&node), Some(dir.path()), LONGEST_HANG, None);
         let slow = open(&queues, "slow").await;
         slow.push(job(1)).await.unwrap();
         Self { cluster, queues, slow, _dir: dir }

@@ -21,7 +21,8 @@
 //! | `moving` | moves jobs into replicated queues |
 //! | `stranded` | tells three other nodes how many jobs are on this disk, so that they are missed when this node is gone |
 //! | `service`, `answer`, `at` | requests about queues between nodes: their format, server and client |
-//! | `merged`, `export` | show the replicated queues as queues of their leader, and read all jobs of a queue |
+//! | `merged` | shows the replicated queues as queues of their leader, for `Node::queues_at` and for release 0.3 |
+//! | `export` | lets the export of `dchan-jobs` read a local queue |
 //!
 //! ```text
 //! push:    Queue::push → home → writer thread (append, fsync) → index: waiting → the push returns
@@ -63,6 +64,7 @@
 mod activity;
 mod answer;
 mod excerpt;
+mod export;
 mod faults;
 mod feeder;
 #[cfg(test)]
@@ -83,8 +85,6 @@ mod targets;
 pub mod at;
 #[doc(hidden)]
 pub mod copies;
-#[doc(hidden)]
-pub mod export;
 #[doc(hidden)]
 pub mod home;
 #[doc(hidden)]

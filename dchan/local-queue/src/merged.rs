@@ -9,7 +9,7 @@ use dchan_core::{
     Namespace,
     internal::{Erased, environment},
 };
-use dchan_jobs::{JobState, QueueError, QueueJob, QueueStatus, client::Client, content};
+use dchan_jobs::{JobState, QueueError, QueueJob, QueueStatus, client::Client};
 use tracing::warn;
 
 use crate::{
@@ -116,13 +116,6 @@ pub(crate) fn merge(
             ),
             (Request::Delete { queue }, _) => {
                 Answer::Changed(changed.saturating_add(client.delete(&queue).await?))
-            }
-            (Request::AllJobs { queue, after }, None) => {
-                Answer::AllJobs(client.all_jobs(&queue, after).await?)
-            }
-            (Request::ReadWhole { queue, job }, None) => {
-                let read = client.read(&queue, job).await?;
-                Answer::Whole(read.map(|(headers, message)| content::encode(&headers, &message)))
             }
             (_, own) => own.ok_or(QueueError::Unsupported)?,
         })

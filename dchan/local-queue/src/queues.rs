@@ -69,6 +69,7 @@ pub struct Queues {
     creating: Mutex<Option<Namespace>>,
     /// The copies of other nodes' jobs.
     copies: Option<KeptCopies>,
+    /// The node's part in the replicated queues, into which jobs move. The node creates and closes it.
     replicated: Arc<Replicated>,
     pub replicated_names: ReplicatedNames,
     /// The recent pushes of other nodes.
@@ -87,6 +88,7 @@ impl Queues {
     /// be gone before this node takes over its jobs.
     pub fn new(
         node: &Node,
+        replicated: Arc<Replicated>,
         data_dir: Option<&Path>,
         takeover_delay: Duration,
         lasting_id: Option<NodeId>,
@@ -102,7 +104,7 @@ impl Queues {
             opening: tokio::sync::Mutex::default(),
             creating: Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
-            replicated: Replicated::new(node),
+            replicated,
             replicated_names: ReplicatedNames::load(data_dir),
             recent: Arc::default(),
             news: Arc::default(),
@@ -388,7 +390,7 @@ impl Queues {
     }
 
     /// Waits until no queue is being opened or deleted.
-    pub(crate) async fn opened(&self) {
+    pub async fn opened(&self) {
         drop(self.opening.lock().await);
     }
 
@@ -445,7 +447,7 @@ impl Queues {
         &self.runtime
     }
 
-    pub fn replicated(&self) -> &Arc<Replicated> {
+    pub(crate) fn replicated(&self) -> &Arc<Replicated> {
         &self.replicated
     }
 
@@ -523,10 +525,9 @@ impl Queues {
         self.all().iter().for_each(|home| home.stop());
     }
 
-    /// Waits until all queues are closed. Call it after the node has stopped.
+    /// Waits until all queues are closed. Call it after the node has stopped and
+    /// [`opened`](Self::opened) has returned, because it misses a queue that is still being opened.
     pub async fn closed(&self) {
-        self.opened().await;
-        self.replicated.closed().await;
         for home in self.all() {
             home.closed().await;
         }

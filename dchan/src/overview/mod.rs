@@ -29,7 +29,7 @@ pub use dchan_report::{
 };
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::service::offer;
+pub(crate) use self::service::{ReportedQueues, offer};
 pub use self::snapshot::{
     Act, Action, ChannelRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot, Trouble,
     WorkerRow,

@@ -20,12 +20,6 @@ use super::{
     recorder::{Recorder, Seen},
 };
 
-/// The queues of a node, if there is the feature.
-#[cfg(feature = "queue")]
-pub(crate) type Queues = Arc<dchan_local_queue::queues::Queues>;
-#[cfg(not(feature = "queue"))]
-pub(crate) type Queues = ();
-
 /// The number of the service. Nodes of all versions must know it.
 pub(super) const OVERVIEW: u8 = 17;
 
@@ -40,6 +34,14 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {}
 
+/// The queues on which a node reports. There are none without the feature `queue`.
+pub(crate) struct ReportedQueues {
+    #[cfg(feature = "queue")]
+    pub(crate) replicated: Arc<dchan_jobs::replicated::Replicated>,
+    #[cfg(feature = "queue")]
+    pub(crate) local: Arc<dchan_local_queue::queues::Queues>,
+}
+
 /// What a node sees of itself, and remembers.
 struct Observer {
     node: Node,
@@ -48,11 +50,11 @@ struct Observer {
     /// Held while excerpts are read, so that a disk that hangs takes only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
     #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "there are none"))]
-    queues: Queues,
+    queues: ReportedQueues,
 }
 
 /// Answers other nodes from now on, and counts over time until the node stops.
-pub(crate) fn offer(node: &Node, queues: Queues) -> Result<(), OpenError> {
+pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError> {
     let observer = Arc::new(Observer {
         node: node.that_lets_stop(),
         recorder: Mutex::new(Recorder::new(Instant::now())),
@@ -89,7 +91,7 @@ impl Observer {
             positional: self.positional(),
             copies: self.copies(),
             #[cfg(feature = "queue")]
-            replica: self.queues.replicated().report(),
+            replica: self.queues.replicated.report(),
             losses,
             wall_clock,
             ..report
@@ -195,8 +197,8 @@ impl Observer {
 
     #[cfg(feature = "queue")]
     fn queues(&self, details: bool) -> Vec<SeenQueue> {
-        let own = self.queues.all().into_iter().map(|home| home.see(details));
-        own.chain(self.queues.replicated().see(details)).collect()
+        let own = self.queues.local.all().into_iter().map(|home| home.see(details));
+        own.chain(self.queues.replicated.see(details)).collect()
     }
 
     #[cfg(not(feature = "queue"))]

@@ -323,7 +323,7 @@ impl Cluster {
             let pause = PAUSE.min(left);
             tokio::time::sleep(pause).await;
             left -= pause;
-            match self.numbers().find_map(|at| self.node(at).queues().replicated().leader()) {
+            match self.numbers().find_map(|at| self.node(at).replicated().leader()) {
                 // The last pause is for what is due just before the end.
                 Some(leader) => {
                     (left, leaderless) =

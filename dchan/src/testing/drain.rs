@@ -27,8 +27,7 @@ pub(super) fn drain(
         let began = Instant::now();
         loop {
             sleep(PAUSE).await;
-            let all: Vec<_> =
-                nodes().iter().map(|node| node.queues().replicated().clone()).collect();
+            let all: Vec<_> = nodes().iter().map(|node| node.replicated().clone()).collect();
             let stuck = match all.iter().find_map(|it| it.leader()) {
                 Some(leader) => {
                     let left = leader.work_left();

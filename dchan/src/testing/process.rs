@@ -75,7 +75,7 @@ impl Process {
         let node = Node::new(node, storage.dir.as_deref(), storage.lane, Some(id));
         #[cfg(feature = "queue")]
         if storage.dir.is_some() && storage.is_keeper {
-            node.queues().keep_all().await;
+            node.local_queues().keep_all().await;
         }
         Self { node, member, tasks, removal, is_isolated }
     }

@@ -39,7 +39,7 @@ impl Replicas {
                 fsync: false,
                 ..GroupConfig::new(dir.join(dchan_raft::internal::DIR_NAME))
             };
-            node.queues().replicated().keep(config, self.wall_clock.clone());
+            node.replicated().keep(config, self.wall_clock.clone());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{path::Path, pin::pin};
 
 use anyhow::anyhow;
 use dchan::{
-    JobId, JobState, Namespace, QueueAt, QueueError,
+    JobId, JobState, Namespace, QueueError,
     internal::{Export, ExportedJob, StoppedQueues},
 };
 use futures::StreamExt;
@@ -18,6 +18,7 @@ use crate::{
     jobs::count_jobs,
     log::TARGET,
     output::{warn_if_stdout_is_public, write_to_stdout},
+    queue_store::QueueStore,
     stderr,
     stop::Stop,
 };
@@ -45,10 +46,10 @@ impl<'a> Exporter<'a> {
     /// Writes the jobs of one queue. The inner error is that of the queue, and the outer one that of stdout.
     pub(crate) async fn export(
         &mut self,
-        at: &QueueAt,
+        store: &QueueStore<'_>,
         queue: &Namespace,
     ) -> Result<Result<(), QueueError>, Failure> {
-        let mut export = Export::new(at, queue);
+        let mut export = Export::new(store.export_source(), queue);
         loop {
             let mut page = match export.next_page().await {
                 Ok(page) if !page.is_empty() => page,

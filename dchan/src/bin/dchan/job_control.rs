@@ -12,6 +12,7 @@ use crate::{
     exit::{Exit, Failure},
     job_view,
     jobs::count_jobs,
+    queue_store::QueueStore,
     wait_report::report_while_waiting,
 };
 
@@ -64,7 +65,7 @@ pub(crate) async fn replicated_queues(node: &Node) -> Result<Vec<QueueStatus>, F
     if !internal::has_replicated_queues(node).await.map_err(broken)? {
         return Ok(Vec::new());
     }
-    internal::replicated_queues(node).try_status().await.map_err(broken)
+    QueueStore::replicated(node).status().await.map_err(broken)
 }
 
 async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::SystemTime};
 
 use anyhow::anyhow;
 use dchan::{
-    Addr, JobCounts, JobState, Namespace, Node, NodeId, Priority, QueueAt, QueueChange, QueueError,
+    Addr, JobCounts, JobState, Namespace, Node, NodeId, Priority, QueueChange, QueueError,
     QueueJob, QueueStatus, StrandedJobs, internal,
 };
 use futures::future::{join, join_all};
@@ -22,6 +22,7 @@ use crate::{
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
     plural,
+    queue_store::QueueStore,
     schedule::change_failure,
     stop::Stop,
     table::table,
@@ -298,7 +299,9 @@ impl<'a> QueueQuery<'a> {
 
     /// The jobs of a queue on one node. The table needs only their beginnings.
     async fn list(&self, at: &Found, args: &JobsArgs) -> Result<Vec<JobRow>, QueueError> {
-        let (queues, queue, mut rows) = (at.queues(self.node), &at.status.name, Vec::new());
+        let store = at.store(self.node);
+        let queue = &at.status.name;
+        let mut rows = Vec::new();
         let states = match args.state {
             Some(state) => vec![state.into()],
             None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
@@ -314,7 +317,7 @@ impl<'a> QueueQuery<'a> {
                             .jobs(state, jobs.last(), most)
                             .await?
                     }
-                    None => queues.try_jobs(queue, state, jobs.last(), most).await?,
+                    None => store.jobs(queue, state, jobs.last(), most).await?,
                 };
                 if page.is_empty() {
                     break;
@@ -323,11 +326,11 @@ impl<'a> QueueQuery<'a> {
             }
             for job in jobs {
                 let text = if args.json {
-                    let read = queues.try_read(queue, job.id).await;
+                    let read = store.read(queue, job.id).await;
                     let text = |text: Text| String::from_utf8_lossy(&text).into_owned();
                     read.map(|message| message?.read::<Text>().ok().map(text))
                 } else {
-                    queues.excerpt(queue, job.id).await
+                    store.excerpt(queue, job.id).await
                 };
                 // A damaged job is listed with its reason.
                 let text = match text {
@@ -364,7 +367,7 @@ impl<'a> QueueQuery<'a> {
     ) -> Result<Option<usize>, Failure> {
         let mut changed = None;
         for at in found {
-            let made = at.queues(self.node).try_change(&at.status.name, change.clone()).await;
+            let made = at.store(self.node).change(&at.status.name, change.clone()).await;
             if let Err(refusal @ QueueError::Refused(_)) = &made
                 && at.status.restore.is_some()
                 && changed.is_none()
@@ -402,7 +405,7 @@ impl<'a> QueueQuery<'a> {
     async fn delete(&mut self, queue: &Namespace, found: &[Found]) -> String {
         let (mut jobs, mut is_deleted) = (0, false);
         for at in found {
-            let deleted = at.queues(self.node).delete(queue).await;
+            let deleted = at.store(self.node).delete(queue).await;
             if let Some(deleted) = self.note_of(at, deleted) {
                 (jobs, is_deleted) = (jobs + deleted, true);
             }
@@ -422,12 +425,12 @@ impl<'a> QueueQuery<'a> {
         mut exporter: Exporter<'_>,
     ) -> Result<String, Failure> {
         for at in found.iter().filter(|at| !at.status.is_replicated) {
-            let exported = exporter.export(&at.queues(self.node), queue).await?;
+            let exported = exporter.export(&at.store(self.node), queue).await?;
             self.note(at.node, exported);
         }
         let is_in_use = internal::has_replicated_queues(self.node).await;
         if self.note_replicated(is_in_use) == Some(true) {
-            let exported = exporter.export(&internal::replicated_queues(self.node), queue).await?;
+            let exported = exporter.export(&QueueStore::replicated(self.node), queue).await?;
             self.note_replicated(exported);
         }
         let stranded = self.stranded.iter().map(StrandedJobs::count).fold(0, usize::saturating_add);
@@ -490,7 +493,7 @@ async fn find_replicated(node: &Node) -> Result<Option<(NodeId, Vec<QueueStatus>
     let Some((leader, _)) = internal::copies(node).await? else {
         return Ok(None);
     };
-    Ok(Some((leader, internal::replicated_queues(node).try_status().await?)))
+    Ok(Some((leader, QueueStore::replicated(node).status().await?)))
 }
 
 /// Finds the jobs on nodes that have left the cluster, of all queues or of one, and warns of them.
@@ -535,10 +538,11 @@ async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<S
 }
 
 impl Found {
-    fn queues(&self, node: &Node) -> QueueAt {
-        match self.status.is_replicated {
-            true => internal::replicated_queues(node),
-            false => internal::own_queues(node, self.node),
+    fn store<'a>(&self, node: &'a Node) -> QueueStore<'a> {
+        if self.status.is_replicated {
+            QueueStore::replicated(node)
+        } else {
+            QueueStore::local(node, self.node)
         }
     }
 }

@@ -35,6 +35,7 @@ mod pipe;
 mod plural;
 mod progress;
 mod push;
+mod queue_store;
 mod received;
 mod recover;
 mod recv;

@@ -8,8 +8,8 @@ use std::{
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{
-    Headers, JobState, Node, OpenQueueError, Push, PushError, PushOutcome, Queue, QueueAt,
-    ReplicatedPush, ReplicatedQueue, internal,
+    Headers, JobState, Node, OpenQueueError, Push, PushError, PushOutcome, Queue, ReplicatedPush,
+    ReplicatedQueue, internal,
 };
 use futures::{
     FutureExt, StreamExt,
@@ -32,6 +32,7 @@ use crate::{
     node::{give_up_when_cut_off, shut_down, start_with_http},
     payload::Payload,
     progress::Progress,
+    queue_store::QueueStore,
     stderr,
     stop::Stop,
 };
@@ -132,7 +133,7 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
     if args.replicated || args.import {
         let mut opening = node.jobs(name);
         if let Some(attempts) = args.attempts {
-            warn_of_other_attempts(vec![internal::replicated_queues(node)], args, attempts).await;
+            warn_of_other_attempts(vec![QueueStore::replicated(node)], args, attempts).await;
             opening = opening.attempts(attempts);
         }
         let queue = opening.await?;
@@ -152,8 +153,12 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
         return Ok(Target::Own(queue));
     };
     let homes = match has_disk(node) {
-        true => vec![internal::own_queues(node, node.id())],
-        false => node.nodes_with_queues().into_iter().map(|at| node.queues_at(at)).collect(),
+        true => vec![QueueStore::local(node, node.id())],
+        false => node
+            .nodes_with_queues()
+            .into_iter()
+            .map(|at| QueueStore::Local(node.queues_at(at)))
+            .collect(),
     };
     warn_of_other_attempts(homes, args, attempts).await;
     opening()
@@ -178,9 +183,9 @@ fn has_disk(node: &Node) -> bool {
 }
 
 /// Warns if `attempts` changes those of jobs that are in the queue already.
-async fn warn_of_other_attempts(homes: Vec<QueueAt>, args: &PushArgs, attempts: u32) {
+async fn warn_of_other_attempts(homes: Vec<QueueStore<'_>>, args: &PushArgs, attempts: u32) {
     // A keeper that does not answer gets no job either.
-    let ask = async |at: QueueAt| timeout(STATUS_TIMEOUT, at.try_status()).await.ok()?.ok();
+    let ask = async |home: QueueStore<'_>| timeout(STATUS_TIMEOUT, home.status()).await.ok()?.ok();
     let all = join_all(homes.into_iter().map(ask)).await.into_iter().flatten().flatten();
     let (mut jobs, mut before) = (0, 0);
     for status in all.filter(|status| status.name == args.queue) {

@@ -30,7 +30,7 @@ pub(super) async fn answer(
         .decode_utf8()
         .map_err(|_| Problem::invalid("the group is not UTF-8"))?;
     let queues = queues(backend)?;
-    let client = queues.replicated().client();
+    let client = queues.replicated.client();
     check_exists(client, queue).await?;
     let body = match route {
         GroupRoute::Jobs => {

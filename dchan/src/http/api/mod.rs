@@ -58,7 +58,9 @@ pub(super) struct Api {
 pub(crate) struct Backend {
     pub(crate) node: Node,
     #[cfg(feature = "queue")]
-    pub(crate) queues: std::sync::Weak<dchan_local_queue::queues::Queues>,
+    pub(crate) replicated: std::sync::Weak<dchan_jobs::replicated::Replicated>,
+    #[cfg(feature = "queue")]
+    pub(crate) local_queues: std::sync::Weak<dyn dchan_jobs::local::LocalQueues>,
     #[cfg(feature = "queue")]
     pub(crate) known_queues: queues::KnownQueues,
     #[cfg(feature = "queue")]

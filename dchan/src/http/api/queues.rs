@@ -8,9 +8,9 @@ use dchan_jobs::{
     ReplicatedQueue,
     client::{Client, ClientError},
     doubts,
-    local::inherit_pause,
+    local::{LocalQueues, inherit_pause},
+    replicated::Replicated,
 };
-use dchan_local_queue::queues::Queues;
 use hyper::{HeaderMap, Method, StatusCode};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -32,6 +32,23 @@ const KNOWN_QUEUE_TTL: Duration = Duration::from_secs(1);
 /// How long a probe waits for the leader, and how long its answer is used again.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 
+/// The queues of the node, held for the time of one request.
+pub(super) struct Queues {
+    pub(super) replicated: Arc<Replicated>,
+    /// No request pushes to these. A new replicated queue inherits their pause, and an opened one their jobs.
+    local: Arc<dyn LocalQueues>,
+}
+
+impl Queues {
+    /// Returns `None` if the node has stopped.
+    fn of(backend: &Backend) -> Option<Self> {
+        Some(Self {
+            replicated: backend.replicated.upgrade()?,
+            local: backend.local_queues.upgrade()?,
+        })
+    }
+}
+
 /// A cache of the queues that were checked recently. A push to any other name may create its queue.
 #[derive(Debug, Default)]
 pub(crate) struct KnownQueues(Mutex<Option<(Instant, BTreeSet<Namespace>)>>);
@@ -49,10 +66,10 @@ impl KnownQueues {
 pub(crate) struct ReplicaProbe(tokio::sync::Mutex<Option<(Instant, Option<String>)>>);
 
 pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
-    let Some(queues) = backend.queues.upgrade() else {
+    let Some(queues) = Queues::of(backend) else {
         return Some("the node has stopped".into());
     };
-    if queues.replicated().is_reading() {
+    if queues.replicated.is_reading() {
         return Some("it is reading its directory".into());
     }
     let mut last = backend.replica_probe.0.lock().await;
@@ -60,7 +77,7 @@ pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
         return reason.clone();
     }
     let reason =
-        match tokio::time::timeout(PROBE_TIMEOUT, queues.replicated().client().why_replica_lags())
+        match tokio::time::timeout(PROBE_TIMEOUT, queues.replicated.client().why_replica_lags())
             .await
         {
             Ok(answer) => answer.unwrap_or_else(|error| Some(error.to_string())),
@@ -79,11 +96,10 @@ pub(super) async fn push(
 ) -> Result<Answer, Problem> {
     let keyed = id_of_key(&name, headers)?;
     let queues = queues(backend)?;
-    let queue =
-        ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated().clone());
+    let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated.clone());
     let (push, warnings) = with_options(with_id(queue.push(job), &mut params, keyed)?, params)?;
     if !backend.known_queues.with(|names| names.contains(&name)) {
-        inherit_pause(queues.replicated().client(), &*queues, &name).await?;
+        inherit_pause(queues.replicated.client(), &*queues.local, &name).await?;
         backend.known_queues.with(|names| names.insert(name));
     }
     Ok(pushed(push.await?, &warnings))
@@ -185,8 +201,8 @@ pub(super) async fn limit(
     let queues = queues(backend)?;
     let open = OpenJobs::<()>::new(
         backend.node.clone(),
-        queues.replicated().clone(),
-        queues.clone(),
+        queues.replicated.clone(),
+        queues.local.clone(),
         name.as_str(),
     );
     let open = if params.flag("clear")? {
@@ -213,7 +229,7 @@ pub(super) async fn limit(
         OpenQueueError::NoQuorum(_) => Problem::unavailable(error),
         _ => Problem::refused(error),
     })?;
-    let limits = queues.replicated().client().status(name).await?.map(|status| status.limits);
+    let limits = queues.replicated.client().status(name).await?.map(|status| status.limits);
     Ok(json(StatusCode::OK, &json!({"limits": limits.unwrap_or_default()})))
 }
 
@@ -228,7 +244,7 @@ pub(super) async fn job(
     params.finish()?;
     let id = job_id(id).map_err(|why| Problem::invalid(format!("the id of the job: {why}")))?;
     let queues = queues(backend)?;
-    let client = queues.replicated().client();
+    let client = queues.replicated.client();
     let status = match client.is_in_use().await? {
         false => JobStatus::Unknown,
         true if method == Method::DELETE => client.cancel(queue, id).await?,
@@ -264,11 +280,8 @@ pub(super) async fn check_exists(client: &Client, queue: &Namespace) -> Result<(
     Ok(())
 }
 
-pub(super) fn queues(backend: &Backend) -> Result<Arc<Queues>, Problem> {
-    backend
-        .queues
-        .upgrade()
-        .ok_or_else(|| Problem::unavailable("the node has stopped"))
+pub(super) fn queues(backend: &Backend) -> Result<Queues, Problem> {
+    Queues::of(backend).ok_or_else(|| Problem::unavailable("the node has stopped"))
 }
 
 impl From<PushError<JsonBody>> for Problem {

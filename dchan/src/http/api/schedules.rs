@@ -25,7 +25,7 @@ pub(super) async fn answer(
         .decode_utf8()
         .map_err(|_| Problem::invalid("the schedule is not UTF-8"))?;
     let queues = queues(backend)?;
-    let client = queues.replicated().client();
+    let client = queues.replicated.client();
     check_exists(client, queue).await?;
     let answer = match route {
         ScheduleRoute::List => {

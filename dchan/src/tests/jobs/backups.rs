@@ -116,7 +116,7 @@ async fn check(file: &Path) {
     }
 
     assert_eq!(node.resume_restored().await, Ok(2));
-    let all = node.queues().replicated().client().queues().await.unwrap();
+    let all = node.replicated().client().queues().await.unwrap();
     assert!(
         all.iter()
             .map(|it| (it.is_paused, it.attempts))
@@ -292,7 +292,7 @@ async fn large_jobs_arrive_once_although_leaders_die_and_the_restore_is_repeated
             .contains("being restored")
     );
     assert!(queue.resume().await.is_err());
-    assert!(node.queues().replicated().client().all_jobs(queue.name(), None).await.is_err());
+    assert!(node.replicated().client().all_jobs(queue.name(), None).await.is_err());
     assert!(node.resume_restored().await.is_err());
     assert!(node.backup(&file).await.is_err());
     assert!(

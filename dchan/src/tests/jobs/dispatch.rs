@@ -231,7 +231,7 @@ async fn jobs_that_a_pause_or_new_limits_take_back_stay_waiting() {
         let first = queue.push(0).await.unwrap().id();
         queue.push_all([1, 2]).await.unwrap();
         let node = cluster.node(CLIENT);
-        let client = node.queues().replicated().client();
+        let client = node.replicated().client();
         match is_pause {
             true => queue.pause().await.unwrap(),
             false => client.limit(queue.name(), at_once(5), false, None).await.unwrap(),
@@ -249,7 +249,6 @@ async fn low_jobs_do_not_overtake_the_high_ones_that_new_limits_take_back() {
     let (cluster, queue) = start().await;
     cluster
         .node(CLIENT)
-        .queues()
         .replicated()
         .client()
         .limit(queue.name(), at_once(1), false, None)
@@ -262,7 +261,6 @@ async fn low_jobs_do_not_overtake_the_high_ones_that_new_limits_take_back() {
     sleep(SECOND).await;
     cluster
         .node(CLIENT)
-        .queues()
         .replicated()
         .client()
         .limit(queue.name(), at_once(2), false, None)

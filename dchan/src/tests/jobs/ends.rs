@@ -92,7 +92,7 @@ async fn a_cancelled_job_is_gone_for_everybody_while_its_worker_stops_it() {
     assert_eq!(queue.counts().await, Ok(Default::default()));
     assert_eq!(queue.group("a").counts().await, Ok(Default::default()));
     assert_eq!(queue.jobs(JobState::Running, None, 9).await, Ok(Vec::new()));
-    let page = node.queues().replicated().client().all_jobs(queue.name(), None).await.unwrap();
+    let page = node.replicated().client().all_jobs(queue.name(), None).await.unwrap();
     assert_eq!(page.jobs, []);
 
     // Its key goes to one of two pushes in the same entry.
@@ -150,8 +150,7 @@ async fn a_deletion_waits_for_a_cancelled_job() {
         sleep(SECOND).await;
         drop(stopping);
     };
-    let (deleted, ()) =
-        tokio::join!(node.queues().replicated().client().delete(queue.name()), stop);
+    let (deleted, ()) = tokio::join!(node.replicated().client().delete(queue.name()), stop);
     assert_eq!(deleted, Ok(0));
 }
 

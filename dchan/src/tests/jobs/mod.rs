@@ -60,7 +60,7 @@ type Seen<T> = std::sync::Arc<parking_lot::Mutex<Vec<T>>>;
 /// Returns the founder that leads, once the queue answers.
 async fn leader(cluster: &Cluster, queue: &ReplicatedQueue<u32>) -> usize {
     queue.counts().await.unwrap();
-    let leads = |at: &usize| cluster.node(*at).queues().replicated().is_elected();
+    let leads = |at: &usize| cluster.node(*at).replicated().is_elected();
     FOUNDERS.into_iter().find(leads).unwrap()
 }
 

@@ -11,7 +11,13 @@ use crate::{Node, PushError, QueueChange, testing::Cluster};
 
 /// The copies that a node has of the queue `q` of `home`.
 async fn copies(holder: &Node, home: u64) -> Vec<JobId> {
-    match holder.queues().copies().unwrap().list(&name("q"), NodeId(home), None).await {
+    match holder
+        .local_queues()
+        .copies()
+        .unwrap()
+        .list(&name("q"), NodeId(home), None)
+        .await
+    {
         Answer::Copies { kept, .. } => kept,
         _ => panic!("another answer"),
     }
@@ -83,7 +89,7 @@ async fn a_job_has_its_copy_if_an_earlier_one_had_its_key_or_its_id() {
     let (home, holder) = (cluster.with_disk(1).await, cluster.keeper(2).await);
     let queue = home.queue::<u32>("q").copies(1).await.unwrap();
     let (stored, kept) =
-        (home.queues().find(queue.name()).unwrap(), holder.queues().copies().unwrap());
+        (home.local_queues().find(queue.name()).unwrap(), holder.local_queues().copies().unwrap());
     for (job, id) in [(1, 1), (2, 2), (3, 2)] {
         // The holder hears of the earlier job's end only after the push.
         let (earlier, as_of) = (copies(&holder, 1).await, stored.next_mark());

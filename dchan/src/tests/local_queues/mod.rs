@@ -151,7 +151,7 @@ async fn a_push_that_is_repeated_at_any_moment_adds_no_second_job() {
     let cluster = Cluster::start(1).data_dir(dir.path()).await;
     let (node, name) = (cluster.node(0), Namespace::new("q").unwrap());
     let push = async |id| {
-        let pushed = node.queues().push_here(Pushed::new(name.clone(), &job(id)));
+        let pushed = node.local_queues().push_here(Pushed::new(name.clone(), &job(id)));
         pushed.await.map(PushOutcome::id)
     };
     let mut worker = node.worker::<u32>("q").await.unwrap();
@@ -195,7 +195,7 @@ async fn a_queue_can_be_opened_after_a_caller_that_gave_up() {
     let node = cluster.node(0);
     for number in 0..20 {
         let name = Namespace::new(&format!("q{number}")).unwrap();
-        let open = || node.queues().open_here(name.clone(), Settings::default());
+        let open = || node.local_queues().open_here(name.clone(), Settings::default());
         assert!(timeout(Duration::ZERO, open()).await.is_err());
         open().await.unwrap();
     }

@@ -47,7 +47,13 @@ impl World {
 
     /// Stores jobs on a keeper as if other nodes had pushed them.
     async fn store(&self, at: usize, settings: Settings, jobs: Vec<Unstored>) -> Arc<Home> {
-        let home = self.cluster.node(at).queues().open_here(name("q"), settings).await.unwrap();
+        let home = self
+            .cluster
+            .node(at)
+            .local_queues()
+            .open_here(name("q"), settings)
+            .await
+            .unwrap();
         join_all(jobs.into_iter().map(async |job| home.push(job).await.unwrap())).await;
         home
     }
@@ -74,7 +80,7 @@ impl World {
     }
 
     fn home(&self, at: usize) -> Option<Arc<Home>> {
-        self.cluster.node(at).queues().find(&name("q"))
+        self.cluster.node(at).local_queues().find(&name("q"))
     }
 
     async fn emptied(&self, at: usize) {
@@ -150,7 +156,7 @@ async fn jobs_move_in_order_with_all_that_is_known_of_them() {
     );
     let delayed = queue.jobs(JobState::Delayed, None, 9).await.unwrap().remove(0);
     assert!(delayed.id == JobId(1) && delayed.due_in > HOUR * 23 && delayed.due_in < HOUR * 25);
-    let client = world.client.queues().replicated().client();
+    let client = world.client.replicated().client();
     assert_eq!(client.status(&name("q")).await.unwrap().unwrap().attempts, Some(3));
     let mut worker = world.worker().await;
     let first = worker.recv().await.unwrap().unwrap();
@@ -310,7 +316,7 @@ async fn a_pause_moves_once_and_the_replicated_queue_keeps_its_settings() {
     world.cluster.restart(OTHER).await;
     world.emptied(OTHER).await;
     assert_eq!(drain(&mut worker).await, [3, 4]);
-    let client = world.client.queues().replicated().client();
+    let client = world.client.replicated().client();
     assert_eq!(client.status(&name("q")).await.unwrap().unwrap().attempts, Some(7));
 }
 
@@ -325,8 +331,9 @@ async fn a_new_replicated_queue_starts_with_the_pause_of_the_keepers_also_after_
         assert_eq!(drain(&mut worker).await, [0; 0], "round {round}");
         queue.resume().await.unwrap();
         assert_eq!(drain(&mut worker).await, [round]);
-        world.client.queues().replicated().client().delete(&name("q")).await.unwrap();
-        let knows = |at| world.cluster.node(at).queues().replicated_names.contains(&name("q"));
+        world.client.replicated().client().delete(&name("q")).await.unwrap();
+        let knows =
+            |at| world.cluster.node(at).local_queues().replicated_names.contains(&name("q"));
         WAIT.until("the keepers forget the name", || !(0..5).any(knows)).await;
     }
 }
@@ -470,7 +477,7 @@ async fn without_a_majority_a_restarted_keeper_stores_runs_and_changes_nothing()
     let world = World::start().await;
     let _opened = world.replicated().await;
     let node = world.cluster.node(HOME);
-    WAIT.until("the name is known", || node.queues().replicated_names.contains(&name("q")))
+    WAIT.until("the name is known", || node.local_queues().replicated_names.contains(&name("q")))
         .await;
     for founder in 0..3 {
         world.cluster.kill(founder).await;
@@ -483,7 +490,7 @@ async fn without_a_majority_a_restarted_keeper_stores_runs_and_changes_nothing()
         .unique("key")
         .await
         .unwrap();
-    node.queues().begin_move(&name("q")).await.unwrap();
+    node.local_queues().begin_move(&name("q")).await.unwrap();
     world.cluster.restart(HOME).await;
     let mut worker = world.worker().await;
     assert_eq!(drain(&mut worker).await, [0; 0]);
@@ -514,7 +521,10 @@ async fn pushes_are_passed_on_in_order_and_once_across_keepers() {
     let world = World::start().await;
     world.fill(HOME, 0..50).await;
     let (node, _opened) = (world.cluster.node(HOME), world.replicated().await);
-    node.queues().replicated_names.change(|names| _ = names.insert(name("q"))).await;
+    node.local_queues()
+        .replicated_names
+        .change(|names| _ = names.insert(name("q")))
+        .await;
     let jobs: Vec<_> = (50..100).map(job).collect();
     join_all(jobs.iter().map(|job| world.push_at(HOME, job, Some(Duration::ZERO)))).await;
     world.replicate().await;
@@ -542,7 +552,7 @@ async fn pushes_are_passed_on_in_order_and_once_across_keepers() {
     );
     assert!((0..5).all(|at| world.home(at).is_none()));
     assert_eq!(drain(&mut worker).await, [99]);
-    let client = world.client.queues().replicated().client();
+    let client = world.client.replicated().client();
     assert_eq!(client.status(&name("q")).await.unwrap().unwrap().attempts, Some(4));
 }
 
@@ -568,7 +578,16 @@ async fn copies_of_moved_jobs_do_not_come_back_and_those_of_other_jobs_move() {
     join_all((10..15).map(async |job| own.push(job).await.unwrap())).await;
     forgets.abort();
     world.cluster.kill(HOME).await;
-    let stores = world.cluster.node(OTHER).queues().copies().unwrap().stores.lock().await.clone();
+    let stores = world
+        .cluster
+        .node(OTHER)
+        .local_queues()
+        .copies()
+        .unwrap()
+        .stores
+        .lock()
+        .await
+        .clone();
     assert_eq!(stores[&(name("q"), NodeId(4))].counts().waiting, 15);
     drop(stores);
     assert_eq!(drain(&mut world.worker().await).await.len(), 10);

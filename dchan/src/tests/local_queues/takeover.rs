@@ -13,7 +13,7 @@ async fn jobs_that_cannot_be_taken_over_are_counted_instead_of_logged() {
     let queue = home.queue::<u32>("q").copies(1).await.unwrap();
     join_all((0..100).map(async |job| queue.push(job).await.unwrap())).await;
     let _opened = holder.queue::<u32>("q").await.unwrap();
-    let own = holder.queues().find(&name("q")).unwrap();
+    let own = holder.local_queues().find(&name("q")).unwrap();
     // A closed store refuses every job, as a full disk does.
     own.store.close().await;
     kill(home).await;
@@ -51,7 +51,7 @@ async fn a_takeover_leaves_the_survivor_its_own_number_of_copies() {
     let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
     home.queue::<u32>("q").copies(1).await.unwrap().push(1).await.unwrap();
     let _opened = holder.queue::<u32>("q").copies(0).await.unwrap();
-    let own = holder.queues().find(&name("q")).unwrap();
+    let own = holder.local_queues().find(&name("q")).unwrap();
     let before = own.settings();
     kill(home).await;
     cluster.remove(NodeId(1));
