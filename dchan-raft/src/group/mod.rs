@@ -32,7 +32,7 @@ pub use self::{
     disk::home::DIR_NAME,
     offline::{StoppedCopy, SurvivingQueues},
     seq_map::SeqMap,
-    state_machine::{Blobs, Frozen, StateMachine},
+    state_machine::{Annotate, Blobs, Frozen, StateMachine},
     status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status, VersionError},
     store::pinned::PinnedBlobs,
     types::{LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG},
@@ -84,10 +84,13 @@ impl<S: StateMachine> Group<S> {
         read(self.0.applied().lock().state.typed())
     }
 
-    /// Like [`read`](Self::read), but may change what neither entries nor checkpoints depend on, such as the leader's
-    /// marks in an index.
-    pub fn annotate<R>(&self, change: impl FnOnce(&mut S) -> R) -> R {
-        change(self.0.applied().lock().state.typed_mut())
+    /// Like [`read`](Self::read), but `change` may set this member's [marks](Annotate::Marks). It never gets a `&mut S`,
+    /// because only an entry may change what the members must agree on.
+    pub fn annotate<R>(&self, change: impl FnOnce(&mut S::Marks<'_>) -> R) -> R
+    where
+        S: Annotate,
+    {
+        change(&mut self.0.applied().lock().state.typed_mut::<S>().marks())
     }
 
     /// Confirms that the programs of all members and founders understand this version of the state now.

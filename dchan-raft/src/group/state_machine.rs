@@ -56,6 +56,16 @@ pub trait StateMachine: Default + Send + 'static {
     fn on_loaded(&mut self, _size_of: &dyn Fn(u64) -> u64) {}
 }
 
+/// A state in which a member keeps marks of its own, outside the log. See [`Group::annotate`](super::Group::annotate).
+pub trait Annotate: StateMachine {
+    /// A borrow of the state that can change only the marks. Members differ in their marks, so neither
+    /// [`apply`](StateMachine::apply) nor a checkpoint may depend on them.
+    type Marks<'a>;
+
+    /// Borrows the state for a change of its marks.
+    fn marks(&mut self) -> Self::Marks<'_>;
+}
+
 /// Writes a copy of the state. It runs on a thread that may block.
 pub type Frozen = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 

@@ -18,7 +18,7 @@ use crate::{
     info::truncated,
     limits::Limits,
     protocol::{Answer, MAX_REASON_LEN, Request},
-    state::{Job, Options, QueueNumber, State, group_time},
+    state::{Job, Options, PacedState, QueueNumber, State, group_time},
     targets,
 };
 
@@ -78,7 +78,12 @@ impl Agenda {
     }
 
     /// Brings the rates of a queue's groups up to date. Returns whether that is news for the proposer.
-    pub(super) fn pace(&mut self, state: &mut State, queue: QueueNumber, now: Duration) -> bool {
+    pub(super) fn pace(
+        &mut self,
+        state: &mut PacedState<'_>,
+        queue: QueueNumber,
+        now: Duration,
+    ) -> bool {
         let Some(lending) = self.queues.get_mut(&queue) else {
             return false;
         };

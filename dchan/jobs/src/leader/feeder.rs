@@ -31,7 +31,7 @@ use super::{
 use crate::{
     content,
     entry::{JobNumber, Return, millis},
-    state::{Job, Options, QueueNumber, State, group_time},
+    state::{Job, Options, PacedState, QueueNumber, State, group_time},
     targets,
 };
 
@@ -212,7 +212,7 @@ impl Feeder {
     fn decide(
         &mut self,
         agenda: &mut Agenda,
-        state: &mut State,
+        state: &mut PacedState<'_>,
         has_slot: bool,
         now: Duration,
     ) -> Decision {

@@ -11,7 +11,7 @@ use std::{
 use super::{loans::Loans, pacer::Pacer};
 use crate::{
     limits::Rate,
-    state::{GroupKey, Phase, QueueNumber, State, UNGROUPED},
+    state::{GroupKey, PacedState, Phase, QueueNumber, State, UNGROUPED},
 };
 
 /// A job is lent this long before its token, so that the commit of its loan does not lower the rate.
@@ -85,7 +85,7 @@ impl GroupPacers {
     /// whether more jobs may be lent than before.
     pub(super) fn update(
         &mut self,
-        state: &mut State,
+        state: &mut PacedState<'_>,
         queue: QueueNumber,
         loans: &mut Loans,
         now: Duration,
@@ -133,6 +133,8 @@ impl GroupPacers {
 
 #[cfg(test)]
 mod tests {
+    use dchan_raft::internal::Annotate;
+
     use super::*;
     use crate::state::Options;
 
@@ -148,7 +150,7 @@ mod tests {
         let mut pacers =
             GroupPacers { rate: Some(Rate { jobs: 1, per: second }), ..GroupPacers::default() };
         for now in [Duration::ZERO, second] {
-            pacers.update(&mut state, 0, &mut loans, now);
+            pacers.update(&mut state.marks(), 0, &mut loans, now);
         }
         assert_eq!(loans.first_early().or(pacers.first_due()), None);
     }

@@ -65,7 +65,7 @@ use crate::{
     budget::Budget,
     entry::Format,
     protocol::{Answer, Request, needs_upgrade},
-    state::{State, group_time},
+    state::{PacedState, State, group_time},
     wall_clock::WallClock,
 };
 
@@ -268,8 +268,8 @@ impl Leader {
         self.with_mut(|agenda, state| work(agenda, state))
     }
 
-    /// Like [`with`](Self::with), for work that [paces](State::set_paced) groups.
-    fn with_mut<R>(&self, work: impl FnOnce(&mut Agenda, &mut State) -> R) -> R {
+    /// Like [`with`](Self::with), for work that [paces](PacedState::set_paced) groups.
+    fn with_mut<R>(&self, work: impl FnOnce(&mut Agenda, &mut PacedState<'_>) -> R) -> R {
         let mut agenda = self.agenda.lock();
         self.group.annotate(|state| work(&mut agenda, state))
     }

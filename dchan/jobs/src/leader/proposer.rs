@@ -25,7 +25,7 @@ use super::{
 use crate::{
     entry::{Millis, Op, Outcome},
     protocol::{Answer, Cause, Refusal},
-    state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
+    state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, group_time},
 };
 
 /// How often the proposer looks whether it has the room and the lease for a tick again, in milliseconds.
@@ -179,7 +179,7 @@ fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Ap
 fn on_changed(
     leader: &Arc<Leader>,
     agenda: &mut Agenda,
-    state: &mut State,
+    state: &mut PacedState<'_>,
     number: QueueNumber,
     feeders: &mut JoinSet<()>,
 ) {

@@ -16,6 +16,7 @@ mod history;
 mod id_index;
 mod jobs;
 mod number_set;
+mod paced;
 mod ready;
 mod receipts;
 #[cfg(test)]
@@ -57,6 +58,7 @@ pub(crate) use self::{
     apply::{Applied, MAX_QUEUES, Tally},
     backup::{LaterTables, Snapshot},
     jobs::{Job, Jobs, Options, Phase},
+    paced::PacedState,
     ready::{GroupKey, Ready, UNGROUPED, group_key},
     schedules::{MAX_SCHEDULES, Schedule, ScheduleKey, Schedules},
     sessions::Verdict,
@@ -186,22 +188,6 @@ impl State {
 
     pub(crate) fn is_remembered(&self, queue: QueueNumber, id: JobId) -> bool {
         self.remembered.get(queue, id, self.now).is_some()
-    }
-
-    /// Lets the leader pass over a group because of its rate, and returns whether that is a change. Neither entries nor
-    /// checkpoints depend on it.
-    pub(crate) fn set_paced(
-        &mut self,
-        queue: QueueNumber,
-        group: GroupKey,
-        is_paced: bool,
-    ) -> bool {
-        self.jobs.ready_mut().set_paced(queue, group, is_paced)
-    }
-
-    /// Undoes [`set_paced`](Self::set_paced) for all groups of a queue.
-    pub(crate) fn clear_paced(&mut self, queue: QueueNumber) {
-        self.jobs.ready_mut().clear_paced(queue);
     }
 
     pub(crate) fn retry_policy(&self, number: JobNumber, job: &Job) -> RetryPolicy {
