@@ -14,8 +14,7 @@ mod channel;
 mod codec;
 mod config;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub mod fuzzing;
+mod fuzzing;
 mod headers;
 mod id;
 mod inbox;
@@ -42,8 +41,6 @@ mod tree;
 mod wire;
 
 pub use addr::{Addr, AddrError};
-#[doc(hidden)]
-pub use backoff::Backoff;
 pub use breach::Breach;
 pub use call::{Answers, CallContext, CallError, Client, PendingCall, QuorumError, Server};
 pub use channel::{
@@ -60,10 +57,9 @@ pub use id::{
     Boot, ClusterId, Incarnation, JobId, LaneId, Namespace, NamespaceError, NodeId, ReceiverId,
     Version,
 };
+// Release 0.3 has these in its public API.
 #[doc(hidden)]
-pub use inline_polled::{InlinePolled, Schedule};
-#[doc(hidden)]
-pub use internal::queue::{JobOutcome, JobState, QueueSender, QueuedJob};
+pub use internal::{JobOutcome, JobState, QueueSender, QueuedJob};
 pub use lane::{Dropped, Ledger};
 pub use log::{Held, LogLimit};
 pub use membership::{
@@ -83,8 +79,6 @@ pub use node::{
 };
 pub use request::{Ask, Call, Identify, PeerInfo, Question, RequestError, Requests};
 pub use router::Pick;
-#[doc(hidden)]
-pub use spans::{OpenSpan, begin_pushing};
 pub use spans::{Propagator, set_propagator};
 pub use timers::{Sleep, Timers};
 pub use trace_context::{in_trace, in_trace_with_state};

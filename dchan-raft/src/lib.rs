@@ -1,4 +1,6 @@
-//! Cluster membership for dchan, replicated with the Raft consensus algorithm.
+//! The two Raft groups of dchan: one replicates the cluster's membership, and the other its job queues.
+//!
+//! # The membership
 //!
 //! [`RaftMembership`] maintains the *view*: the list of the cluster's nodes and their receivers. It implements
 //! [`dchan_core::Membership`] over any transport, by sending its messages as opaque bytes through
@@ -11,6 +13,17 @@
 //! - Persistent state is stored in a [`DataDir`], which is locked while it is in use.
 //! - If a majority of the founders is lost for good, a [`Recovery`] continues the cluster from one survivor.
 //!
+//! # The group of the queues
+//!
+//! The directory `group/`, about half of this crate, is a second Raft group with its own log, files and leader. Its voters
+//! follow the founders. It replicates any state machine and knows nothing of jobs: `dchan-jobs` supplies the queues as that
+//! state. The payloads of its entries stay on disk, and the state refers to them by number.
+//!
+//! Applications use this group through `Node::jobs` of the crate `dchan`. They meet it here only in a [`Recovery`], which
+//! reports the [`SurvivingQueues`]. To read its code, start with `Group` in `group/mod.rs`.
+//!
+//! # Logging
+//!
 //! This crate logs the relevant events of Raft itself. The lines of openraft reach your program's log only if its
 //! filter enables `openraft=debug` when the node starts.
 
@@ -18,7 +31,11 @@
 // bootstrap, views, membership.
 mod bootstrap;
 mod config;
+#[cfg(feature = "fuzzing")]
+mod fuzzing;
 mod group;
+#[doc(hidden)]
+pub mod internal;
 mod leader_client;
 mod leadership;
 mod membership;
@@ -28,16 +45,6 @@ mod storage;
 mod telemetry;
 mod types;
 mod views;
-
-/// What the other dchan crates need of this one. It is not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{group::*, membership::is_log_erased};
-}
-
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub mod fuzzing;
 
 #[cfg(test)]
 mod cluster_tests;

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::InlinePolled;
+use dchan_core::internal::InlinePolled;
 use tokio::time::timeout;
 
 use crate::{

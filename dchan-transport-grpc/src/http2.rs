@@ -1,7 +1,4 @@
 //! The HTTP/2 settings of both the dialler and the listener.
-//!
-//! Not part of the public API. The module is exported so that `dchan-benches` can measure plain tonic with the same
-//! settings.
 
 use h2::{client, server};
 

@@ -27,8 +27,9 @@ mod dial;
 mod error;
 mod establish;
 mod h2_future;
+mod http2;
 #[doc(hidden)]
-pub mod http2;
+pub mod internal;
 mod listen;
 mod refusal;
 mod rope;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{InlinePolled, Schedule};
+use dchan_core::internal::{InlinePolled, Schedule};
 use futures::task::{ArcWake, AtomicWaker, waker_ref};
 use tokio::{runtime::Handle, time::sleep};
 

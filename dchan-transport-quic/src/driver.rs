@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use dchan_core::{InlinePolled, Schedule};
+use dchan_core::internal::{InlinePolled, Schedule};
 use futures::{future::BoxFuture, task::AtomicWaker};
 use tokio::runtime::Handle;
 

@@ -9,12 +9,9 @@ use dchan_core::{
     Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport, internal::Erased,
 };
 #[cfg(feature = "queue")]
-use dchan_jobs::{
-    budget::{MEMORY_TAG, MaxMemory},
-    members::QUEUES_TAG,
-};
+use dchan_jobs::internal::{MEMORY_TAG, MaxMemory, QUEUES_TAG};
 #[cfg(feature = "queue")]
-use dchan_local_queue::keepers::{FOR_ALL, OWN};
+use dchan_local_queue::internal::{FOR_ALL, OWN};
 
 use self::addrs::CheckedAddrs;
 #[cfg(any(feature = "grpc", feature = "quic"))]
@@ -460,7 +457,7 @@ impl Builder {
         #[cfg(feature = "queue")]
         {
             if let Some(config) = replica {
-                node.replicated().keep(config, dchan_jobs::wall_clock::WallClock::System);
+                node.replicated().keep(config, dchan_jobs::internal::WallClock::System);
             }
             if self.keeps_queues {
                 node.local_queues().keep_all().await;

@@ -107,14 +107,12 @@ mod error;
 pub mod hex_id;
 #[cfg(feature = "http")]
 mod http;
-#[cfg(feature = "queue")]
 #[doc(hidden)]
 pub mod internal;
 mod node;
 pub mod overview;
 #[cfg(feature = "http")]
-#[doc(hidden)]
-pub mod parse;
+mod parse;
 mod prebound;
 mod same_addr;
 pub mod testing;
@@ -138,9 +136,6 @@ pub use dchan_core::{
     TagError, TimedWorker, Times, Transport, TransportError, TryRecvError, TrySendError, Version,
     View, Worker, in_trace, in_trace_with_state,
 };
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use dchan_jobs::fuzzing;
 #[cfg(feature = "queue")]
 pub use dchan_jobs::{
     Backup, BackupError, BackupSummary, DeclareSchedule, JobEnd, JobGroup, JobState, JobStatus,
@@ -154,9 +149,6 @@ pub use dchan_jobs::{Cron, CronError};
 pub use dchan_local_queue::{
     OpenQueue, OpenReplicatedQueue, Push, Queue, QueueAt, StrandedJobs, salvage,
 };
-#[cfg(any(feature = "http", feature = "queue"))]
-#[doc(hidden)]
-pub use dchan_report::json;
 pub use error::StartError;
 #[cfg(feature = "http")]
 pub use http::{Dashboard, DashboardBody};

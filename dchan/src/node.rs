@@ -3,21 +3,20 @@ use std::sync::Arc;
 use std::{fmt, ops::Deref, path::Path, time::Duration};
 
 #[cfg(feature = "queue")]
-use dchan_core::{
-    Addr, FounderChange, MembershipError, Namespace, NodeId, internal::queue::QueueHost,
-};
+use dchan_core::{Addr, FounderChange, MembershipError, Namespace, NodeId, internal::QueueHost};
 use dchan_core::{ShutdownError, internal::Erased};
 #[cfg(feature = "queue")]
 use dchan_jobs::{
-    Backup, OpenJobs, QueueChange, QueueError, founders::change_founders, replicated::Replicated,
+    Backup, OpenJobs, QueueChange, QueueError,
+    internal::{Replicated, change_founders},
 };
 #[cfg(feature = "queue")]
 use dchan_local_queue::{
     OpenQueue, QueueAt, StrandedJobs,
-    at::{change_everywhere, nodes_with_queues},
-    moving::replicate_everywhere,
-    queues::Queues,
-    stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
+    internal::{
+        Announcer, Queues, change_everywhere, forget_stranded_jobs, nodes_with_queues,
+        replicate_everywhere, stranded_jobs,
+    },
 };
 use tracing::warn;
 
@@ -232,7 +231,7 @@ impl Node {
     /// [`QueueError::Unconfirmed`], some queues may be resumed, and another call resumes the rest.
     #[cfg(feature = "queue")]
     pub async fn resume_restored(&self) -> Result<usize, QueueError> {
-        dchan_jobs::resume_restored(self.replicated.client()).await
+        dchan_jobs::internal::resume_restored(self.replicated.client()).await
     }
 
     /// Opens a local queue, whose jobs are on one disk and are lost with it. Configure the returned [`OpenQueue`], then

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_raft::fuzzing::group_messages(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_raft::internal::fuzzing::group_messages(data));

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan::fuzzing::queue_requests(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan::internal::fuzzing::queue_requests(data));

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_raft::fuzzing::raft_payloads(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_raft::internal::fuzzing::raft_payloads(data));

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_raft::fuzzing::view_changes(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_raft::internal::fuzzing::view_changes(data));

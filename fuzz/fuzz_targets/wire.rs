@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_core::fuzzing::wire(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| dchan_core::internal::fuzzing::wire(data));

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput};
-use dchan_core::{decode, fuzzing::encode};
+use dchan_core::{decode, internal::fuzzing::encode};
 
 use crate::shared::{Msg, SIZES};
 

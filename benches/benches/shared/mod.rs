@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dchan::grpc::GrpcTransport;
 use dchan_core::{
     Addr, Incarnation, MemoryNetwork, Node, NodeId, NodeOptions, Receiver, Sender,
-    StaticMembership, Transport, fuzzing::Pair,
+    StaticMembership, Transport, internal::fuzzing::Pair,
 };
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};

@@ -45,7 +45,7 @@ impl Node {
     }
 
     /// Like [`serve_nodes`](Self::serve_nodes), but a graceful shutdown closes the service only after the workers have
-    /// finished and the [farewells](crate::internal::queue::Farewell) are over. It does not wait for the handlers.
+    /// finished and the [farewells](crate::internal::Farewell) are over. It does not wait for the handlers.
     #[doc(hidden)]
     pub fn serve_nodes_to_the_end<Req, F, Fut>(
         &self,

@@ -1,4 +1,4 @@
-//! The services of a node for durable queues. Other crates reach them through [`internal::queue`](crate::internal::queue).
+//! The services of a node for durable queues. Other crates reach them through [`internal`](crate::internal).
 
 mod fence;
 mod find;

@@ -16,8 +16,8 @@ use tracing::{debug, warn};
 
 use super::Inner;
 use crate::{
-    Backoff, Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, View, inbox::Inbox,
-    peers::LATE_JOBS_KEPT,
+    Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, View, backoff::Backoff,
+    inbox::Inbox, peers::LATE_JOBS_KEPT,
 };
 
 /// The receivers of one channel that a new view has added or removed.

@@ -16,7 +16,7 @@ use tokio::{
 use tracing::warn;
 
 use super::{Peer, relay::Circuits, tree::Streams};
-use crate::{Addr, Ask, Backoff, Connection, NodeId, wire::Features};
+use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff, wire::Features};
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";

@@ -7,7 +7,8 @@ use tracing::{debug, info, warn};
 
 use super::{Peer, Shared};
 use crate::{
-    Addr, Backoff, Breach, Connection, ErrorKind, NodeId,
+    Addr, Breach, Connection, ErrorKind, NodeId,
+    backoff::Backoff,
     base::DNS_LOOKUP,
     lane::Epoch,
     link::{HandshakeError, Rank, exchange_hello},

@@ -28,7 +28,8 @@ use self::{
 };
 use super::{Peer, peer::Port};
 use crate::{
-    Ask, Backoff, NodeId,
+    Ask, NodeId,
+    backoff::Backoff,
     link::{Rank, exchange_hello},
     wire::{Features, Hello},
 };

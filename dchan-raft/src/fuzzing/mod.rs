@@ -8,7 +8,7 @@ use std::{fmt::Debug, sync::Arc};
 use bytes::Bytes;
 use dchan_core::{
     Addr, Boot, Change, ClusterId, Incarnation, Namespace, NodeEntry, NodeId, ReceiverId, Version,
-    View, fuzzing::Input,
+    View, internal::fuzzing::Input,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;

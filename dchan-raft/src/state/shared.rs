@@ -7,8 +7,8 @@ use std::{
 };
 
 use dchan_core::{
-    Addr, Backoff, Change, Links, Me, MembershipError, NodeId, Timers, Version, View,
-    internal::environment,
+    Addr, Change, Links, Me, MembershipError, NodeId, Timers, Version, View,
+    internal::{Backoff, environment},
 };
 use futures::future::BoxFuture;
 use imbl::OrdMap;

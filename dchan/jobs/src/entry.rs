@@ -11,11 +11,13 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 use serde::{Deserialize, Serialize};
 
-pub use crate::millis::{Millis, millis};
+pub use crate::base::millis::{Millis, millis};
 use crate::{
     JobState, JobStatus, Priority, Timing,
-    limits::{Limits, Rate},
-    retry::{Retries, retry_policy},
+    options::{
+        limits::{Limits, Rate},
+        retry::{Retries, retry_policy},
+    },
 };
 
 /// The version of entries and checkpoints.

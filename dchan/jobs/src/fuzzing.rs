@@ -4,12 +4,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{decode, fuzzing::Input};
+use dchan_core::{decode, internal::fuzzing::Input};
 use dchan_raft::internal::{Blobs, MAX_ENTRY, StateMachine};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    content,
+    base::content,
     leader::fuzzing::propose,
     protocol::{Answer, Request},
     state::{Phase, State},

@@ -6,11 +6,21 @@
 //! # How it works
 //!
 //! All queues are one state machine in one Raft group, which `dchan-raft` provides. The log holds entries (`entry`), from
-//! which each `member` builds the same `state`. The member that is the `leader` decides what goes into the log, and hands
+//! which each member builds the same `state`. The member that is the `leader` decides what goes into the log, and hands
 //! jobs to workers. Each node has a `client`, which sends the requests of the `protocol` to the leader.
 //!
+//! | other modules | role |
+//! |---|---|
+//! | `api` | what an application calls: queues, singletons and backups |
+//! | `node` | `Replicated`, which each node owns: its client and, on a disk, its `member` of the group |
+//! | `admin` | what an operator does: changes of the founders, exports, and salvage |
+//! | `options`, `info`, `error` | what a program sets, and what it is told |
+//! | `view` | the tags by which nodes announce their disks and their memory |
+//! | `base` | small helpers |
+//! | `internal` | the list of what the other dchan crates use |
+//!
 //! ```text
-//! push:    push → client/session (batch) ⇒ member → leader/proposer (one entry, fsync on a majority) → state → answer
+//! push:    api/handle → client/session (batch) ⇒ node/member → leader/proposer (one entry, fsync on a majority) → state → answer
 //! deliver: state (lent) → leader/feeder (reserve a slot, read the job) → router → lane ⇒ Worker
 //! finish:  Job::done ⇒ leader/feeder → leader/agenda → the next entry → state (the job's content is released)
 //! ```
@@ -30,91 +40,51 @@
 //! `leader/canceller` tells workers of cancellations. Only a job with a priority, a group or an expiry has a record for
 //! these. After a failover, `leader/search` fences the workers and asks them for the jobs that are lent.
 //!
-//! `leader/group_pacers` enforces the rate of each group, and `state/tombstones` cancels one. A `singleton` runs under a
-//! lease from `leader/leases`. `backup` writes the frames that `leader/backups` reads from a snapshot of the state, and
-//! sends their records back to `state/restore`.
+//! `leader/group_pacers` enforces the rate of each group, through marks that are the leader's only change to the state
+//! outside an entry (`state/paced`). `state/tombstones` cancels a group. An `api/singleton` runs under a lease from
+//! `leader/leases`. `api/backup` writes the frames that `leader/backups` reads from a snapshot of the state, and sends
+//! their records back to `state/restore`.
 //!
 //! `state/usage` counts the memory and the disk that each queue takes. `leader/capacity` compares that with the founders'
-//! `budget`, and refuses the pushes that do not fit.
+//! budget (`view/budget`), and refuses the pushes that do not fit.
 
-mod backup;
+mod admin;
+mod api;
+mod base;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod client;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod entry;
 mod error;
-mod handle;
+#[cfg(feature = "fuzzing")]
+mod fuzzing;
 mod info;
+#[doc(hidden)]
+pub mod internal;
 mod leader;
-mod member;
-mod millis;
-mod open;
-mod priority;
+mod node;
+mod options;
+mod protocol;
 #[cfg(test)]
 mod recorded_tests;
-mod singleton;
 mod state;
-mod status;
 mod targets;
-mod timing;
+mod view;
 
-// For the other dchan crates.
-#[doc(hidden)]
-pub mod budget;
-#[doc(hidden)]
-pub mod client;
-#[doc(hidden)]
-pub mod content;
-#[doc(hidden)]
-pub mod doubts;
-#[doc(hidden)]
-pub mod entry;
-#[doc(hidden)]
-pub mod excerpt;
-#[doc(hidden)]
-pub mod export;
-#[doc(hidden)]
-pub mod exported;
-#[doc(hidden)]
-pub mod founders;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub mod fuzzing;
-#[doc(hidden)]
-pub mod limits;
-#[doc(hidden)]
-pub mod listed;
-#[doc(hidden)]
-pub mod local;
-#[doc(hidden)]
-pub mod members;
-#[doc(hidden)]
-pub mod mix;
-#[doc(hidden)]
-pub mod protocol;
-#[doc(hidden)]
-pub mod replicated;
-#[doc(hidden)]
-pub mod report;
-#[doc(hidden)]
-pub mod retry;
-#[doc(hidden)]
-pub mod setbacks;
-#[doc(hidden)]
-pub mod stopped;
-#[doc(hidden)]
-pub mod wall_clock;
-
-pub use backup::{Backup, BackupError, BackupSummary};
-#[doc(hidden)]
-pub use backup::{check_backup, resume_restored};
-pub use error::{OpenQueueError, PushError, QueueError};
-pub use handle::{
-    DeclareSchedule, JobGroup, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue,
+pub use api::{
+    backup::{Backup, BackupError, BackupSummary},
+    handle::{DeclareSchedule, JobGroup, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue},
+    open::OpenJobs,
+    singleton::{Lease, Singleton, SingletonError},
 };
-#[doc(hidden)]
-pub use info::{JobPage, truncated};
-pub use info::{JobState, PushOutcome, QueueChange, QueueJob, QueueStatus};
-pub use open::OpenJobs;
-pub use priority::Priority;
-pub use singleton::{Lease, Singleton, SingletonError};
-pub use status::{JobEnd, JobStatus, ScheduleStatus};
+pub use error::{OpenQueueError, PushError, QueueError};
+pub use info::{
+    JobState, PushOutcome, QueueChange, QueueJob, QueueStatus,
+    status::{JobEnd, JobStatus, ScheduleStatus},
+};
 #[cfg(feature = "cron")]
-pub use timing::{Cron, CronError};
-pub use timing::{Timing, every};
+pub use options::timing::{Cron, CronError};
+pub use options::{
+    priority::Priority,
+    timing::{Timing, every},
+};

@@ -6,24 +6,28 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::queue::FencedOutcome};
+use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::FencedOutcome};
 use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus,
-    content::PART_LEN,
+    base::content::PART_LEN,
     entry::{
         BatchId, Cursor, Format, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions,
         Recurring, RestorePosition, Settings,
         backup::{Additions, Head, Record},
         millis,
     },
-    info::JobPage,
-    limits::{Limits, Rate, check_bound},
-    listed::{FoundJob, JobList, Selection},
-    retry::Retries,
-    status::{JobEnd, JobStatus},
+    info::{
+        JobPage,
+        listed::{FoundJob, JobList, Selection},
+        status::{JobEnd, JobStatus},
+    },
+    options::{
+        limits::{Limits, Rate, check_bound},
+        retry::Retries,
+    },
 };
 
 /// The service for batches of commands, and for the last outcomes of workers.

@@ -6,7 +6,7 @@
 
 use dchan_core::replay;
 use dchan_raft::internal::Status;
-use dchan_report::report::Report;
+use dchan_report::internal::Report;
 use dchan_test_support::recorded::{assert_includes, recordings};
 use serde::{Serialize, de::DeserializeOwned};
 

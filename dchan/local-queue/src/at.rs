@@ -4,14 +4,11 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use dchan_core::{
     CallError, JobId, Namespace, Node, NodeId, StoredMessage,
-    internal::{Erased, queue::QueueHost},
+    internal::{Erased, QueueHost},
 };
 use dchan_jobs::{
     JobState, QueueChange, QueueError, QueueJob, QueueStatus,
-    client::Client,
-    excerpt::excerpt,
-    members::{QUEUES_TAG, members},
-    replicated::Replicated,
+    internal::{Client, QUEUES_TAG, Replicated, excerpt, members},
 };
 use futures::future::join_all;
 use tracing::warn;

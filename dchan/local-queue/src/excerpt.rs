@@ -1,7 +1,7 @@
 //! Short, human-readable previews of jobs.
 
 use dchan_core::{Headers, JobId};
-use dchan_jobs::excerpt::{excerpt, padded};
+use dchan_jobs::internal::{excerpt, padded};
 
 use crate::{
     home::{Home, split_headers},

@@ -1,7 +1,10 @@
 //! The two ends of the requests with which an export reads the local queues of a node.
 
 use dchan_core::{Headers, JobId, Namespace, StoredMessage};
-use dchan_jobs::{JobPage, JobState, QueueError, QueueJob, content, export::ExportSource};
+use dchan_jobs::{
+    JobState, QueueError, QueueJob,
+    internal::{ExportSource, JobPage, content},
+};
 use futures::future::BoxFuture;
 
 use crate::{

@@ -9,7 +9,7 @@ use std::{
 
 use dchan_core::{
     Namespace, Node,
-    internal::{fs, queue::QueueHost},
+    internal::{QueueHost, fs},
 };
 use dchan_jobs::QueueStatus;
 use tokio::time::Instant;

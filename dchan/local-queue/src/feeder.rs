@@ -17,10 +17,8 @@ use std::{
 use dchan_core::{
     JobId, Node,
     internal::{
+        JobOutcome, JobState as StateAtWorker, LentJob, QueueHost, QueueSender, QueuedJob,
         environment,
-        queue::{
-            JobOutcome, JobState as StateAtWorker, LentJob, QueueHost, QueueSender, QueuedJob,
-        },
         retry::{Failure, Retry},
     },
 };
@@ -183,7 +181,7 @@ impl Feeder {
             return;
         };
         let stamp = self.home.stamp(id);
-        let lost = self.home.setbacks.lock().take_lost(id, stamp);
+        let lost = self.home.redeliveries.lock().take_lost(id, stamp);
         let job = QueuedJob { id, attempts: begun.attempt - 1, headers, message };
         let lent = self.sender.lend(job, stamp, lost);
         let began = Instant::now();
@@ -217,7 +215,7 @@ impl Feeder {
                     done.push(id.0);
                 }
                 (Some(job), JobOutcome::Lost) => {
-                    self.home.setbacks.lock().on_lost(id, job.stamp, job.lent);
+                    self.home.redeliveries.lock().on_lost(id, job.stamp, job.lent);
                     self.home.retry_or_fail(id, job.attempt, &Failure::Lost);
                 }
                 (Some(job), outcome) => {
@@ -228,7 +226,7 @@ impl Feeder {
                 }
                 (None, JobOutcome::Done) => {
                     let stamp = self.home.stamp(id);
-                    done.extend(self.home.setbacks.lock().take_lost(id, stamp).map(|_| id.0));
+                    done.extend(self.home.redeliveries.lock().take_lost(id, stamp).map(|_| id.0));
                 }
                 (None, _) => {}
             }
@@ -251,7 +249,7 @@ impl Home {
     /// Records an unsuccessful attempt, and either schedules a retry or marks the job as failed.
     fn on_failure(&self, id: JobId, attempt: u32, outcome: JobOutcome) {
         if matches!(outcome, JobOutcome::Failed { .. } | JobOutcome::Refused { .. }) {
-            self.setbacks.lock().forget(&[id.0]);
+            self.redeliveries.lock().forget(&[id.0]);
         }
         match outcome {
             JobOutcome::Failed { reason, retry_in } => {
@@ -262,7 +260,7 @@ impl Home {
             }
             JobOutcome::Unreadable => {
                 let reason = "no free worker can read it, or takes one so large";
-                let pause = self.setbacks.lock().on_unreadable(id);
+                let pause = self.redeliveries.lock().on_unreadable(id);
                 self.store.retry_after(id.0, pause, reason, false);
             }
             JobOutcome::Returned => self.store.retry_after(id.0, Duration::ZERO, "", false),

@@ -9,7 +9,7 @@ use std::{
 
 use dchan::testing::Cluster;
 use dchan_core::{Headers, JobId, Namespace, StoredMessage};
-use dchan_jobs::replicated::Replicated;
+use dchan_jobs::internal::Replicated;
 use dchan_test_support::{soon, until};
 use futures::poll;
 use parking_lot::{Condvar, Mutex};

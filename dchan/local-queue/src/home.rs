@@ -15,8 +15,11 @@ use dchan_core::{
     Headers, JobCounts, JobId, LogLimit, Namespace, Node, NodeId, StoredMessage,
     internal::{environment, fs},
 };
-use dchan_jobs::{JobState, PushOutcome, QueueJob, QueueStatus, mix::mix, setbacks::Setbacks};
-use dchan_report::reasons::matches;
+use dchan_jobs::{
+    JobState, PushOutcome, QueueJob, QueueStatus,
+    internal::{Redeliveries, hash_u64},
+};
+use dchan_report::internal::reason_matches;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -60,7 +63,7 @@ pub struct Home {
     limit: u64,
     pub(crate) seen: Seen,
     pub(crate) counters: Mutex<Counters>,
-    pub(crate) setbacks: Mutex<Setbacks>,
+    pub(crate) redeliveries: Mutex<Redeliveries>,
     pub log: LogLimit,
     recent: Arc<RecentPushes>,
     /// Distinguishes the stamps of this queue from those of the queues with the same name on other
@@ -143,10 +146,10 @@ impl Home {
             limit,
             seen: Seen::new(&dir, news),
             counters: Mutex::default(),
-            setbacks: Mutex::default(),
+            redeliveries: Mutex::default(),
             log: LogLimit::default(),
             recent,
-            stamp_mask: lasting_id.map_or(0, |id| mix(id.0)),
+            stamp_mask: lasting_id.map_or(0, |id| hash_u64(id.0)),
             dir,
             pause: Mutex::new(pause),
             writing_pause: Mutex::default(),
@@ -313,7 +316,7 @@ impl Home {
     /// Cleans up after jobs have left the store. `as_of` is the [`copy_mark`](Self::copy_mark) from
     /// before their removal.
     pub(crate) fn on_removed(&self, jobs: &[u128], as_of: Option<CopyMark>) {
-        self.setbacks.lock().forget(jobs);
+        self.redeliveries.lock().forget(jobs);
         if let Some(as_of) = as_of {
             self.copies.forget(jobs.iter().copied().map(JobId), as_of);
         }
@@ -329,7 +332,8 @@ impl Home {
     ) -> usize {
         let failed = self.store.last_failed(usize::MAX);
         let seen = failed.iter().skip_while(|job| job.id != newest.0);
-        let same = seen.filter(|job| matches(reason, job.reason.as_deref().unwrap_or_default()));
+        let same =
+            seen.filter(|job| reason_matches(reason, job.reason.as_deref().unwrap_or_default()));
         same.filter(|job| change(JobId(job.id))).count()
     }
 

@@ -23,6 +23,7 @@
 //! | `service`, `answer`, `at` | requests about queues between nodes: their format, server and client |
 //! | `merged` | shows the replicated queues as queues of their leader, for `Node::queues_at` and for release 0.3 |
 //! | `export` | lets the export of `dchan-jobs` read a local queue |
+//! | `internal` | the list of what the crate `dchan` uses |
 //!
 //! ```text
 //! push:    Queue::push → home → writer thread (append, fsync) → index: waiting → the push returns
@@ -59,52 +60,43 @@
 //! Jobs that were running when the previous process ended are not redelivered at once: the queue asks all nodes about them,
 //! records the outcomes that workers remember, waits for jobs that still run, and redelivers the rest (protocol rule 46).
 
-#![allow(rustdoc::private_intra_doc_links, reason = "the hidden modules link to their own insides")]
+#![allow(rustdoc::private_intra_doc_links, reason = "the items of `internal` link to private ones")]
 
 mod activity;
 mod answer;
+mod at;
+mod copies;
 mod excerpt;
 mod export;
 mod faults;
 mod feeder;
 #[cfg(test)]
 mod hanging_disk_tests;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod home;
 mod info;
+#[doc(hidden)]
+pub mod internal;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod keepers;
 mod merged;
+mod moving;
 mod offload;
+mod open;
 mod open_replicated;
+mod owner;
 mod pauses;
+mod push;
 mod queue;
+mod queues;
 #[cfg(test)]
 mod recorded_tests;
 mod seen;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod service;
+mod store;
+mod stranded;
 mod targets;
-
-// For the crate `dchan`.
-#[doc(hidden)]
-pub mod at;
-#[doc(hidden)]
-pub mod copies;
-#[doc(hidden)]
-pub mod home;
-#[doc(hidden)]
-pub mod keepers;
-#[doc(hidden)]
-pub mod moving;
-#[doc(hidden)]
-pub mod open;
-#[doc(hidden)]
-pub mod owner;
-#[doc(hidden)]
-pub mod push;
-#[doc(hidden)]
-pub mod queues;
-#[doc(hidden)]
-pub mod service;
-#[doc(hidden)]
-pub mod store;
-#[doc(hidden)]
-pub mod stranded;
 
 pub use at::QueueAt;
 pub use open::OpenQueue;

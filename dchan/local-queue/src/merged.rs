@@ -9,7 +9,7 @@ use dchan_core::{
     Namespace,
     internal::{Erased, environment},
 };
-use dchan_jobs::{JobState, QueueError, QueueJob, QueueStatus, client::Client};
+use dchan_jobs::{JobState, QueueError, QueueJob, QueueStatus, internal::Client};
 use tracing::warn;
 
 use crate::{

@@ -9,7 +9,10 @@ use dchan_core::{
     Namespace, Node,
     internal::{clamp_setting, retry::RetryPolicy},
 };
-use dchan_jobs::{OpenQueueError, entry, retry::retry_policy};
+use dchan_jobs::{
+    OpenQueueError,
+    internal::{Settings as ReplicatedSettings, retry_policy},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{Queue, queues::Queues, store::StoreError};
@@ -20,6 +23,7 @@ const MAX_DIR_NAME_LEN: usize = 255;
 /// The settings of a queue. A field is `None` if no program has set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
+    /// The maximum number of attempts for each job.
     pub most: Option<u32>,
     /// The first and the longest backoff delay.
     pub(crate) pauses: Option<(Duration, Duration)>,
@@ -65,7 +69,7 @@ impl Settings {
     }
 }
 
-impl From<&Settings> for entry::Settings {
+impl From<&Settings> for ReplicatedSettings {
     fn from(own: &Settings) -> Self {
         Self { attempts: own.most, backoff: own.pauses, keep_outcomes: None }
     }

@@ -5,9 +5,7 @@ use std::{sync::Arc, time::Duration};
 use dchan_core::{CallError, Namespace, Node, NodeId, internal::environment};
 use dchan_jobs::{
     OpenQueueError,
-    client::{Client, ClientError},
-    local::LocalQueues,
-    replicated::Replicated,
+    internal::{Client, ClientError, LocalQueues, Replicated},
 };
 use futures::future::{BoxFuture, join, join_all};
 use tokio::time::{sleep, timeout};

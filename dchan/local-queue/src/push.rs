@@ -2,7 +2,7 @@
 
 use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
 
-use dchan_core::{Headers, JobId, StoredMessage, begin_pushing};
+use dchan_core::{Headers, JobId, StoredMessage, internal::begin_pushing};
 use dchan_jobs::{PushError, PushOutcome};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,7 @@ pub struct Push<T> {
 
 /// The serializable counterpart of [`PushError`], without the job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[expect(missing_docs, reason = "`PushError` explains the variants")]
 pub enum Refusal {
     #[error("the job has {size} bytes: expected at most {limit}")]
     TooLarge { size: u64, limit: u64 },

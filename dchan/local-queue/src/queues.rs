@@ -13,9 +13,12 @@ use std::{
 
 use dchan_core::{
     Namespace, Node, NodeId, OpenError,
-    internal::{Erased, environment, fs, queue::QueueHost},
+    internal::{Erased, QueueHost, environment, fs},
 };
-use dchan_jobs::{OpenQueueError, QueueStatus, members::QUEUES_TAG, replicated::Replicated};
+use dchan_jobs::{
+    OpenQueueError, QueueStatus,
+    internal::{QUEUES_TAG, Replicated},
+};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -71,6 +74,7 @@ pub struct Queues {
     copies: Option<KeptCopies>,
     /// The node's part in the replicated queues, into which jobs move. The node creates and closes it.
     replicated: Arc<Replicated>,
+    /// The names that this node knows to be replicated queues.
     pub replicated_names: ReplicatedNames,
     /// The recent pushes of other nodes.
     pub(crate) recent: Arc<RecentPushes>,
@@ -451,6 +455,7 @@ impl Queues {
         &self.replicated
     }
 
+    /// Returns the copies of other nodes' jobs, or `None` if this node has no disk.
     pub fn copies(&self) -> Option<&KeptCopies> {
         self.copies.as_ref()
     }

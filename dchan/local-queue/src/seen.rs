@@ -12,8 +12,8 @@ use std::{
 };
 
 use dchan_core::JobId;
-use dchan_jobs::listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING};
-use dchan_report::report::{QueueReport, SeenQueue};
+use dchan_jobs::internal::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING};
+use dchan_report::internal::{QueueReport, SeenQueue};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -135,7 +135,7 @@ impl Home {
     fn add_details(&self, report: &mut QueueReport) {
         let mut texts =
             Texts { home: self, before: self.seen.texts.lock().clone(), now: HashMap::new() };
-        report.unreadable = self.setbacks.lock().unreadable();
+        report.unreadable = self.redeliveries.lock().unreadable();
         report.refusal = self.seen.refusal(|len| self.store.has_room(len));
         report.has_copies = self.settings().copies() > 0;
         let listed = Listed {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dchan_core::{
     CallError, Headers, JobId, Namespace, Node, NodeId, StoredMessage, internal::Erased,
 };
-use dchan_jobs::{JobPage, JobState, PushOutcome, QueueChange, QueueJob, QueueStatus};
+use dchan_jobs::{JobState, PushOutcome, QueueChange, QueueJob, QueueStatus, internal::JobPage};
 use serde::{Deserialize, Serialize};
 
 use crate::{

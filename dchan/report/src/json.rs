@@ -31,7 +31,7 @@ pub struct JsonWriter<'a> {
 const RAW_JSON_KEY: &str = "\"$serde_json::private::RawValue\"";
 
 /// Writes a map key, which is always a string in JSON.
-pub struct Key<'a>(pub JsonWriter<'a>);
+struct Key<'a>(JsonWriter<'a>);
 
 impl<'a> JsonWriter<'a> {
     /// Creates a writer that fails when `to` exceeds `limit` bytes.

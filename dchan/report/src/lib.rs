@@ -4,18 +4,17 @@
 //! `dchan::overview`. What this page does not list is shared with the other dchan crates only, and can change in any
 //! release.
 
-#[doc(hidden)]
-pub mod bytes;
+mod bytes;
 mod copies;
 mod dispatch;
+#[doc(hidden)]
+pub mod internal;
 mod job_row;
 #[cfg(feature = "json")]
-#[doc(hidden)]
-pub mod json;
-#[doc(hidden)]
-pub mod reasons;
-#[doc(hidden)]
-pub mod report;
+mod json;
+mod reasons;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod report;
 mod singleton_row;
 
 pub use copies::{CopyRow, CopyState};

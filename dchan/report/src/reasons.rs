@@ -15,9 +15,10 @@ const WILDCARD: &str = "<*>";
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
 
 /// Failures with the same fixed text.
-pub struct Group<T> {
+pub struct ReasonGroup<T> {
     /// The common reason, with `<*>` where the members differ.
     pub reason: String,
+    /// The number of failures that the members stand for.
     pub count: usize,
     /// The members, in their original order.
     pub members: Vec<T>,
@@ -31,7 +32,9 @@ struct Template<'a> {
 
 /// Groups members, each with its reason and the number of failures that it stands for. The largest group comes first.
 /// The reason of a group can be grouped again.
-pub fn group<'a, T>(all: impl IntoIterator<Item = (&'a str, usize, T)>) -> Vec<Group<T>> {
+pub fn group_reasons<'a, T>(
+    all: impl IntoIterator<Item = (&'a str, usize, T)>,
+) -> Vec<ReasonGroup<T>> {
     let mut groups = BTreeMap::<Vec<&str>, (Vec<&str>, usize, Vec<T>)>::new();
     for (reason, count, member) in all {
         let Template { fixed, variables } = Template::of(reason);
@@ -44,7 +47,7 @@ pub fn group<'a, T>(all: impl IntoIterator<Item = (&'a str, usize, T)>) -> Vec<G
         group.1 = group.1.saturating_add(count);
         group.2.push(member);
     }
-    let groups = groups.into_iter().map(|(fixed, (variables, count, members))| Group {
+    let groups = groups.into_iter().map(|(fixed, (variables, count, members))| ReasonGroup {
         reason: Template { fixed, variables }.text(),
         count,
         members,
@@ -55,12 +58,12 @@ pub fn group<'a, T>(all: impl IntoIterator<Item = (&'a str, usize, T)>) -> Vec<G
 }
 
 /// Returns whether two reasons belong to the same group.
-pub fn are_alike(a: &str, b: &str) -> bool {
+pub fn are_reasons_alike(a: &str, b: &str) -> bool {
     Template::of(a).fixed == Template::of(b).fixed
 }
 
 /// Returns whether a reason equals `pattern`, in which `<*>` stands for any variable.
-pub fn matches(pattern: &str, reason: &str) -> bool {
+pub fn reason_matches(pattern: &str, reason: &str) -> bool {
     if !pattern.contains(WILDCARD) {
         return pattern == reason;
     }
@@ -151,7 +154,7 @@ mod tests {
     use super::*;
 
     fn groups(reasons: &[&str]) -> Vec<(String, usize)> {
-        let groups = group(reasons.iter().map(|reason| (*reason, 1, ())));
+        let groups = group_reasons(reasons.iter().map(|reason| (*reason, 1, ())));
         groups.into_iter().map(|group| (group.reason, group.count)).collect()
     }
 
@@ -176,9 +179,12 @@ mod tests {
             assert_eq!(groups(&[a, b]), [(common.into(), 2)]);
             assert_eq!(groups(&[common, a]), [(common.into(), 2)], "groups of several nodes");
             assert_eq!(groups(&[a, a]), [(a.into(), 2)]);
-            assert!(matches(common, a) && matches(common, b) && !matches(a, b), "{common}");
+            assert!(
+                reason_matches(common, a) && reason_matches(common, b) && !reason_matches(a, b),
+                "{common}"
+            );
         }
-        assert!(!matches("status 1: order <*>", "status 2: order 17"));
+        assert!(!reason_matches("status 1: order <*>", "status 2: order 17"));
     }
 
     #[test]

@@ -1,11 +1,7 @@
 //! Answers the page's questions about the jobs of replicated queues. Only the page reads this JSON.
 
 use dchan_core::{Namespace, internal::environment};
-use dchan_jobs::{
-    client::Client,
-    excerpt::start_of,
-    listed::{FoundJob, JobView, MAX_COUNTED, Selection},
-};
+use dchan_jobs::internal::{Client, FoundJob, JobView, MAX_COUNTED, Selection, start_of};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 

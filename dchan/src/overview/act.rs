@@ -7,9 +7,12 @@ mod queues {
     use dchan_core::{JobId, Namespace};
     use dchan_jobs::{
         JobStatus, PushOutcome, QueueChange, QueueError,
-        client::{Client, ClientError},
+        internal::{Client, ClientError},
     };
-    use dchan_local_queue::at::{QueueAt, change_everywhere, nodes_with_queues};
+    use dchan_local_queue::{
+        QueueAt,
+        internal::{change_everywhere, nodes_with_queues},
+    };
     use futures::future::join_all;
 
     use super::*;

@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 
 use dchan_core::JobId;
-use dchan_report::{
-    reasons::{Group, group},
-    report::{FailedReport, QueueReport, WorkerReport},
-};
+use dchan_report::internal::{FailedReport, QueueReport, ReasonGroup, WorkerReport, group_reasons};
 
 use super::{
     ChannelRow, JobRow, ReasonRow, WorkerRow,
@@ -106,8 +103,8 @@ fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
 /// The failed jobs of all nodes with the queue, by reason. The most frequent reasons come first.
 fn reasons<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> Vec<ReasonRow> {
     let failed = queues.flat_map(|queue| &queue.failed);
-    let groups = group(failed.map(|failed| (&*failed.reason, failed.count, failed)));
-    let row = |Group { reason, count, members }: Group<&FailedReport>| {
+    let groups = group_reasons(failed.map(|failed| (&*failed.reason, failed.count, failed)));
+    let row = |ReasonGroup { reason, count, members }: ReasonGroup<&FailedReport>| {
         let jobs = members
             .iter()
             .flat_map(|failed| &failed.jobs)

@@ -5,8 +5,8 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{CallError, Founder, Node, NodeEntry, NodeId, View, internal::overview::outages};
-use dchan_report::report::Report;
+use dchan_core::{CallError, Founder, Node, NodeEntry, NodeId, View, internal::outages};
+use dchan_report::internal::Report;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -8,9 +8,9 @@ use std::{
 
 use dchan_core::{
     Addr, Node, NodeId, View,
-    internal::overview::{Outage, outages},
+    internal::{Outage, outages},
 };
-use dchan_report::report::LossReport;
+use dchan_report::internal::LossReport;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -53,7 +53,7 @@ pub struct Overview {
     #[cfg(feature = "queue")]
     stranded: Vec<dchan_local_queue::StrandedJobs>,
     #[cfg(feature = "queue")]
-    client: std::sync::OnceLock<dchan_jobs::client::Client>,
+    client: std::sync::OnceLock<dchan_jobs::internal::Client>,
     lasting: Debouncer,
     next: Instant,
 }
@@ -152,7 +152,7 @@ impl Overview {
     /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.
     #[cfg(feature = "queue")]
     async fn gather(&mut self, view: &View) -> Option<Trouble> {
-        let stranded = dchan_local_queue::stranded::stranded_jobs(&self.node);
+        let stranded = dchan_local_queue::internal::stranded_jobs(&self.node);
         let ((), stranded) = futures::join!(self.known.update(&self.node, view), stranded);
         let updated = stranded.map(|stranded| self.stranded = stranded);
         updated.err().map(|error| troubles::stranded_unknown(&error))
@@ -200,8 +200,8 @@ impl Overview {
 
     /// Returns the client of the replicated queues. It is made once, because its task lives as long as the node.
     #[cfg(feature = "queue")]
-    pub(crate) fn client(&self) -> &dchan_jobs::client::Client {
-        self.client.get_or_init(|| dchan_jobs::client::Client::new(&self.node))
+    pub(crate) fn client(&self) -> &dchan_jobs::internal::Client {
+        self.client.get_or_init(|| dchan_jobs::internal::Client::new(&self.node))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dchan_core::{NodeId, View};
-use dchan_report::report::LinkReport;
+use dchan_report::internal::LinkReport;
 
 use super::{
     LinkRow, NodeRow,
@@ -85,7 +85,7 @@ fn trouble(from: &str, link: &LinkReport) -> Option<LinkRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dchan_report::report::Report;
+    use dchan_report::internal::Report;
 
     #[test]
     fn a_silent_connection_counts_only_if_it_is_needed_and_the_node_was_there() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{Founder, Namespace, NodeId, View};
-use dchan_report::report::{
+use dchan_report::internal::{
     LinkReport, QueueReport, ReceiverReport, Report, SendersReport, ServerReport, WorkerReport,
 };
 
@@ -47,7 +47,7 @@ pub(super) struct ServiceParts<'a> {
 impl<'a> Parts<'a> {
     pub(super) fn new(known: &'a Known, view: &'a View, founders: &'a [Founder]) -> Self {
         let mut parts =
-            Self { founders, wall_clock: dchan_report::report::wall_clock(), ..Self::default() };
+            Self { founders, wall_clock: dchan_report::internal::wall_clock(), ..Self::default() };
         for node in known.nodes.values().filter(|node| !node.is_silent) {
             if let Some(report) = &node.report {
                 parts.add(&node.addr, report);

@@ -3,7 +3,7 @@
 //! Each line of the files in `recorded-0.3.0` is a message with its schema in hexadecimal, and then its value as JSON. Fields
 //! are matched by name, so they may be added, but not renamed or removed. If a test fails, fix the code and not the files.
 
-use dchan_report::report::Report;
+use dchan_report::internal::Report;
 use dchan_test_support::recorded::assert_compatible;
 
 use super::service::{OVERVIEW, Question};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{
     ActivityKind, CallCounts, Metrics, Namespace, NamespaceMetrics, NodeId, ReceiverActivity,
-    ReceiverId, WorkerActivity, internal::overview::Outage,
+    ReceiverId, WorkerActivity, internal::Outage,
 };
-use dchan_report::report::{
+use dchan_report::internal::{
     FailureReport, LinkReport, QueueReport, ReceiverReport, Report, SeenQueue, SendersReport,
     ServerReport, WorkerReport,
 };

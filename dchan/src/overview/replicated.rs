@@ -1,7 +1,7 @@
 //! Follows the leader of the replicated queues from one snapshot to the next.
 
 use dchan_core::View;
-use dchan_report::report::{LeaderReport, QueueReport};
+use dchan_report::internal::{LeaderReport, QueueReport};
 
 use super::gather::Known;
 

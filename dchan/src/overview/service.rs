@@ -4,12 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
     CallError, Namespace, Node, NodeId, OpenError,
-    internal::{
-        environment,
-        overview::{detours, outages, refused_copies, slow_relays},
-    },
+    internal::{detours, environment, outages, refused_copies, slow_relays},
 };
-use dchan_report::report::{CopyReport, PositionalReport, Report, SeenQueue, StallReport};
+use dchan_report::internal::{CopyReport, PositionalReport, Report, SeenQueue, StallReport};
 use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -37,9 +34,9 @@ pub(super) struct Question {}
 /// The queues on which a node reports. There are none without the feature `queue`.
 pub(crate) struct ReportedQueues {
     #[cfg(feature = "queue")]
-    pub(crate) replicated: Arc<dchan_jobs::replicated::Replicated>,
+    pub(crate) replicated: Arc<dchan_jobs::internal::Replicated>,
     #[cfg(feature = "queue")]
-    pub(crate) local: Arc<dchan_local_queue::queues::Queues>,
+    pub(crate) local: Arc<dchan_local_queue::internal::Queues>,
 }
 
 /// What a node sees of itself, and remembers.
@@ -84,7 +81,7 @@ impl Observer {
     async fn report(self: Arc<Self>) -> Report {
         let seen = self.see(self.detailed_queues().await);
         let report = self.recorder.lock().report(Instant::now(), seen);
-        let (losses, wall_clock) = (self.losses.report(), dchan_report::report::wall_clock());
+        let (losses, wall_clock) = (self.losses.report(), dchan_report::internal::wall_clock());
         Report {
             stalls: self.stalls(),
             slow_relays: self.slow_relays(),

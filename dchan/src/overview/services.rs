@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dchan_report::report::ServerReport;
+use dchan_report::internal::ServerReport;
 
 use super::{
     ServerRow, ServiceRow,

@@ -8,9 +8,9 @@ use std::{
 
 use dchan_core::{NodeOptions, Transport, internal::Erased};
 #[cfg(feature = "queue")]
-use dchan_jobs::members::QUEUES_TAG;
+use dchan_jobs::internal::QUEUES_TAG;
 #[cfg(feature = "queue")]
-use dchan_local_queue::keepers::{FOR_ALL, OWN};
+use dchan_local_queue::internal::{FOR_ALL, OWN};
 use tokio::{
     task::{AbortHandle, JoinHandle, yield_now},
     time::sleep,

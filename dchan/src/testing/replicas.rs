@@ -1,6 +1,6 @@
 use std::{path::PathBuf, time::SystemTime};
 
-use dchan_jobs::wall_clock::WallClock;
+use dchan_jobs::internal::WallClock;
 use dchan_raft::internal::GroupConfig;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use dchan_core::{Node, StartError};
-use dchan_raft::{DataDir, RaftConfig, fuzzing::on_disk};
+use dchan_raft::{DataDir, RaftConfig, internal::fuzzing::on_disk};
 use parking_lot::Mutex;
 use redb::{StorageBackend, backends::FileBackend};
 

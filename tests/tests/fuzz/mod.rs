@@ -30,17 +30,17 @@ macro_rules! targets {
 }
 
 targets! {
-    wire: dchan_core::fuzzing::wire,
-    schemas: dchan_core::fuzzing::schemas,
-    handshake: dchan_core::fuzzing::handshake,
-    lane_events: dchan_core::fuzzing::lane_events,
-    chunk_assembly: dchan_core::fuzzing::chunk_assembly,
-    streams: dchan_core::fuzzing::streams,
-    raft_payloads: dchan_raft::fuzzing::raft_payloads,
-    view_changes: dchan_raft::fuzzing::view_changes,
-    group_messages: dchan_raft::fuzzing::group_messages,
-    queue_requests: dchan::fuzzing::queue_requests,
-    queue_entries: dchan::fuzzing::queue_entries,
+    wire: dchan_core::internal::fuzzing::wire,
+    schemas: dchan_core::internal::fuzzing::schemas,
+    handshake: dchan_core::internal::fuzzing::handshake,
+    lane_events: dchan_core::internal::fuzzing::lane_events,
+    chunk_assembly: dchan_core::internal::fuzzing::chunk_assembly,
+    streams: dchan_core::internal::fuzzing::streams,
+    raft_payloads: dchan_raft::internal::fuzzing::raft_payloads,
+    view_changes: dchan_raft::internal::fuzzing::view_changes,
+    group_messages: dchan_raft::internal::fuzzing::group_messages,
+    queue_requests: dchan::internal::fuzzing::queue_requests,
+    queue_entries: dchan::internal::fuzzing::queue_entries,
 }
 
 fn directory(of: &str) -> PathBuf {

@@ -16,12 +16,12 @@ pub(crate) fn all() -> Vec<Seed> {
     seeds.extend(handshakes().into_iter().map(|words| ("handshake", words)));
     seeds.extend(events().into_iter().map(|events| ("lane_events", events)));
     seeds.extend(parts().into_iter().map(|parts| ("chunk_assembly", parts)));
-    seeds.extend(dchan_raft::fuzzing::seeds());
+    seeds.extend(dchan_raft::internal::fuzzing::seeds());
     seeds.push(("wire", shape()));
     seeds.extend(described().into_iter().map(|message| ("schemas", message)));
-    seeds.extend(dchan_raft::fuzzing::group_seeds());
-    seeds.extend(dchan::fuzzing::seeds());
-    seeds.extend(dchan_core::fuzzing::stream_seeds().map(|steps| ("streams", steps)));
+    seeds.extend(dchan_raft::internal::fuzzing::group_seeds());
+    seeds.extend(dchan::internal::fuzzing::seeds());
+    seeds.extend(dchan_core::internal::fuzzing::stream_seeds().map(|steps| ("streams", steps)));
     seeds
 }
 

@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 
 use anyhow::Context;
-use dchan::grpc::http2::{CONNECTION_WINDOW, MAX_FRAME_SIZE, SEND_BUFFER, STREAM_WINDOW};
+use dchan::grpc::internal::{CONNECTION_WINDOW, MAX_FRAME_SIZE, SEND_BUFFER, STREAM_WINDOW};
 use dchan_conformance::HyperChannel;
 use http::{Request, Response};
 use hyper::{

@@ -131,7 +131,7 @@ async fn a_process_does_not_count_as_ended_because_only_its_predecessor_was_conn
     view.wait_for(|view| view.nodes.get(&id).is_some_and(|entry| entry.boot == later))
         .await
         .unwrap();
-    let host = crate::internal::queue::QueueHost(&a);
+    let host = crate::internal::QueueHost(&a);
     assert_eq!([earlier, later].map(|process| host.has_ended(id, process)), [true, false]);
 }
 

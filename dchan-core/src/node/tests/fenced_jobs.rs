@@ -15,7 +15,7 @@ use super::{
 use crate::{
     Headers, JobId, JobOutcome, JobState, Namespace, Node, QueueSender, QueuedJob, StoredMessage,
     Worker,
-    internal::queue::{Farewell, FencedOutcome, Loan, QueueHost},
+    internal::{Farewell, FencedOutcome, Loan, QueueHost},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, future::pending, io, path::PathBuf, sync::Arc, time::Duration};
 
-use dchan_core::{Backoff, Node, View, internal::environment};
+use dchan_core::{
+    Node, View,
+    internal::{Backoff, environment},
+};
 use futures::FutureExt;
 use openraft::EntryPayload;
 use tokio::{

@@ -10,12 +10,15 @@ use super::{Client, ClientError};
 use crate::{
     JobState, PushOutcome,
     entry::{NewJob, Outcome, Past, PushOptions, millis},
-    exported::ExportedJob,
-    info::{JobPage, truncated},
-    listed::{FoundJob, JobList, Selection},
-    members::has_members,
+    info::{
+        JobPage,
+        exported::ExportedJob,
+        listed::{FoundJob, JobList, Selection},
+        truncated,
+    },
+    options::retry::Retries,
     protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
-    retry::Retries,
+    view::tags::has_members,
 };
 
 /// How long a node may take to tell what it knows of the group.

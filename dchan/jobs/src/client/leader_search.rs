@@ -11,8 +11,8 @@ use super::ClientError;
 use crate::{
     client::time_limit,
     entry::Format,
-    members::{QUEUES_TAG, has_members, members},
     protocol::{Answer, Query, Request, needs_upgrade},
+    view::tags::{QUEUES_TAG, has_members, members},
 };
 
 /// How long a request is repeated while no leader answers.

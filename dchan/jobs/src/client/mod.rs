@@ -11,10 +11,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use dchan_core::{
     Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage,
-    internal::{
-        Erased, environment,
-        queue::{FencedOutcome, QueueHost},
-    },
+    internal::{Erased, FencedOutcome, QueueHost, environment},
 };
 use futures::{StreamExt, TryStreamExt, future::Either, stream};
 use tokio::{sync::Semaphore, time::Instant};
@@ -27,16 +24,18 @@ use self::{
 };
 use crate::{
     JobState, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
-    content::{self, PART_LEN},
-    doubts,
+    base::content::{self, PART_LEN},
     entry::{Cursor, Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
-    limits::{Limits, Rate},
+    info::status::{JobEnd, JobStatus},
+    options::{
+        limits::{Limits, Rate},
+        warnings,
+    },
     protocol::{
         Action, Answer, Command, ContentPart, LeaseRequest, MAX_TEXT_LEN, PushExtras, Query,
         Request, check_name,
     },
     state::{MAX_QUEUES, MAX_SCHEDULES},
-    status::{JobEnd, JobStatus},
     targets,
 };
 
@@ -195,9 +194,11 @@ impl Client {
         options.check(job).map_err(ClientError::Refused)?;
         if job.past.is_none() {
             let expiry = options.expires_in.map(Duration::from_millis);
-            for doubt in
-                doubts::of_push(job.unique.as_deref(), Duration::from_millis(job.delay), expiry)
-            {
+            for doubt in warnings::push_warnings(
+                job.unique.as_deref(),
+                Duration::from_millis(job.delay),
+                expiry,
+            ) {
                 self.warn(queue, doubt);
             }
         }
@@ -269,7 +270,7 @@ impl Client {
         recurring: Recurring,
     ) -> Result<(), ClientError> {
         recurring.timing.check().map_err(ClientError::Refused)?;
-        for doubt in recurring.timing.doubts() {
+        for doubt in recurring.timing.warnings() {
             warn!(target: targets::REPLICATED, %queue, schedule = &*name, "{doubt}");
         }
         match self.submit(queue, Action::Schedule(name, Box::new(recurring))).await? {

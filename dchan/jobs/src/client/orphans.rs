@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
     LogLimit, Node,
-    internal::queue::{BegunJob, QueueHost},
+    internal::{BegunJob, QueueHost},
 };
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};

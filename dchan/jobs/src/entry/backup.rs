@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     JobState, Priority,
     entry::{End, Millis, Recurring, Settings},
-    limits::{Limits, Rate},
-    retry::Retries,
+    options::{
+        limits::{Limits, Rate},
+        retry::Retries,
+    },
 };
 
 /// The first frame of a backup. Each further one is a list of [`Section`]s, and the last is empty.

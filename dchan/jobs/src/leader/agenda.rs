@@ -16,7 +16,7 @@ use super::{leases::Leases, lending::Lending, timetable::Timetable, watches::Wat
 use crate::{
     entry::{JobNumber, Op, Return, millis},
     info::truncated,
-    limits::Limits,
+    options::limits::Limits,
     protocol::{Answer, MAX_REASON_LEN, Request},
     state::{Job, Options, PacedState, QueueNumber, State, group_time},
     targets,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Leader, agenda::Agenda, lending::Lending, queries::describe};
 use crate::{
     entry::{JobNumber, Millis},
-    listed::{FoundJob, JobList, JobView, MAX_COUNTED, Selection},
+    info::listed::{FoundJob, JobList, JobView, MAX_COUNTED, Selection},
     protocol::Answer,
     state::{Job, Phase, State, group_time},
 };

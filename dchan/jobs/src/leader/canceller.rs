@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobId, NodeId, internal::queue::QueueHost};
+use dchan_core::{JobId, NodeId, internal::QueueHost};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

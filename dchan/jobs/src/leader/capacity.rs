@@ -5,11 +5,11 @@
 
 use std::cmp::Reverse;
 
-use dchan_report::{bytes::ByteSize, report::ShortageReport};
+use dchan_report::internal::{ByteSize, ShortageReport};
 
 use crate::{
-    budget::Budget,
     state::{QueueNumber, State, Usage},
+    view::budget::Budget,
 };
 
 /// The number of queues that a report names.

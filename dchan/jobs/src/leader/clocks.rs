@@ -15,10 +15,10 @@ use tracing::warn;
 use super::Leader;
 use crate::{
     entry::Millis,
+    options::timing::Rule,
     protocol::WALL_CLOCK,
     state::{State, group_time},
     targets,
-    timing::Rule,
 };
 
 /// Two clocks agree if they differ by at most this many milliseconds.

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Priority, QueueJob, ScheduleStatus,
     entry::{JobNumber, Millis},
-    listed::age,
+    info::listed::age,
     state::{QueueNumber, Schedule, ScheduleKey, State, group_time},
 };
 

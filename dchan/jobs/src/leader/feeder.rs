@@ -8,8 +8,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use dchan_core::{
     JobId, Namespace,
     internal::{
+        Attempt, JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
         environment::{Step, observe},
-        queue::{Attempt, JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
         retry::Failure,
     },
 };
@@ -29,7 +29,7 @@ use super::{
     search::missing,
 };
 use crate::{
-    content,
+    base::content,
     entry::{JobNumber, Return, millis},
     state::{Job, Options, PacedState, QueueNumber, State, group_time},
     targets,

@@ -10,7 +10,7 @@ use std::{
 
 use super::{loans::Loans, pacer::Pacer};
 use crate::{
-    limits::Rate,
+    options::limits::Rate,
     state::{GroupKey, PacedState, Phase, QueueNumber, State, UNGROUPED},
 };
 

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use dchan_core::{
     JobId, NodeId,
-    internal::queue::{JobState, QueueHost},
+    internal::{JobState, QueueHost},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};

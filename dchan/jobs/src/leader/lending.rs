@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{
     JobState, Priority,
+    base::redeliveries::Redeliveries,
     entry::{JobNumber, Op},
-    limits::Limits,
-    setbacks::Setbacks,
+    options::limits::Limits,
     state::{GroupKey, Job, Options, Phase, QueueNumber, State, Tally, UNGROUPED},
 };
 
@@ -45,7 +45,7 @@ pub(super) struct Lending {
     pub(super) idle_slots: usize,
     /// Wakes the feeder, once the queue has one.
     pub(super) feeder: Option<Arc<Notify>>,
-    pub(super) setbacks: Setbacks,
+    pub(super) setbacks: Redeliveries,
     pub(super) activity: QueueActivity,
     /// The excerpts of the jobs in the last report for the overview.
     pub(super) texts: BTreeMap<JobNumber, String>,

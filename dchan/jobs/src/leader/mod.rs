@@ -51,7 +51,7 @@ mod watches;
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{LogLimit, Node, internal::queue::FencedOutcome};
+use dchan_core::{LogLimit, Node, internal::FencedOutcome};
 use dchan_raft::internal::{Group, Term, VersionError};
 use parking_lot::Mutex;
 use tokio::{
@@ -62,11 +62,11 @@ use tokio::{
 
 use self::{agenda::Agenda, capacity::Resources};
 use crate::{
-    budget::Budget,
+    base::wall_clock::WallClock,
     entry::Format,
     protocol::{Answer, Request, needs_upgrade},
     state::{PacedState, State, group_time},
-    wall_clock::WallClock,
+    view::budget::Budget,
 };
 
 pub(crate) use self::queries::describe_for_export;

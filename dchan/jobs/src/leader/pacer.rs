@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::limits::Rate;
+use crate::options::limits::Rate;
 
 /// Times are those of the group.
 #[derive(Clone, Copy, Debug, Default)]

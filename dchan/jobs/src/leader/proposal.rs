@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
-use dchan_report::reasons::matches;
+use dchan_report::internal::reason_matches;
 use tokio::sync::oneshot;
 
 use super::{
@@ -24,8 +24,8 @@ use crate::{
         Cursor, Entry, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome, PushOptions,
         Recurring, RestorePosition, Return, Step, Tick, backup::Record,
     },
+    options::retry::Retries,
     protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
-    retry::Retries,
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, group_time},
 };
 
@@ -673,7 +673,7 @@ impl Builder<'_> {
         if let Some(pattern) = reason {
             jobs.retain(|job| {
                 let job = self.state.jobs().get(*job).filter(|job| job.time <= cursor.failed_until);
-                job.is_some_and(|job| matches(pattern, job.reason().unwrap_or_default()))
+                job.is_some_and(|job| reason_matches(pattern, job.reason().unwrap_or_default()))
             });
         }
         (jobs, rest)

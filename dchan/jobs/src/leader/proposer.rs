@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
     Namespace,
-    internal::{environment, queue::QueueHost},
+    internal::{QueueHost, environment},
 };
 use tokio::{
     sync::Notify,

@@ -6,18 +6,20 @@ use std::{
 };
 
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
-use dchan_report::bytes::ByteSize;
+use dchan_report::internal::ByteSize;
 
 use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT};
 use crate::{
     JobState, QueueJob, QueueStatus,
-    budget::Budget,
     entry::{JobNumber, Millis},
-    info::JobPage,
+    info::{
+        JobPage,
+        status::{JobEnd, JobStatus},
+    },
+    options::retry::Retries,
     protocol::{Answer, ContentPart, Copies, Query, Void},
-    retry::Retries,
     state::{End, Job, Options, Phase, QueueNumber, State, group_time},
-    status::{JobEnd, JobStatus},
+    view::budget::Budget,
 };
 
 /// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.

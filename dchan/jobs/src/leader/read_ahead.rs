@@ -11,7 +11,7 @@ use futures::{FutureExt, future::BoxFuture};
 
 use super::held::Held;
 use crate::{
-    content::PART_LEN,
+    base::content::PART_LEN,
     entry::JobNumber,
     state::{Job, State},
 };

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, io, time::Duration};
 use dchan_core::QueueLeaderMetrics;
 use dchan_report::{
     SingletonRow,
-    report::{QueueReport, SeenQueue, ShortageReport},
+    internal::{QueueReport, SeenQueue, ShortageReport},
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -13,10 +13,12 @@ use tracing::warn;
 use super::{Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe};
 use crate::{
     JobState, Priority,
-    content::{self, PART_LEN},
+    base::content::{self, PART_LEN},
     entry::{JobNumber, Millis},
-    excerpt::{excerpt, padded},
-    listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
+    info::{
+        excerpt::{excerpt, padded},
+        listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
+    },
     state::{Phase, QueueNumber, State, group_time},
     targets,
 };

@@ -13,8 +13,8 @@ use std::{
 use dchan_core::{
     Boot, CallError, JobId, Namespace, NodeId,
     internal::{
+        FencedOutcome, JobOutcome, JobState, QueueHost,
         environment::{Step, observe},
-        queue::{FencedOutcome, JobOutcome, JobState, QueueHost},
         retry::Failure,
     },
 };

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 
 use crate::{
-    Timing, content,
-    content::TICK_HEADER,
+    Timing,
+    base::content::{self, TICK_HEADER},
     entry::{LastTick, Millis, NO_PAYLOAD, Tick},
+    options::timing::Rule,
     state::{Schedule, ScheduleKey, State},
-    timing::Rule,
 };
 
 /// A change of the wall clock's offset by less than this is taken for an error of its measurement.

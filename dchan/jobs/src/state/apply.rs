@@ -15,7 +15,7 @@ use crate::{
         Arrival, BatchId, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome,
         PushOptions, Recurring, Return, Settings, Step, Tick,
     },
-    limits::{Limits, Rate},
+    options::limits::{Limits, Rate},
 };
 
 pub(crate) const MAX_QUEUES: usize = 10_000;

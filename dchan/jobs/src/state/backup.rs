@@ -12,12 +12,13 @@ use dchan_raft::internal::{PinnedBlobs, SeqMap};
 
 use super::{End, Job, Options, QueueNumber, State, history::Ends, tombstones::Tombstones, usage};
 use crate::{
-    JobState, content,
+    JobState,
+    base::content,
     entry::{
         JobNumber, Millis,
         backup::{Additions, Head, Record, SavedJob, SavedQueue, SavedSchedule, Section},
     },
-    retry::Retries,
+    options::retry::Retries,
 };
 
 /// A frame ends with the record that reaches this weight, so that each of its sections fits into a batch of commands.

@@ -13,8 +13,10 @@ use super::{
 };
 use crate::{
     entry::*,
-    limits::{Limits, Rate},
-    retry::Retries,
+    options::{
+        limits::{Limits, Rate},
+        retry::Retries,
+    },
 };
 
 fn queue() -> Namespace {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{GroupKey, QueueNumber, UNGROUPED};
 use crate::{
     entry::{Millis, millis},
-    limits::Rate,
+    options::limits::Rate,
 };
 
 type Key = (QueueNumber, GroupKey);

@@ -23,9 +23,9 @@ use super::{
 };
 use crate::{
     JobState, Priority,
+    base::hash::hash_u64,
     entry::{JobNumber, Millis},
-    mix::mix,
-    retry::Retries,
+    options::retry::Retries,
 };
 
 /// An unfinished job, without its content.
@@ -202,7 +202,7 @@ impl Job {
     /// Returns a number that identifies the present loan of the job among all loans of jobs with its id. Workers
     /// remember outcomes under it, so it must be the same in all versions.
     pub(crate) fn stamp(&self, number: JobNumber) -> u64 {
-        mix(mix(number) ^ (u64::from(self.pushed_at) << 32 | u64::from(self.loans)))
+        hash_u64(hash_u64(number) ^ (u64::from(self.pushed_at) << 32 | u64::from(self.loans)))
     }
 
     pub(super) fn set_reason(&mut self, reason: Option<Box<str>>) {

@@ -51,7 +51,7 @@ use self::{
 use crate::{
     entry::{BatchId, Entry, Format, JobNumber, Millis, Settings},
     info::RestoreStatus,
-    limits::Limits,
+    options::limits::Limits,
 };
 
 pub(crate) use self::{

@@ -15,7 +15,7 @@ use super::{State, apply::MAX_OUTCOMES};
 use crate::{
     Priority,
     entry::{BatchId, Entry, Millis, NewJob, Op, PushOptions, Recurring, Settings, Step},
-    timing::every,
+    options::timing::every,
 };
 
 const LOG: &[u8] = include_bytes!("recorded-1/log.bin");

@@ -10,10 +10,13 @@ use dchan_raft::internal::StateMachine;
 
 use super::{State, tests::Replica};
 use crate::{
-    JobState, JobStatus, Priority, content,
+    JobState, JobStatus, Priority,
+    base::content,
     entry::*,
-    limits::{Limits, Rate},
-    timing::{Rule, Timing},
+    options::{
+        limits::{Limits, Rate},
+        timing::{Rule, Timing},
+    },
 };
 
 const ENTRY: &[u8] = include_bytes!("recorded-1/entry.bin");

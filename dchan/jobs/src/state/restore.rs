@@ -14,7 +14,7 @@ use crate::{
         LastTick, Millis, Outcome, RestorePosition,
         backup::{Record, SavedJob, SavedQueue, SavedSchedule},
     },
-    retry::Retries,
+    options::retry::Retries,
 };
 
 #[derive(Clone, Serialize, Deserialize)]

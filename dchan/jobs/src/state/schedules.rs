@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::QueueNumber;
 use crate::{
     entry::{LastTick, Millis, Recurring},
-    timing::Rule,
+    options::timing::Rule,
 };
 
 /// The number of schedules that all queues together can have.

@@ -29,7 +29,7 @@ pub(super) const REMEMBERED_ID: u64 = 160;
 pub(super) const RECEIPT: u64 = 280;
 pub(super) const RECENT_GROUP: u64 = 150;
 
-/// The part of a founder's [base memory](crate::budget::BASE_MEMORY) that is for outcomes and sessions. It holds the
+/// The part of a founder's [base memory](crate::view::budget::BASE_MEMORY) that is for outcomes and sessions. It holds the
 /// outcomes of a busy cluster, which must not keep a queue from growing.
 const RESERVED_FOR_OUTCOMES: u64 = 22_000_000;
 

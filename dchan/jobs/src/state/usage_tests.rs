@@ -7,7 +7,7 @@ use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{Blobs, SeqMap, StateMachine};
 
 use super::State;
-use crate::{entry::*, retry::Retries};
+use crate::{entry::*, options::retry::Retries};
 
 #[global_allocator]
 static HEAP: Cap<System> = Cap::new(System, usize::MAX);
@@ -108,7 +108,7 @@ fn queue() -> Namespace {
 }
 
 fn push(kind: Kind, number: u64) -> Step {
-    let mut job = NewJob::new(JobId(crate::mix::mix(number).into()));
+    let mut job = NewJob::new(JobId(crate::base::hash::hash_u64(number).into()));
     let mut options = PushOptions::default();
     let mut retries = Retries::NONE;
     match kind {

@@ -33,7 +33,10 @@ use std::{
 };
 
 use dchan_core::{JobId, Node, NodeId};
-use dchan_jobs::{PushOutcome, client::time_limit, members::QUEUES_TAG, mix::mix};
+use dchan_jobs::{
+    PushOutcome,
+    internal::{QUEUES_TAG, hash_u64, time_limit},
+};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
@@ -124,7 +127,7 @@ impl Copies {
             holders.retain(|node| !out_of_reach.contains(node));
             // Rendezvous hashing on the home's id selects the same holders for all jobs, so that
             // few nodes must be asked later.
-            holders.sort_by_key(|node| std::cmp::Reverse(mix(self.node.id().0 ^ node.0)));
+            holders.sort_by_key(|node| std::cmp::Reverse(hash_u64(self.node.id().0 ^ node.0)));
             holders.truncate(count);
             let request = || {
                 let (home, holders) = (self.node.id(), holders.clone());

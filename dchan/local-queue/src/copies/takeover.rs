@@ -8,7 +8,7 @@ use std::{
 
 use dchan_core::{
     Boot, JobId, Namespace, NodeId,
-    internal::queue::{JobOutcome, JobState as StateAtWorker, QueueHost},
+    internal::{JobOutcome, JobState as StateAtWorker, QueueHost},
 };
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};

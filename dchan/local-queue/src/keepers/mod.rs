@@ -20,8 +20,11 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{CallError, LogLimit, Namespace, Node, NodeId, internal::queue::QueueHost};
-use dchan_jobs::{PushOutcome, client::time_limit, members::QUEUES_TAG, mix::mix};
+use dchan_core::{CallError, LogLimit, Namespace, Node, NodeId, internal::QueueHost};
+use dchan_jobs::{
+    PushOutcome,
+    internal::{QUEUES_TAG, hash_u64, time_limit},
+};
 use parking_lot::Mutex;
 use tokio::{
     task::coop::unconstrained,
@@ -151,12 +154,17 @@ impl Keepers {
     fn ranked(&self, job: &Unstored) -> Vec<NodeId> {
         let mut keepers = self.node.nodes_with(QUEUES_TAG, FOR_ALL);
         if let Some(key) = &job.unique {
-            let seed = key.bytes().fold(0, |hash: u64, byte| mix(hash ^ u64::from(byte)));
-            return keepers.into_iter().max_by_key(|node| mix(seed ^ node.0)).into_iter().collect();
+            let seed = key.bytes().fold(0, |hash: u64, byte| hash_u64(hash ^ u64::from(byte)));
+            return keepers
+                .into_iter()
+                .max_by_key(|node| hash_u64(seed ^ node.0))
+                .into_iter()
+                .collect();
         }
         let failures = self.failures.lock();
         let is_avoided = |node| failures.get(&node).is_some_and(|at| at.elapsed() < AVOID_DURATION);
-        keepers.sort_by_key(|node| (is_avoided(*node), Reverse(mix(job.id.0 as u64 ^ node.0))));
+        keepers
+            .sort_by_key(|node| (is_avoided(*node), Reverse(hash_u64(job.id.0 as u64 ^ node.0))));
         keepers
     }
 

@@ -13,8 +13,8 @@ use dchan_core::{
     JobId,
     internal::{environment, fs},
 };
-use dchan_jobs::entry::Origin;
-use dchan_report::report::STUCK_MOVE;
+use dchan_jobs::internal::Origin;
+use dchan_report::internal::STUCK_MOVE;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -15,7 +15,7 @@ use std::{
 use dchan_core::{JobId, internal::environment};
 use dchan_jobs::{
     JobState,
-    entry::{Millis, Origin, Past, millis},
+    internal::{Millis, Origin, Past, millis},
 };
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};

@@ -12,7 +12,7 @@ use dchan_core::{
     LogLimit, Namespace, View,
     internal::{environment, fs},
 };
-use dchan_jobs::{client::ClientError, entry::Settings, members::members};
+use dchan_jobs::internal::{ClientError, Settings, members};
 use futures::future::join;
 use parking_lot::Mutex;
 use tokio::time::sleep;

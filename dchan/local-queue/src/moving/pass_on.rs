@@ -5,9 +5,7 @@ use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
     PushOutcome,
-    client::ClientError,
-    content::PART_LEN,
-    entry::{Arrival, Outcome, Settings, millis},
+    internal::{Arrival, ClientError, Outcome, PART_LEN, Settings, millis},
 };
 use futures::{future::join, poll};
 use tokio::{task::coop::unconstrained, time::timeout_at};

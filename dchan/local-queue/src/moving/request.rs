@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{CallError, Namespace, Node, NodeId, OpenError, internal::Erased};
-use dchan_jobs::{OpenQueueError, QueueError, local::inherit_pause, members::QUEUES_TAG};
+use dchan_jobs::{
+    OpenQueueError, QueueError,
+    internal::{QUEUES_TAG, inherit_pause},
+};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;

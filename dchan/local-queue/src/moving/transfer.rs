@@ -1,11 +1,8 @@
 //! Adds jobs from a disk to a replicated queue, in order, and each once.
 
 use dchan_core::{Headers, JobId, Namespace};
-use dchan_jobs::{
-    client::{Client, ClientError},
-    content::PART_LEN,
-    entry::{Arrival, Millis, NewJob, Origin, Outcome, Past, millis},
-    mix::mix,
+use dchan_jobs::internal::{
+    Arrival, Client, ClientError, Millis, NewJob, Origin, Outcome, PART_LEN, Past, hash_u64, millis,
 };
 use futures::{StreamExt, stream::FuturesOrdered};
 use tokio::task::coop::unconstrained;
@@ -203,7 +200,7 @@ pub(super) fn origin_of(queue: &Namespace, job: &Unstored) -> Origin {
 
 /// Returns the id for a job whose id is taken.
 fn other_id(taken: JobId, origin: Origin) -> JobId {
-    let high = mix((taken.0 >> 64) as u64 ^ u64::from(origin.content) ^ (1 << 63));
+    let high = hash_u64((taken.0 >> 64) as u64 ^ u64::from(origin.content) ^ (1 << 63));
     JobId(u128::from(high) << 64 | u128::from(taken.0 as u64))
 }
 

@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use dchan_jobs::truncated;
+use dchan_jobs::internal::truncated;
 use parking_lot::Mutex;
 use tracing::error;
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{
     Boot, Node, NodeId, View,
-    internal::{environment, queue::Farewell, retry::ExponentialBackoff},
+    internal::{Farewell, environment, retry::ExponentialBackoff},
 };
 use futures::{FutureExt, future::join_all};
 use parking_lot::Mutex;

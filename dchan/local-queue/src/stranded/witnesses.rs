@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dchan_core::{CallError, Node, NodeId};
-use dchan_jobs::{QueueError, members::QUEUES_TAG};
+use dchan_jobs::{QueueError, internal::QUEUES_TAG};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

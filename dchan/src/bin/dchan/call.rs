@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{CallError, Client, Namespace, Node, NodeId};
+use dchan_report::internal::{JsonAnswer, WithTextForms};
 use futures::StreamExt;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
@@ -14,7 +15,6 @@ use crate::{
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
     input::{Format, Source},
-    json::{JsonAnswer, WithTextForms},
     lines::Line,
     node::{shut_down, start},
     output::{Destination, Output, write_to_stdout},

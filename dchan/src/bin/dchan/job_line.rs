@@ -7,11 +7,13 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use dchan::{Headers, JobState, Priority, core::StoredMessage, internal::ExportedJob};
-use dchan_jobs::{protocol::MAX_TEXT_LEN, retry::Retries};
+use dchan::{
+    Headers, JobState, Priority,
+    core::StoredMessage,
+    internal::{ExportedJob, job_id},
+};
+use dchan_jobs::internal::{MAX_TEXT_LEN, Retries};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
-
-use dchan::parse::job_id;
 
 use crate::{
     args::{PriorityArg, short_name},

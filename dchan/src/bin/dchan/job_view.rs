@@ -6,12 +6,12 @@ use dchan::{
     JobId, JobStatus, Namespace, Node, QueueError,
     internal::{self, JobView},
 };
+use dchan_report::internal::Text;
 use serde::Serialize;
 
 use crate::{
     escape::{Escaped, Lines},
     jobs::{age, json, time},
-    json::Text,
     table::table,
 };
 

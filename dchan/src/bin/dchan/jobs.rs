@@ -7,6 +7,7 @@ use dchan::{
     Addr, JobCounts, JobState, Namespace, Node, NodeId, Priority, QueueChange, QueueError,
     QueueJob, QueueStatus, StrandedJobs, internal,
 };
+use dchan_report::internal::{Style, Text};
 use futures::future::{join, join_all};
 use serde::Serialize;
 use tracing::warn;
@@ -17,7 +18,6 @@ use crate::{
     exit::{Exit, Failure},
     export::Exporter,
     job_control,
-    json::{Style, Text},
     log::TARGET,
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,

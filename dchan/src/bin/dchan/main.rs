@@ -64,8 +64,6 @@ mod work;
 
 use std::{io::Write, process::ExitCode, time::Duration};
 
-use dchan::json;
-
 use crate::{
     args::{Args, Command},
     exit::{Exit, Failure},

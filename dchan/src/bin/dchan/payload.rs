@@ -1,7 +1,6 @@
 use bytes::Bytes;
+use dchan_report::internal::Json;
 use serde::Serialize;
-
-use crate::json::Json;
 
 /// What `dchan send`, `dchan push`, `dchan call` and `dchan serve` send. A process sends only one of the kinds.
 #[derive(Clone, Debug, Serialize)]

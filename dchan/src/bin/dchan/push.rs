@@ -11,6 +11,7 @@ use dchan::{
     Headers, JobState, Node, OpenQueueError, Push, PushError, PushOutcome, Queue, ReplicatedPush,
     ReplicatedQueue, internal,
 };
+use dchan_jobs::internal::push_warnings;
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, join_all},
@@ -70,7 +71,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let is_replicated = !matches!(queue, Target::Own(_));
     // A replicated queue warns by itself.
     if !is_replicated {
-        for doubt in dchan_jobs::doubts::of_push(args.unique.as_deref(), Duration::ZERO, None) {
+        for doubt in push_warnings(args.unique.as_deref(), Duration::ZERO, None) {
             warn!(target: TARGET, "{doubt}");
         }
     }

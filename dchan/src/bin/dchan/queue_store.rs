@@ -4,7 +4,7 @@ use dchan::{
     JobId, JobState, Namespace, Node, NodeId, QueueAt, QueueChange, QueueError, QueueJob,
     QueueStatus, core::StoredMessage, internal,
 };
-use dchan_jobs::{client::Client, export::ExportSource};
+use dchan_jobs::internal::{Client, ExportSource};
 
 /// Where some queues are stored.
 pub(crate) enum QueueStore<'a> {

@@ -3,12 +3,10 @@
 use std::{borrow::Cow, fmt::Write};
 
 use dchan::{Headers, Receiver, RecvError, core::DeadLetter};
+use dchan_report::internal::Text;
 use serde::de::DeserializeOwned;
 
-use crate::{
-    escape::{Escaped, EscapedBytes},
-    json::Text,
-};
+use crate::escape::{Escaped, EscapedBytes};
 
 /// Messages that `recv` can write.
 pub(crate) trait Printable: DeserializeOwned + Send + 'static {

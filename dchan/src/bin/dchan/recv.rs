@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use dchan::{Node, Receiver, core::DeadLetter};
+use dchan_report::internal::{Style, Text};
 use tokio::time::{interval, sleep};
 use tracing::{error, info, warn};
 
@@ -17,7 +18,6 @@ use crate::{
     escape::Quoted,
     exit::{Exit, Failure},
     input::is_standard,
-    json::{Style, Text},
     log::TARGET,
     missed::MissedReport,
     node::{not_ready, shut_down, start_with_http, wait_until_broken},

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{Headers, JobId};
+use dchan_report::internal::{Style, Text};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::supervisor::Supervisor;
 use crate::{
     exit::{Exit, Failure},
-    json::{Style, Text},
     stop::Stop,
     subprocess::{JobRunner, Outcome},
 };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dchan::{CallContext, Headers, JobId, Namespace, Node};
+use dchan_report::internal::Text;
 use futures::FutureExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::task::TaskTracker;
@@ -12,7 +13,6 @@ use crate::{
     args::ServeArgs,
     escape::{Escaped, Excerpt},
     exit::{Exit, Failure},
-    json::Text,
     log::{TARGET, warn_limited},
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     payload::Payload,

@@ -6,6 +6,7 @@ use dchan::{
     Namespace, Node,
     core::{Job, Worker},
 };
+use dchan_report::internal::Text;
 use futures::FutureExt;
 use tokio::{
     task::{JoinError, JoinSet},
@@ -20,7 +21,6 @@ use crate::{
     escape::{Excerpt, Lines, Quoted},
     exit::{Exit, Failure},
     jobs::count_jobs,
-    json::Text,
     log::{TARGET, warn_limited},
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     output::stdout_closed,

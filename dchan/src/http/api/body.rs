@@ -1,7 +1,7 @@
 //! The body of a request.
 
 use bytes::Bytes;
-use dchan_report::json::Json;
+use dchan_report::internal::Json;
 use hyper::{HeaderMap, StatusCode, body::Incoming, header::CONTENT_ENCODING};
 use serde::{Serialize, Serializer, ser::Error};
 use serde_json::Value;

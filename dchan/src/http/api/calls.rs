@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dchan_core::{CallError, Namespace, Node};
-use dchan_report::json::{JsonAnswer, WithTextForms};
+use dchan_report::internal::{JsonAnswer, WithTextForms};
 use hyper::StatusCode;
 
 use super::{JSON, JsonBody, Params, Problem};

@@ -4,7 +4,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{Namespace, Node, ReceiptError, Receiver, RecvError, SendError};
-use dchan_report::json::{JsonLine, WithTextForms};
+use dchan_report::internal::{JsonLine, WithTextForms};
 use futures::{FutureExt, StreamExt, stream};
 use hyper::StatusCode;
 use serde_json::json;

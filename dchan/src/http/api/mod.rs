@@ -58,9 +58,9 @@ pub(super) struct Api {
 pub(crate) struct Backend {
     pub(crate) node: Node,
     #[cfg(feature = "queue")]
-    pub(crate) replicated: std::sync::Weak<dchan_jobs::replicated::Replicated>,
+    pub(crate) replicated: std::sync::Weak<dchan_jobs::internal::Replicated>,
     #[cfg(feature = "queue")]
-    pub(crate) local_queues: std::sync::Weak<dyn dchan_jobs::local::LocalQueues>,
+    pub(crate) local_queues: std::sync::Weak<dyn dchan_jobs::internal::LocalQueues>,
     #[cfg(feature = "queue")]
     pub(crate) known_queues: queues::KnownQueues,
     #[cfg(feature = "queue")]

@@ -6,10 +6,9 @@ use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
     JobEnd, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome, ReplicatedPush,
     ReplicatedQueue,
-    client::{Client, ClientError},
-    doubts,
-    local::{LocalQueues, inherit_pause},
-    replicated::Replicated,
+    internal::{
+        Client, ClientError, LocalQueues, Replicated, delay_until, inherit_pause, push_warnings,
+    },
 };
 use hyper::{HeaderMap, Method, StatusCode};
 use parking_lot::Mutex;
@@ -162,8 +161,8 @@ fn with_options(
     if at.is_some() && after.is_some() {
         return Err(Problem::invalid("expected `at` or `after`, not both"));
     }
-    let due_in = after.or(at.map(doubts::delay_until)).unwrap_or_default();
-    let warnings = doubts::of_push(unique.as_deref(), due_in, expiry).collect();
+    let due_in = after.or(at.map(delay_until)).unwrap_or_default();
+    let warnings = push_warnings(unique.as_deref(), due_in, expiry).collect();
     let push = at.into_iter().fold(push, ReplicatedPush::at);
     let push = params
         .take("attempts", positive)?

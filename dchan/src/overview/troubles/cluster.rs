@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_report::report::STUCK_MOVE;
+use dchan_report::internal::STUCK_MOVE;
 
 use super::{CRITICAL, Trouble, WARNING, count, list};
 use crate::overview::{

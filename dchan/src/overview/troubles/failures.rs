@@ -3,10 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::JobId;
-use dchan_report::{
-    reasons::{are_alike, group},
-    report::FailureReport,
-};
+use dchan_report::internal::{FailureReport, are_reasons_alike, group_reasons};
 
 use super::{CRITICAL, Trouble, WARNING, count, quoted};
 use crate::overview::{ChannelRow, WorkerRow, parts::ChannelParts, units::short};
@@ -113,7 +110,7 @@ impl<'a> Worker<'a> {
         let reason = failure.reason.as_deref().unwrap_or_default();
         let shares = |other: &Worker<'_>| {
             let has_job = other.failures.iter().any(|it| it.job.is_some() && it.job == failure.job);
-            let has_reason = other.row.fails > 0.0 && are_alike(&other.row.reason, reason);
+            let has_reason = other.row.fails > 0.0 && are_reasons_alike(&other.row.reason, reason);
             has_job || has_reason && self.row.fails_in_row < LONG_STREAK
         };
         !failure.is_deliberate && !healthy.iter().any(shares)
@@ -169,7 +166,8 @@ fn in_a_row(workers: &[Worker<'_>]) -> String {
             reasons.push((&worker.row.reason, worker.row.fails_in_row as usize, ()));
         }
     }
-    let groups: Vec<_> = group(reasons).into_iter().map(|one| (one.reason, one.count)).collect();
+    let groups: Vec<_> =
+        group_reasons(reasons).into_iter().map(|one| (one.reason, one.count)).collect();
     let known = groups.iter().map(|(_, count)| *count).fold(0, usize::saturating_add);
     let fails = workers
         .iter()
@@ -244,7 +242,9 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
 
 fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let retried = parts?.queues.iter().filter_map(|(_, queue)| queue.retried.as_ref());
-    let most = group(retried.map(|(reason, jobs)| (&**reason, *jobs, ()))).into_iter().next()?;
+    let most = group_reasons(retried.map(|(reason, jobs)| (&**reason, *jobs, ())))
+        .into_iter()
+        .next()?;
     let jobs = count(most.count as u64, "job");
     let what = format!("{jobs} of {} are waiting for a retry", row.name);
     let trouble = Trouble::new(WARNING, "later", what)

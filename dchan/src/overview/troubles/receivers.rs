@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_report::report::PositionalReport;
+use dchan_report::internal::PositionalReport;
 
 use super::{CRITICAL, Trouble, WARNING};
 use crate::overview::{parts::Parts, units::time};

@@ -1,6 +1,6 @@
 //! Detects problems of the replicated queues and their copies, and queues that could be replicated.
 
-use dchan_report::report::{LeaderReport, Report, ShortageReport};
+use dchan_report::internal::{LeaderReport, Report, ShortageReport};
 
 use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
 use crate::overview::{
@@ -284,7 +284,7 @@ fn missing(copy: &CopyRow, all: &[CopyRow]) -> Trouble {
 
 #[cfg(test)]
 mod tests {
-    use dchan_report::report::LeaderReport;
+    use dchan_report::internal::LeaderReport;
 
     use super::*;
 

@@ -1,5 +1,5 @@
 use dchan_core::{Founder, NodeId};
-use dchan_report::report::{QueueReport, Report, SendersReport};
+use dchan_report::internal::{QueueReport, Report, SendersReport};
 
 use super::*;
 use crate::overview::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use dchan_jobs::limits::Limits;
+use dchan_jobs::internal::Limits;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -1,7 +1,7 @@
 //! What `QueueAt`, `Node::change_queue`, release 0.3, the overview and the metrics see of a replicated queue.
 
 use dchan_core::Namespace;
-use dchan_local_queue::service::{Answer, QUEUES, Request, Timeouts, ask_only};
+use dchan_local_queue::internal::{Answer, QUEUES, Request, Timeouts, ask_only};
 
 use super::*;
 use crate::{

@@ -1,7 +1,7 @@
 //! Bounds of queues, and founders that get short of memory.
 
 use dchan_core::JobId;
-use dchan_jobs::budget::MEMORY_TAG;
+use dchan_jobs::internal::MEMORY_TAG;
 use futures::future::join_all;
 use tokio::{sync::watch, time::sleep};
 

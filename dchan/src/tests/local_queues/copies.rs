@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use dchan_core::{JobId, NodeId};
-use dchan_local_queue::service::{Answer, Forget};
+use dchan_local_queue::internal::{Answer, Forget};
 use futures::{StreamExt, future::join_all, stream};
 
 use super::nodes::{WAIT, copy_dir, counts, kill, name, work};

@@ -10,12 +10,8 @@ mod takeover;
 use std::{future::pending, time::Duration};
 
 use dchan_core::{Headers, JobId, Namespace, Node, NodeId, StoredMessage};
-use dchan_local_queue::{
-    home::Unstored,
-    keepers::{Keepers, RETRY_DELAY},
-    open::Settings,
-    push::Refusal,
-    service::{Answer, Pushed, QUEUES, Request},
+use dchan_local_queue::internal::{
+    Answer, Keepers, Pushed, QUEUES, RETRY_DELAY, Refusal, Request, Settings, Unstored,
 };
 use futures::{future::join_all, poll};
 use tokio::{

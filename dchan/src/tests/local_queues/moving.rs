@@ -3,10 +3,8 @@
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 use dchan_core::{Headers, JobCounts, JobId, NodeId, StoredMessage, Worker};
-use dchan_local_queue::{
-    home::{Home, Pause, Unstored},
-    open::Settings,
-    service::{Answer, Pushed, QUEUES, Request},
+use dchan_local_queue::internal::{
+    Answer, Home, Pause, Pushed, QUEUES, Request, Settings, Unstored,
 };
 use dchan_test_support::Wait;
 use futures::future::join_all;

@@ -8,8 +8,8 @@ use std::{
 };
 
 use dchan_core::{JobCounts, Namespace};
-use dchan_jobs::members::QUEUES_TAG;
-use dchan_local_queue::keepers::FOR_ALL;
+use dchan_jobs::internal::QUEUES_TAG;
+use dchan_local_queue::internal::FOR_ALL;
 use dchan_test_support::{PATIENCE, Wait};
 use tempfile::TempDir;
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use dchan::{Namespace, parse::duration};
+use dchan::{Namespace, internal::duration};
 
 use super::{FormArgs, node::NodeArgs};
 

@@ -1,4 +1,4 @@
-use crate::json::{Style, Text};
+use dchan_report::internal::{Style, Text};
 
 /// The option of the commands that show typed values as JSON.
 #[derive(Debug, clap::Args)]

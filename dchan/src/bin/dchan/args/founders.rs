@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::ValueEnum;
-use dchan::{Addr, FounderChange, parse::duration};
+use dchan::{Addr, FounderChange, internal::duration};
 
 use super::NodeArgs;
 use crate::exit::{Exit, Failure};

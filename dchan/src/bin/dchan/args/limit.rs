@@ -1,6 +1,6 @@
 //! The values of the options that take a number or `none`.
 
-use dchan_jobs::budget::BASE_MEMORY;
+use dchan_jobs::internal::BASE_MEMORY;
 
 /// `None` lifts the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -275,7 +275,7 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
 }
 
 fn round_trip(text: &str) -> Result<Duration, String> {
-    let time = dchan::parse::duration(unwrapped(text))?;
+    let time = dchan::internal::duration(unwrapped(text))?;
     if time > MAX_ROUND_TRIP {
         return Err(format!(
             "expected at most {MAX_ROUND_TRIP:?}, such as 300ms: a number without a unit is in seconds"

@@ -8,10 +8,10 @@ use std::{
 
 use clap::{ArgGroup, ValueEnum};
 use dchan::{Addr, JobId, JobState, Namespace, Priority};
-use dchan_jobs::protocol::MAX_TEXT_LEN;
+use dchan_jobs::internal::MAX_TEXT_LEN;
 use serde::{Deserialize, Serialize};
 
-use dchan::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};
+use dchan::internal::{backoff, delay, duration, job_id, positive, rate, timestamp};
 
 use super::{
     HttpArgs, NodeArgs, addr::trimmed, header, limit::Limit, path::path, timeout::TimeoutArgs,

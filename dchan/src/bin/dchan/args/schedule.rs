@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::ArgGroup;
-use dchan::{Cron, Namespace, parse::duration};
+use dchan::{Cron, Namespace, internal::duration};
 
 use super::{
     NodeArgs,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dchan::parse::duration;
+use dchan::internal::duration;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct TimeoutArgs {

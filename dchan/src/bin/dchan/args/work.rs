@@ -1,6 +1,6 @@
 use std::{ffi::OsString, time::Duration};
 
-use dchan::{Namespace, parse::duration};
+use dchan::{Namespace, internal::duration};
 
 use super::{FormArgs, HttpArgs, capacity::CAPACITY, node::NodeArgs};
 

@@ -6,7 +6,7 @@ use std::{
     io::{self, Cursor, Read},
 };
 
-pub(super) use dchan::json::BOM;
+pub(super) use dchan_report::internal::BOM;
 
 /// How many bytes are converted at once.
 const CHUNK_SIZE: usize = 64 << 10;

@@ -1,7 +1,8 @@
 use serde_json::{Value, json};
 
+use dchan_report::internal::Json;
+
 use super::*;
-use crate::json::Json;
 
 /// Returns at most so many bytes with each read.
 struct Chunked<'a>(&'a [u8], usize);

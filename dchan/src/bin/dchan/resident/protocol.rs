@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dchan::{Headers, JobId};
+use dchan_report::internal::{BOM, JsonText};
 use serde_json::Value;
 
-use crate::{
-    escape::Excerpt,
-    json::{BOM, JsonText},
-    subprocess::Outcome,
-};
+use crate::{escape::Excerpt, subprocess::Outcome};
 
 const QUOTES: [char; 2] = ['"', '\''];
 /// How many braces of a line are tried in vain as the beginning of an object. Each attempt may read the rest of the line.

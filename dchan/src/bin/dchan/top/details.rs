@@ -139,7 +139,7 @@ fn size(bytes: u64) -> String {
     if bytes == 0 {
         String::new()
     } else {
-        dchan_report::bytes::ByteSize(bytes).to_string()
+        dchan_report::internal::ByteSize(bytes).to_string()
     }
 }
 

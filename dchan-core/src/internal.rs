@@ -1,0 +1,34 @@
+//! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
+
+// Helpers that need no node.
+pub use crate::{
+    backoff::Backoff,
+    base::{
+        ADDRESS_CLAIM, DNS_LOOKUP, Deadline, Erased, OTHER_CLUSTER, WITH_TEXT_FORMS, environment,
+        files, fs, retry, secrets,
+    },
+    inline_polled::{InlinePolled, Schedule},
+    log::clamp_setting,
+};
+// The interface between a node and the durable queues, which store jobs until they are done.
+pub use crate::{
+    channel::describe_panic,
+    lane::{Attempt, JobOutcome},
+    node::{
+        BegunJob, Farewell, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender,
+        QueuedJob,
+    },
+    spans::{OpenSpan, begin_pushing},
+};
+// What the overview needs of a node, beyond its metrics.
+pub use crate::{
+    inbox::FailedAttempt,
+    node::{detours, outages, refused_copies, slow_relays},
+    peers::Outage,
+};
+
+/// The entry points for fuzzers and benchmarks.
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing {
+    pub use crate::fuzzing::*;
+}

@@ -1,0 +1,16 @@
+//! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
+
+pub use crate::{
+    group::{
+        Annotate, Blobs, DIR_NAME, Deposed, DiskSpeed, FoundError, Frozen, Group, GroupConfig,
+        LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG, PinnedBlobs, Replica, ReplicaState, SeqMap,
+        StateMachine, Status, StoppedCopy, Term, VersionError,
+    },
+    membership::is_log_erased,
+};
+
+/// The entry points for fuzzers.
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing {
+    pub use crate::fuzzing::*;
+}

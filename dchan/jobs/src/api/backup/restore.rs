@@ -1,0 +1,274 @@
+//! Checks the whole file of a backup and the queues that it names, and then sends its records to the leader.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use dchan_core::{JobCounts, Namespace, Node, internal::Erased};
+use dchan_report::internal::ByteSize;
+use futures::future::{join_all, try_join_all};
+use tracing::warn;
+
+use super::{
+    Backup, BackupError, BackupSummary,
+    file::{Reader, blocking},
+};
+use crate::{
+    QueueError, QueueStatus,
+    client::{Client, ClientError},
+    entry::{
+        Outcome, RestorePosition,
+        backup::{Additions, Head, Record, Section, encode},
+    },
+    options::limits::check_bound,
+    protocol::{Action, Answer, Request, check_records},
+    state::{MAX_QUEUES, usage::RestoredMemory},
+    targets,
+    view::budget::Budget,
+};
+
+/// The number of records for each queue.
+type Counts = BTreeMap<Namespace, u64>;
+
+/// A file that is whole, and open after its head.
+struct Checked {
+    reader: Reader,
+    head: Head,
+    additions: Additions,
+    /// These three cover only the queues that are to be restored.
+    records: Counts,
+    /// What they will take on each founder, in bytes.
+    memory: u64,
+    summary: BackupSummary,
+}
+
+pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
+    let client = backup.replicated.client();
+    let file = open(backup.path.clone(), backup.only.clone()).await?;
+
+    let mut memory = file.memory;
+    for queue in queues(client).await? {
+        if file.records.contains_key(&queue.name) {
+            check_queue(&queue, &file.head)?;
+        } else {
+            memory += queue.memory;
+        }
+    }
+    check_memory(&backup.replicated.node, memory).await?;
+
+    // Only these can need an upgrade of the founders, so they come before all other changes.
+    let bounds = file
+        .additions
+        .bounds
+        .iter()
+        .filter(|(queue, _)| file.records.contains_key(queue));
+    try_join_all(bounds.map(|(queue, bound)| client.set_bound(queue, Some(*bound)))).await?;
+
+    match client.ask(Request::RestoreToken(file.head.last_token)).await? {
+        Answer::Committed => {}
+        Answer::Full(reason) => return Err(ClientError::Full(reason).into()),
+        _ => return Err(ClientError::unexpected().into()),
+    }
+    fill(&backup, file)
+        .await
+        .map_err(|error| BackupError::Unfinished(Box::new(error)))
+}
+
+/// Compares the memory that all queues will take with the founders' budget.
+///
+/// A budget that nobody has set is only a guess, which must not stand between an operator and the only copy of the jobs.
+async fn check_memory(node: &Node, needed: u64) -> Result<(), QueueError> {
+    // A membership without votes has no founders.
+    let founders = node.founders().await.unwrap_or_default();
+    let budget = Budget::smallest(&founders, &node.view().borrow());
+    let Some(budget) = budget.filter(|budget| needed > budget.capacity()) else {
+        return Ok(());
+    };
+
+    let problem = format!(
+        "the queues will take {} of memory, but {} may use {}, of which {} are for them",
+        ByteSize(needed),
+        budget.founder,
+        ByteSize(budget.limit),
+        ByteSize(budget.capacity())
+    );
+    if budget.is_set_by_hand {
+        return Err(QueueError::Refused(format!(
+            "{problem}: raise --max-memory, or restore fewer queues"
+        )));
+    }
+    warn!(target: targets::BACKUP, "{problem}: the founders may run out of memory during this restore");
+    Ok(())
+}
+
+/// Checks a whole backup as a restore of the queues `only`, or of all, would. Returns what that would restore, and the names
+/// of those queues.
+pub fn check_backup(
+    path: PathBuf,
+    only: Vec<Namespace>,
+) -> Erased<'static, Result<(BackupSummary, Vec<Namespace>), BackupError>> {
+    Erased::new(async move {
+        let file = open(path, only).await?;
+        Ok((file.summary, file.records.into_keys().collect()))
+    })
+}
+
+async fn open(path: PathBuf, only: Vec<Namespace>) -> Result<Checked, BackupError> {
+    blocking(move || check_file(Reader::open(&path)?, &only)).await
+}
+
+/// Gives all restored queues the pauses of their backup, and returns their number.
+pub fn resume_restored(client: &Client) -> Erased<'_, Result<usize, QueueError>> {
+    Erased::new(async move {
+        let mut restored = queues(client).await?;
+        restored.retain(|queue| queue.restore.is_some());
+        if let Some(queue) = restored.iter().find(|it| it.restore.is_some_and(|it| !it.is_whole)) {
+            return Err(refusal(
+                &queue.name,
+                "has only a part of its backup: repeat the restore first",
+            ));
+        }
+        let resume =
+            |queue: &QueueStatus| submit(client, queue.name.clone(), Action::ResumeRestored);
+        count_resumed(&join_all(restored.iter().map(resume)).await)
+    })
+}
+
+/// Sums up the results for all queues. Its error says that nothing has changed only if that holds for each of them.
+fn count_resumed(results: &[Result<(), QueueError>]) -> Result<usize, QueueError> {
+    let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    let resumed = results.len() - errors.len();
+    let unconfirmed = errors.iter().find(|error| matches!(error, QueueError::Unconfirmed(_)));
+    let reason = match unconfirmed.or(errors.first()).copied() {
+        None => return Ok(resumed),
+        Some(error) if resumed == 0 => return Err(error.clone()),
+        Some(QueueError::Unconfirmed(reason)) => reason.clone(),
+        Some(error) => error.to_string(),
+    };
+    let all = results.len();
+    Err(QueueError::Unconfirmed(format!(
+        "resumed {resumed} of {all} queues, so repeat this for the rest: {reason}"
+    )))
+}
+
+/// Reads the whole file. Blocks.
+fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupError> {
+    let (head, additions) = reader.head()?;
+    additions
+        .bounds
+        .iter()
+        .try_for_each(|(_, bound)| check_bound(Some(*bound)))
+        .map_err(BackupError::Invalid)?;
+
+    let mut summary = BackupSummary::new(&head);
+    let mut memory = RestoredMemory::default();
+    let mut counts = Counts::new();
+    while let Some(mut sections) = reader.sections()? {
+        sections.retain(|section| only.is_empty() || only.contains(&section.queue));
+        summary.count(&sections);
+        for Section { queue, records } in sections {
+            check_records(&records).map_err(BackupError::Invalid)?;
+            let is_first = matches!(records.first(), Some(Record::Queue(_)));
+            if is_first == counts.contains_key(&queue) || counts.len() > MAX_QUEUES {
+                return Err(BackupError::Invalid("the queues of the backup are malformed".into()));
+            }
+            memory.add(&records);
+            *counts.entry(queue).or_default() += records.len() as u64;
+        }
+    }
+
+    if let Some(queue) = only.iter().find(|queue| !counts.contains_key(queue)) {
+        return Err(refusal(
+            queue,
+            "is not in the backup: `dchan restore FILE --check` lists its queues",
+        )
+        .into());
+    }
+
+    reader.head()?;
+    Ok(Checked { reader, head, additions, records: counts, memory: memory.total(), summary })
+}
+
+const NOT_EMPTY: &str = "has jobs, and a restore fills only empty queues. To restore others and keep this one, name them with \
+     `dchan restore FILE --queue NAME`. To replace this one, export and discard its jobs";
+
+fn check_queue(queue: &QueueStatus, head: &Head) -> Result<(), QueueError> {
+    match queue.restore {
+        Some(restore) if restore.backup != head.id => Err(refusal(
+            &queue.name,
+            "is being restored from another backup: finish that, or delete the queue after exporting any newer jobs",
+        )),
+        Some(restore) if !restore.is_changed => Ok(()),
+        _ if queue.jobs == JobCounts::default() => Ok(()),
+        Some(_) => Err(refusal(
+            &queue.name,
+            "has changed since its restore began: to restore it anew, export any newer jobs, and then discard all",
+        )),
+        None => Err(refusal(&queue.name, NOT_EMPTY)),
+    }
+}
+
+async fn fill(backup: &Backup, file: Checked) -> Result<BackupSummary, BackupError> {
+    let Checked { mut reader, head, records, summary: whole, .. } = file;
+    let client = backup.replicated.client();
+    let position = |record| RestorePosition { backup: head.id, record };
+    let mut summary = BackupSummary::new(&head);
+    let mut sent = Counts::new();
+    while let (Some(mut sections), rest) =
+        blocking(move || Ok((reader.sections()?, reader))).await?
+    {
+        reader = rest;
+        sections.retain(|section| records.contains_key(&section.queue));
+        summary.count(&sections);
+        let mut commands = Vec::new();
+        for Section { queue, records } in sections {
+            let next = sent.entry(queue.clone()).or_default();
+            commands.push(submit(
+                client,
+                queue,
+                Action::Restore(position(*next), encode(&records)),
+            ));
+            *next += records.len() as u64;
+        }
+        try_join_all(commands).await?;
+        (backup.on_progress)(summary.jobs, whole.jobs);
+    }
+    let complete = |(queue, end)| submit(client, queue, Action::Restored(position(end)));
+    try_join_all(records.into_iter().map(complete)).await?;
+    Ok(summary)
+}
+
+async fn submit(client: &Client, queue: Namespace, action: Action) -> Result<(), QueueError> {
+    match client.submit(&queue, action).await? {
+        Outcome::Changed { .. } => Ok(()),
+        Outcome::HasJobs => Err(refusal(&queue, NOT_EMPTY)),
+        Outcome::NoQueue => Err(refusal(&queue, "was changed or deleted meanwhile")),
+        _ => Err(ClientError::unexpected().into()),
+    }
+}
+
+async fn queues(client: &Client) -> Result<Vec<QueueStatus>, ClientError> {
+    if client.is_in_use().await? {
+        client.queues().await
+    } else {
+        Ok(Vec::new())
+    }
+}
+
+fn refusal(queue: &Namespace, why: &str) -> QueueError {
+    QueueError::Refused(format!("the queue {:?} {why}", queue.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resume_is_refused_only_if_no_queue_can_have_changed() {
+        let refused = || QueueError::Refused("no".into());
+        let unconfirmed = || QueueError::Unconfirmed("late".into());
+        assert_eq!(count_resumed(&[Ok(()), Ok(())]), Ok(2));
+        assert_eq!(count_resumed(&[Err(refused()), Err(refused())]), Err(refused()));
+        assert_eq!(count_resumed(&[Err(refused()), Err(unconfirmed())]), Err(unconfirmed()));
+        let partly = count_resumed(&[Err(refused()), Ok(())]);
+        assert!(matches!(partly, Err(QueueError::Unconfirmed(text)) if text.contains("1 of 2")));
+    }
+}

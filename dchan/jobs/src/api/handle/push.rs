@@ -1,0 +1,241 @@
+use std::{
+    fmt,
+    future::IntoFuture,
+    ops::RangeInclusive,
+    pin::Pin,
+    time::{Duration, SystemTime},
+};
+
+use dchan_core::{Headers, JobId, StoredMessage, internal::begin_pushing};
+use serde::Serialize;
+
+use crate::{
+    Priority, PushError, PushOutcome, ReplicatedQueue,
+    base::wall_clock::delay_until,
+    client::ClientError,
+    entry::{NewJob, Outcome, PushOptions, millis},
+    options::warnings,
+    protocol::PushExtras,
+};
+
+/// A builder for one push, returned by [`ReplicatedQueue::push`]. Await it to add the job.
+#[must_use = "a job is added when this is awaited"]
+pub struct ReplicatedPush<T> {
+    queue: ReplicatedQueue<T>,
+    job: T,
+    new: NewJob,
+    options: PushOptions,
+    extras: Option<Box<PushExtras>>,
+    headers: Headers,
+    has_own_id: bool,
+}
+
+impl<T> ReplicatedPush<T> {
+    pub(crate) fn new(queue: ReplicatedQueue<T>, job: T) -> Self {
+        Self {
+            queue,
+            job,
+            new: NewJob::new(JobId(fastrand::u128(..))),
+            options: PushOptions::default(),
+            extras: None,
+            headers: Headers::default(),
+            has_own_id: false,
+        }
+    }
+
+    /// Delays the job: no worker gets it before `delay` has passed.
+    ///
+    /// The founders measure the delay with a monotonic clock, so it does not matter what their wall clocks say. A wall
+    /// clock only measures the time during which all of them were down.
+    #[doc(alias = "delay")]
+    pub fn after(mut self, delay: Duration) -> Self {
+        self.new.delay = millis(delay);
+        if let Some(extras) = &mut self.extras {
+            extras.at = None;
+        }
+        self
+    }
+
+    /// Delays the job until this time, in place of [`after`](Self::after). A time in the past is now.
+    ///
+    /// The leader converts it to a delay once, by its wall clock. In a test cluster, that is the cluster's clock.
+    #[doc(alias = "scheduled_at")]
+    pub fn at(mut self, time: SystemTime) -> Self {
+        // Only warnings depend on this estimate.
+        self.new.delay = millis(delay_until(time));
+        self.extras.get_or_insert_default().set_at(time);
+        self
+    }
+
+    /// Sets the maximum number of attempts for this job, in place of [the queue's](crate::OpenJobs::attempts).
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.extras.get_or_insert_default().retries.attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the backoff for this job, in place of [the queue's](crate::OpenJobs::retry_after).
+    pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
+        self.extras.get_or_insert_default().retries.backoff = Some(delays.into_inner());
+        self
+    }
+
+    /// Deduplicates the job: it is only added if no other job in the queue has this key, which may have up to 4 KiB.
+    ///
+    /// A key is free again once its job is done, cancelled or [discarded](ReplicatedQueue::discard). A failed job keeps
+    /// its key.
+    #[doc(alias = "deduplicate")]
+    pub fn unique(mut self, key: impl Into<String>) -> Self {
+        self.new.unique = Some(key.into().into());
+        self
+    }
+
+    /// Makes the job replace the one that has its [`unique`](Self::unique) key, if that one is waiting or delayed.
+    ///
+    /// If that job is running or has failed, it stays and loses its key, and this job is added. Together with
+    /// [`after`](Self::after), this debounces: the job runs once the pushes have stopped for that long.
+    #[doc(alias = "debounce")]
+    pub fn replace(mut self) -> Self {
+        self.options.replaces = true;
+        self
+    }
+
+    /// Sets the priority of the job, for all its attempts. The default is [`Priority::Normal`].
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.options.priority = priority;
+        self
+    }
+
+    /// Puts the job into a group, such as its tenant. The name may have 1 to 256 bytes.
+    ///
+    /// Within a priority, the groups take turns, so a group with many jobs does not hold up the others. The jobs without
+    /// a group take turns like one more group. See also
+    /// [`at_once_per_group`](crate::OpenJobs::at_once_per_group).
+    #[doc(alias = "fairness")]
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.options.group = Some(name.into().into());
+        self
+    }
+
+    /// Removes the job if it is still waiting or delayed at this time after its push, also between two attempts. Its
+    /// state is then [`Expired`](crate::JobStatus::Expired). An attempt that has begun is not stopped.
+    #[doc(alias = "ttl")]
+    pub fn expires_after(mut self, time: Duration) -> Self {
+        self.options.expires_in = Some(millis(time));
+        self
+    }
+
+    /// Sets the id of the job. The default is a random id.
+    ///
+    /// The push adds nothing while the queue has a job with this id. The id is free again once that job is done or
+    /// discarded, unless its push has asked to [`remember`](Self::remember) it. If that job is
+    /// [cancelled](ReplicatedQueue::cancel) and its worker is still stopping it, the push waits for up to 10 s, and then
+    /// fails with [`PushError::Disk`]. A job above 256 KiB fails at once.
+    pub fn id(mut self, id: JobId) -> Self {
+        self.new.id = id;
+        self.has_own_id = true;
+        self
+    }
+
+    /// Keeps the [id](Self::id) taken for this long after the job is done or discarded. The id then serves as an
+    /// idempotency key, for example in a transactional outbox.
+    ///
+    /// Each remembered id takes about 120 bytes of memory on each founder.
+    #[doc(alias = "idempotency")]
+    pub fn remember(mut self, time: Duration) -> Self {
+        self.new.remember = millis(time);
+        self
+    }
+
+    /// Sets the headers of the job. Workers read them with [`Job::headers`](dchan_core::Job::headers).
+    pub fn headers(mut self, headers: Headers) -> Self {
+        self.headers = headers;
+        self
+    }
+}
+
+/// Begins a push. Small jobs are added in the order of these calls.
+pub(super) fn begin<T: Serialize + 'static>(
+    queue: &ReplicatedQueue<T>,
+    job: T,
+    new: NewJob,
+    options: PushOptions,
+    extras: Option<Box<PushExtras>>,
+    mut headers: Headers,
+) -> impl Future<Output = Result<PushOutcome, PushError<T>>> {
+    let id = new.id;
+    let begun = StoredMessage::new(&job).map(|message| {
+        let span = begin_pushing(queue.name(), id, &mut headers);
+        (span, queue.client().push_with(queue.name(), new, options, extras, &headers, message))
+    });
+    async move {
+        let (span, pushing) = match begun {
+            Ok(begun) => begun,
+            Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
+        };
+        let pushed = pushing.await;
+        span.end(pushed.as_ref().err().map(kind_of));
+        match pushed {
+            Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),
+            Ok(Outcome::Known { id, state }) => Ok(PushOutcome::Known { id, state }),
+            Ok(other) => Err(PushError::Unconfirmed {
+                job,
+                reason: format!("the leader has answered {other:?}"),
+            }),
+            Err(error) => Err(error.for_push(job)),
+        }
+    }
+}
+
+impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
+    type Output = Result<PushOutcome, PushError<T>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { queue, job, new, options, extras, headers, has_own_id } = self;
+        Box::pin(async move {
+            if new.remember > 0 && !has_own_id {
+                queue.client().warn(queue.name(), warnings::REMEMBERS_RANDOM_ID);
+            }
+            headers.check().map_err(PushError::Headers)?;
+            begin(&queue, job, new, options, extras, headers).await
+        })
+    }
+}
+
+impl<T> fmt::Debug for ReplicatedPush<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicatedPush")
+            .field("id", &self.new.id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl ClientError {
+    /// Returns the error of a push, which says whether the job may be stored.
+    pub fn for_push<T>(self, job: T) -> PushError<T> {
+        match self {
+            Self::NoQuorum(reason) => {
+                PushError::NoQuorum { job, reason: format!("{reason}; the job is not stored") }
+            }
+            Self::Unconfirmed(reason) => {
+                PushError::Unconfirmed { job, reason: format!("{reason}; the job may be stored") }
+            }
+            Self::Full(reason) => PushError::Disk { job, reason },
+            Self::AtBound(reason) => PushError::Full { job, reason },
+            Self::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
+            Self::Unable(reason) | Self::Refused(reason) => PushError::Refused { job, reason },
+        }
+    }
+}
+
+/// Returns the error kind that is recorded in spans.
+fn kind_of(error: &ClientError) -> &'static str {
+    match error {
+        ClientError::NoQuorum(_) => "NoQuorum",
+        ClientError::Unconfirmed(_) => "Unconfirmed",
+        ClientError::Full(_) => "Disk",
+        ClientError::AtBound(_) => "Full",
+        ClientError::TooLarge { .. } => "TooLarge",
+        ClientError::Unable(_) | ClientError::Refused(_) => "Refused",
+    }
+}

@@ -1,0 +1,161 @@
+use std::{
+    collections::VecDeque,
+    fmt,
+    future::IntoFuture,
+    ops::RangeInclusive,
+    pin::Pin,
+    time::{Duration, SystemTime},
+};
+
+use dchan_core::{Headers, JobId};
+use futures::{StreamExt, stream::FuturesOrdered};
+use serde::Serialize;
+
+use super::push;
+use crate::{
+    Priority, PushError, ReplicatedQueue,
+    base::wall_clock::delay_until,
+    entry::{NewJob, PushOptions, millis},
+    protocol::{MAX_BATCH_COMMANDS, PushExtras},
+};
+
+/// One batch is encoded while another is committed.
+const MAX_OPEN: usize = 2 * MAX_BATCH_COMMANDS;
+
+/// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
+///
+/// Its options apply to each job, like those of [`ReplicatedPush`](crate::ReplicatedPush).
+#[must_use = "the jobs are added when this is awaited"]
+pub struct PushAll<T> {
+    queue: ReplicatedQueue<T>,
+    jobs: VecDeque<T>,
+    delay: Duration,
+    options: PushOptions,
+    extras: Option<Box<PushExtras>>,
+}
+
+/// The error returned when not all jobs of [`ReplicatedQueue::push_all`] were added. It accounts for each job.
+#[non_exhaustive]
+pub struct PushAllError<T> {
+    /// The ids of the jobs that were added.
+    pub added: Vec<JobId>,
+    /// The errors of the pushes that have failed, each with its job. There is at least one.
+    pub errors: Vec<PushError<T>>,
+    /// The last jobs, which were not pushed because of these errors.
+    pub unsent: Vec<T>,
+}
+
+impl<T> PushAll<T> {
+    pub(crate) fn new(queue: ReplicatedQueue<T>, jobs: VecDeque<T>) -> Self {
+        Self { queue, jobs, delay: Duration::ZERO, options: PushOptions::default(), extras: None }
+    }
+
+    /// [Delays](crate::ReplicatedPush::after) the jobs.
+    pub fn after(mut self, delay: Duration) -> Self {
+        if let Some(extras) = &mut self.extras {
+            extras.at = None;
+        }
+
+        Self { delay, ..self }
+    }
+
+    /// Delays the jobs [until this time](crate::ReplicatedPush::at).
+    pub fn at(mut self, time: SystemTime) -> Self {
+        self.delay = delay_until(time);
+        self.extras.get_or_insert_default().set_at(time);
+        self
+    }
+
+    /// Sets the [attempts](crate::ReplicatedPush::attempts) of each job.
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.extras.get_or_insert_default().retries.attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the [backoff](crate::ReplicatedPush::retry_after) of each job.
+    pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
+        self.extras.get_or_insert_default().retries.backoff = Some(delays.into_inner());
+        self
+    }
+
+    /// Sets the [priority](crate::ReplicatedPush::priority) of the jobs.
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.options.priority = priority;
+        self
+    }
+
+    /// Puts the jobs into a [group](crate::ReplicatedPush::group).
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.options.group = Some(name.into().into());
+        self
+    }
+
+    /// Lets the jobs [expire](crate::ReplicatedPush::expires_after).
+    pub fn expires_after(mut self, time: Duration) -> Self {
+        self.options.expires_in = Some(millis(time));
+        self
+    }
+}
+
+impl<T: Serialize + Send + 'static> PushAll<T> {
+    async fn run(mut self) -> Result<Vec<JobId>, PushAllError<T>> {
+        let (mut added, mut errors, mut open) = (Vec::new(), Vec::new(), FuturesOrdered::new());
+        loop {
+            while errors.is_empty()
+                && open.len() < MAX_OPEN
+                && let Some(job) = self.jobs.pop_front()
+            {
+                let new =
+                    NewJob { delay: millis(self.delay), ..NewJob::new(JobId(fastrand::u128(..))) };
+                let options = self.options.clone();
+                open.push_back(push::begin(
+                    &self.queue,
+                    job,
+                    new,
+                    options,
+                    self.extras.clone(),
+                    Headers::default(),
+                ));
+            }
+            match open.next().await {
+                Some(Ok(outcome)) => added.push(outcome.id()),
+                Some(Err(error)) => errors.push(error),
+                None if errors.is_empty() => return Ok(added),
+                None => return Err(PushAllError { added, errors, unsent: self.jobs.into() }),
+            }
+        }
+    }
+}
+
+impl<T: Serialize + Send + 'static> IntoFuture for PushAll<T> {
+    type Output = Result<Vec<JobId>, PushAllError<T>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl<T> fmt::Debug for PushAll<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PushAll")
+            .field("jobs", &self.jobs.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl<T> fmt::Display for PushAllError<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = self.added.len() + self.errors.len() + self.unsent.len();
+        write!(f, "only {} of {all} jobs are confirmed", self.added.len())?;
+        self.errors.first().map_or(Ok(()), |error| write!(f, ": {error}"))
+    }
+}
+
+impl<T> fmt::Debug for PushAllError<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PushAllError").field(&self.to_string()).finish()
+    }
+}
+
+impl<T> std::error::Error for PushAllError<T> {}

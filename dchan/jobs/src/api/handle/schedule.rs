@@ -1,0 +1,75 @@
+use std::{fmt, future::IntoFuture, pin::Pin};
+
+use dchan_core::{Headers, StoredMessage};
+use serde::Serialize;
+
+use crate::{Priority, QueueError, ReplicatedQueue, Timing, base::content, entry::Recurring};
+
+/// The header with the name of a job's schedule.
+const NAME_HEADER: &str = "schedule";
+
+/// A builder for a schedule, returned by [`ReplicatedQueue::schedule`]. Await it to declare the schedule.
+#[must_use = "a schedule is declared when this is awaited"]
+pub struct DeclareSchedule<T> {
+    queue: ReplicatedQueue<T>,
+    name: String,
+    job: T,
+    /// Without its content.
+    recurring: Recurring,
+}
+
+impl<T> DeclareSchedule<T> {
+    pub(crate) fn new(queue: ReplicatedQueue<T>, name: String, timing: Timing, job: T) -> Self {
+        let (priority, group, content) = Default::default();
+        Self {
+            queue,
+            name,
+            job,
+            recurring: Recurring { timing, priority, group, may_overlap: false, content },
+        }
+    }
+
+    /// Lets each tick add a job, even while that of the previous tick is waiting, delayed or running.
+    pub fn allow_overlap(mut self) -> Self {
+        self.recurring.may_overlap = true;
+        self
+    }
+
+    /// Sets the [priority](crate::ReplicatedPush::priority) of the jobs.
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.recurring.priority = priority;
+        self
+    }
+
+    /// Puts the jobs into a [group](crate::ReplicatedPush::group).
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.recurring.group = Some(name.into().into());
+        self
+    }
+}
+
+impl<T: Serialize + Send + 'static> IntoFuture for DeclareSchedule<T> {
+    type Output = Result<(), QueueError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { queue, name, job, recurring } = self;
+        Box::pin(async move {
+            let message = StoredMessage::new(&job).map_err(|error| {
+                QueueError::Refused(format!("the job cannot be encoded: {error}"))
+            })?;
+            let headers =
+                Headers::from_iter([(NAME_HEADER, name.as_str()), (content::TICK_HEADER, "")]);
+            let recurring = Recurring { content: content::encode(&headers, &message), ..recurring };
+            Ok(queue.client().schedule(queue.name(), name.into(), recurring).await?)
+        })
+    }
+}
+
+impl<T> fmt::Debug for DeclareSchedule<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DeclareSchedule")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}

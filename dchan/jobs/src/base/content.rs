@@ -1,0 +1,33 @@
+//! The content of a job as the group stores it: its headers, its schema and its value, in one string of bytes.
+
+use bytes::Bytes;
+use dchan_core::{Headers, StoredMessage};
+
+/// A job with more content is stored in parts of this size, so that it does not hold up small ones.
+pub const PART_LEN: usize = 256 << 10;
+/// The header with the time for which a job was scheduled, in milliseconds since 1970.
+pub(crate) const TICK_HEADER: &str = "tick-ms";
+
+/// Why a job fails whose content a salvage could not read.
+pub(crate) const LOST: &str = "its content was damaged, and is lost";
+
+/// Returns the headers, the schema and the value of a job as one string of bytes.
+pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
+    let headers: Vec<(&str, &str)> = headers.iter().collect();
+    // This is exact without headers, unless the schema is long.
+    let content = Vec::with_capacity(2 + message.schema.len() + message.value.len());
+    // Encoding strings cannot fail.
+    let mut content = postcard::to_io(&(headers, &message.schema), content).unwrap_or_default();
+    content.extend_from_slice(&message.value);
+    content.into()
+}
+
+/// Reverses [`encode`]. Returns `None` if the bytes are malformed.
+pub fn decode(content: &Bytes) -> Option<(Headers, StoredMessage)> {
+    let ((headers, schema), value) =
+        postcard::take_from_bytes::<(Vec<(&str, &str)>, &[u8])>(content).ok()?;
+    let headers: Headers = headers.into_iter().collect();
+    headers.check().ok()?;
+    let (schema, value) = (content.slice_ref(schema), content.slice_ref(value));
+    Some((headers, StoredMessage { schema, value }))
+}

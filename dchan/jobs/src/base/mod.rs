@@ -1,0 +1,7 @@
+//! Small helpers that need nothing else of this crate.
+
+pub mod content;
+pub(crate) mod hash;
+pub(crate) mod millis;
+pub(crate) mod redeliveries;
+pub(crate) mod wall_clock;

@@ -1,0 +1,66 @@
+//! Tracks the jobs that are delivered again because they returned to their queue without an outcome.
+
+use std::{collections::HashMap, time::Duration};
+
+use dchan_core::{
+    JobId,
+    internal::{LentJob, retry::ExponentialBackoff},
+};
+
+/// The first and the longest delay before a job that no worker could decode is offered again. A
+/// worker of the new version may be about to start, or may only be busy.
+const UNREADABLE_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+
+/// The jobs of a queue whose worker was lost or could not decode them. It only contains jobs that
+/// are still in the queue.
+#[derive(Default)]
+pub struct Redeliveries {
+    /// Jobs whose lost worker may still acknowledge them. Each has its stamp, because a later job
+    /// may reuse the id.
+    lost: HashMap<JobId, (Option<u64>, LentJob)>,
+    /// For each job, the number of consecutive times that no worker could decode it.
+    unreadable: HashMap<JobId, u32>,
+}
+
+impl Redeliveries {
+    /// Records that the worker of a job is lost.
+    pub fn on_lost(&mut self, id: JobId, stamp: Option<u64>, lent: LentJob) {
+        self.unreadable.remove(&id);
+        self.lost.insert(id, (stamp, lent));
+    }
+
+    /// Removes the entry of a job whose worker was lost, and returns it if its stamp matches.
+    pub fn take_lost(&mut self, id: JobId, stamp: Option<u64>) -> Option<LentJob> {
+        self.lost.remove(&id).filter(|(lent, _)| *lent == stamp).map(|(_, lent)| lent)
+    }
+
+    /// Records that no worker could decode a job. Returns its next delay: exponential backoff with
+    /// jitter.
+    pub fn on_unreadable(&mut self, id: JobId) -> Duration {
+        let times = self.unreadable.entry(id).or_default();
+        *times = times.saturating_add(1);
+        UNREADABLE_BACKOFF.after(*times).mul_f64(1.0 - fastrand::f64() / 4.0)
+    }
+
+    /// Returns the number of jobs that no worker could decode when they were last offered.
+    pub fn unreadable(&self) -> usize {
+        self.unreadable.len()
+    }
+
+    pub(crate) fn forget_if(&mut self, is_over: impl Fn(JobId) -> bool) {
+        self.lost.retain(|id, _| !is_over(*id));
+        self.unreadable.retain(|id, _| !is_over(*id));
+    }
+
+    /// Forgets jobs that have an outcome, or have left the queue.
+    pub fn forget(&mut self, jobs: &[u128]) {
+        if self.lost.is_empty() && self.unreadable.is_empty() {
+            return;
+        }
+        for id in jobs.iter().copied().map(JobId) {
+            self.lost.remove(&id);
+            self.unreadable.remove(&id);
+        }
+    }
+}

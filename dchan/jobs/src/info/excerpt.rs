@@ -1,0 +1,57 @@
+//! Short, human-readable previews of jobs.
+
+use bytes::Bytes;
+use dchan_core::StoredMessage;
+use dchan_report::internal::{JsonWriter, WithTextForms};
+use serde::{Deserialize, Deserializer};
+
+/// The number of characters in an excerpt.
+const EXCERPT_CHARS: usize = 80;
+
+/// Extends the start of a job to the job's length with zeros. That keeps the length prefixes in the
+/// value valid. The padding is not shown.
+pub fn padded(mut start: &[u8], len: usize) -> Bytes {
+    if start.len() < len {
+        // Text must not be cut in the middle of a UTF-8 character.
+        let partial = start.iter().rev().take(4).position(|byte| byte & 0xc0 != 0x80);
+        start = &start[..start.len() - partial.map_or(0, |more| more + 1)];
+    }
+    let mut body = vec![0; len];
+    body[..start.len()].copy_from_slice(start);
+    body.into()
+}
+
+/// Returns the start of a job's content: text unchanged, and any other value as JSON.
+pub fn excerpt(message: &StoredMessage) -> String {
+    start_of::<EXCERPT_CHARS>(message).unwrap_or_default()
+}
+
+/// Like [`excerpt`], with this number of characters. Returns `None` if the content cannot be read without its type.
+pub fn start_of<const CHARS: usize>(message: &StoredMessage) -> Option<String> {
+    let WithTextForms(Shown::<CHARS>(text)) = message.read_start().ok()?;
+    Some(match text.char_indices().nth(CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    })
+}
+
+/// The start of a value of any type, as text.
+struct Shown<const CHARS: usize>(String);
+
+impl<'de, const CHARS: usize> Deserialize<'de> for Shown<CHARS> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let (mut json, mut bytes) = (String::new(), None);
+        let written =
+            from.deserialize_byte_buf(JsonWriter::new(&mut json, CHARS * 8).with_bytes(&mut bytes));
+        if let Some(bytes) = bytes {
+            let most = bytes.len().min(CHARS * 8);
+            return Ok(Self(String::from_utf8_lossy(&bytes[..most]).into()));
+        }
+        // A long value ends with an error, but its start has been written by then.
+        if json.is_empty() {
+            written.map(|()| Self(json))
+        } else {
+            Ok(Self(json))
+        }
+    }
+}

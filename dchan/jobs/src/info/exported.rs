@@ -1,0 +1,47 @@
+use std::time::{Duration, SystemTime};
+
+use dchan_core::{Headers, JobId, StoredMessage};
+
+use crate::{JobState, Priority, QueueJob, options::retry::Retries};
+
+/// A job with all that a queue knows of it. The fields are those of [`QueueJob`].
+#[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "`QueueJob` explains the fields")]
+pub struct ExportedJob {
+    pub id: JobId,
+    pub state: JobState,
+    pub attempts: u32,
+    pub pushed_at: SystemTime,
+    pub due_in: Duration,
+    pub reason: Option<String>,
+    pub unique: Option<String>,
+    pub priority: Priority,
+    pub group: Option<String>,
+    pub expires_in: Option<Duration>,
+    pub retries: Retries,
+    pub headers: Headers,
+    pub message: StoredMessage,
+}
+
+impl ExportedJob {
+    /// Combines the listing of a job with its retry options and its content.
+    pub fn new(job: QueueJob, retries: Retries, headers: Headers, message: StoredMessage) -> Self {
+        let QueueJob { id, state, attempts, pushed_at, due_in, reason, unique, .. } = job;
+        let QueueJob { priority, group, expires_in, .. } = job;
+        Self {
+            id,
+            state,
+            attempts,
+            pushed_at,
+            due_in,
+            reason,
+            unique,
+            priority,
+            group,
+            expires_in,
+            retries,
+            headers,
+            message,
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Describes the jobs of a queue for the overview, and for those who browse them.
+
+use std::time::{Duration, SystemTime};
+
+use dchan_core::{JobCounts, Namespace, internal::environment};
+use dchan_report::internal::{FailedJob, FailedReport, QueueReport, ReasonGroup, group_reasons};
+use serde::{Deserialize, Serialize};
+
+use crate::{JobState, JobStatus, QueueJob};
+
+/// The maximum number of jobs that are scanned for failure reasons.
+pub const MAX_SCANNED_JOBS: usize = 10_000;
+/// How many failure reasons are shown.
+const MAX_SHOWN_REASONS: usize = 10;
+/// How many jobs are shown for each reason.
+const MAX_SHOWN_PER_REASON: usize = 20;
+/// How many running jobs are shown.
+pub const MAX_SHOWN_RUNNING: usize = 100;
+/// How far the jobs of a group are counted for a [`JobList`], in each state. Counting holds up commits.
+pub const MAX_COUNTED: usize = 10_000;
+
+/// Selects one page of jobs.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Selection {
+    /// The queue whose jobs are listed.
+    pub queue: Namespace,
+    /// If set, only the jobs of this group are listed.
+    pub group: Option<String>,
+    /// Only the jobs in this state are listed.
+    pub state: JobState,
+    /// [`JobList::next`] of the previous page.
+    pub after: Option<u64>,
+}
+
+/// One page of jobs, in push order.
+#[derive(Serialize, Deserialize)]
+pub struct JobList {
+    /// The jobs of this page.
+    pub jobs: Vec<JobView>,
+    /// Those of the whole queue or group.
+    pub counts: JobCounts,
+    /// `None` on the last page.
+    pub next: Option<u64>,
+}
+
+/// An unfinished job, with what only the leader can tell about it.
+#[derive(Serialize, Deserialize)]
+pub struct JobView {
+    /// What any listing tells about the job.
+    pub job: QueueJob,
+    /// `None` if the job is retried for ever.
+    pub max_attempts: Option<u32>,
+    /// The time since a worker got the job. `None` unless it is running, and this leader has handed it out.
+    pub runtime: Option<Duration>,
+    /// The time since the job failed for good.
+    pub failed_ago: Option<Duration>,
+    /// Only in a list, and only if the content was quick to read.
+    pub excerpt: Option<String>,
+}
+
+/// What one queue knows of an id.
+#[derive(Serialize, Deserialize)]
+pub struct FoundJob {
+    /// The queue that knows the id.
+    pub queue: Namespace,
+    /// The state of the job, or how it has ended.
+    pub status: JobStatus,
+    /// `None` if the job is over.
+    pub view: Option<JobView>,
+}
+
+/// The jobs of a queue that its report describes.
+pub struct Listed {
+    /// The longest wait of a job that is ready.
+    pub oldest: Option<Duration>,
+    /// The jobs that workers have.
+    pub running: Vec<QueueJob>,
+    /// The most recent failure comes first.
+    pub failed: Vec<QueueJob>,
+    /// The delayed jobs, whose reasons tell why jobs are retried.
+    pub delayed: Vec<QueueJob>,
+}
+
+impl Listed {
+    /// `text` returns the excerpt of a job.
+    pub fn add_to(self, report: &mut QueueReport, mut text: impl FnMut(&QueueJob) -> String) {
+        report.oldest = self.oldest.map(|wait| wait.as_secs_f64());
+        report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
+        report.failed = by_reason(&self.failed, text);
+        report.retried = most_frequent(&self.delayed);
+    }
+}
+
+/// Groups failed jobs by their reason. The most frequent reasons come first.
+fn by_reason(failed: &[QueueJob], mut text: impl FnMut(&QueueJob) -> String) -> Vec<FailedReport> {
+    let groups =
+        group_reasons(failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job)));
+    let mut job = |job: &&QueueJob| FailedJob {
+        id: job.id,
+        text: text(job),
+        attempts: job.attempts,
+        age: age(job.pushed_at),
+    };
+    let report = |ReasonGroup { reason, count, members }: ReasonGroup<&QueueJob>| {
+        let jobs = members.iter().take(MAX_SHOWN_PER_REASON).map(&mut job).collect();
+        FailedReport { reason, count, jobs }
+    };
+    groups.into_iter().take(MAX_SHOWN_REASONS).map(report).collect()
+}
+
+/// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
+fn most_frequent(jobs: &[QueueJob]) -> Option<(String, usize)> {
+    let reasons = jobs.iter().filter_map(|job| Some((job.reason.as_deref()?, 1, ())));
+    group_reasons(reasons).into_iter().next().map(|most| (most.reason, most.count))
+}
+
+/// Returns the time since a job was pushed, in seconds.
+pub(crate) fn age(pushed_at: SystemTime) -> f64 {
+    environment::wall_clock()
+        .duration_since(pushed_at)
+        .unwrap_or_default()
+        .as_secs_f64()
+}

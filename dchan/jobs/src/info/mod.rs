@@ -1,0 +1,238 @@
+//! The descriptions of queues and their jobs, and the changes that operators make.
+
+pub(crate) mod excerpt;
+pub(crate) mod exported;
+pub(crate) mod listed;
+pub(crate) mod status;
+
+use std::time::{Duration, SystemTime};
+
+use dchan_core::{JobCounts, JobId, Namespace};
+use serde::{Deserialize, Serialize};
+
+use crate::{Priority, options::retry::Retries};
+
+/// Whether a push added its job or was deduplicated. Returned by `Push::with_outcome`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PushOutcome {
+    /// The job was added to the queue with this id.
+    Added(JobId),
+    /// Nothing was added, because the queue already knows a job with the same [id](crate::ReplicatedPush::id) or
+    /// [unique key](crate::ReplicatedPush::unique).
+    Known {
+        /// The id of the existing job.
+        id: JobId,
+        /// The state of the existing job. `None` if it has just finished, or if its keeper runs
+        /// release 0.3.
+        state: Option<JobState>,
+    },
+}
+
+impl PushOutcome {
+    /// Returns the id of the added or existing job.
+    pub fn id(self) -> JobId {
+        match self {
+            Self::Added(id) | Self::Known { id, .. } => id,
+        }
+    }
+}
+
+/// The state of an unfinished job in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum JobState {
+    /// The job is ready, and waits for a worker with a free slot.
+    Waiting,
+    /// The job becomes ready later, because it was pushed with a delay or waits for a retry.
+    Delayed,
+    /// A worker has the job.
+    Running,
+    /// The job has used all its attempts, or was refused. It stays in the queue as a dead letter
+    /// until it is retried or discarded.
+    Failed,
+}
+
+impl JobState {
+    #[doc(hidden)]
+    pub const ALL: [Self; 4] = [Self::Waiting, Self::Delayed, Self::Running, Self::Failed];
+}
+
+/// The metadata of an unfinished job, as listed by [`ReplicatedQueue::jobs`](crate::ReplicatedQueue::jobs).
+///
+/// For JSON, copy the fields that you need into a type of your own, with `#[serde(with = "dchan::hex_id")]` on the id.
+/// The serde form of this type has the id as a number of 128 bits, which `serde_json::json!` refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueJob {
+    /// The id of the job. Workers see the same value as [`Job::id`](dchan_core::Job::id).
+    pub id: JobId,
+    /// The current state of the job.
+    pub state: JobState,
+    /// The number of attempts that have started.
+    pub attempts: u32,
+    /// The time of the push, in whole seconds.
+    pub pushed_at: SystemTime,
+    /// The time until the job is ready. Zero unless the job is delayed.
+    pub due_in: Duration,
+    /// The reason why the last attempt failed.
+    pub reason: Option<String>,
+    /// The [unique key](crate::ReplicatedPush::unique) of the job.
+    pub unique: Option<String>,
+    /// The sequence number of the job, in push order.
+    #[doc(hidden)]
+    pub number: u64,
+    /// The [priority](crate::ReplicatedPush::priority) of the job.
+    #[serde(default)]
+    pub priority: Priority,
+    /// The [group](crate::ReplicatedPush::group) of the job.
+    #[serde(default)]
+    pub group: Option<String>,
+    /// The time until the job [expires](crate::ReplicatedPush::expires_after).
+    #[serde(default)]
+    pub expires_in: Option<Duration>,
+}
+
+impl QueueJob {
+    /// Describes a job without options or attempts.
+    #[doc(hidden)]
+    pub fn new(id: JobId, number: u64, state: JobState, pushed_at: SystemTime) -> Self {
+        Self {
+            id,
+            state,
+            attempts: 0,
+            pushed_at,
+            due_in: Duration::ZERO,
+            reason: None,
+            unique: None,
+            number,
+            priority: Priority::Normal,
+            group: None,
+            expires_in: None,
+        }
+    }
+}
+
+/// Some jobs of a queue in push order, whatever their states. They are listed at one moment, so that a job cannot be
+/// missed because it changes its state.
+#[derive(Default, Serialize, Deserialize)]
+pub struct JobPage {
+    /// The jobs.
+    pub jobs: Vec<QueueJob>,
+    /// Exceeds the numbers of all jobs that the queue has.
+    pub end: u64,
+    /// The retry options of the jobs that have any, by their numbers.
+    #[serde(default)]
+    pub retries: Vec<(u64, Retries)>,
+}
+
+/// The status of a queue on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueStatus {
+    /// The name of the queue.
+    pub name: Namespace,
+    /// The number of jobs in each state.
+    pub jobs: JobCounts,
+    /// Whether the queue is paused, so that workers get no jobs.
+    pub is_paused: bool,
+    /// The maximum number of attempts for each job. `None` if the node runs release 0.3, or if the
+    /// queue is not open.
+    #[serde(default)]
+    pub attempts: Option<u32>,
+    /// The error message, if the queue is damaged or failed to open.
+    #[serde(default)]
+    pub fault: Option<String>,
+    /// Whether the queue failed to open. Its jobs are then neither counted nor delivered. Only
+    /// `try_status` returns such queues.
+    #[serde(default)]
+    pub is_closed: bool,
+    /// Whether the pause is cluster-wide, so that a node that creates the queue later is paused,
+    /// too.
+    #[serde(default)]
+    #[doc(hidden)]
+    pub is_paused_everywhere: bool,
+    /// Whether this is the cluster's [replicated queue](crate::ReplicatedQueue) with this name.
+    #[serde(default)]
+    pub is_replicated: bool,
+    /// The limits of a replicated queue in words, such as `4 at once`. Empty if it has none.
+    #[serde(default)]
+    pub limits: String,
+    /// The number of the queue's [schedules](crate::ReplicatedQueue::schedule).
+    #[serde(default)]
+    pub schedules: usize,
+    #[serde(default)]
+    #[doc(hidden)]
+    pub restore: Option<RestoreStatus>,
+    /// The [bound](crate::OpenJobs::at_most) of a replicated queue.
+    #[serde(default)]
+    pub at_most: Option<u64>,
+    /// The memory that a replicated queue takes on each founder, in bytes. It is 0 if the leader runs 0.5 or earlier.
+    #[serde(default)]
+    pub memory: u64,
+    /// The same for the size of its jobs on the disk.
+    #[serde(default)]
+    pub disk: u64,
+}
+
+/// The restore of a queue, until it is resumed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreStatus {
+    pub(crate) backup: u64,
+    /// The queue has all that the backup has for it.
+    pub is_whole: bool,
+    /// It may have lost jobs since.
+    pub(crate) is_changed: bool,
+}
+
+impl QueueStatus {
+    /// Returns the status of a queue that is not open yet.
+    #[doc(hidden)]
+    pub fn empty(name: Namespace) -> Self {
+        Self {
+            name,
+            jobs: JobCounts::default(),
+            is_paused: false,
+            attempts: None,
+            fault: None,
+            is_closed: false,
+            is_replicated: false,
+            limits: String::new(),
+            schedules: 0,
+            restore: None,
+            at_most: None,
+            memory: 0,
+            disk: 0,
+            is_paused_everywhere: false,
+        }
+    }
+}
+
+/// An administrative change to a queue, for `Node::change_queue` and
+/// `QueueAt::try_change`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum QueueChange {
+    /// Retries this job immediately, and resets its attempt count. `None` retries all failed jobs.
+    Retry(Option<JobId>),
+    /// Removes this job. `None` removes all failed jobs.
+    Discard(Option<JobId>),
+    /// Stops the delivery of jobs to workers. Nodes that create a queue with this name later are
+    /// paused, too.
+    Pause,
+    /// Resumes the delivery of jobs after a pause.
+    Resume,
+    /// Retries the failed jobs that have this reason: the given job, and all that failed before it.
+    /// In the reason, `<*>` stands for any name or number, as in the groups of the overview.
+    RetryReason(String, JobId),
+    /// Removes the failed jobs that have this reason: the given job, and all that failed before it.
+    DiscardReason(String, JobId),
+    /// Removes all jobs in this state. `None` removes the jobs in all states. Running jobs are
+    /// never removed. Release 0.3 refuses this change.
+    DiscardAll(Option<JobState>),
+}
+
+/// Truncates the reason of a failure to at most `max_len` bytes, at a character boundary.
+pub fn truncated(reason: &str, max_len: usize) -> &str {
+    let is_end = |at: &usize| reason.is_char_boundary(*at);
+    &reason[..(0..=reason.len().min(max_len)).rev().find(is_end).unwrap_or_default()]
+}

@@ -1,0 +1,49 @@
+//! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
+
+pub use crate::{
+    admin::{
+        export::{Export, ExportSource},
+        founders::change_founders,
+        stopped::StoppedQueues,
+    },
+    api::backup::{check_backup, resume_restored},
+    base::{
+        content::{self, PART_LEN},
+        hash::hash_u64,
+        redeliveries::Redeliveries,
+        wall_clock::{WallClock, delay_until},
+    },
+    client::{Client, ClientError, time_limit},
+    entry::{Arrival, Millis, NewJob, Origin, Outcome, Past, Settings, millis},
+    info::{
+        JobPage,
+        excerpt::{excerpt, padded, start_of},
+        exported::ExportedJob,
+        listed::{
+            FoundJob, JobList, JobView, Listed, MAX_COUNTED, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING,
+            Selection,
+        },
+        truncated,
+    },
+    node::{
+        local::{LocalQueues, inherit_pause},
+        replicated::Replicated,
+        report::copy_rows,
+    },
+    options::{
+        limits::Limits,
+        retry::{Retries, retry_policy},
+        warnings::push_warnings,
+    },
+    protocol::MAX_TEXT_LEN,
+    view::{
+        budget::{BASE_MEMORY, MEMORY_TAG, MaxMemory},
+        tags::{QUEUES_TAG, members},
+    },
+};
+
+/// The entry points for fuzzers.
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing {
+    pub use crate::fuzzing::*;
+}

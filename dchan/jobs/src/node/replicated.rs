@@ -1,0 +1,108 @@
+use std::sync::{Arc, OnceLock};
+
+use dchan_core::{
+    Node,
+    internal::{Farewell, QueueHost, environment},
+};
+use dchan_raft::internal::GroupConfig;
+use tokio::{runtime::Handle, sync::watch};
+use tracing::{debug, warn};
+
+use crate::{
+    base::wall_clock::WallClock, client::Client, leader::Leader, node::member::Member, targets,
+};
+
+/// The number of outcomes that a node reports before it exits. The leader has committed older ones long ago.
+const MAX_LAST_OUTCOMES: usize = 8192;
+/// The share of a graceful shutdown's time for that report, which may have to wait for an election.
+const LAST_OUTCOMES_SHARE: f64 = 0.3;
+
+/// A node's part in the replicated queues.
+pub struct Replicated {
+    pub(crate) node: Node,
+    pub(crate) runtime: Handle,
+    /// Set when a graceful shutdown begins. Each offer of a singleton has a receiver, until it has released its lease.
+    pub(crate) is_stopping: watch::Sender<bool>,
+    client: Client,
+    /// Empty if the node has no disk.
+    pub(crate) member: OnceLock<Arc<Member>>,
+}
+
+impl Replicated {
+    /// Call it in the node's runtime.
+    pub fn new(node: &Node) -> Arc<Self> {
+        Arc::new(Self {
+            node: node.that_lets_stop(),
+            runtime: Handle::current(),
+            is_stopping: watch::Sender::default(),
+            client: Client::new(node),
+            member: OnceLock::new(),
+        })
+    }
+
+    /// Keeps a copy of the queues whenever this node is a founder. Call it once, in the node's runtime.
+    pub fn keep(&self, config: GroupConfig, wall_clock: WallClock) {
+        match Member::start(&self.node, config, wall_clock) {
+            Ok(member) => _ = self.member.get_or_init(|| member),
+            Err(error) => {
+                warn!(target: targets::REPLICATED, %error, "this node cannot keep replicated queues")
+            }
+        }
+    }
+
+    /// Returns the client that sends this node's requests to the leader.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns this node as the leader, if a majority follows it.
+    pub fn leader(&self) -> Option<Arc<Leader>> {
+        self.member.get()?.leader().filter(|leader| leader.has_majority())
+    }
+
+    /// Returns whether this node is elected, even if no majority follows it.
+    pub fn is_elected(&self) -> bool {
+        self.member.get().is_some_and(|member| member.leader().is_some())
+    }
+
+    /// Returns whether this node has not yet read whether it has a replica.
+    pub fn is_reading(&self) -> bool {
+        self.member
+            .get()
+            .is_some_and(|member| !member.group().status().borrow().has_read)
+    }
+
+    /// Begins a graceful shutdown: stops the singletons, and hands the leadership to another founder at once.
+    ///
+    /// The farewell then reports the last outcomes of this node's workers. A new leader that has not learned of them
+    /// would run these jobs again.
+    pub fn begin_shutdown(self: &Arc<Self>) -> Farewell {
+        self.is_stopping.send_replace(true);
+        let step_down = |member: &Arc<Member>| {
+            self.runtime.spawn(environment::task(member.clone().step_down()))
+        };
+        let (this, stepping_down) = (self.clone(), self.member.get().map(step_down));
+        let calls = Box::pin(async move {
+            if let Some(task) = stepping_down
+                && let Err(error) = task.await
+            {
+                debug!(target: targets::REPLICATED, %error, "the leadership is not handed over");
+            }
+            let outcomes = QueueHost(&this.node).fenced_outcomes(MAX_LAST_OUTCOMES);
+            if (this.is_elected() || !outcomes.is_empty())
+                && let Err(error) = this.client.report(outcomes).await
+            {
+                debug!(target: targets::REPLICATED, %error, "the last outcomes of replicated jobs are not confirmed");
+            }
+            this.is_stopping.closed().await;
+        });
+        Farewell { share: LAST_OUTCOMES_SHARE, calls }
+    }
+
+    /// Waits until the files are closed. Call it after the node has stopped.
+    pub async fn closed(&self) {
+        if let Some(member) = self.member.get() {
+            member.group().closed().await;
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What a node tells the overview and the metrics about its copy of the replicated queues.
+
+use std::sync::Arc;
+
+use dchan_core::{NodeId, QueueLeaderMetrics, ReplicaMetrics};
+use dchan_raft::internal::{DiskSpeed, MEMBER_TAG, Replica, ReplicaState, Status};
+use dchan_report::{
+    CopyRow, CopyState,
+    internal::{LeaderReport, ReplicaReport, SeenQueue},
+};
+
+use crate::{
+    leader::Leader,
+    node::{
+        member::{Member, wait_for_copies},
+        replicated::Replicated,
+    },
+};
+
+impl Replicated {
+    /// Returns the report of this node's copy, or `None` if the node cannot keep one.
+    pub fn report(&self) -> Option<ReplicaReport> {
+        let member = self.member.get()?;
+        let status = member.group().status().borrow().clone();
+        let leader = member.leader_with_majority().map(|leader| LeaderReport {
+            copies: copy_rows(self.node.id(), &status.copies),
+            stalled: stalled_names(&status),
+            lack_of_room: leader.lack_of_room(),
+            singletons: leader.singletons(),
+            memory: leader.memory_shortage(),
+            disk: leader.disk_shortage(),
+        });
+        let lack_of_majority = wait_for_copies(&status.copies).filter(|_| leader.is_none());
+        let without_majority = member.leader().filter(|_| leader.is_none());
+        Some(ReplicaReport {
+            has_copy: member.has_copy(&status),
+            fault: status.fault,
+            slow_disk: member.group().disk_speed().slowness,
+            diverged: status.diverged,
+            leader,
+            lack_of_majority,
+            unreported_queues: without_majority.map(|it| it.queue_names()).unwrap_or_default(),
+        })
+    }
+
+    /// Returns the reports of the replicated queues if this node leads them.
+    pub fn see(&self, details: bool) -> Vec<SeenQueue> {
+        self.leader().map(|leader| leader.see(details)).unwrap_or_default()
+    }
+
+    /// Returns whether this node knows that the cluster has replicated queues.
+    pub fn is_known_here(&self) -> bool {
+        self.member
+            .get()
+            .is_some_and(|member| member.group().status().borrow().is_known)
+    }
+
+    /// Waits until this node knows that the cluster has replicated queues. Returns `false` if it never will.
+    pub async fn known_here(&self) -> bool {
+        let Some(member) = self.member.get() else {
+            return false;
+        };
+        let mut status = member.group().status();
+        status.wait_for(|status| status.is_known).await.is_ok()
+    }
+}
+
+impl Member {
+    /// Returns `None` unless this node has a copy.
+    pub(crate) fn metrics(&self) -> Option<ReplicaMetrics> {
+        let status = self.group().status().borrow().clone();
+        if !self.has_copy(&status) {
+            return None;
+        }
+        let mut metrics = ReplicaMetrics::default();
+        metrics.leader = self.leader_with_majority().map(|leader| {
+            let mut led = leader.metrics();
+            count_copies(&status.copies, &mut led);
+            led
+        });
+        let follows = status.leader.is_some_and(|leader| leader != self.node.id());
+        metrics.has_leader = follows || metrics.leader.is_some();
+        metrics.fault = status.fault;
+        let DiskSpeed { writes, slowness } = self.group().disk_speed();
+        metrics.writes = writes;
+        metrics.slow_disk = slowness;
+        Some(metrics)
+    }
+
+    fn leader_with_majority(&self) -> Option<Arc<Leader>> {
+        self.leader().filter(|leader| leader.has_majority())
+    }
+
+    /// Returns whether this node has a copy, even one that it cannot use.
+    fn has_copy(&self, status: &Status) -> bool {
+        let view = self.node.view().borrow().clone();
+        let is_listed = view
+            .nodes
+            .get(&self.node.id())
+            .is_some_and(|me| me.tags.contains_key(MEMBER_TAG));
+        is_listed || status.fault.is_some() || self.leader().is_some()
+    }
+}
+
+/// Counts the copies of the founders. One without a vote is not in step, because it cannot stand in for another yet.
+fn count_copies(copies: &[Replica], metrics: &mut QueueLeaderMetrics) {
+    for copy in copies.iter().filter(|copy| copy.is_founder) {
+        match copy.state {
+            ReplicaState::InStep if copy.votes => metrics.in_step += 1,
+            ReplicaState::InStep | ReplicaState::CatchingUp => metrics.catching_up += 1,
+            ReplicaState::Missing(_) => metrics.missing += 1,
+        }
+    }
+}
+
+/// Describes the copies that the queues depend on, in the order of their addresses.
+pub fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
+    let row = |copy: &Replica| {
+        let mut row = CopyRow::default();
+        row.node = name_of(copy);
+        (row.state, row.reason) = match &copy.state {
+            ReplicaState::InStep => (CopyState::InStep, String::new()),
+            ReplicaState::CatchingUp => (CopyState::CatchingUp, String::new()),
+            ReplicaState::Missing(reason) => (CopyState::Missing, reason.clone()),
+        };
+        row.leads = copy.node == leader;
+        row.founder = copy.is_founder;
+        row.votes = copy.votes;
+        row
+    };
+    let mut rows: Vec<_> =
+        copies.iter().filter(|copy| copy.is_founder || copy.votes).map(row).collect();
+    rows.sort_by(|a, b| (&a.node, !a.founder).cmp(&(&b.node, !b.founder)));
+    rows
+}
+
+fn stalled_names(status: &Status) -> Vec<String> {
+    let founders = status.copies.iter().filter(|copy| copy.is_founder);
+    founders
+        .filter(|copy| status.stalled.contains(&copy.node))
+        .map(name_of)
+        .collect()
+}
+
+fn name_of(copy: &Replica) -> String {
+    copy.addr.as_ref().map_or_else(|| copy.node.to_string(), ToString::to_string)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_without_a_vote_counts_as_catching_up() {
+        let copy = |is_founder, votes, state| Replica {
+            node: NodeId(1),
+            addr: None,
+            is_founder,
+            votes,
+            state,
+        };
+        let copies = [
+            copy(true, true, ReplicaState::InStep),
+            copy(true, false, ReplicaState::InStep),
+            copy(true, true, ReplicaState::Missing("it is down".into())),
+            copy(false, true, ReplicaState::InStep),
+        ];
+        let mut metrics = QueueLeaderMetrics::default();
+        count_copies(&copies, &mut metrics);
+        assert_eq!((metrics.in_step, metrics.catching_up, metrics.missing), (1, 1, 1));
+    }
+}

@@ -1,0 +1,238 @@
+//! Reads cron expressions as people write them for other schedulers.
+//!
+//! The founders store an expression, and each of them must be able to read it, even one of release 0.4. So a form that
+//! croner refuses is rewritten into one that it takes. An expression that it takes keeps its text and its meaning.
+
+use croner::parser::{CronParser, FixedTimeRule, Year};
+
+struct Field {
+    name: &'static str,
+    first: u32,
+    last: u32,
+    /// The names of the values, from the first one on.
+    names: &'static [&'static str],
+}
+
+const MONTHS: &[&str] = &[
+    "JANUARY",
+    "FEBRUARY",
+    "MARCH",
+    "APRIL",
+    "MAY",
+    "JUNE",
+    "JULY",
+    "AUGUST",
+    "SEPTEMBER",
+    "OCTOBER",
+    "NOVEMBER",
+    "DECEMBER",
+];
+const WEEKDAYS: &[&str] =
+    &["SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY"];
+
+const DAY: Field = Field { name: "day of the month", first: 1, last: 31, names: &[] };
+const WEEKDAY: Field = Field { name: "day of the week", first: 0, last: 6, names: WEEKDAYS };
+const FIELDS: [Field; 6] = [
+    Field { name: "second", first: 0, last: 59, names: &[] },
+    Field { name: "minute", first: 0, last: 59, names: &[] },
+    Field { name: "hour", first: 0, last: 23, names: &[] },
+    DAY,
+    Field { name: "month", first: 1, last: 12, names: MONTHS },
+    WEEKDAY,
+];
+
+/// Returns the text to store and its meaning, or what is wrong.
+pub(super) fn parse(expression: &str) -> Result<(String, croner::Cron), String> {
+    let mut texts: Vec<_> = expression.split_whitespace().collect();
+    let joined = texts.join(" ");
+    let refusal = match parse_strictly(&joined) {
+        Ok(parsed) => return Ok((joined, parsed)),
+        Err(refusal) => refusal,
+    };
+    let first = texts.first().map(|first| first.to_ascii_uppercase()).unwrap_or_default();
+    match texts[..] {
+        _ if first.starts_with("CRON_TZ=") || first.starts_with("TZ=") => {
+            return Err(
+                "the time zone is no part of it: set that with `--zone` or `Cron::zone`".into()
+            );
+        }
+        _ if first == "@EVERY" => {
+            return Err("an interval is none: use `--every` or `dchan::every`".into());
+        }
+        [_] if first.starts_with('@') => return Err(refusal),
+        [_, _, _, _, _, _, "*"] => _ = texts.pop(),
+        [_, _, _, _, "?", _] | [_, _, "?", _, _, _] | [_, _, _, _, _, _, _] => {
+            return Err("it cannot have a year, and a sixth field is the second, in front".into());
+        }
+        _ if !(5..=6).contains(&texts.len()) => {
+            return Err(format!("it has {} fields", texts.len()));
+        }
+        _ => {}
+    }
+    let rewritten: Vec<_> = with_fields(&texts).map(|(field, text)| field.rewrite(text)).collect();
+    for (at, (field, text)) in with_fields(&texts).enumerate() {
+        let mut alone = vec!["*"; texts.len()];
+        alone[at] = &rewritten[at];
+        parse_strictly(&alone.join(" ")).map_err(|why| field.describe(text, &why))?;
+    }
+    let joined = rewritten.join(" ");
+    parse_strictly(&joined).map(|parsed| (joined, parsed))
+}
+
+/// Returns how a valid expression may differ from what its author means.
+pub(super) fn warnings(expression: &str) -> Vec<String> {
+    let texts: Vec<_> = expression.split_whitespace().collect();
+    let [_, _, .., day, _, weekday] = texts[..] else {
+        return Vec::new();
+    };
+    let mut warnings: Vec<_> = with_fields(&texts)
+        .filter_map(|(field, text)| field.step_warning(text))
+        .collect();
+
+    let is_any = |text: &str| matches!(text.split(',').next(), Some("*" | "?"));
+    let is_either = !is_any(day) && !is_any(weekday) && !weekday.starts_with('+');
+    if is_either && (day.starts_with('*') || weekday.starts_with('*')) {
+        warnings.push(format!(
+            "the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`, whereas \
+             crontab(5) would demand both. For that, write `+{weekday}`"
+        ));
+    }
+    if is_either && !day.starts_with('*') && (weekday.contains('#') || day.contains(['W', 'w'])) {
+        warnings.push(format!(
+"the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`. To demand \
+             both, write `+{weekday}`"
+));
+    }
+    if matches!(&*day.to_ascii_uppercase(), "29W" | "30W" | "31W") {
+        warnings.push(format!(
+            "`{day}` leaves out the months without that day. The last weekday of each month is `LW`"
+        ));
+    }
+    warnings.extend(texts.iter().filter_map(|text| list_warning(text)));
+    let has_number = weekday
+        .split([',', '-'])
+        .any(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+    if day == "?" && has_number {
+        warnings.push(format!(
+            "in the day of the week `{weekday}`, 1 is Monday, whereas in Quartz it is Sunday. Names such as `MON` mean \
+             the same in both"
+        ));
+    }
+    warnings
+}
+
+fn list_warning(text: &str) -> Option<String> {
+    if text.contains(',') && text.split(',').any(|item| item == "*") {
+        return Some(format!("`{text}` matches every value, because it has `*`"));
+    }
+    let is_single = |item: &&str| {
+        item.split_once('-').is_some_and(|(start, end)| start.eq_ignore_ascii_case(end))
+    };
+    let range = text.split(',').find(is_single)?;
+    Some(format!(
+        "the range `{range}` has one value, whereas some schedulers read it as all values"
+    ))
+}
+
+fn parse_strictly(expression: &str) -> Result<croner::Cron, String> {
+    let parser = CronParser::builder()
+        .year(Year::Disallowed)
+        .fixed_time_rule(FixedTimeRule::NoWildcard);
+    parser.build().parse(expression).map_err(|error| error.to_string())
+}
+
+/// Pairs five or six texts with their fields.
+fn with_fields<'a>(texts: &[&'a str]) -> impl Iterator<Item = (&'static Field, &'a str)> {
+    FIELDS[FIELDS.len().saturating_sub(texts.len())..]
+        .iter()
+        .zip(texts.iter().copied())
+}
+
+impl Field {
+    fn rewrite(&self, text: &str) -> String {
+        let mut text = text.to_ascii_uppercase();
+        for name in self.names {
+            text = text.replace(name, &name[..3]);
+        }
+        let (sign, list) = text.split_at(usize::from(text.starts_with('+')));
+        let items = list
+            .split(',')
+            .map(|item| self.rewrite_item(item).unwrap_or_else(|| item.into()));
+        format!("{sign}{}", items.collect::<Vec<_>>().join(","))
+    }
+
+    /// Rewrites a step from one value, or a range that wraps. Returns `None` for anything else.
+    fn rewrite_item(&self, item: &str) -> Option<String> {
+        let (range, step) = item.split_once('/').unwrap_or((item, "1"));
+        let step: usize = step.parse().ok().filter(|step| *step > 0)?;
+        let Some((start, end)) = range.split_once('-') else {
+            let start = self.value(range).filter(|_| range != item)?;
+            let range = if start == self.first {
+                "*".into()
+            } else {
+                format!("{start}-{}", self.last)
+            };
+            return Some(format!("{range}/{step}"));
+        };
+        let start = self.value(start)?;
+        let end = self.value(end)?;
+        // Schedulers disagree on steps across the end of a week, a month or a year.
+        if start <= end || (step > 1 && (self.name == DAY.name || !self.names.is_empty())) {
+            return None;
+        }
+        if step == 1 && start <= self.last {
+            return Some(format!("{start}-{},{}-{end}", self.last, self.first));
+        }
+        let values = (start..=self.last).chain(self.first..=end).step_by(step);
+        Some(values.map(|value| value.to_string()).collect::<Vec<_>>().join(","))
+    }
+
+    /// Reads a number or a short name. Sunday may also be 7.
+    fn value(&self, text: &str) -> Option<u32> {
+        let named = self.names.iter().zip(self.first..).find(|(name, _)| name[..3] == *text);
+        let value = named.map(|(_, value)| value).or_else(|| text.parse().ok())?;
+        (self.first..=self.highest()).contains(&value).then_some(value)
+    }
+
+    fn highest(&self) -> u32 {
+        self.last + u32::from(self.name == WEEKDAY.name)
+    }
+
+    fn describe(&self, text: &str, why: &str) -> String {
+        if let Some(why) = self.rewrite(text).split(',').find_map(|item| self.refuse_range(item)) {
+            return format!("the {} is {text:?}, but {why}", self.name);
+        }
+        let why = why.rsplit(": ").next().unwrap_or(why).trim_end_matches('.');
+        format!(
+            "the {} is {text:?}, but ranges from {} to {}: {why}",
+            self.name,
+            self.first,
+            self.highest()
+        )
+    }
+
+    /// Explains a range that some schedulers take, and that is not rewritten.
+    fn refuse_range(&self, item: &str) -> Option<&'static str> {
+        let (start, end) = item.split('/').next()?.split_once('-')?;
+        if end == "L" && self.name == DAY.name {
+            return Some("a range cannot end with `L`: write 31");
+        }
+        let wraps = self.value(start)? > self.value(end)?;
+        wraps.then_some("schedulers disagree on steps in a range that wraps: list the values")
+    }
+
+    fn step_warning(&self, text: &str) -> Option<String> {
+        let values = self.last - self.first + 1;
+        let is_beyond = |item: &&str| {
+            item.split_once('/')
+                .and_then(|(_, step)| step.parse::<u32>().ok())
+                .is_some_and(|step| step > values)
+        };
+        let item = text.split(',').find(is_beyond)?;
+        Some(format!(
+            "the step of `{item}` exceeds the {values} values of the {}, so it matches only its first one. For a fixed \
+             interval, use `--every` or `dchan::every`",
+            self.name
+        ))
+    }
+}

@@ -1,0 +1,18 @@
+//! What the crate `dchan` uses of this one. It is not part of the public API, and can change in any release.
+
+pub use crate::{
+    at::{change_everywhere, nodes_with_queues},
+    keepers::{FOR_ALL, OWN},
+    moving::replicate_everywhere,
+    owner::other_owner,
+    queues::Queues,
+    stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
+};
+// Only the tests of `dchan` use these, to stage what a program or another release would do.
+pub use crate::{
+    home::{Home, Pause, Unstored},
+    keepers::{Keepers, RETRY_DELAY},
+    open::Settings,
+    push::Refusal,
+    service::{Answer, Forget, Pushed, QUEUES, Request, Timeouts, ask_only},
+};

@@ -1,0 +1,16 @@
+//! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
+
+#[cfg(feature = "json")]
+pub use crate::json::{
+    BOM, Json, JsonAnswer, JsonLine, JsonText, JsonWriter, Style, Text, WithTextForms,
+};
+pub use crate::{
+    bytes::ByteSize,
+    reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_matches},
+    report::{
+        CopyReport, FailedJob, FailedReport, FailureReport, LeaderReport, LinkReport, LossReport,
+        PositionalReport, QueueReport, ReceiverReport, ReplicaReport, Report, STUCK_MOVE,
+        SeenQueue, SendersReport, ServerReport, ShortageReport, StallReport, WorkerReport,
+        wall_clock,
+    },
+};

@@ -1,0 +1,20 @@
+//! What the command line and the fuzzers use of this crate. It is not part of the public API, and can change in any release.
+
+#[cfg(feature = "queue")]
+mod queues;
+
+#[cfg(feature = "fuzzing")]
+pub use dchan_jobs::internal::fuzzing;
+#[cfg(feature = "queue")]
+pub use dchan_jobs::internal::{
+    Export, ExportedJob, FoundJob, JobView, StoppedQueues, check_backup,
+};
+#[cfg(feature = "queue")]
+pub use dchan_local_queue::internal::other_owner;
+
+#[cfg(feature = "queue")]
+pub use self::queues::{
+    copies, find_job, has_replicated_queues, import, own_queues, queue_client, read_job, unopened,
+};
+#[cfg(feature = "http")]
+pub use crate::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};

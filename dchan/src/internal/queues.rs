@@ -1,0 +1,72 @@
+//! What the command line asks of the queues of a node, beyond the public API.
+
+use std::time::Duration;
+
+use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
+use dchan_jobs::{
+    PushError, PushOutcome, QueueError, ReplicatedQueue,
+    internal::{Client, ExportedJob, FoundJob, copy_rows},
+};
+use dchan_local_queue::QueueAt;
+
+use crate::{Node, overview::CopyRow};
+
+/// Returns a handle for the own queues of the node `at`, without the replicated ones that it may lead.
+pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {
+    QueueAt::new(node, at)
+}
+
+/// Returns the node's client of the replicated queues, which follows their leader.
+pub fn queue_client(node: &Node) -> &Client {
+    node.replicated().client()
+}
+
+/// Returns what a replicated queue knows of an id.
+pub async fn find_job(
+    node: &Node,
+    queue: &Namespace,
+    id: JobId,
+) -> Result<Option<FoundJob>, QueueError> {
+    Ok(queue_client(node).find(Some(queue.clone()), id).await?.pop())
+}
+
+/// Reads a job of a replicated queue.
+pub async fn read_job(
+    node: &Node,
+    queue: &Namespace,
+    id: JobId,
+) -> Result<Option<(Headers, StoredMessage)>, QueueError> {
+    Ok(queue_client(node).read(queue, id).await?)
+}
+
+/// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
+pub async fn has_replicated_queues(node: &Node) -> Result<bool, QueueError> {
+    Ok(queue_client(node).is_in_use().await?)
+}
+
+/// Returns the leader of the replicated queues and their copies, or `None` if the cluster has never had such queues.
+pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, QueueError> {
+    let client = queue_client(node);
+    if !client.is_in_use().await? {
+        return Ok(None);
+    }
+    let copies = client.copies().await?;
+    Ok(Some((copies.leader, copy_rows(copies.leader, &copies.all))))
+}
+
+/// Returns a handle for a replicated queue, without creating that.
+pub fn unopened(node: &Node, queue: &Namespace) -> ReplicatedQueue<()> {
+    ReplicatedQueue::new(queue.clone(), (**node).clone(), node.replicated().clone())
+}
+
+/// Adds an exported job to a replicated queue, and keeps its id taken for the time `remember` after its end. Small jobs
+/// are added in the order in which their futures are first polled.
+pub async fn import(
+    node: &Node,
+    queue: &Namespace,
+    job: ExportedJob,
+    remember: Duration,
+) -> Result<PushOutcome, PushError<()>> {
+    let client = queue_client(node);
+    client.import(queue, job, remember).await.map_err(|error| error.for_push(()))
+}
