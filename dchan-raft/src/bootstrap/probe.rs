@@ -162,7 +162,7 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
             },
             () = tokio::time::sleep(NEXT_FOUNDER_DELAY), if has_more => {}
         }
-        if shared.state.watching.offer().is_some() || is_conclusive(shared, &results) {
+        if shared.state.watching.first_source().is_some() || is_conclusive(shared, &results) {
             break;
         }
     }
@@ -190,7 +190,7 @@ pub(super) fn found(probes: &ProbeResults) -> impl Iterator<Item = &FounderStatu
 /// Notes a founder as the first source of the view, if it is in this node's cluster and serves views.
 pub(super) fn note_offer(shared: &Shared, addr: &Addr, founder: &FounderStatus) {
     if founder.serves_views && founder.is_in(shared.peers.cluster()) {
-        shared.state.watching.on_offer(founder.id, addr.clone());
+        shared.state.watching.set_first_source(founder.id, addr.clone());
     }
 }
 

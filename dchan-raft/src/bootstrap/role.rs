@@ -30,10 +30,10 @@ pub(crate) async fn runs_raft(
     }
     let mut backoff = shared.backoff(shared.config.times.backoff_max.min(MAX_PAUSE));
     let mut waiting = LogBackoff::new(Duration::ZERO);
-    while shared.state.watching.offer().is_none() {
+    while shared.state.watching.first_source().is_none() {
         let probes = probe_founders(shared).await;
         if found(&probes).any(|founder| founder.is_in(stored.id)) {
-            return Ok(shared.state.watching.offer().is_none());
+            return Ok(shared.state.watching.first_source().is_none());
         }
         let founders = &shared.config.founders;
         let refusals = probes.iter().filter_map(|(addr, probe)| match probe {

@@ -101,7 +101,7 @@ pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receive
         };
         let committed = commit(&shared, command).await;
         if let Ok(version) = &committed {
-            raise(&shared.state.watching.committed, *version);
+            raise(&shared.state.watching.own_version, *version);
         }
         for reply in replies {
             // An error means that the caller no longer waits.

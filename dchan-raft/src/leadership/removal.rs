@@ -25,7 +25,7 @@ pub(super) async fn remove_silent_nodes(shared: &Shared, raft: &Raft, metrics: &
     let mut silent = {
         let mut leases = shared.state.leases.lock();
         leases.renew(shared.me.id, now);
-        leases.expired(metrics.current_term, known, now)
+        leases.check(metrics.current_term, known, now)
     };
     let replaced = replaced_nodes(shared, &view, members.voter_ids()).await;
     silent.extend(&replaced);

@@ -48,7 +48,7 @@ pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
         }
         _ => return true,
     };
-    if contradicts && is_voter(shared, from) {
+    if contradicts && shared.is_voter(from) {
         *shared.state.contradicting_leader.lock() = Some(vote);
     }
     // Its heartbeats are dropped too, so that a majority which it contradicts elects another leader.
@@ -66,11 +66,6 @@ pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
 /// nobody relies on what this node has acknowledged.
 fn has_majority(term: u64, committed: Option<LogId>) -> bool {
     committed.is_some_and(|last| last.leader_id.term == term)
-}
-
-/// A node without a vote must not be able to erase a log.
-fn is_voter(shared: &Shared, node: NodeId) -> bool {
-    shared.voters().iter().any(|(id, _)| *id == node)
 }
 
 /// Describes this node's log for another node.
@@ -99,7 +94,7 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
     let Some((leader, addr)) = shared.leader() else {
         return false;
     };
-    if leader == shared.me.id || shared.current_raft().is_none() || !is_voter(shared, leader) {
+    if leader == shared.me.id || shared.current_raft().is_none() || !shared.is_voter(leader) {
         return false;
     }
 

@@ -136,7 +136,7 @@ async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     }
     shared.telemetry().record_leader_response();
     shared.state.other_cluster_at.lock().take();
-    raise(&shared.state.watching.named, status.version);
+    raise(&shared.state.watching.leader_version, status.version);
     let addr = (!shared.watches()).then_some(shared.me.addr.as_str());
     Ok(decide(&status, instance, addr, shared.view().version.0))
 }

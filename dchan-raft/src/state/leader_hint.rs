@@ -1,3 +1,5 @@
+//! Where this node sends its next request for the leader.
+
 use dchan_core::{Addr, NodeId};
 
 /// Caches where to send requests for the leader. The hint from the last response is used until openraft reports another
@@ -18,14 +20,18 @@ impl LeaderHint {
     /// Returns the node to ask next, or `None` if a founder must be asked. `reported` is the leader that openraft
     /// currently reports. This consumes the hint, so the caller must record the outcome of its request.
     pub(crate) fn take(&mut self, reported: Option<(NodeId, Addr)>) -> Option<(NodeId, Addr)> {
-        let id = reported.as_ref().map(|(id, _)| *id);
-        if self.reported != id {
-            *self = Self { reported: id, founders_asked: self.founders_asked, ..Self::default() };
+        // What the responses have shown is outdated once another leader is reported.
+        let reported_id = reported.as_ref().map(|(id, _)| *id);
+        if self.reported != reported_id {
+            self.reported = reported_id;
+            self.leader = None;
+            self.unresponsive = None;
         }
-        let unresponsive = self.unresponsive;
-        self.leader
-            .take()
-            .or_else(|| reported.filter(|(id, _)| Some(*id) != unresponsive))
+
+        if let Some(leader) = self.leader.take() {
+            return Some(leader);
+        }
+        reported.filter(|(id, _)| Some(*id) != self.unresponsive)
     }
 
     /// Returns the last node that responded as the leader or was named as the leader, unless a request to it is in
@@ -37,15 +43,17 @@ impl LeaderHint {
     /// Counts an attempt to ask a founder because no leader is known, and returns the new count, which the caller uses
     /// to pick founders round-robin. Also forgets which node was unresponsive.
     pub(crate) fn count_founder_asked(&mut self) -> usize {
-        // That node may recover before the next attempt.
+        // The unresponsive node may recover before the next attempt.
         self.unresponsive = None;
+
         self.founders_asked = self.founders_asked.wrapping_add(1);
         self.founders_asked
     }
 
     /// Records that the node `id` answered as the leader.
     pub(crate) fn record_leader(&mut self, id: NodeId, addr: Addr) {
-        (self.leader, self.unresponsive) = (Some((id, addr)), None);
+        self.leader = Some((id, addr));
+        self.unresponsive = None;
     }
 
     /// Records that the node `id` does not lead or did not answer, and the leader that it named.

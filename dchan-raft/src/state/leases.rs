@@ -10,6 +10,7 @@ use tokio::time::Instant;
 pub(crate) struct Leases {
     /// How long a lease lasts.
     duration: Duration,
+    /// The term of the last check.
     term: u64,
     /// When a lease was last renewed or checked.
     last_activity: Instant,
@@ -18,6 +19,7 @@ pub(crate) struct Leases {
 
 #[derive(Clone, Copy, Debug)]
 struct Lease {
+    /// When the node got its lease, or when all leases were last restarted.
     begun: Instant,
     renewed: Instant,
 }
@@ -29,13 +31,13 @@ impl Lease {
 }
 
 impl Leases {
-    /// Leases that last for `duration`. No node has one until the first call of [`expired`](Self::expired).
+    /// Leases that last for `duration`. No node has one until the first call of [`check`](Self::check).
     pub(crate) fn new(duration: Duration) -> Self {
         Self { duration, term: 0, last_activity: Instant::now(), leases: HashMap::new() }
     }
 
     /// Renews a node's lease, or all leases if this process has just resumed from a suspension. A node that was not
-    /// passed to the last call of [`expired`](Self::expired) gets no lease.
+    /// passed to the last call of [`check`](Self::check) gets no lease.
     pub(crate) fn renew(&mut self, id: NodeId, now: Instant) {
         self.renew_all_after_pause(now);
         if let Some(lease) = self.leases.get_mut(&id) {
@@ -45,7 +47,9 @@ impl Leases {
 
     /// Restarts the leases of all nodes.
     pub(crate) fn renew_all(&mut self, now: Instant) {
-        self.leases.values_mut().for_each(|lease| *lease = Lease::new(now));
+        for lease in self.leases.values_mut() {
+            *lease = Lease::new(now);
+        }
     }
 
     /// How long ago the lease of a node began or was last renewed; `None` if it has none.
@@ -56,28 +60,42 @@ impl Leases {
     /// Returns whether the node `old` has not renewed its lease since the lease of the node `new` began, which suggests
     /// that `new` has replaced it. Returns `false` if either has no lease.
     pub(crate) fn may_be_replaced(&self, old: NodeId, new: NodeId) -> bool {
-        let leases = self.leases.get(&old).zip(self.leases.get(&new));
-        leases.is_some_and(|(old, new)| old.renewed <= new.begun)
+        match (self.leases.get(&old), self.leases.get(&new)) {
+            (Some(old), Some(new)) => old.renewed <= new.begun,
+            _ => false,
+        }
     }
 
     /// Returns the nodes whose leases have expired. `nodes` lists every node that should have a lease: new nodes get
     /// one, and nodes that are not listed are forgotten. All leases restart in a new term, and after this process was
     /// suspended.
-    pub(crate) fn expired(
+    pub(crate) fn check(
         &mut self,
         term: u64,
         nodes: impl IntoIterator<Item = NodeId>,
         now: Instant,
     ) -> Vec<NodeId> {
         self.renew_all_after_pause(now);
-        let old = std::mem::take(&mut self.leases);
-        let new = Lease::new(now);
-        let known = |id| old.get(&id).copied().filter(|_| self.term == term).unwrap_or(new);
-        self.leases = nodes.into_iter().map(|id| (id, known(id))).collect();
-        self.term = term;
-        let is_expired = |lease: &Lease| now.duration_since(lease.renewed) > self.duration;
-        let expired = self.leases.iter().filter(|(_, lease)| is_expired(lease));
-        let mut expired: Vec<NodeId> = expired.map(|(id, _)| *id).collect();
+
+        // Since an earlier term, the nodes may have renewed their leases with another leader.
+        let mut previous = std::mem::take(&mut self.leases);
+        if self.term != term {
+            previous.clear();
+            self.term = term;
+        }
+
+        self.leases = nodes
+            .into_iter()
+            .map(|id| (id, previous.get(&id).copied().unwrap_or(Lease::new(now))))
+            .collect();
+
+        let mut expired = Vec::new();
+        for (id, lease) in &self.leases {
+            if now.duration_since(lease.renewed) > self.duration {
+                expired.push(*id);
+            }
+        }
+        // The order of the hash map must not decide the order of the removals.
         expired.sort();
         expired
     }
@@ -104,31 +122,31 @@ mod tests {
         let nodes = [NodeId(1), NodeId(2)];
         for second in 0..=10 {
             let now = start + Duration::from_secs(second);
-            assert!(leases.expired(1, nodes, now).is_empty());
+            assert!(leases.check(1, nodes, now).is_empty());
             leases.renew(NodeId(1), now);
         }
-        assert_eq!(leases.expired(1, nodes, start + Duration::from_secs(11)), [NodeId(2)]);
+        assert_eq!(leases.check(1, nodes, start + Duration::from_secs(11)), [NodeId(2)]);
     }
 
     #[test]
     fn leases_begin_anew_in_a_new_term_and_after_a_pause() {
         let (mut leases, start) = (Leases::new(DURATION), Instant::now());
-        leases.expired(1, [NodeId(1)], start);
+        leases.check(1, [NodeId(1)], start);
         let late = start + Duration::from_secs(4);
-        leases.expired(1, [NodeId(1)], late);
-        leases.expired(2, [NodeId(1)], late + Duration::from_secs(4));
+        leases.check(1, [NodeId(1)], late);
+        leases.check(2, [NodeId(1)], late + Duration::from_secs(4));
         let after = late + Duration::from_secs(8);
-        assert!(leases.expired(2, [NodeId(1)], after).is_empty(), "a new term");
+        assert!(leases.check(2, [NodeId(1)], after).is_empty(), "a new term");
         let resumed = after + Duration::from_secs(60);
-        assert!(leases.expired(2, [NodeId(1)], resumed).is_empty(), "a pause");
+        assert!(leases.check(2, [NodeId(1)], resumed).is_empty(), "a pause");
     }
 
     #[test]
     fn a_node_that_renews_its_lease_is_not_replaced() {
         let (mut leases, start) = (Leases::new(DURATION), Instant::now());
         let (old, new, second) = (NodeId(1), NodeId(2), Duration::from_secs(1));
-        leases.expired(1, [old], start);
-        leases.expired(1, [old, new], start + second);
+        leases.check(1, [old], start);
+        leases.check(1, [old, new], start + second);
         assert!(leases.may_be_replaced(old, new));
         assert!(!leases.may_be_replaced(new, old));
         leases.renew(old, start + second * 2);
@@ -141,11 +159,11 @@ mod tests {
     fn renewals_count_as_activity_while_no_lease_is_checked() {
         let (mut leases, start) = (Leases::new(DURATION), Instant::now());
         let nodes = [NodeId(1), NodeId(2)];
-        leases.expired(1, nodes, start);
+        leases.check(1, nodes, start);
         for second in 1..=11 {
             leases.renew(NodeId(1), start + Duration::from_secs(second));
         }
-        assert_eq!(leases.expired(1, nodes, start + Duration::from_secs(11)), [NodeId(2)]);
+        assert_eq!(leases.check(1, nodes, start + Duration::from_secs(11)), [NodeId(2)]);
     }
 
     #[test]

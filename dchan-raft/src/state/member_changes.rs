@@ -30,6 +30,7 @@ struct PendingChange {
     id: NodeId,
     /// Where openraft should replicate to the node; `None` if it should stop.
     addr: Option<BasicNode>,
+    /// Receives whether the change is committed.
     done: oneshot::Sender<bool>,
 }
 
@@ -43,14 +44,21 @@ impl MemberChanges {
     pub(crate) async fn change(&self, raft: &Raft, id: NodeId, addr: Option<BasicNode>) -> bool {
         let (done, mut committed) = oneshot::channel();
         self.pending.lock().push(PendingChange { id, addr, done });
+
         let guard = tokio::select! {
             biased;
             // Another caller has committed this change in its batch, or was cancelled while doing so.
             committed = &mut committed => return committed.unwrap_or(false),
             guard = self.lock(raft) => guard,
         };
+
+        // The caller that gets the lock commits all pending changes, and gets its result like the other callers.
         let changes = mem::take(&mut *self.pending.lock());
-        let is_committed = guard.is_some() && commit(raft, &changes).await;
+        let is_committed = if guard.is_some() {
+            commit(raft, &changes).await
+        } else {
+            false
+        };
         for change in changes {
             // An error means that the caller no longer waits.
             let _ = change.done.send(is_committed);
@@ -69,18 +77,22 @@ impl MemberChanges {
         let Some(_guard) = self.lock(raft).await else {
             return false;
         };
-        // Learners may have come and gone in the meantime.
+
+        // Only the voters are compared, because learners may have come and gone in the meantime.
         let last = raft.metrics().borrow_watched().membership_config.clone();
         if last.membership().get_joint_config() != seen.membership().get_joint_config() {
             return false;
         }
+
         let unchanged =
             Precondition::LastMembershipLogId { last_membership_log_id: *last.log_id() };
         let change = ChangeMembers::ReplaceAllVoters(voters);
-        match raft.change_membership_if(change, false, [unchanged]).await {
-            Ok(_) => true,
-            Err(error) => log_failure(&error),
+        let keep_as_learners = false;
+        if let Err(error) = raft.change_membership_if(change, keep_as_learners, [unchanged]).await {
+            log_failure(&error);
+            return false;
         }
+        true
     }
 
     /// Waits until no other change is in progress and the last one is committed, because openraft would otherwise
@@ -88,16 +100,16 @@ impl MemberChanges {
     /// no voter: a leader that has been removed goes on leading for a moment, but must not change the membership.
     async fn lock(&self, raft: &Raft) -> Option<MutexGuard<'_, ()>> {
         let guard = self.in_progress.lock().await;
+
         let mut metrics = raft.metrics();
         loop {
+            // The borrow blocks openraft, and must end before the wait.
             {
-                let now = metrics.borrow_watched();
-                if now.membership_config.log_id() == now.committed_membership_config.log_id() {
-                    return now
-                        .membership_config
-                        .voter_ids()
-                        .any(|id| id == now.id)
-                        .then_some(guard);
+                let current = metrics.borrow_watched();
+                let members = &current.membership_config;
+                if members.log_id() == current.committed_membership_config.log_id() {
+                    let is_voter = members.voter_ids().any(|id| id == current.id);
+                    return if is_voter { Some(guard) } else { None };
                 }
             }
             metrics.changed().await.ok()?;
@@ -109,38 +121,52 @@ impl MemberChanges {
 /// as success. Returns whether all changes were made; if not, the callers should retry.
 async fn commit(raft: &Raft, changes: &[PendingChange]) -> bool {
     let before = raft.metrics().borrow_watched().membership_config.clone();
-    let known = |id: &NodeId| before.membership().get_node(&id.0);
-    let new_addr = |change: &PendingChange| {
-        let addr = change.addr.clone();
-        let addr = addr.filter(|addr| known(&change.id).is_some_and(|known| known != addr))?;
-        Some((change.id.0, addr))
-    };
-    let new_addrs: BTreeMap<u64, BasicNode> = changes.iter().filter_map(new_addr).collect();
+
+    // `SetNodes` is the only way to change addresses in openraft, and it cannot include other changes.
+    let new_addrs = changed_addrs(&before, changes);
     if !new_addrs.is_empty() {
-        // This is the only way to change addresses in openraft, and it cannot include other changes. Their callers will
-        // retry.
-        return match raft.change_membership(ChangeMembers::SetNodes(new_addrs), true).await {
-            Ok(_) => changes
-                .iter()
-                .all(|change| change.addr.is_some() && known(&change.id).is_some()),
-            Err(error) => log_failure(&error),
-        };
+        if let Err(error) = raft.change_membership(ChangeMembers::SetNodes(new_addrs), true).await {
+            log_failure(&error);
+            return false;
+        }
+
+        // If the batch also adds or removes a node, that is left undone, and all of its callers retry.
+        let members = before.membership();
+        return changes
+            .iter()
+            .all(|change| change.addr.is_some() && members.get_node(&change.id.0).is_some());
     }
+
     let Some(after) = changed_membership(&before, changes) else {
         return true;
     };
+
     // Unlike `change_membership`, this logs no error if the node no longer leads.
     let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
-    match raft.append_membership(after, EntryPayload::Blank, [unchanged]).await {
-        Ok(_) => true,
-        Err(error) => log_failure(&error),
+    if let Err(error) = raft.append_membership(after, EntryPayload::Blank, [unchanged]).await {
+        log_failure(&error);
+        return false;
     }
+    true
 }
 
-/// Logs why changes were not committed. Returns false, as [`commit`] does then.
-fn log_failure(error: &dyn Display) -> bool {
+/// Logs why changes were not committed.
+fn log_failure(error: &dyn Display) {
     tracing::debug!(target: targets::MEMBERS, %error, "the members are not changed yet");
-    false
+}
+
+/// The new addresses that the changes give to nodes that are in the Raft membership already.
+fn changed_addrs(before: &StoredMembership, changes: &[PendingChange]) -> BTreeMap<u64, BasicNode> {
+    let mut new_addrs = BTreeMap::new();
+    for change in changes {
+        if let Some(new) = &change.addr
+            && let Some(old) = before.membership().get_node(&change.id.0)
+            && old != new
+        {
+            new_addrs.insert(change.id.0, new.clone());
+        }
+    }
+    new_addrs
 }
 
 /// The Raft membership with these changes, except that voters are not removed. `None` if they make no difference.
@@ -152,14 +178,16 @@ fn changed_membership(
     let voters: Vec<u64> = members.voter_ids().collect();
     let old: BTreeMap<u64, BasicNode> =
         members.nodes().map(|(id, node)| (*id, node.clone())).collect();
+
     let mut new = old.clone();
     for PendingChange { id, addr, .. } in changes {
-        match addr {
-            Some(addr) => drop(new.insert(id.0, addr.clone())),
-            None if voters.contains(&id.0) => {}
-            None => drop(new.remove(&id.0)),
+        if let Some(addr) = addr {
+            new.insert(id.0, addr.clone());
+        } else if !voters.contains(&id.0) {
+            new.remove(&id.0);
         }
     }
+
     if new == old {
         return None;
     }

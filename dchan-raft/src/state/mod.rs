@@ -1,4 +1,5 @@
-//! The state that the tasks of one membership share.
+//! The state that the tasks of one membership share. Each task gets an `Arc` of [`Shared`], which holds the other types
+//! of this module.
 
 mod address_claim;
 mod leader_hint;

@@ -1,3 +1,9 @@
+//! [`Shared`], and what it tells the tasks of a membership about this node's role, its leader and its faults.
+//!
+//! The *view* lists all nodes of the cluster. The *Raft membership* is openraft's configuration, and lists only the
+//! nodes that get the log: *voters*, and *learners* without a vote. A *watcher* runs no Raft, and is sent the view. A
+//! node is *fenced* while its log is from before the cluster's last recovery (see `network/fence`).
+
 use std::{
     sync::{
         Arc,
@@ -62,7 +68,7 @@ pub(crate) struct Proposal {
     pub(crate) reply: oneshot::Sender<Result<Version, String>>,
 }
 
-/// The cause of the errors of a membership that has erased its log, with the text of its fault.
+/// The cause of a `MembershipError::Storage` after this node has erased its diverged log. It holds the fault's text.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct LogErased(String);
@@ -74,6 +80,7 @@ pub(crate) struct Tasks {
     pub(crate) leaving: CancellationToken,
     /// Cancelled when all tasks must end.
     pub(crate) stop: CancellationToken,
+    /// All tasks, for which `leave` waits.
     pub(crate) tracker: TaskTracker,
     /// The subset of the tasks that may call openraft.
     callers: TaskTracker,
@@ -100,22 +107,22 @@ pub(crate) struct State {
     pub(crate) initial_cluster_accepted: Notify,
     /// Why openraft has ended before the membership was stopped.
     pub(crate) raft_fault: SetOnce<String>,
-    /// Set if openraft has ended by an error of its own or of the disk, or because its log has diverged. A new process
-    /// can go on after that.
+    /// Set if openraft has ended by an error of its own or of the disk, or because its log has diverged. A restart is
+    /// the remedy for these faults, but not for the one that `superseded` describes.
     pub(crate) has_raft_failed: AtomicBool,
     /// The addresses of the founders at which another cluster runs, if they are a majority.
     pub(crate) other_cluster_at: Mutex<Option<Vec<Addr>>>,
     /// The last leader whose log has contradicted a committed entry.
     pub(crate) contradicting_leader: Mutex<Option<Vote>>,
-    /// Set once a majority follows such a leader.
+    /// Set once a leader that a majority follows turns out to lack entries that this node has committed.
     pub(crate) diverged: SetOnce<()>,
-    /// Set once the log that has diverged is erased, and before the fault says so.
+    /// Set once the diverged log is erased. That happens before `raft_fault` is set.
     pub(crate) log_erased: SetOnce<()>,
     /// Why this node may not register: another process with its identity is in the view.
     pub(crate) superseded: watch::Sender<Option<String>>,
     /// This node's tags after their last change, or `None` if it still has the tags that it started with.
     pub(crate) changed_tags: Mutex<Option<OrdMap<String, String>>>,
-    /// Used by a founder that is alone.
+    /// Used by a node that has founded a cluster alone.
     pub(crate) address_claim: AddressClaim,
     warned_not_durable: AtomicBool,
 }
@@ -179,7 +186,7 @@ impl Shared {
         self.state.changed_tags.lock().clone().unwrap_or_else(|| self.me.tags.clone())
     }
 
-    /// Keeps the tags of this node if they are among the changes, in case it has to register again.
+    /// Remembers this node's new tags if the changes set them, in case the node has to register again.
     pub(crate) fn note_tags(&self, changes: &[Change]) {
         for change in changes {
             if let Change::Node { id, entry } = change
@@ -209,10 +216,9 @@ impl Shared {
     /// Returns the fault to report to the user. A fault that lasts until a restart takes precedence over a transient
     /// one.
     pub(crate) fn fault(&self) -> Option<String> {
-        let lasting = self.state.raft_fault.get().cloned();
-        let passing = || self.telemetry().registration_fault();
-        lasting
-            .or_else(passing)
+        let raft_fault = self.state.raft_fault.get().cloned();
+        raft_fault
+            .or_else(|| self.telemetry().registration_fault())
             .or_else(|| self.state.address_claim.fault())
             .or_else(|| self.other_cluster().map(|loss| loss.to_string()))
             .or_else(|| self.store.full_disk().fault())
@@ -231,26 +237,38 @@ impl Shared {
         Some(QuorumLoss::OtherCluster { founders })
     }
 
-    /// Notes whether the leader has answered with an older view than this node had before it asked.
+    /// Notes whether this node's view is *ahead*: the leader has answered with an older view than this node had before
+    /// it asked. Repeated calls with `true` keep the time of the first.
     pub(crate) fn set_ahead(&self, is_ahead: bool) {
         let mut since = self.state.watching.ahead_since.lock();
-        *since = is_ahead.then(|| since.unwrap_or_else(Instant::now));
+        if !is_ahead {
+            *since = None;
+        } else if since.is_none() {
+            *since = Some(Instant::now());
+        }
     }
 
     /// Describes a view that has been ahead of the leader's for the duration of a lease.
     pub(crate) fn ahead_fault(&self) -> Option<String> {
         let since = (*self.state.watching.ahead_since.lock())?;
-        (since.elapsed() >= self.config.times.removal_after).then(|| {
+        if since.elapsed() < self.config.times.removal_after {
+            return None;
+        }
+
+        Some(String::from(
             "this node has seen changes of the membership that the founders do not have, so they were started from \
-             older files: restart this node"
-                .into()
-        })
+             older files: restart this node",
+        ))
     }
 
     /// Describes a disk that has not completed a write for the duration of a lease.
     fn disk_fault(&self) -> Option<String> {
         let limit = self.config.times.removal_after;
-        self.store.busy_for().filter(|time| *time >= limit)?;
+        let busy_for = self.store.busy_for()?;
+        if busy_for < limit {
+            return None;
+        }
+
         Some(format!(
             "the disk of the data directory has not completed a write for {limit:?}: check it"
         ))
@@ -277,7 +295,10 @@ impl Shared {
     pub(crate) fn running_raft(&self) -> Option<&Raft> {
         let raft = self.raft.get()?;
         let has_ended = raft.metrics().borrow_watched().running_state.is_err();
-        (!has_ended && !self.tasks.stop.is_cancelled()).then_some(raft)
+        if has_ended || self.tasks.stop.is_cancelled() {
+            return None;
+        }
+        Some(raft)
     }
 
     /// Like [`running_raft`](Self::running_raft), but only if its log is of the current epoch.
@@ -295,8 +316,8 @@ impl Shared {
         }
     }
 
-    /// Whether another node keeps its data across restarts, or this node does not either. A cluster whose leader has no
-    /// data directory is not meant to last.
+    /// Whether another node is at least as durable as this one, which a leader requires of a new voter. Any node will
+    /// do if the leader has no data directory, because such a cluster is not meant to last.
     pub(crate) fn is_as_durable(&self, other: &Profile) -> bool {
         other.is_durable || !self.store.dir().is_durable()
     }
@@ -311,30 +332,40 @@ impl Shared {
         self.links.borrow().get(&id).is_some_and(|link| link.alive)
     }
 
+    /// Whether the connection to another node is known to be down. That is not so for a node that was never connected.
+    pub(crate) fn is_link_down(&self, id: NodeId) -> bool {
+        self.links.borrow().get(&id).is_some_and(|link| !link.alive)
+    }
+
     /// The last term that this node knows, or 0.
     pub(crate) fn term(&self) -> u64 {
-        self.metrics()
-            .map_or_else(|| self.state.watching.term(), |metrics| metrics.current_term)
+        match self.metrics() {
+            Some(metrics) => metrics.current_term,
+            None => self.state.watching.term(),
+        }
     }
 
     /// The leader and its address, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<(NodeId, Addr)> {
+        // The leader that openraft reports on a fenced node may be from before the recovery.
         if self.peers.is_fenced() {
             return self.peers.referral.lock().clone();
         }
+
         let Some(metrics) = self.metrics() else {
+            // A watcher learns of the leader with each update of its view.
             let id = self.view().leader?;
             return Some((id, self.peers.addr_of(id)?));
         };
-        let id = metrics.current_leader?;
-        if id == self.me.id.0 {
-            return Some((self.me.id, self.me.addr.clone()));
+
+        let id = NodeId(metrics.current_leader?);
+        if id == self.me.id {
+            return Some((id, self.me.addr.clone()));
         }
-        let configured = || {
-            let node = metrics.membership_config.membership().get_node(&id)?;
-            node.addr.parse().ok()
-        };
-        Some((NodeId(id), self.peers.addr_of(NodeId(id)).or_else(configured)?))
+
+        // The address in the view may be newer than the one in the Raft membership.
+        let addr = self.peers.addr_of(id).or_else(|| member_addr(&metrics, id))?;
+        Some((id, addr))
     }
 
     /// The voters with their addresses in the Raft membership; empty until this node knows them.
@@ -343,9 +374,14 @@ impl Shared {
             let known = self.state.watching.voters();
             return known.into_iter().map(|(id, addr)| (id, Some(addr))).collect();
         };
-        let members = metrics.membership_config.membership();
-        let addr = |id| members.get_node(&id).and_then(|node| node.addr.parse().ok());
-        members.voter_ids().map(|id| (NodeId(id), addr(id))).collect()
+
+        let ids = metrics.membership_config.membership().voter_ids().map(NodeId);
+        ids.map(|id| (id, member_addr(&metrics, id))).collect()
+    }
+
+    /// Whether a node is one of the [voters](Self::voters).
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
+        self.voters().iter().any(|(id, _)| *id == node)
     }
 
     /// The addresses of the [voters](Self::voters).
@@ -368,27 +404,39 @@ impl Shared {
         if self.peers.epoch().is_recovered() {
             return Some(PastVoters::Unrecorded);
         }
-        let leads = || self.leader().is_some_and(|(id, _)| id == self.me.id);
-        let should_know = || self.store.cluster().initial.is_some() || leads();
-        self.store
-            .past_voters()
-            .or_else(|| should_know().then_some(PastVoters::Unrecorded))
+        if let Some(recorded) = self.store.past_voters() {
+            return Some(recorded);
+        }
+
+        // A founder begins the record when it accepts the initial cluster. If it has none, release 0.3 or earlier has
+        // founded the cluster. A leader without a record has nobody to ask.
+        let is_initial_founder = self.store.cluster().initial.is_some();
+        if is_initial_founder || self.leader().is_some_and(|(id, _)| id == self.me.id) {
+            return Some(PastVoters::Unrecorded);
+        }
+        None
     }
 
     /// Whether this node has no vote, although its settings name it among more founders than the cluster has.
     pub(crate) fn lacks_vote(&self) -> bool {
-        let are_fewer = (1..self.config.founders.len()).contains(&self.voters().len());
-        self.is_founder() && are_fewer && !self.votes()
+        // The count is 0 until this node knows the voters.
+        let voter_count = self.voters().len();
+        let has_fewer_voters = voter_count > 0 && voter_count < self.config.founders.len();
+        self.is_founder() && has_fewer_voters && !self.votes()
     }
 
     /// Returns the other nodes that may know the leader: the [known founders](Self::known_founders), and then a leader
     /// that another node has named.
     pub(crate) fn contacts(&self) -> Vec<Addr> {
         let mut contacts = self.known_founders();
-        let referral = self.peers.referral.lock().clone().map(|(_, addr)| addr);
-        let is_new = |addr: &Addr| *addr != self.me.addr && !contacts.contains(addr);
-        let referral = referral.filter(is_new);
-        contacts.extend(referral);
+
+        let referral = self.peers.referral.lock().clone();
+        if let Some((_, addr)) = referral
+            && addr != self.me.addr
+            && !contacts.contains(&addr)
+        {
+            contacts.push(addr);
+        }
         contacts
     }
 
@@ -397,25 +445,30 @@ impl Shared {
     pub(crate) fn known_founders(&self) -> Vec<Addr> {
         let mut voters = self.voter_addrs();
         if voters.is_empty() {
+            // This process does not know the voters yet, but an earlier one may have stored them.
             voters = self.store.recorded_voters();
         }
+
         let founders = &self.config.founders;
         voters.retain(|addr| !founders.contains(addr));
         voters.sort();
+
         let all = founders.iter().cloned().chain(voters);
         all.filter(|addr| *addr != self.me.addr).collect()
     }
 
     /// Returns whether this node is a watcher, which does not run Raft.
     pub(crate) fn watches(&self) -> bool {
-        self.state.watching.is_on() && self.raft.get().is_none()
+        self.state.watching.has_begun() && self.raft.get().is_none()
     }
 
     /// Whether this node votes.
     pub(crate) fn votes(&self) -> bool {
-        let is_me = |id| NodeId(id) == self.me.id;
-        let is_voter = |metrics: Metrics| metrics.membership_config.voter_ids().any(is_me);
-        self.metrics().is_some_and(is_voter) && !self.peers.is_fenced()
+        let Some(metrics) = self.metrics() else {
+            return false;
+        };
+        let is_voter = metrics.membership_config.voter_ids().any(|id| id == self.me.id.0);
+        is_voter && !self.peers.is_fenced()
     }
 
     /// Sets the leader of the view, and counts and logs a change.
@@ -450,7 +503,7 @@ impl Shared {
         Backoff::new(INITIAL_BACKOFF, max, self.state.rng.lock().fork())
     }
 
-    /// Waits for `pause`, or until an election has ended. Returns whether one has.
+    /// Waits for `pause`, or until a leader is elected. Returns `true` if an election has ended the wait.
     pub(crate) async fn pause_until_new_leader(&self, pause: Duration) -> bool {
         let before = self.view().leader;
         let mut view = self.peers.view.subscribe();
@@ -466,12 +519,16 @@ impl Shared {
     async fn next_term(&self) {
         let mut metrics = self.raft.wait().await.server_metrics();
         let before = metrics.borrow_watched().vote;
+
         while metrics.changed().await.is_ok() {
             let vote = metrics.borrow_watched().vote;
+            // A vote is committed once its candidate has won.
             if vote.committed && vote != before {
                 return;
             }
         }
+
+        // openraft has ended, so there will be no further term.
         std::future::pending().await
     }
 
@@ -514,6 +571,7 @@ impl Shared {
                 () = task => {}
             }
         };
+
         let span = self.tasks.span.clone();
         let caller = self.tasks.callers.track_future(self.scope(until_stopped));
         self.tasks.tracker.spawn(environment::task(caller.instrument(span)));
@@ -527,4 +585,10 @@ impl Shared {
         let seed = self.state.rng.lock().u64(..);
         runtime::scope(seed, self.timers.clone(), self.tasks.log.around(calls_raft))
     }
+}
+
+/// The address of a node in the Raft membership.
+fn member_addr(metrics: &Metrics, id: NodeId) -> Option<Addr> {
+    let node = metrics.membership_config.membership().get_node(&id.0)?;
+    node.addr.parse().ok()
 }

@@ -1,3 +1,5 @@
+//! The subscriptions that this node serves: what each watcher knows, and whether an update is on its way to it.
+
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -14,7 +16,7 @@ const MAX_WATCHERS: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     all: Mutex<BTreeMap<NodeId, Watcher>>,
-    /// The number of notifications so far.
+    /// Counts the notifications, so that each gets a number of its own.
     notifications: AtomicU64,
     /// Notified when the voters have changed.
     pub(crate) voters_changed: Notify,
@@ -24,10 +26,10 @@ pub(crate) struct Watchers {
 struct Watcher {
     known: Known,
     /// The number of the notification to this watcher that is in flight.
-    told: Option<u64>,
+    in_flight: Option<u64>,
 }
 
-/// A notification that a watcher needs.
+/// An update that is to be pushed to a watcher. Each watcher has at most one in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Notification {
     pub(crate) watcher: NodeId,
@@ -48,7 +50,7 @@ impl Watchers {
     pub(crate) fn add(&self, id: NodeId, known: Known) {
         let mut all = self.all.lock();
         if all.len() < MAX_WATCHERS || all.contains_key(&id) {
-            all.insert(id, Watcher { known, told: None });
+            all.insert(id, Watcher { known, in_flight: None });
         }
     }
 
@@ -56,29 +58,38 @@ impl Watchers {
         self.all.lock().len()
     }
 
-    /// Returns the watchers that are behind `now` and have no notification in flight. Marks them as having one until
-    /// [`on_told`](Self::on_told) is called.
-    pub(crate) fn take_late(&self, now: Known) -> Vec<Notification> {
-        let mut all = self.all.lock();
-        let late = all
-            .iter_mut()
-            .filter(|(_, watcher)| watcher.told.is_none() && watcher.lacks(now));
-        late.map(|(id, watcher)| {
-            let number = *watcher.told.insert(self.notifications.fetch_add(1, Relaxed));
-            Notification { watcher: *id, since: watcher.known.version, number }
-        })
-        .collect()
+    /// Returns a notification for each watcher that is behind `current` and has none in flight. The notification is
+    /// in flight until it is passed to [`finish_notification`](Self::finish_notification).
+    pub(crate) fn begin_notifications(&self, current: Known) -> Vec<Notification> {
+        let mut notifications = Vec::new();
+        for (id, watcher) in self.all.lock().iter_mut() {
+            if watcher.in_flight.is_some() || !watcher.is_behind(current) {
+                continue;
+            }
+
+            let number = self.notifications.fetch_add(1, Relaxed);
+            watcher.in_flight = Some(number);
+            notifications.push(Notification { watcher: *id, since: watcher.known.version, number });
+        }
+        notifications
     }
 
-    /// Records a watcher's state after a notification, or removes the watcher if that has failed. A watcher that has
-    /// subscribed again in the meantime is left as it is.
-    pub(crate) fn on_told(&self, told: Notification, known: Option<Known>) {
+    /// Records what a watcher knows after a notification. `None` means that the notification has failed, which ends
+    /// the subscription.
+    pub(crate) fn finish_notification(&self, notification: Notification, known: Option<Known>) {
+        let id = notification.watcher;
         let mut all = self.all.lock();
-        if all.get(&told.watcher).is_some_and(|watcher| watcher.told == Some(told.number)) {
-            match known {
-                Some(known) => all.insert(told.watcher, Watcher { known, told: None }),
-                None => all.remove(&told.watcher),
-            };
+
+        // If the watcher has subscribed again in the meantime, the result says nothing about its new subscription.
+        let in_flight = all.get(&id).and_then(|watcher| watcher.in_flight);
+        if in_flight != Some(notification.number) {
+            return;
+        }
+
+        if let Some(known) = known {
+            all.insert(id, Watcher { known, in_flight: None });
+        } else {
+            all.remove(&id);
         }
     }
 
@@ -89,8 +100,8 @@ impl Watchers {
 }
 
 impl Watcher {
-    fn lacks(&self, now: Known) -> bool {
-        self.known.version < now.version || self.known.leadership != now.leadership
+    fn is_behind(&self, current: Known) -> bool {
+        self.known.version < current.version || self.known.leadership != current.leadership
     }
 }
 
@@ -103,12 +114,12 @@ mod tests {
         let (watchers, id) = (Watchers::default(), NodeId(1));
         let at = |version| Known { version: Version(version), leadership: 0 };
         watchers.add(id, at(1));
-        let first = watchers.take_late(at(2))[0];
+        let first = watchers.begin_notifications(at(2))[0];
         watchers.add(id, at(2));
-        let second = watchers.take_late(at(3))[0];
-        watchers.on_told(first, None);
+        let second = watchers.begin_notifications(at(3))[0];
+        watchers.finish_notification(first, None);
         assert_eq!(watchers.count(), 1);
-        watchers.on_told(second, None);
+        watchers.finish_notification(second, None);
         assert_eq!(watchers.count(), 0);
     }
 }

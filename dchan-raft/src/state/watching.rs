@@ -1,3 +1,5 @@
+//! What a watcher knows beside its view. Its *source* is the node that pushes the changes of the view to it.
+
 use std::sync::{
     OnceLock,
     atomic::{AtomicBool, Ordering::Relaxed},
@@ -13,79 +15,89 @@ use tokio::{
 /// A watcher's state in addition to the view. It is no longer updated once the node runs Raft.
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
-    /// The first node that offered to serve the view.
-    offer: OnceLock<(NodeId, Addr)>,
-    is_on: AtomicBool,
+    /// The first founder that turned out to serve the view while this node started.
+    first_source: OnceLock<(NodeId, Addr)>,
+    has_begun: AtomicBool,
     /// The node that pushes view changes to this one.
     pub(crate) source: Mutex<Option<NodeId>>,
-    /// The last known term, and the voters with their addresses: empty until another node has named them.
-    voters: watch::Sender<(u64, Vec<(NodeId, Addr)>)>,
-    /// The newest version with a change that this node has made.
-    pub(crate) committed: watch::Sender<Version>,
-    /// The newest version that the leader has reported.
-    pub(crate) named: watch::Sender<Version>,
-    /// A source has been restarted, maybe from older files. Its later changes would then not fit this node's view, so
-    /// the whole view is fetched until it has been compared.
-    pub(crate) is_in_doubt: AtomicBool,
+    voters: watch::Sender<KnownVoters>,
+    /// The newest version with a change that this node has proposed.
+    pub(crate) own_version: watch::Sender<Version>,
+    /// The newest version that the leader has reported when it renewed the lease.
+    pub(crate) leader_version: watch::Sender<Version>,
+    /// Set when the source is lost, because it may come back from older files. Its later changes would then not fit
+    /// this node's view, so each fetch asks for the whole view, until one has replaced the view of this node.
+    pub(crate) needs_whole_view: AtomicBool,
     /// Since when the leader's view has been older than this node's.
     pub(crate) ahead_since: Mutex<Option<Instant>>,
     /// Notified when the source has pushed changes that leave a gap after this node's view.
-    pub(crate) missed: Notify,
+    pub(crate) missed_changes: Notify,
     /// Notified when this node must run Raft, because it is becoming a voter or no other node can serve the view.
     pub(crate) needs_raft: Notify,
 }
 
+/// The voters, as the updates of the view have named them.
+#[derive(Debug, Default)]
+pub(crate) struct KnownVoters {
+    /// The latest term in which another node has named them.
+    term: u64,
+    /// The voters with their addresses. Empty until another node has named them.
+    pub(crate) nodes: Vec<(NodeId, Addr)>,
+}
+
 impl Watching {
-    /// Records that a node has offered to serve the view.
-    pub(crate) fn on_offer(&self, id: NodeId, addr: Addr) {
-        // Only the first one counts.
-        let _ = self.offer.set((id, addr));
+    /// Records a founder that serves the view, unless one is recorded already.
+    pub(crate) fn set_first_source(&self, id: NodeId, addr: Addr) {
+        // An error means that another founder has answered earlier.
+        let _ = self.first_source.set((id, addr));
     }
 
-    /// Returns the first node that offered to serve the view.
-    pub(crate) fn offer(&self) -> Option<&(NodeId, Addr)> {
-        self.offer.get()
+    /// Returns the first founder that turned out to serve the view.
+    pub(crate) fn first_source(&self) -> Option<&(NodeId, Addr)> {
+        self.first_source.get()
     }
 
     /// Called when the node begins to watch.
     pub(crate) fn begin(&self) {
-        self.is_on.store(true, Relaxed);
+        self.has_begun.store(true, Relaxed);
     }
 
     /// Whether this node watches, or did so before it ran Raft.
-    pub(crate) fn is_on(&self) -> bool {
-        self.is_on.load(Relaxed)
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Relaxed)
     }
 
-    /// Sets the term and the voters, unless they are from an earlier term.
+    /// Sets the term and the voters, unless they are from an earlier term, or their sender knows no voters.
     pub(crate) fn set_voters(&self, term: u64, voters: Vec<(NodeId, Addr)>) {
         self.voters.send_if_modified(|known| {
-            let is_valid = term >= known.0 && !voters.is_empty();
-            let has_changed = is_valid && known.1 != voters;
-            if is_valid {
-                *known = (term, voters);
+            if term < known.term || voters.is_empty() {
+                return false;
             }
+
+            // A new term alone wakes no subscriber.
+            let has_changed = known.nodes != voters;
+            *known = KnownVoters { term, nodes: voters };
             has_changed
         });
     }
 
     /// The voters with their addresses. Empty until another node has named them.
     pub(crate) fn voters(&self) -> Vec<(NodeId, Addr)> {
-        self.voters.borrow().1.clone()
+        self.voters.borrow().nodes.clone()
     }
 
     /// Subscribes to changes of the voters.
-    pub(crate) fn subscribe_voters(&self) -> watch::Receiver<(u64, Vec<(NodeId, Addr)>)> {
+    pub(crate) fn subscribe_voters(&self) -> watch::Receiver<KnownVoters> {
         self.voters.subscribe()
     }
 
     /// The last known term.
     pub(crate) fn term(&self) -> u64 {
-        self.voters.borrow().0
+        self.voters.borrow().term
     }
 }
 
-/// Raises a version that others wait for.
+/// Sets `known` to `version` if that is newer, and then wakes the tasks that wait for it.
 pub(crate) fn raise(known: &watch::Sender<Version>, version: Version) {
     known.send_if_modified(|known| {
         let is_new = *known < version;

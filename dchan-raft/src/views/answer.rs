@@ -18,62 +18,85 @@ pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Res
     if shared.current_raft().is_none() {
         return Response::NotLeader(shared.leader());
     }
+
+    // This node may be a follower that lags behind what the watcher has, or needs.
     let view = shared.view();
-    if view.version < request.until.max(request.since.unwrap_or_default()) {
+    let min_version = request.until.max(request.since.unwrap_or_default());
+    if view.version < min_version {
         return Response::Retry;
     }
-    let mut update = unchanged(shared);
+
+    let mut update = empty_update(shared);
     let mut history = shared.store.history().lock();
-    let since = request.since.filter(|_| request.part.is_none());
-    let changes = since.and_then(|since| history.since(since, MAX_CHANGE_BYTES));
-    if let (Some(since), Some(changes)) = (since, changes) {
-        (update.after, update.changes) = (since, changes);
+    if request.part.is_none()
+        && let Some(since) = request.since
+        && let Some(changes) = history.since(since, MAX_CHANGE_BYTES)
+    {
+        update.after = since;
+        update.changes = changes;
     } else {
-        let whole = history.whole(&view, request.part.map(|(version, _)| version));
-        let Ok((version, data)) = whole else {
+        // The watcher is amid a transfer of the whole view, asks for one, or is further behind than the history goes.
+        let pinned = request.part.map(|(version, _)| version);
+        let Ok((version, encoded)) = history.whole(&view, pinned) else {
             return Response::Retry;
         };
-        // Restart the transfer if the requested version is no longer cached.
-        let offset = request.part.filter(|(pinned, _)| *pinned == version);
-        let offset = offset.map_or(0, |(_, offset)| offset as usize).min(data.len());
-        let end = data.len().min(offset + shared.config.limits.snapshot_chunk);
-        let (total, part) = (data.len() as u64, data.slice(offset..end));
-        update.whole = Some(ViewPart { total, offset: offset as u64, data: part });
+
+        let offset = match request.part {
+            Some((requested, offset)) if requested == version => {
+                (offset as usize).min(encoded.len())
+            }
+            // The transfer begins, or begins again because the requested version is no longer cached.
+            _ => 0,
+        };
+        let end = encoded.len().min(offset + shared.config.limits.snapshot_chunk);
         update.after = version;
-        if end < data.len() {
+        update.whole = Some(ViewPart {
+            total: encoded.len() as u64,
+            offset: offset as u64,
+            data: encoded.slice(offset..end),
+        });
+
+        // Only the last part comes with the changes since the cached version, and begins a subscription.
+        if end < encoded.len() {
             return Response::View(update);
         }
         update.changes = history.since(version, MAX_CHANGE_BYTES).unwrap_or_default();
     }
     drop(history);
+
     if request.follows {
-        let known = Known { version: update.version(), leadership: leadership(&update) };
-        shared.state.watchers.add(from, known);
+        shared.state.watchers.add(from, known_after(&update));
     }
     Response::View(update)
 }
 
 /// An update without changes, which only has the leader and the voters as this node knows them.
-pub(super) fn unchanged(shared: &Shared) -> ViewUpdate {
+pub(super) fn empty_update(shared: &Shared) -> ViewUpdate {
     let view = shared.view();
-    let voters = shared.voters().into_iter();
+
+    let mut voters = Vec::new();
+    for (id, member_addr) in shared.voters() {
+        // The address in the view may be newer than the one in the Raft membership.
+        if let Some(addr) = shared.peers.addr_of(id).or(member_addr) {
+            voters.push((id, addr));
+        }
+    }
+
     ViewUpdate {
         leader: view.leader,
         term: shared.term(),
-        voters: voters
-            .filter_map(|(id, addr)| Some((id, shared.peers.addr_of(id).or(addr)?)))
-            .collect(),
+        voters,
         whole: None,
         after: view.version,
         changes: Vec::new(),
     }
 }
 
-/// Returns a fingerprint of the update's leader and voters.
-pub(super) fn leadership(update: &ViewUpdate) -> u64 {
+/// Returns what a watcher knows once it has applied the update.
+pub(super) fn known_after(update: &ViewUpdate) -> Known {
     let mut hasher = DefaultHasher::new();
     (update.leader, &update.voters).hash(&mut hasher);
-    hasher.finish()
+    Known { version: update.version(), leadership: hasher.finish() }
 }
 
 impl ViewUpdate {

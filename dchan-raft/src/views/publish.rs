@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
-use super::answer::{MAX_CHANGE_BYTES, leadership, unchanged};
+use super::answer::{MAX_CHANGE_BYTES, empty_update, known_after};
 use crate::{
     network::{Request, Response, ViewUpdate},
     state::{Known, Notification, Shared},
@@ -16,26 +16,30 @@ use crate::{
 const BATCH_DELAY: Duration = Duration::from_millis(3);
 const BATCH_DELAY_PER_WATCHER: Duration = Duration::from_micros(200);
 
-/// Pushes changes to this node's watchers for as long as Raft is running. A watcher that does not respond is dropped,
-/// and has to subscribe again.
+/// Pushes changes to this node's watchers, once this node runs Raft. A watcher that does not respond is dropped, and
+/// has to subscribe again.
 pub(crate) async fn publish(shared: Arc<Shared>) {
     shared.raft.wait().await;
+
     let watchers = &shared.state.watchers;
     let mut view = shared.peers.view.subscribe();
-    let mut told = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        let update = unchanged(&shared);
-        let now = Known { version: update.after, leadership: leadership(&update) };
-        for late in watchers.take_late(now) {
-            told.push(tell(&shared, late, update.clone()).map(move |known| (late, known)));
+        let update = empty_update(&shared);
+        for notification in watchers.begin_notifications(known_after(&update)) {
+            let sending = notify(&shared, notification, update.clone());
+            in_flight.push(sending.map(move |known| (notification, known)));
         }
+
         tokio::select! {
             biased;
             () = watchers.voters_changed.notified() => {}
-            Some(first) = told.next() => {
-                let more = std::iter::from_fn(|| told.next().now_or_never().flatten());
-                for (late, known) in std::iter::once(first).chain(more) {
-                    watchers.on_told(late, known);
+            Some((notification, known)) = in_flight.next() => {
+                watchers.finish_notification(notification, known);
+
+                // Each round goes through all watchers, so take every result that is ready before the next one.
+                while let Some((notification, known)) = in_flight.next().now_or_never().flatten() {
+                    watchers.finish_notification(notification, known);
                 }
             }
             // This comes last, so that a view that keeps changing does not hold up the updates in progress.
@@ -43,7 +47,8 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
                 if changed.is_err() {
                     return;
                 }
-                tokio::time::sleep(BATCH_DELAY + BATCH_DELAY_PER_WATCHER * watchers.count() as u32).await;
+                let delay = BATCH_DELAY + BATCH_DELAY_PER_WATCHER * watchers.count() as u32;
+                tokio::time::sleep(delay).await;
             }
         }
     }
@@ -51,23 +56,32 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
 
 /// Sends a watcher the changes since its version. `update` contains the leader and the voters. Returns the watcher's
 /// new state, or `None` if it is not in the view, does not respond, lacks earlier changes, or has unsubscribed.
-async fn tell(shared: &Shared, late: Notification, mut update: ViewUpdate) -> Option<Known> {
-    let Notification { watcher: id, since, .. } = late;
-    let is_lost = shared.links.borrow().get(&id).is_some_and(|link| !link.alive);
-    let addr = shared.peers.addr_of(id).filter(|_| !is_lost)?;
+async fn notify(
+    shared: &Shared,
+    notification: Notification,
+    mut update: ViewUpdate,
+) -> Option<Known> {
+    let Notification { watcher: id, since, .. } = notification;
+    if shared.is_link_down(id) {
+        return None;
+    }
+    let addr = shared.peers.addr_of(id)?;
+
     // If the history no longer has the changes, the watcher detects the gap from the version.
     if let Some(changes) = shared.store.history().lock().since(since, MAX_CHANGE_BYTES) {
-        (update.after, update.changes) = (since, changes);
+        update.after = since;
+        update.changes = changes;
     }
-    let known = Known { version: update.version(), leadership: leadership(&update) };
+
+    let known = known_after(&update);
     let request = Request::ViewChanged(update);
-    let told = match shared.peers.call(id, &addr, request, shared.config.times.request).await {
-        Ok(Response::Watching(version)) => version >= known.version,
-        Ok(_) => false,
+    match shared.peers.call(id, &addr, request, shared.config.times.request).await {
+        Ok(Response::Watching(version)) if version >= known.version => Some(known),
+        // The watcher has another source, or has found a gap and subscribes again.
+        Ok(_) => None,
         Err(error) => {
             tracing::debug!(target: targets::VIEWS, peer = %id, %error, "a node is not told of changes");
-            false
+            None
         }
-    };
-    told.then_some(known)
+    }
 }

@@ -11,11 +11,16 @@ use crate::{
     types::{Epoch, decode},
 };
 
+/// The lowest version that is refused. It is so far below `u64::MAX` that later changes cannot overflow the version.
+const VERSION_LIMIT: u64 = u64::MAX / 2;
+
 /// The decoded view data of an update.
 pub(crate) struct DecodedUpdate {
     /// The whole view of the version `after`, if the update has it.
     whole: Option<View>,
+    /// The version to which `changes` are applied.
     after: Version,
+    /// The changes of each later version.
     changes: Vec<Vec<Change>>,
 }
 
@@ -23,9 +28,11 @@ pub(crate) struct DecodedUpdate {
 /// assembled from its chunks. Returns whether the view has reached the update's version. If not, earlier changes are
 /// missing, or the update is invalid or of an earlier epoch. The view never moves backwards.
 pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) -> bool {
+    // The sender has missed a recovery (protocol rule 57).
     if Epoch::of(update.version().0) < shared.peers.epoch() {
         return false;
     }
+
     let decoded = match DecodedUpdate::decode(shared.peers.cluster(), update, whole) {
         Ok(decoded) => decoded,
         Err(reason) => {
@@ -33,12 +40,14 @@ pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) 
             return false;
         }
     };
+
     shared.state.watching.set_voters(update.term, update.voters.clone());
     shared.publish_leader(update.leader, update.term);
+
     // Publish the view last, because tasks that wait for a version, such as the node's start, resume immediately.
     shared.peers.view.send_if_modified(|view| {
         if decoded.replaces(view) {
-            shared.state.watching.is_in_doubt.store(false, Relaxed);
+            shared.state.watching.needs_whole_view.store(false, Relaxed);
         }
         decoded.apply_to(view)
     });
@@ -52,17 +61,21 @@ impl DecodedUpdate {
         update: &ViewUpdate,
         whole: Option<&[u8]>,
     ) -> Result<Self, &'static str> {
-        if update.version().0 >= u64::MAX / 2 {
+        if update.version().0 >= VERSION_LIMIT {
             return Err("a version that is out of range");
         }
-        let changes = update.changes.iter().map(|changes| decode(changes));
-        let changes = changes.collect::<Result<_, _>>();
-        let changes = changes.map_err(|_| "changes that cannot be decoded")?;
+
+        let mut changes: Vec<Vec<Change>> = Vec::new();
+        for encoded in &update.changes {
+            changes.push(decode(encoded).map_err(|_| "changes that cannot be decoded")?);
+        }
+
         let whole = match whole {
             None => None,
-            Some(whole) => {
+            Some(encoded) => {
+                // A whole view is sent as the changes that build it from an empty one.
                 let entries: Vec<Change> =
-                    decode(whole).map_err(|_| "a view that cannot be decoded")?;
+                    decode(encoded).map_err(|_| "a view that cannot be decoded")?;
                 let mut view = View::default();
                 view.cluster = cluster;
                 view.apply(&entries);
@@ -70,24 +83,30 @@ impl DecodedUpdate {
                 Some(view)
             }
         };
+
         Ok(Self { whole, after: update.after, changes })
     }
 
-    /// Returns whether the update has a whole view, which is not older than this one.
+    /// Returns whether the update has a whole view that, with the update's changes, is at least as new as `view`.
     fn replaces(&self, view: &View) -> bool {
-        self.whole.is_some() && self.after.0 + self.changes.len() as u64 >= view.version.0
+        let version = self.after.0 + self.changes.len() as u64;
+        self.whole.is_some() && version >= view.version.0
     }
 
     /// Adds what is new to a view, and returns whether there was anything. Does nothing if earlier changes are missing.
     pub(crate) fn apply_to(self, view: &mut Arc<View>) -> bool {
         let before = view.version;
-        let replaces = self.replaces(view);
-        if let Some(mut whole) = self.whole.filter(|_| replaces) {
+
+        if self.replaces(view)
+            && let Some(mut whole) = self.whole
+        {
+            // The leader is no part of the encoded view, and is published separately.
             whole.leader = view.leader;
             for changes in &self.changes {
                 whole.apply(changes);
             }
-            // Equal versions differ only if the founders were started from older files.
+
+            // Views of equal versions differ only if the founders were started from older files.
             let is_new = whole.version > before
                 || whole.nodes != view.nodes
                 || whole.receivers != view.receivers;
@@ -96,10 +115,15 @@ impl DecodedUpdate {
             }
             return is_new;
         }
-        // Some changes are already known if two nodes have sent them.
-        let known = before.0.checked_sub(self.after.0);
-        let new = known.and_then(|known| self.changes.get(usize::try_from(known).ok()?..));
-        new.into_iter().flatten().for_each(|changes| Arc::make_mut(view).apply(changes));
+
+        // The view has the first changes already if two nodes have sent them.
+        let Some(overlap) = before.0.checked_sub(self.after.0) else {
+            return false;
+        };
+        let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
+        for changes in self.changes.iter().skip(overlap) {
+            Arc::make_mut(view).apply(changes);
+        }
         view.version != before
     }
 }

@@ -1,4 +1,7 @@
 //! The watcher's side of view distribution: choosing a source, subscribing to it, and catching up.
+//!
+//! The *source* is the node that pushes changes to this one. A fetch asks a node for what this node's view lacks, and
+//! can make that node the source.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +16,7 @@ use tokio::{sync::watch::Receiver, time::timeout};
 
 use super::update;
 use crate::{
-    network::{CallError, Request, Response, ViewRequest, ViewUpdate},
+    network::{CallError, Request, Response, ViewPart, ViewRequest, ViewUpdate},
     state::Shared,
     telemetry::targets,
 };
@@ -28,28 +31,43 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// How long this node's view may lag behind a version that the leader has reported.
 const MAX_VIEW_LAG: Duration = Duration::from_millis(250);
 
+/// The version of a view before its first change. A fetch up to this version is content with any view.
+const EMPTY_VIEW: Version = Version(0);
+
 /// The number of times that each node has failed to serve the view since the last success.
 type Failures = BTreeMap<NodeId, usize>;
 
+/// Whether a fetch also makes the other node this node's source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FetchMode {
+    Once,
+    Subscribe,
+}
+
 /// Keeps this node's view up to date as long as the node does not get it from Raft.
 pub(crate) async fn watch(shared: Arc<Shared>) {
+    // While the membership runs, only `wait_until_log_caught_up` returns. That ends the other three.
     tokio::select! {
         biased;
         () = catch_up(&shared) => {}
         () = follow(&shared) => {}
-        () = log_caught_up(&shared) => {}
+        () = wait_until_log_caught_up(&shared) => {}
         () = record_voters(&shared) => {}
     }
 }
 
-/// Handles a [`Request::ViewChanged`]. The response is [`Response::Done`] if this node does not follow the node `from`.
+/// Handles a [`Request::ViewChanged`]. The response is [`Response::Done`] if the node `from` is not the source, which
+/// ends the subscription there.
 pub(crate) fn on_changed(shared: &Shared, from: NodeId, changed: &ViewUpdate) -> Response {
     let watching = &shared.state.watching;
+    // A source pushes only changes. A whole view comes only in the response to a fetch.
     if *watching.source.lock() != Some(from) || changed.whole.is_some() {
         return Response::Done;
     }
-    if !update::apply(shared, changed, None) {
-        watching.missed.notify_one();
+
+    let is_applied = update::apply(shared, changed, None);
+    if !is_applied {
+        watching.missed_changes.notify_one();
     }
     Response::Watching(shared.view().version)
 }
@@ -59,7 +77,7 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
     let Some(leader) = shared.state.leader_hint.lock().leader() else {
         return;
     };
-    if let Err(error) = fetch(shared, &leader, Version(0), false).await {
+    if let Err(error) = fetch(shared, &leader, EMPTY_VIEW, FetchMode::Once).await {
         tracing::debug!(target: targets::VIEWS, peer = %leader.0, %error, "no voters from the leader");
     }
 }
@@ -67,50 +85,70 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
 /// Fetches the view from any founder that has one, whether or not there is a leader. Retries until that succeeds.
 pub(crate) async fn fetch_view(shared: &Shared) {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
-    let fetch_from = async |addr: Addr| {
-        let found = shared.peers.requests.identify(&addr, shared.config.times.request).await?;
-        fetch(shared, &(found.id, addr), Version(1), false).await
-    };
-    while shared.view().version == Version(0) {
-        // All are asked, because those that have lost their directories answer too, and have no view.
-        let asked: FuturesUnordered<_> = shared.contacts().into_iter().map(fetch_from).collect();
-        if !asked.any(|fetched| std::future::ready(fetched.is_ok())).await {
+    while shared.view().version == EMPTY_VIEW {
+        // All founders are asked, because those that have lost their directories answer too, and have no view.
+        let asked: FuturesUnordered<_> =
+            shared.contacts().into_iter().map(|addr| fetch_view_at(shared, addr)).collect();
+        let has_succeeded = asked.any(|fetched| std::future::ready(fetched.is_ok())).await;
+        if !has_succeeded {
             tokio::time::sleep(backoff.next_wait()).await;
         }
     }
+}
+
+/// Fetches the view from whichever node is at an address. Fails if the view of that node is empty.
+async fn fetch_view_at(shared: &Shared, addr: Addr) -> Result<(), CallError> {
+    let found = shared.peers.requests.identify(&addr, shared.config.times.request).await?;
+    fetch(shared, &(found.id, addr), Version(1), FetchMode::Once).await
 }
 
 /// Fetches this node's own changes from the leader as soon as they are committed, because the caller is waiting for
 /// them.
 async fn catch_up(shared: &Shared) {
     let watching = &shared.state.watching;
-    let mut committed = watching.committed.subscribe();
+    let mut own_version = watching.own_version.subscribe();
     let mut backoff = shared.backoff(shared.config.times.election_min);
-    let mut failed = Failures::default();
+    let mut failures = Failures::default();
     loop {
-        let until = *committed.borrow_and_update();
+        let until = *own_version.borrow_and_update();
         if shared.view().version >= until {
-            if committed.changed().await.is_err() {
+            // The view has all of this node's changes. Wait for the next one, and begin afresh with it.
+            if own_version.changed().await.is_err() {
                 return;
             }
             backoff = shared.backoff(shared.config.times.election_min);
-            failed.clear();
+            failures.clear();
             continue;
         }
-        // The leader has the change, but may run release 0.2 or earlier, which does not serve views.
+
+        // The leader has the change, but may run release 0.2 or earlier, which does not serve views. So it is
+        // preferred only until it has failed.
         let leader = shared.state.leader_hint.lock().leader().or_else(|| shared.leader());
-        let leader = leader.filter(|(id, _)| !failed.contains_key(id));
-        let source = leader.or_else(|| choose_source(shared, &failed));
-        let is_first = watching.source.lock().is_none();
-        let fetched = match &source {
-            Some(source) => fetch(shared, source, until, is_first).await,
+        let node = match leader {
+            Some((id, addr)) if !failures.contains_key(&id) => Some((id, addr)),
+            _ => choose_source(shared, &failures),
+        };
+
+        // A new node's first change is its registration, and the node that serves it becomes its source.
+        let has_source = watching.source.lock().is_some();
+        let mode = if has_source {
+            FetchMode::Once
+        } else {
+            FetchMode::Subscribe
+        };
+        let fetched = match &node {
+            Some(node) => fetch(shared, node, until, mode).await,
             None => Err(CallError::NoLeader),
         };
+
         if let Err(error) = fetched {
-            source.iter().for_each(|(id, _)| *failed.entry(*id).or_default() += 1);
+            if let Some((id, _)) = &node {
+                *failures.entry(*id).or_default() += 1;
+            }
             tracing::debug!(target: targets::VIEWS, %error, "a change is committed, and not in the view yet");
-            let mut view = shared.peers.view.subscribe();
+
             // Another node may push the change before the next attempt.
+            let mut view = shared.peers.view.subscribe();
             let _ = timeout(backoff.next_wait(), view.wait_for(|view| view.version >= until)).await;
         }
     }
@@ -119,48 +157,61 @@ async fn catch_up(shared: &Shared) {
 /// Keeps this node subscribed to a node that has the log, preferably a follower.
 async fn follow(shared: &Shared) {
     let watching = &shared.state.watching;
-    let mut named = watching.named.subscribe();
+    let mut leader_version = watching.leader_version.subscribe();
+
+    // The first view comes from `catch_up` or `fetch_view`. An error means that the membership has ended.
     let mut view = shared.peers.view.subscribe();
-    // An error means that the membership has ended.
-    let _ = view.wait_for(|view| view.version > Version(0)).await;
-    let (mut pause, mut failed) = (LEADER_SOURCE_DURATION, Failures::default());
-    // The voters that now run release 0.2 or earlier. If all of them do, this node must run Raft to get the view.
-    let mut old = BTreeSet::new();
+    let _ = view.wait_for(|view| view.version > EMPTY_VIEW).await;
+
+    let mut pause = LEADER_SOURCE_DURATION;
+    let mut failures = Failures::default();
+    let mut voters_without_views = BTreeSet::new();
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
-        let has_failed = tokio::select! {
-                    biased;
-                    () = shared.timers.sleep(pause) => false,
-                    () = watching.missed.notified() => false,
-                    () = lags(shared, &mut named) => true,
-                    () = loses_source(shared) => {
-        watching.is_in_doubt.store(true, Relaxed);
-        true
+        let has_source_failed = tokio::select! {
+            biased;
+            () = shared.timers.sleep(pause) => false,
+            () = watching.missed_changes.notified() => false,
+            () = wait_for_lag(shared, &mut leader_version) => true,
+            () = wait_for_source_loss(shared) => {
+                watching.needs_whole_view.store(true, Relaxed);
+                true
+            }
+        };
+
+        // A subscription counts as only one failure of its source. If every further lag counted too, a source that has
+        // restarted would keep ranking behind a dead voter, which fails just as often.
+        if has_source_failed
+            && failures.is_empty()
+            && let Some(source) = *watching.source.lock()
+        {
+            failures.insert(source, 1);
         }
-                };
-        // A subscription fails only once. Otherwise its node would stay behind a dead one that fails as often.
-        if has_failed && failed.is_empty() {
-            failed.extend(watching.source.lock().map(|source| (source, 1)));
-        }
-        let Some(source) = choose_source(shared, &failed) else {
+
+        let Some(source) = choose_source(shared, &failures) else {
             continue;
         };
-        match fetch(shared, &source, Version(0), true).await {
+        match fetch(shared, &source, EMPTY_VIEW, FetchMode::Subscribe).await {
             Ok(()) => {
                 pause = RESYNC_INTERVAL;
-                failed.clear();
-                old.clear();
+                failures.clear();
+                voters_without_views.clear();
                 backoff = shared.backoff(shared.config.times.backoff_max);
             }
             Err(error) => {
-                tracing::debug!(target: targets::VIEWS, peer = %source.0, %error, "no view from this node");
+                let id = source.0;
+                tracing::debug!(target: targets::VIEWS, peer = %id, %error, "no view from this node");
                 pause = backoff.next_wait();
-                *failed.entry(source.0).or_default() += 1;
-                if is_old(shared, &source).await {
-                    old.insert(source.0);
+                *failures.entry(id).or_default() += 1;
+
+                // If all voters run release 0.2 or earlier, this node can get the view only by running Raft itself.
+                if serves_no_views(shared, &source).await {
+                    voters_without_views.insert(id);
                 }
                 let voters = watching.voters();
-                if !voters.is_empty() && voters.iter().all(|(id, _)| old.contains(id)) {
+                if !voters.is_empty()
+                    && voters.iter().all(|(id, _)| voters_without_views.contains(id))
+                {
                     watching.needs_raft.notify_one();
                 }
             }
@@ -168,39 +219,47 @@ async fn follow(shared: &Shared) {
     }
 }
 
-/// Waits until the source goes silent or is restarted, which ends the subscription. A lag would show that only at the
-/// next renewal of the lease. It does not return for a source that is silent already.
-async fn loses_source(shared: &Shared) {
+/// Waits until the source goes silent or is restarted, which ends the subscription. A lagging view would reveal that
+/// only at the next renewal of the lease. Does not return for a source that is silent already.
+async fn wait_for_source_loss(shared: &Shared) {
     let source = *shared.state.watching.source.lock();
-    let heard = |links: &Links| links.get(&source?).filter(|link| link.alive).map(|link| link.boot);
+    // The boot id of the source's process, while that process is connected.
+    let live_boot = |links: &Links| {
+        let link = links.get(&source?)?;
+        link.alive.then_some(link.boot)
+    };
+
     let mut links = shared.links.clone();
-    let process = links.wait_for(|links| heard(links).is_some()).await.map(|links| heard(&links));
-    if let Ok(process) = process
-        && links.wait_for(|links| heard(links) != process).await.is_ok()
+    let connected = links.wait_for(|links| live_boot(links).is_some());
+    let boot = connected.await.map(|links| live_boot(&links));
+    if let Ok(boot) = boot
+        && links.wait_for(|links| live_boot(links) != boot).await.is_ok()
     {
         return;
     }
+
+    // The links are no longer published, because the node has stopped.
     std::future::pending().await
 }
 
 /// Returns whether a node responds like release 0.2 or earlier, which does not serve views.
-async fn is_old(shared: &Shared, (id, addr): &(NodeId, Addr)) -> bool {
+async fn serves_no_views(shared: &Shared, (id, addr): &(NodeId, Addr)) -> bool {
     let status = shared.peers.status_of(*id, addr, shared.config.times.request).await;
-    matches!(status, Ok((_, false)))
+    status.is_ok_and(|(_, serves_views)| !serves_views)
 }
 
 /// Waits until this node's view has lagged for too long behind a version that the leader has reported.
-async fn lags(shared: &Shared, named: &mut Receiver<Version>) {
+async fn wait_for_lag(shared: &Shared, leader_version: &mut Receiver<Version>) {
     let mut view = shared.peers.view.subscribe();
     loop {
-        let version = *named.borrow_and_update();
-        let is_late = timeout(MAX_VIEW_LAG, view.wait_for(|view| view.version >= version))
-            .await
-            .is_err();
+        let version = *leader_version.borrow_and_update();
+        let caught_up = view.wait_for(|view| view.version >= version);
+        let is_late = timeout(MAX_VIEW_LAG, caught_up).await.is_err();
         if is_late {
             return;
         }
-        if named.changed().await.is_err() {
+
+        if leader_version.changed().await.is_err() {
             return std::future::pending().await;
         }
     }
@@ -208,88 +267,140 @@ async fn lags(shared: &Shared, named: &mut Receiver<Version>) {
 
 /// Chooses the voter to subscribe to. Prefers the voter with the fewest failures, then a follower over the leader, and
 /// then the current source or a node that is already connected.
-fn choose_source(shared: &Shared, failed: &Failures) -> Option<(NodeId, Addr)> {
-    let (leader, source) = (shared.view().leader, *shared.state.watching.source.lock());
+fn choose_source(shared: &Shared, failures: &Failures) -> Option<(NodeId, Addr)> {
+    let watching = &shared.state.watching;
+    let leader = shared.view().leader;
+    let source = *watching.source.lock();
     let links = shared.links.borrow().clone();
-    // All voters that this node knows may have been replaced while it was cut off.
-    let answering = shared.state.leader_hint.lock().leader();
-    let (watching, mut rng) = (&shared.state.watching, shared.state.rng.lock());
-    let others = watching.voters().into_iter().filter(|(id, _)| *id != shared.me.id);
-    // No voters are known before the first view.
-    others.chain(answering).chain(watching.offer().cloned()).min_by_key(|(id, _)| {
+
+    // The leader that has last answered is a candidate too, because all voters that this node knows may have been
+    // replaced while it was cut off. So is the founder that it has found at its start, because no voters are known
+    // before the first view.
+    let answering_leader = shared.state.leader_hint.lock().leader();
+    let mut rng = shared.state.rng.lock();
+    let other_voters = watching.voters().into_iter().filter(|(id, _)| *id != shared.me.id);
+    let candidates = other_voters.chain(answering_leader).chain(watching.first_source().cloned());
+
+    candidates.min_by_key(|(id, _)| {
+        let failure_count = failures.get(id).copied().unwrap_or(0);
+        let is_leader = Some(*id) == leader;
+        let is_source = Some(*id) == source;
         let is_linked = links.get(id).is_some_and(|link| link.alive);
-        let failed = failed.get(id).copied().unwrap_or(0);
-        (failed, Some(*id) == leader, Some(*id) != source, !is_linked, rng.u64(..))
+        // Chance decides between equal candidates, which spreads the watchers over the followers.
+        (failure_count, is_leader, !is_source, !is_linked, rng.u64(..))
     })
 }
 
-/// Requests the changes since this node's view, or the complete view, until this node has the version `until`. If
-/// `follows` is true, also subscribes to later changes.
+/// Requests the changes since this node's view, or the complete view, until this node has the version `until`.
 async fn fetch(
     shared: &Shared,
     (id, addr): &(NodeId, Addr),
     until: Version,
-    follows: bool,
+    mode: FetchMode,
 ) -> Result<(), CallError> {
-    let source = &shared.state.watching.source;
+    if mode == FetchMode::Once {
+        return request_updates(shared, *id, addr, until, mode).await;
+    }
+
     // Set the source before the request, because the next pushed change may arrive before the response.
-    let before = if follows { source.lock().replace(*id) } else { None };
-    let fetched = fetch_parts(shared, id, addr, until, follows).await;
-    if follows && fetched.is_err() {
-        *source.lock() = before;
+    let source = &shared.state.watching.source;
+    let previous = source.lock().replace(*id);
+    let fetched = request_updates(shared, *id, addr, until, mode).await;
+    if fetched.is_err() {
+        *source.lock() = previous;
     }
     fetched
 }
 
-/// Makes the requests of [`fetch`].
-async fn fetch_parts(
+/// Makes the requests of [`fetch`]. It can take several, because the size of a response is limited.
+async fn request_updates(
     shared: &Shared,
-    id: &NodeId,
+    id: NodeId,
     addr: &Addr,
     until: Version,
-    follows: bool,
+    mode: FetchMode,
 ) -> Result<(), CallError> {
-    let (mut part, mut whole) = (None, Vec::new());
+    let follows = mode == FetchMode::Subscribe;
+    let mut assembly = ViewAssembly::default();
     loop {
-        let known = shared.view().version;
-        let is_in_doubt = shared.state.watching.is_in_doubt.load(Relaxed);
-        let since = (known > Version(0) && !is_in_doubt).then_some(known);
-        let request = ViewRequest { since, until, part, follows };
-        let response =
-            shared
-                .peers
-                .call(*id, addr, Request::View(request), shared.config.times.request);
-        let Response::View(update) = response.await? else {
+        let before = shared.view().version;
+        let needs_whole_view = shared.state.watching.needs_whole_view.load(Relaxed);
+        let since = if before == EMPTY_VIEW || needs_whole_view {
+            None
+        } else {
+            Some(before)
+        };
+
+        let request =
+            Request::View(ViewRequest { since, until, part: assembly.next_part, follows });
+        let response = shared.peers.call(id, addr, request, shared.config.times.request).await?;
+        let Response::View(update) = response else {
             return Err(CallError::Unexpected);
         };
-        let complete = match &update.whole {
-            None => None,
-            Some(new) => {
-                if part.map(|(version, _)| version) != Some(update.after) {
-                    whole.clear();
-                }
-                let fits = new.total <= shared.config.limits.snapshot as u64
-                    && new.offset == whole.len() as u64
-                    && !new.data.is_empty();
-                if !fits {
-                    return Err(CallError::Unexpected);
-                }
-                whole.extend_from_slice(&new.data);
-                if (whole.len() as u64) < new.total {
-                    part = Some((update.after, whole.len() as u64));
-                    continue;
-                }
-                part = None;
-                Some(std::mem::take(&mut whole))
+
+        let mut whole = None;
+        if let Some(part) = &update.whole {
+            whole = assembly.add(update.after, part, shared.config.limits.snapshot)?;
+            if whole.is_none() {
+                continue;
             }
-        };
-        let is_applied = update::apply(shared, &update, complete.as_deref());
-        if !is_applied || (shared.view().version < until && shared.view().version == known) {
+        }
+
+        let is_applied = update::apply(shared, &update, whole.as_deref());
+        if !is_applied {
             return Err(CallError::Unexpected);
         }
-        if shared.view().version >= until {
+
+        let reached = shared.view().version;
+        if reached >= until {
             return Ok(());
         }
+        // A node that sends nothing new would keep this loop going for ever.
+        if reached == before {
+            return Err(CallError::Unexpected);
+        }
+    }
+}
+
+/// The parts of a whole view that have arrived so far.
+#[derive(Default)]
+struct ViewAssembly {
+    /// The version of the view, and the offset of its next part. `None` unless a transfer is in progress.
+    next_part: Option<(Version, u64)>,
+    encoded: Vec<u8>,
+}
+
+impl ViewAssembly {
+    /// Adds a part of the view with this version, and returns the encoded view once it is complete. Fails if the part
+    /// is empty or not the next one, or if the view has more than `max_len` bytes.
+    fn add(
+        &mut self,
+        version: Version,
+        part: &ViewPart,
+        max_len: usize,
+    ) -> Result<Option<Vec<u8>>, CallError> {
+        // The other node begins again with another version if it no longer has the requested one.
+        let is_continued = self.next_part.is_some_and(|(requested, _)| requested == version);
+        if !is_continued {
+            self.encoded.clear();
+        }
+
+        let is_valid = part.total <= max_len as u64
+            && part.offset == self.encoded.len() as u64
+            && !part.data.is_empty();
+        if !is_valid {
+            return Err(CallError::Unexpected);
+        }
+        self.encoded.extend_from_slice(&part.data);
+
+        let received = self.encoded.len() as u64;
+        if received < part.total {
+            self.next_part = Some((version, received));
+            return Ok(None);
+        }
+
+        self.next_part = None;
+        Ok(Some(std::mem::take(&mut self.encoded)))
     }
 }
 
@@ -299,11 +410,12 @@ async fn record_voters(shared: &Shared) {
     let mut known = shared.state.watching.subscribe_voters();
     // The voters that an earlier process stored are kept until this process knows some.
     while known.changed().await.is_ok() {
-        let voters = known.borrow_and_update().1.clone();
+        let voters = known.borrow_and_update().nodes.clone();
         let addrs = voters.into_iter().map(|(_, addr)| addr).collect();
         if let Err(error) = shared.store.record_voters(addrs).await {
             tracing::warn!(target: targets::VIEWS, %error, "cannot record the founders: after a restart this node looks for those of its settings");
         }
+
         if let Err(error) = shared.store.record_epoch(shared.peers.epoch()).await {
             tracing::warn!(target: targets::VIEWS, %error, "cannot record the epoch: after a restart this node has to learn it again");
         }
@@ -312,7 +424,7 @@ async fn record_voters(shared: &Shared) {
 }
 
 /// Waits until Raft is running on this node and has caught up with the view.
-async fn log_caught_up(shared: &Shared) {
+async fn wait_until_log_caught_up(shared: &Shared) {
     let mut metrics = shared.raft.wait().await.metrics();
     while shared.store.history().lock().version() < shared.view().version {
         if metrics.changed().await.is_err() {
