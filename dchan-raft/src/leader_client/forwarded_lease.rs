@@ -1,6 +1,6 @@
-//! Renews a lease through another founder, for a node that is cut off from the leader alone.
+//! Renews a lease through another founder, for a node that is cut off only from the leader (protocol rule 55).
 
-use dchan_core::NodeId;
+use dchan_core::{Addr, NodeId};
 
 use crate::{
     leadership,
@@ -11,18 +11,17 @@ use crate::{
 
 /// Asks a founder other than the leader to pass this node's lease renewal on. Returns the leader's answer, if any.
 pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus> {
-    let leader = shared.leader().map(|(id, _)| id);
-    let others = shared
-        .voters()
-        .into_iter()
-        .filter(|(id, _)| *id != shared.me.id && Some(*id) != leader);
-    let listed = others.filter_map(|(id, _)| Some((id, shared.peers.addr_of(id)?)));
-    let (id, addr) =
-        listed.min_by_key(|(id, _)| (!shared.is_linked(*id), shared.state.rng.lock().u64(..)))?;
-    let within = shared.config.times.request;
-    // A founder of release 0.3 or earlier would count the request as malformed.
-    shared.peers.profile_of(id, &addr, within).await.ok()??;
-    match shared.peers.call(id, &addr, Request::ForwardLease, within).await.ok()? {
+    let (id, addr) = choose_forwarder(shared)?;
+    if !supports_forwarding(shared, id, &addr).await {
+        return None;
+    }
+
+    let response = shared
+        .peers
+        .call(id, &addr, Request::ForwardLease, shared.config.times.request)
+        .await;
+    match response.ok()? {
+        // Only a leader of this node's epoch counts (protocol rule 57).
         Response::Lease(status) if Epoch::of(status.version.0) == shared.peers.epoch() => {
             Some(status)
         }
@@ -32,15 +31,43 @@ pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus
 
 /// Handles a [`Request::ForwardLease`] of the node `from`.
 pub(crate) async fn forward_lease(shared: &Shared, from: NodeId) -> Response {
-    let Some((id, addr)) = shared.leader() else {
+    let Some((leader, addr)) = shared.leader() else {
         return Response::NotLeader(None);
     };
-    let (request, within) = (Request::RenewLeaseOf(from), shared.config.times.request);
-    if id == shared.me.id {
-        return leadership::handle_request(shared, id, request).await;
+
+    let request = Request::RenewLeaseOf(from);
+    if leader == shared.me.id {
+        return leadership::handle_request(shared, leader, request).await;
     }
-    if !matches!(shared.peers.profile_of(id, &addr, within).await, Ok(Some(_))) {
+
+    if !supports_forwarding(shared, leader, &addr).await {
         return Response::Retry;
     }
-    shared.peers.call(id, &addr, request, within).await.unwrap_or(Response::Retry)
+    let response = shared.peers.call(leader, &addr, request, shared.config.times.request).await;
+    response.unwrap_or(Response::Retry)
+}
+
+/// Chooses one of the other followers in the view at random, and prefers those that are connected.
+fn choose_forwarder(shared: &Shared) -> Option<(NodeId, Addr)> {
+    let leader = shared.leader().map(|(id, _)| id);
+
+    let mut followers = Vec::new();
+    for (id, _) in shared.voters() {
+        let is_other_follower = id != shared.me.id && Some(id) != leader;
+        if is_other_follower && let Some(addr) = shared.peers.addr_of(id) {
+            followers.push((id, addr));
+        }
+    }
+
+    followers.into_iter().min_by_key(|(id, _)| {
+        let is_linked = shared.is_linked(*id);
+        (!is_linked, shared.state.rng.lock().u64(..))
+    })
+}
+
+/// Whether a node answers, and knows the two requests of this module. A node of release 0.3 or earlier would count them
+/// as malformed, and is recognised by having no profile.
+async fn supports_forwarding(shared: &Shared, id: NodeId, addr: &Addr) -> bool {
+    let profile = shared.peers.profile_of(id, addr, shared.config.times.request).await;
+    matches!(profile, Ok(Some(_)))
 }

@@ -26,19 +26,15 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
         Some(known) => known,
         None => next_founder(shared).await?,
     };
-    let response = async {
-        if id == shared.me.id {
-            return Ok(leadership::handle_request(shared, id, request).await);
-        }
-        let response = shared.peers.call(id, &addr, request, shared.config.times.request).await?;
-        Ok(check_epoch(shared, id, &addr, response).await)
-    };
-    // A leader that has failed does not answer, but openraft reports its successor.
+
+    // A leader that has failed does not answer. The wait ends early when openraft reports its successor.
     let response = tokio::select! {
         biased;
-        response = response => response,
-        () = leader_replaced(shared, id) => Err(RequestError::Broken.into()),
+        response = call_node(shared, id, &addr, request) => response,
+        () = wait_for_successor(shared, id) => Err(RequestError::Broken.into()),
     };
+
+    // The outcome decides where the next request goes.
     let mut hint = shared.state.leader_hint.lock();
     match &response {
         Ok(Response::NotLeader(named)) => hint.record_failure(id, named.clone()),
@@ -48,6 +44,21 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
     response
 }
 
+/// Sends a request to the presumed leader, or handles it here if that is this node.
+async fn call_node(
+    shared: &Shared,
+    id: NodeId,
+    addr: &Addr,
+    request: Request,
+) -> Result<Response, CallError> {
+    if id == shared.me.id {
+        return Ok(leadership::handle_request(shared, id, request).await);
+    }
+
+    let response = shared.peers.call(id, addr, request, shared.config.times.request).await?;
+    Ok(check_epoch(shared, id, addr, response).await)
+}
+
 /// Compares the epoch of a leader's response with that of this node. A leader of an earlier epoch does not count, and
 /// is told of the recovery.
 async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Response) -> Response {
@@ -55,13 +66,17 @@ async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Respons
     else {
         return response;
     };
-    let (theirs, own) = (Epoch::of(version.0), shared.peers.epoch());
+    let theirs = Epoch::of(version.0);
+    let own = shared.peers.epoch();
+
     if theirs < own {
         let notice = Request::Recovered(shared.recovery_notice());
         // If this fails, the next response of that leader causes another attempt.
         let _ = shared.peers.call(id, addr, notice, shared.config.times.request).await;
         return Response::NotLeader(None);
     }
+
+    // This node has missed a recovery, and learns of it from the leader.
     if own < theirs && theirs <= Epoch::MAX_ANNOUNCED {
         let notice = RecoveryNotice { epoch: theirs, leader: Some((id, addr.clone())) };
         shared.peers.on_recovery_notice(&notice).await;
@@ -74,13 +89,17 @@ async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Respons
 async fn next_founder(shared: &Shared) -> Result<(NodeId, Addr), CallError> {
     let others = shared.contacts();
     let attempt = shared.state.leader_hint.lock().count_founder_asked();
-    let addr = others.get(attempt % others.len().max(1)).ok_or(CallError::NoLeader)?;
+    if others.is_empty() {
+        return Err(CallError::NoLeader);
+    }
+
+    let addr = &others[attempt % others.len()];
     let info = shared.peers.requests.identify(addr, shared.config.times.request).await?;
     Ok((info.id, addr.clone()))
 }
 
 /// Waits until openraft reports a leader that is neither `id` nor the one that it reported at first.
-async fn leader_replaced(shared: &Shared, id: NodeId) {
+async fn wait_for_successor(shared: &Shared, id: NodeId) {
     let mut metrics = shared.raft.wait().await.metrics();
     let before = metrics.borrow_watched().current_leader;
     loop {
@@ -88,7 +107,9 @@ async fn leader_replaced(shared: &Shared, id: NodeId) {
         if leader.is_some_and(|leader| leader != id.0 && Some(leader) != before) {
             return;
         }
+
         if metrics.changed().await.is_err() {
+            // openraft has ended, so only the response or its timeout can end the caller's wait.
             return std::future::pending().await;
         }
     }

@@ -29,13 +29,15 @@ pub(crate) async fn propose(
     if len > max {
         return Err(MembershipError::TooLarge { len, max });
     }
-    let (reply, committed) = oneshot::channel();
+
+    let (reply, response) = oneshot::channel();
     let proposal = Proposal { changes, len, reply };
     let committed = async {
         shared.proposals.send(proposal).await.map_err(|_| MembershipError::Stopped)?;
-        let committed = committed.await.map_err(|_| MembershipError::Stopped)?;
-        committed.map_err(MembershipError::Refused)
+        let outcome = response.await.map_err(|_| MembershipError::Stopped)?;
+        outcome.map_err(MembershipError::Refused)
     };
+
     tokio::select! {
         biased;
         () = shared.tasks.stop.cancelled() => Err(MembershipError::Stopped),
@@ -52,15 +54,18 @@ pub(crate) async fn apply(
     let applied = async {
         loop {
             let version = propose(shared, changes.clone()).await?;
+
             let mut view = shared.peers.view.subscribe();
-            let applied = view.wait_for(|view| view.version >= version).await;
-            let seen = applied.map_err(|_| MembershipError::Stopped)?.version;
-            // A recovery in between may have lost the changes.
+            let reached = view.wait_for(|view| view.version >= version).await;
+            let seen = reached.map_err(|_| MembershipError::Stopped)?.version;
+
+            // A recovery raises the version too, but may have lost the changes. They are proposed again in that case.
             if Epoch::of(seen.0) == Epoch::of(version.0) {
                 return Ok(version);
             }
         }
     };
+
     tokio::select! {
         biased;
         fault = shared.state.raft_fault.wait() => Err(shared.error_for_fault(fault)),
@@ -75,34 +80,42 @@ pub(crate) async fn apply(
 pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receiver<Proposal>) {
     let max = shared.config.limits.entry - MAX_ENTRY_OVERHEAD;
     let first_incarnation = shared.instance().incarnation.0;
-    let (mut sequence, mut next) = (0, None);
+    let mut sequence = 0;
+    // A proposal that was taken from the queue, and did not fit into the last batch.
+    let mut left_over = None;
     loop {
-        let first = match next.take() {
-            Some(first) => Some(first),
+        let first = match left_over.take() {
+            Some(proposal) => Some(proposal),
             None => queue.recv().await,
         };
         let Some(first) = first else {
             return;
         };
         let (batch, rest) = take_batch(first, &mut queue, max);
-        next = rest;
+        left_over = rest;
+
         sequence += 1;
-        let (node, boot) = (shared.me.id, shared.me.boot);
-        let id = CommandId { node, boot, first_incarnation, sequence };
+        let id =
+            CommandId { node: shared.me.id, boot: shared.me.boot, first_incarnation, sequence };
         shared.telemetry().count_command(batch.len());
+
         let (replies, changes): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|proposal| (proposal.reply, proposal.changes)).unzip();
         let command = match Command::new(id, &changes.concat()) {
             Ok(command) => command,
             Err(error) => {
+                // The replies are dropped, so the callers fail as if the membership had stopped.
                 tracing::error!(target: targets::PROPOSALS, %error, "changes cannot be encoded");
                 continue;
             }
         };
+
         let committed = commit(&shared, command).await;
         if let Ok(version) = &committed {
+            // A watcher then fetches this version at once, instead of waiting until its source pushes it.
             raise(&shared.state.watching.own_version, *version);
         }
+
         for reply in replies {
             // An error means that the caller no longer waits.
             let _ = reply.send(committed.clone());
@@ -117,7 +130,8 @@ fn take_batch(
     queue: &mut mpsc::Receiver<Proposal>,
     max: usize,
 ) -> (Vec<Proposal>, Option<Proposal>) {
-    let (mut len, mut batch) = (first.len, vec![first]);
+    let mut len = first.len;
+    let mut batch = vec![first];
     while let Ok(next) = queue.try_recv() {
         len += next.len;
         if len > max {
@@ -144,6 +158,7 @@ async fn commit(shared: &Shared, command: Command) -> Result<Version, String> {
                 tracing::debug!(target: targets::PROPOSALS, %command, %error, "not committed yet");
             }
         }
+
         shared.log_waiting(&mut log_backoff, "a membership change");
         shared.pause_until_new_leader(backoff.next_wait()).await;
     }

@@ -9,6 +9,7 @@ pub(super) fn changes_only_own_entries(node: NodeId, changes: &[Change], view: &
         let owner = view.receivers.get(&(namespace.clone(), *id));
         owner.is_none_or(|owner| *owner == node)
     };
+
     changes.iter().all(|change| match change {
         Change::Node { id, .. } | Change::NodeGone { id, .. } => *id == node,
         Change::Receiver { namespace, id, node: owner } => {

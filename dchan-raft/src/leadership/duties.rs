@@ -1,3 +1,5 @@
+//! The leader's periodic work.
+
 use std::{sync::Arc, time::Duration};
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -11,12 +13,18 @@ use super::{
 };
 use crate::state::Shared;
 
+/// The leader makes this many rounds within the duration of a lease, as far as the bounds on the interval allow.
+const ROUNDS_PER_LEASE: u32 = 10;
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Runs on every node, but acts only on the leader. With a quorum, it removes nodes whose leases have expired, and
 /// moves the votes of founders that have lost their data directories. Without a quorum, it restarts all leases, and
 /// eventually logs the quorum loss.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let lease = shared.config.times.removal_after;
-    let interval = (lease / 10).clamp(Duration::from_millis(10), Duration::from_millis(500));
+    let lease_duration = shared.config.times.removal_after;
+    let interval = (lease_duration / ROUNDS_PER_LEASE).clamp(MIN_INTERVAL, MAX_INTERVAL);
+
     let raft = shared.raft.wait().await;
     let mut quorum_loss = QuorumLossReporter::default();
     loop {
@@ -25,16 +33,19 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             quorum_loss.reset();
             continue;
         }
+
         let metrics = raft.metrics().borrow_watched().clone();
         match time_since_quorum_ack(&metrics) {
-            Some(time) if time > lease => quorum_loss.report_if_due(&shared).await,
+            Some(time) if time > lease_duration => quorum_loss.report_if_due(&shared).await,
             _ => quorum_loss.reset(),
         }
+
         if !has_quorum(&shared, raft) {
             // This node may be the one that is cut off, so silence does not show that other nodes have failed.
             shared.state.leases.lock().renew_all(Instant::now());
             continue;
         }
+
         remove_silent_nodes(&shared, raft, &metrics).await;
         move_vote(&shared, raft, &metrics).await;
     }

@@ -1,3 +1,5 @@
+//! Starts and stops the replication of the log to a node, by adding it to the Raft membership or removing it.
+
 use std::time::Duration;
 
 use dchan_core::{Addr, NodeId};
@@ -18,9 +20,12 @@ pub(super) async fn start_replication(
     addr: &Addr,
     within: Duration,
 ) -> Result<(), CallError> {
-    let runs =
-        matches!(shared.peers.call(id, addr, Request::RunRaft, within).await?, Response::Done);
-    let is_learner = runs && set_replication(shared, raft, id, Some(BasicNode::new(addr))).await;
+    let response = shared.peers.call(id, addr, Request::RunRaft, within).await?;
+    if !matches!(response, Response::Done) {
+        return Err(CallError::Unexpected);
+    }
+
+    let is_learner = set_replication(shared, raft, id, Some(BasicNode::new(addr))).await;
     if is_learner { Ok(()) } else { Err(CallError::Unexpected) }
 }
 
@@ -40,6 +45,7 @@ pub(super) async fn set_replication(
 /// The address at which openraft replicates to a node; `None` if it does not.
 pub(super) fn replication_addr(raft: &Raft, id: NodeId) -> Option<String> {
     let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    Some(metrics.membership_config.membership().get_node(&id.0)?.addr.clone())
+    let latest = metrics.borrow_watched();
+    let node = latest.membership_config.membership().get_node(&id.0)?;
+    Some(node.addr.clone())
 }

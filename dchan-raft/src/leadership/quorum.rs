@@ -1,3 +1,5 @@
+//! Tells whether a majority of the voters still follows this leader.
+
 use std::time::Duration;
 
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};

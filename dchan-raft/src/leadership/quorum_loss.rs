@@ -37,11 +37,13 @@ impl QuorumLossReporter {
         let Some(silent) = backoff.due() else {
             return;
         };
+
         let loss = match shared.other_cluster() {
             Some(known) => known,
             None => diagnose(shared).await,
         };
         match loss {
+            // The founders cannot regain their quorum by themselves.
             QuorumLoss::DataLost { .. } | QuorumLoss::OtherCluster { .. } => {
                 tracing::error!(target: targets::QUORUM, ?silent, "{loss}")
             }
@@ -67,12 +69,13 @@ async fn diagnose(shared: &Shared) -> QuorumLoss {
             Occupant::Nobody => {}
             Occupant::OtherCluster => foreign.push(addr.clone()),
             Occupant::Refusing(reason) => refusals.push(format!("{addr}: {reason}")),
-            // A node that has never been in the cluster does not know the voters.
+            // If this node has never been in the cluster, it does not know the voters, and any node counts as one.
             Occupant::Node(id)
                 if voters.is_empty() || voters.iter().any(|(voter, _)| *voter == id) =>
             {
                 answering += 1
             }
+            // The founder has lost its directory, and has come back with a new id.
             Occupant::Node(_) => lost.push(addr.clone()),
         }
     }
@@ -81,12 +84,14 @@ async fn diagnose(shared: &Shared) -> QuorumLoss {
     let votes = voters.iter().any(|(id, _)| *id == shared.me.id);
     let measured = longest_round_trip(shared);
     let allowed = shared.config.times.heartbeat;
+    let may_have_data = founders.len() - lost.len() - foreign.len();
+
     // Only the round-trip time between founders matters, so only a voter reports it.
     if votes && measured >= allowed {
         QuorumLoss::RoundTripTooLong { measured, allowed }
     } else if foreign.len() >= majority {
         QuorumLoss::OtherCluster { founders: foreign }
-    } else if lost.len() + foreign.len() + majority > founders.len() {
+    } else if may_have_data < majority {
         QuorumLoss::DataLost { lost: [lost, foreign].concat(), founders: founders.len() }
     } else if answering >= majority {
         QuorumLoss::NoElection
@@ -97,6 +102,7 @@ async fn diagnose(shared: &Shared) -> QuorumLoss {
     }
 }
 
+/// Who is at a founder's address. This node does not ask itself.
 async fn occupant(shared: &Shared, addr: &Addr) -> Occupant {
     if *addr == shared.me.addr {
         return Occupant::Node(shared.me.id);
@@ -107,6 +113,6 @@ async fn occupant(shared: &Shared, addr: &Addr) -> Occupant {
 /// The longest round trip between this node and a connected founder, as heartbeats have measured it.
 fn longest_round_trip(shared: &Shared) -> Duration {
     let links = shared.links.borrow().clone();
-    let voters = shared.voters().into_iter().filter_map(|(id, _)| links.get(&id)?.round_trip);
-    voters.max().unwrap_or_default()
+    let round_trips = shared.voters().into_iter().filter_map(|(id, _)| links.get(&id)?.round_trip);
+    round_trips.max().unwrap_or_default()
 }

@@ -1,4 +1,7 @@
 //! Removes failed and replaced nodes from the view.
+//!
+//! A node is *silent* if it does not renew its lease. It is *replaced* if, in addition, a new node answers at its
+//! address. A replaced node is removed before its lease expires.
 
 use std::collections::BTreeMap;
 
@@ -18,20 +21,27 @@ use crate::{
 /// removes nodes that another node has replaced at their address. Call it only while this leader has a quorum:
 /// otherwise leases may have expired because this node is cut off.
 pub(super) async fn remove_silent_nodes(shared: &Shared, raft: &Raft, metrics: &Metrics) {
-    let (view, now) = (shared.view(), Instant::now());
+    let view = shared.view();
+    let now = Instant::now();
+
+    // Every node in the view needs a lease, and so does every node that gets the log, whether or not it has registered.
     let members = metrics.membership_config.membership();
     let replicated = members.nodes().map(|(id, _)| NodeId(*id));
     let known = view.nodes.keys().copied().chain(replicated);
     let mut silent = {
         let mut leases = shared.state.leases.lock();
+        // The leader never removes itself.
         leases.renew(shared.me.id, now);
         leases.check(metrics.current_term, known, now)
     };
+
     let replaced = replaced_nodes(shared, &view, members.voter_ids()).await;
     silent.extend(&replaced);
-    if !remove_from_view(shared, raft, &view, &silent, &replaced).await {
+    let are_removed = remove_from_view(shared, raft, &view, &silent, &replaced).await;
+    if !are_removed {
         return;
     }
+
     let learners: Vec<u64> = members.non_write_voter_ids().collect();
     let silent_learners = silent.iter().filter(|id| learners.contains(&id.0));
     // A failure is repaired in the next round, as the lease is still expired.
@@ -47,15 +57,19 @@ async fn remove_from_view(
     silent: &[NodeId],
     replaced: &[NodeId],
 ) -> bool {
-    let listed = silent.iter().filter_map(|id| Some((*id, view.nodes.get(id)?)));
-    let listed: Vec<(NodeId, &NodeEntry)> = listed.collect();
+    // A voter stays silent in every round after its removal, because it remains in the Raft membership.
+    let listed: Vec<(NodeId, &NodeEntry)> =
+        silent.iter().filter_map(|id| Some((*id, view.nodes.get(id)?))).collect();
     if listed.is_empty() {
         return true;
     }
+
     let removals: Vec<_> = listed.iter().map(|(id, node)| (*id, node.incarnation)).collect();
-    if !commit_removal(shared, raft, &removals).await {
+    let is_committed = commit_removal(shared, raft, &removals).await;
+    if !is_committed {
         return false;
     }
+
     for (id, node) in listed {
         let addr = &node.addr;
         if replaced.contains(&id) {
@@ -76,11 +90,10 @@ pub(super) async fn commit_removal(
     raft: &Raft,
     nodes: &[(NodeId, Incarnation)],
 ) -> bool {
-    let removal = |(id, incarnation): &(NodeId, Incarnation)| Change::NodeGone {
-        id: *id,
-        incarnation: *incarnation,
-    };
-    let changes: Vec<Change> = nodes.iter().map(removal).collect();
+    let changes: Vec<Change> = nodes
+        .iter()
+        .map(|&(id, incarnation)| Change::NodeGone { id, incarnation })
+        .collect();
     let id = CommandId {
         node: shared.me.id,
         boot: shared.me.boot,
@@ -90,7 +103,9 @@ pub(super) async fn commit_removal(
     let Ok(command) = Command::new(id, &changes) else {
         return false;
     };
-    matches!(timeout(shared.config.times.request, raft.client_write(command)).await, Ok(Ok(_)))
+
+    let written = timeout(shared.config.times.request, raft.client_write(command)).await;
+    matches!(written, Ok(Ok(_)))
 }
 
 /// Returns the nodes that have not renewed their lease since another node joined and began to respond at their address.
@@ -108,23 +123,38 @@ async fn replaced_nodes(
     for (id, node) in &view.nodes {
         by_addr.entry(&node.addr).or_default().push(*id);
     }
-    let (now, times) = (Instant::now(), &shared.config.times);
+
+    let now = Instant::now();
     let mut replaced = Vec::new();
-    for (addr, ids) in by_addr.into_iter().filter(|(_, ids)| ids.len() > 1) {
-        let is_late = |id: &NodeId| {
-            let time = shared.state.leases.lock().time_since_renewal(*id, now);
-            time.is_some_and(|time| time > times.lease * 2)
-        };
-        let (mut late, live): (Vec<_>, Vec<_>) = ids.into_iter().partition(is_late);
-        let [live] = live[..] else {
+    for (addr, ids) in by_addr {
+        if ids.len() < 2 {
+            continue;
+        }
+
+        // Several running nodes can share an address, as behind a load balancer. So exactly one node must still renew
+        // its lease.
+        let (mut late, live): (Vec<NodeId>, Vec<NodeId>) =
+            ids.into_iter().partition(|id| is_renewal_late(shared, *id, now));
+        let [successor] = live[..] else {
             continue;
         };
-        let may_be_replaced = |id| shared.state.leases.lock().may_be_replaced(id, live);
-        late.retain(|id| !voters.contains(id) && may_be_replaced(*id));
-        if !late.is_empty() && shared.peers.is_at(live, addr, times.request).await {
+
+        late.retain(|id| {
+            !voters.contains(id) && shared.state.leases.lock().may_be_replaced(*id, successor)
+        });
+        if !late.is_empty()
+            && shared.peers.is_at(successor, addr, shared.config.times.request).await
+        {
             replaced.extend(late);
         }
     }
+
     replaced.sort();
     replaced
+}
+
+/// Whether a node has not renewed its lease for two intervals. Even a watcher renews it more often than that.
+fn is_renewal_late(shared: &Shared, id: NodeId, now: Instant) -> bool {
+    let time = shared.state.leases.lock().time_since_renewal(id, now);
+    time.is_some_and(|time| time > shared.config.times.lease * 2)
 }

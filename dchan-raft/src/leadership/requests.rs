@@ -23,10 +23,12 @@ pub(crate) async fn handle_request(shared: &Shared, from: NodeId, request: Reque
     let Some(raft) = shared.current_raft().filter(|raft| raft.is_leader()) else {
         return Response::NotLeader(shared.leader());
     };
+
     match request {
         Request::Propose(command) => propose(shared, raft, from, command).await,
         Request::Join { addr } => join(shared, raft, from, addr).await,
         Request::RenewLease(_) => renew_lease(shared, raft, from),
+        // Only a voter may speak for another node.
         Request::RenewLeaseOf(node) if raft.voter_ids().any(|id| id == from.0) => {
             renew_lease(shared, raft, node)
         }
@@ -48,8 +50,12 @@ async fn propose(shared: &Shared, raft: &Raft, from: NodeId, command: Command) -
         shared.telemetry().report_malformed(Malformed::Command, &reason);
         return Response::Refused(reason.into());
     }
+
+    // A watcher sends no `Join`, so its first command is where the leader logs that it joins.
     let is_new = !shared.view().nodes.contains_key(&from) && replication_addr(raft, from).is_none();
-    match timeout(shared.config.times.request, raft.client_write(command)).await {
+
+    let written = timeout(shared.config.times.request, raft.client_write(command)).await;
+    match written {
         Ok(Ok(done)) => {
             if is_new && let Some(node) = shared.view().nodes.get(&from) {
                 log_joined(shared, from, &node.addr);
@@ -58,9 +64,10 @@ async fn propose(shared: &Shared, raft: &Raft, from: NodeId, command: Command) -
         }
         Ok(Err(error)) => {
             tracing::debug!(target: targets::LEADER, %error, "a command was not logged");
+            // This node may still be reported as the leader, and must not send the caller back to itself.
             Response::NotLeader(shared.leader().filter(|(id, _)| *id != shared.me.id))
         }
-        // It may still be committed. The state machine recognises a repeated command.
+        // The command may still be committed. A retry is safe, because the state machine recognises a repeated command.
         Err(_) => Response::Retry,
     }
 }
@@ -77,6 +84,7 @@ fn check_command(
         return Err("a command of another node, or one that is too large");
     }
     let changes = command.decode_changes().map_err(|_| "changes that cannot be decoded")?;
+
     // A voter may change anything: it could also become the leader.
     let is_voter = raft.voter_ids().any(|id| id == from.0);
     if is_voter || authorize::changes_only_own_entries(from, &changes, &shared.view()) {
@@ -91,8 +99,10 @@ async fn join(shared: &Shared, raft: &Raft, from: NodeId, addr: Addr) -> Respons
     if replication_addr(raft, from).as_deref() == Some(addr.as_str()) {
         return Response::Done;
     }
+
     log_joined(shared, from, &addr);
-    done_or_retry(set_replication(shared, raft, from, Some(BasicNode::new(&addr))).await)
+    let is_done = set_replication(shared, raft, from, Some(BasicNode::new(&addr))).await;
+    done_or_retry(is_done)
 }
 
 /// Logs that a node joins the cluster.
@@ -109,7 +119,9 @@ async fn leave(shared: &Shared, raft: &Raft, from: NodeId) -> Response {
     if !is_learner {
         return Response::Done;
     }
-    done_or_retry(set_replication(shared, raft, from, None).await)
+
+    let is_done = set_replication(shared, raft, from, None).await;
+    done_or_retry(is_done)
 }
 
 /// The response to `Join` and `Leave`. If the change is not committed yet, the sender repeats its request.
@@ -124,6 +136,7 @@ fn renew_lease(shared: &Shared, raft: &Raft, from: NodeId) -> Response {
     if has_quorum(shared, raft) {
         return Response::Lease(lease_status(shared, raft, from));
     }
+
     // A new leader will have its quorum shortly. A leader that has lost its quorum may have been replaced, so the node
     // should look for the successor.
     let had_quorum = raft.metrics().borrow_watched().last_quorum_acked.is_some();
@@ -138,11 +151,12 @@ fn renew_lease(shared: &Shared, raft: &Raft, from: NodeId) -> Response {
 /// again.
 fn lease_status(shared: &Shared, raft: &Raft, from: NodeId) -> LeaseStatus {
     let view = shared.view();
-    let registered = view.nodes.get(&from);
+    let entry = view.nodes.get(&from);
+    let registered =
+        entry.map(|node| ProcessInstance { boot: node.boot, incarnation: node.incarnation });
     LeaseStatus {
         version: view.version,
-        registered: registered
-            .map(|node| ProcessInstance { boot: node.boot, incarnation: node.incarnation }),
+        registered,
         replication_addr: replication_addr(raft, from),
     }
 }

@@ -1,4 +1,7 @@
 //! Moves a founder's vote to the new node at its address, with Raft's joint consensus.
+//!
+//! A founder that has lost its data directory comes back with a new id. That new node is the *successor* of the old
+//! voter. It becomes a learner first, and gets the vote in a later round, once it has caught up with the log.
 
 use std::collections::BTreeSet;
 
@@ -25,89 +28,137 @@ struct VoteMove {
 /// node from the view. Makes at most one change per call, and first completes an interrupted change of the voters.
 pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     let members = metrics.membership_config.membership();
+
+    // Until a joint configuration ends, a quorum needs a majority of both the old and the new voters. So an interrupted
+    // change is completed first. If that fails, the next round retries.
     if let [_, after] = &members.get_joint_config()[..] {
-        // Until the joint configuration ends, a quorum needs a majority of both the old and the new voters. If this
-        // fails, the next round retries.
-        let change = shared.state.member_changes.replace_voters(
-            raft,
-            &metrics.membership_config,
-            after.clone(),
-        );
-        let _ = timeout(shared.config.times.request, change).await;
+        replace_voters(shared, raft, metrics, after.clone()).await;
         return;
     }
+
     let Some(VoteMove { from, to }) = next_move(shared, metrics).await else {
         return recruit_successor(shared, raft, metrics).await;
     };
+
     let mut voters: BTreeSet<u64> = members.voter_ids().collect();
     voters.remove(&from);
     voters.insert(to);
-    let change =
-        shared
-            .state
-            .member_changes
-            .replace_voters(raft, &metrics.membership_config, voters);
-    // If the time runs out, the next round finds out whether the vote has moved.
-    if !matches!(timeout(shared.config.times.request, change).await, Ok(true)) {
+    let is_committed = replace_voters(shared, raft, metrics, voters).await;
+    if !is_committed {
+        // The next round finds out whether the vote has moved.
         return;
     }
-    let (old, new) = (NodeId(from), NodeId(to));
+
+    let old = NodeId(from);
+    let new = NodeId(to);
     let addr = replication_addr(raft, new).unwrap_or_default();
     tracing::warn!(target: targets::LEADER, %new, %old, %addr, "a founder lost its directory: its vote goes to the new node there");
+
     let incarnation = shared.view().nodes.get(&old).map(|node| node.incarnation);
     if let Some(incarnation) = incarnation {
-        // After a failure the old node stays until its lease expires.
+        // If this fails, the old node stays in the view until its lease expires.
         commit_removal(shared, raft, &[(old, incarnation)]).await;
     }
+}
+
+/// Makes these nodes the only voters, unless the voters have changed since `metrics`. Returns whether that is committed
+/// within the request timeout. If not, it may still be committed later.
+async fn replace_voters(
+    shared: &Shared,
+    raft: &Raft,
+    metrics: &Metrics,
+    voters: BTreeSet<u64>,
+) -> bool {
+    let seen = &metrics.membership_config;
+    let change = shared.state.member_changes.replace_voters(raft, seen, voters);
+    timeout(shared.config.times.request, change).await.unwrap_or(false)
 }
 
 /// Returns a move from a voter to a learner at the same address, if the voter's process has exited, and the learner
 /// responds there and has caught up.
 async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
+    let (next, addr) = find_learner_successor(shared, metrics)?;
+    if !has_caught_up(metrics, next.to) {
+        return None;
+    }
+
+    let responds = shared.peers.is_at(NodeId(next.to), &addr, shared.config.times.request).await;
+    if responds { Some(next) } else { None }
+}
+
+/// Returns a move to the first learner at the address of a voter whose process has exited, and that address.
+fn find_learner_successor(shared: &Shared, metrics: &Metrics) -> Option<(VoteMove, Addr)> {
     let members = metrics.membership_config.membership();
-    let (next, addr) = members.non_write_voter_ids().find_map(|learner| {
-        let addr = &members.get_node(&learner)?.addr;
-        let has_addr = |id: &u64| members.get_node(id).is_some_and(|node| node.addr == *addr);
-        let next = VoteMove { from: members.voter_ids().find(has_addr)?, to: learner };
-        has_ended(shared, &next).then_some((next, addr))
-    })?;
-    let addr: Addr = addr.parse().ok()?;
-    let is_ready = has_caught_up(metrics, next.to)
-        && shared.peers.is_at(NodeId(next.to), &addr, shared.config.times.request).await;
-    is_ready.then_some(next)
+    for learner in members.non_write_voter_ids() {
+        let Some(node) = members.get_node(&learner) else {
+            continue;
+        };
+        let voter = members
+            .voter_ids()
+            .find(|id| members.get_node(id).is_some_and(|voter| voter.addr == node.addr));
+        let Some(voter) = voter else {
+            continue;
+        };
+
+        let next = VoteMove { from: voter, to: learner };
+        if has_ended(shared, &next) {
+            let addr: Addr = node.addr.parse().ok()?;
+            return Some((next, addr));
+        }
+    }
+    None
 }
 
 /// Makes a learner of a watcher at the address of a voter whose process has exited, so that a later round moves the
 /// vote. A founder that was added later returns as a watcher, because its settings do not name it as a founder.
 async fn recruit_successor(shared: &Shared, raft: &Raft, metrics: &Metrics) {
-    let (members, view) = (metrics.membership_config.membership(), shared.view());
-    let voters: Vec<_> = members
+    let Some((id, addr)) = find_watcher_successor(shared, metrics) else {
+        return;
+    };
+
+    // A node without a data directory would lose the vote again at its next restart.
+    let within = shared.config.times.request / 4;
+    if let Ok(Some(profile)) = shared.peers.profile_of(id, &addr, within).await
+        && shared.is_as_durable(&profile)
+    {
+        // After a failure, the next round retries.
+        let _ = start_replication(shared, raft, id, &addr, within).await;
+    }
+}
+
+/// Returns the first watcher at the address of a voter whose process has exited.
+fn find_watcher_successor(shared: &Shared, metrics: &Metrics) -> Option<(NodeId, Addr)> {
+    let members = metrics.membership_config.membership();
+    let voters: Vec<(u64, &BasicNode)> = members
         .voter_ids()
         .filter_map(|id| Some((id, members.get_node(&id)?)))
         .collect();
-    let successor = view.nodes.iter().find(|(id, node)| {
-        let has_left = |(from, voter): &(u64, &BasicNode)| {
-            voter.addr == node.addr.as_str()
-                && has_ended(shared, &VoteMove { from: *from, to: id.0 })
-        };
-        members.get_node(&id.0).is_none() && voters.iter().any(has_left)
-    });
-    let Some((id, node)) = successor else {
-        return;
-    };
-    let within = shared.config.times.request / 4;
-    let profile = shared.peers.profile_of(*id, &node.addr, within).await;
-    if matches!(profile, Ok(Some(its)) if shared.is_as_durable(&its)) {
-        // After a failure, the next round retries.
-        let _ = start_replication(shared, raft, *id, &node.addr, within).await;
+
+    let view = shared.view();
+    for (id, node) in &view.nodes {
+        let is_watcher = members.get_node(&id.0).is_none();
+        if !is_watcher {
+            continue;
+        }
+
+        for (voter_id, voter) in &voters {
+            let next = VoteMove { from: *voter_id, to: id.0 };
+            if voter.addr == node.addr.as_str() && has_ended(shared, &next) {
+                return Some((*id, node.addr.clone()));
+            }
+        }
     }
+    None
 }
 
 /// Returns whether the old voter's process seems to have exited. That is the case if its lease has expired, or if it
 /// has not been renewed for two intervals nor since the new node joined. Without this check, a program started with a
 /// founder's settings would take the vote of the running founder.
 fn has_ended(shared: &Shared, next: &VoteMove) -> bool {
-    let (old, new, times) = (NodeId(next.from), NodeId(next.to), &shared.config.times);
+    let old = NodeId(next.from);
+    let new = NodeId(next.to);
+    let times = &shared.config.times;
+
     let leases = shared.state.leases.lock();
     let is_replaced = leases.may_be_replaced(old, new);
     let limit = if is_replaced {
@@ -120,8 +171,14 @@ fn has_ended(shared: &Shared, next: &VoteMove) -> bool {
 
 /// Returns whether a node is at most `MAX_LAG_ENTRIES` behind this leader's log, so that it can become a voter.
 pub(super) fn has_caught_up(metrics: &Metrics, id: u64) -> bool {
-    let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
-    matched.is_some_and(|last| last.index + MAX_LAG_ENTRIES >= metrics.last_log_index.unwrap_or(0))
+    // Only a leader has this metric.
+    let Some(replication) = &metrics.replication else {
+        return false;
+    };
+    let Some(matched) = replication.get(&id).copied().flatten() else {
+        return false;
+    };
+    matched.index + MAX_LAG_ENTRIES >= metrics.last_log_index.unwrap_or(0)
 }
 
 #[cfg(test)]

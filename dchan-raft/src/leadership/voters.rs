@@ -1,4 +1,5 @@
-//! Changes the set of voters at an operator's request, with Raft's membership change and a strict reconfiguration check.
+//! Changes the set of voters at an operator's request, with Raft's membership change and a strict reconfiguration
+//! check: the leader refuses a change that could cost the cluster its quorum (protocol rule 56).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -35,24 +36,34 @@ pub(super) async fn change_voters(
     change: VoterChange,
     rule: DataDirRule,
 ) -> Response {
+    // The last quarter is for the response to arrive before the sender gives up on it.
     let within = shared.config.times.request * 3 / 4;
     match timeout(within, try_change(shared, raft, &change, rule)).await {
         Ok(Ok(())) => Response::Done,
-        Ok(Err(Obstacle::Lasting(reason))) => Response::Refused(reason),
-        Ok(Err(Obstacle::Passing)) | Err(_) => Response::Retry,
+        Ok(Err(Obstacle::Permanent(reason))) => Response::Refused(reason),
+        Ok(Err(Obstacle::Transient)) | Err(_) => Response::Retry,
     }
 }
 
 /// The reason why a change of the voters was not made.
 enum Obstacle {
     /// The operator must do something first.
-    Lasting(String),
+    Permanent(String),
     /// The same request may succeed later.
-    Passing,
+    Transient,
 }
 
 type Voters = BTreeSet<u64>;
 
+/// What a change leads to.
+struct Plan {
+    /// The voters after the change.
+    after: Voters,
+    /// The node that gets a vote, if there is one.
+    new_voter: Option<NodeId>,
+}
+
+/// Plans a change, checks that it is safe, and commits it. Succeeds at once if an earlier attempt has made it.
 async fn try_change(
     shared: &Shared,
     raft: &Raft,
@@ -61,19 +72,27 @@ async fn try_change(
 ) -> Result<(), Obstacle> {
     let members = settled_members(raft).await?;
     let before: Voters = members.voter_ids().collect();
-    let Some((after, new)) = plan(shared, raft, &before, change).await? else {
+    let Some(Plan { after, new_voter }) = plan(shared, raft, &before, change).await? else {
         return Ok(());
     };
+
     if !change.forced {
         refuse_if_old_nodes(shared, raft).await?;
     }
-    if let Some((id, addr)) = new.zip(change.added.as_ref()) {
+    if let Some(id) = new_voter
+        && let Some(addr) = &change.added
+    {
         prepare_voter(shared, raft, id, addr, rule).await?;
     }
+    // This check comes last, so that its answers are fresh when the change begins.
     refuse_unless_majorities_answer(shared, raft, &before, &after).await?;
-    if !shared.state.member_changes.replace_voters(raft, &members, after.clone()).await {
-        return Err(Obstacle::Passing);
+
+    let is_committed =
+        shared.state.member_changes.replace_voters(raft, &members, after.clone()).await;
+    if !is_committed {
+        return Err(Obstacle::Transient);
     }
+
     let names = |ids: &Voters| ids.iter().map(|id| NodeId(*id)).collect::<Vec<_>>();
     tracing::info!(target: targets::LEADER, before = ?names(&before), after = ?names(&after), "the founders have changed");
     Ok(())
@@ -82,61 +101,88 @@ async fn try_change(
 /// Returns the Raft membership if no change is in progress. An earlier attempt at the same change, at this leader or a
 /// previous one, has then either taken effect or never will.
 async fn settled_members(raft: &Raft) -> Result<Arc<StoredMembership>, Obstacle> {
+    // This confirms that the node still leads, and that it has applied all that earlier leaders have committed.
     raft.ensure_linearizable(ReadPolicy::ReadIndex)
         .await
-        .map_err(|_| Obstacle::Passing)?;
+        .map_err(|_| Obstacle::Transient)?;
+
     let settled = raft.with_raft_state(|state| {
-        let (committed, last) =
-            (state.membership_state.committed(), state.membership_state.effective());
+        let last = state.membership_state.effective();
+        let is_committed = state.membership_state.committed().log_id() == last.log_id();
+        // A change passes through a joint configuration, which has both the old and the new voters.
         let is_uniform = last.membership().get_joint_config().len() == 1;
-        (is_uniform && committed.log_id() == last.log_id()).then(|| last.clone())
+        if is_uniform && is_committed {
+            Some(last.clone())
+        } else {
+            None
+        }
     });
-    settled.await.ok().flatten().ok_or(Obstacle::Passing)
+    match settled.await {
+        Ok(Some(members)) => Ok(members),
+        Ok(None) | Err(_) => Err(Obstacle::Transient),
+    }
 }
 
-/// Returns the voters after the change, and the one of them that is new. Returns `None` if the change has been made.
+/// Works out what a change leads to, and refuses it if that makes no sense. Returns `None` if the change has been made.
 async fn plan(
     shared: &Shared,
     raft: &Raft,
     before: &Voters,
     change: &VoterChange,
-) -> Result<Option<(Voters, Option<NodeId>)>, Obstacle> {
-    let refuse = |reason| Err(Obstacle::Lasting(reason));
+) -> Result<Option<Plan>, Obstacle> {
+    let refuse = |reason| Err(Obstacle::Permanent(reason));
     let is_at = |id: &u64, addr: &Addr| addr_of(shared, raft, *id).as_ref() == Some(addr);
+
     let mut after = before.clone();
-    after.retain(|id| !change.removed.as_ref().is_some_and(|addr| is_at(id, addr)));
-    let (has_removed, mut new) = (after.len() < before.len(), None);
+    if let Some(removed) = &change.removed {
+        after.retain(|id| !is_at(id, removed));
+    }
+    let has_removed = after.len() < before.len();
+
+    let mut new_voter = None;
     if let Some(added) = &change.added {
         let id = identify(shared, added).await?;
-        new = Some(id).filter(|id| !before.contains(&id.0));
-        match &change.removed {
-            Some(removed) if has_removed && after.contains(&id.0) => {
+        let is_new = !before.contains(&id.0);
+
+        // A replacement must not do only one of its halves. If it does neither, an earlier attempt has made it.
+        if let Some(removed) = &change.removed {
+            if has_removed && after.contains(&id.0) {
                 return refuse(format!(
                     "{added} is a founder already, so there would be one fewer: name a node without a vote, or \
                      remove {removed}"
                 ));
             }
-            Some(removed) if !has_removed && new.is_some() => {
+            if !has_removed && is_new {
                 return refuse(format!("{removed} is no founder any more"));
             }
-            _ if new.is_some() && after.iter().any(|id| is_at(id, added)) => {
+        }
+
+        if is_new {
+            if after.iter().any(|voter| is_at(voter, added)) {
                 return refuse(format!(
                     "an earlier node at {added} still has a vote: replace {added} with {added} instead"
                 ));
             }
-            _ => after.insert(id.0),
-        };
+            new_voter = Some(id);
+        }
+        after.insert(id.0);
     }
+
     if after.is_empty() {
         return refuse("this is the last founder: add another one first".into());
     }
+    // A cluster that is above the limit already may still replace and remove founders.
     if after.len() > RaftConfig::MAX_FOUNDERS.max(before.len()) {
         return refuse(format!(
             "there are {} founders, which is the most",
             RaftConfig::MAX_FOUNDERS
         ));
     }
-    Ok((after != *before).then_some((after, new)))
+
+    if after == *before {
+        return Ok(None);
+    }
+    Ok(Some(Plan { after, new_voter }))
 }
 
 /// How long to wait for one answer of another node.
@@ -146,10 +192,10 @@ fn answer_timeout(shared: &Shared) -> Duration {
 
 /// The address of a node in the view or, if it is not there, in the Raft membership.
 fn addr_of(shared: &Shared, raft: &Raft, id: u64) -> Option<Addr> {
-    shared
-        .peers
-        .addr_of(NodeId(id))
-        .or_else(|| replication_addr(raft, NodeId(id))?.parse().ok())
+    if let Some(addr) = shared.peers.addr_of(NodeId(id)) {
+        return Some(addr);
+    }
+    replication_addr(raft, NodeId(id))?.parse().ok()
 }
 
 /// Returns the id of the node that is to become a voter.
@@ -158,13 +204,18 @@ async fn identify(shared: &Shared, addr: &Addr) -> Result<NodeId, Obstacle> {
         Ok(found) => return Ok(found.id),
         Err(RequestError::Unreachable { reason, .. }) => reason,
         Err(error @ RequestError::TimedOut) => error.to_string(),
-        Err(_) => return Err(Obstacle::Passing),
+        Err(_) => return Err(Obstacle::Transient),
     };
-    // A node of the cluster may be slow, or have to be reached through another node.
-    let mut listed = shared.view().nodes.clone().into_iter();
-    match listed.find(|(id, node)| node.addr == *addr && shared.is_linked(*id)) {
-        Some((id, _)) => Ok(id),
-        None => Err(Obstacle::Lasting(format!(
+
+    // A node of the cluster may be slow, or have to be reached through another node. It counts if it is connected.
+    let view = shared.view();
+    let listed = view
+        .nodes
+        .iter()
+        .find(|(id, node)| node.addr == *addr && shared.is_linked(**id));
+    match listed {
+        Some((id, _)) => Ok(*id),
+        None => Err(Obstacle::Permanent(format!(
             "no node of this cluster answers at {addr}: start one there first ({reason})"
         ))),
     }
@@ -174,16 +225,19 @@ async fn identify(shared: &Shared, addr: &Addr) -> Result<NodeId, Obstacle> {
 /// their status response.
 async fn refuse_if_old_nodes(shared: &Shared, raft: &Raft) -> Result<(), Obstacle> {
     let learners = raft.learner_ids().map(NodeId);
-    let found = learners.filter_map(|id| Some((id, shared.peers.addr_of(id)?)));
-    let asked = found.map(|(id, addr)| async move {
+    let listed = learners.filter_map(|id| Some((id, shared.peers.addr_of(id)?)));
+    let asked = listed.map(|(id, addr)| async move {
         let status = shared.peers.status_of(id, &addr, answer_timeout(shared)).await;
-        matches!(status, Ok((_, false))).then(|| addr.to_string())
+        let is_old = status.is_ok_and(|(_, serves_views)| !serves_views);
+        if is_old { Some(addr.to_string()) } else { None }
     });
+
     let old: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
     if old.is_empty() {
         return Ok(());
     }
-    Err(Obstacle::Lasting(format!(
+
+    Err(Obstacle::Permanent(format!(
         "nodes of dchan 0.2 or earlier look for the cluster only at the founders that they were started with: {}. Upgrade \
          them first, or force the change and start them anew with the new list",
         old.join(", ")
@@ -199,43 +253,55 @@ async fn prepare_voter(
     rule: DataDirRule,
 ) -> Result<(), Obstacle> {
     let within = answer_timeout(shared);
+
     // The node may have joined the cluster after its handshake, so ask for its current status.
     let (status, serves_views) = match shared.peers.status_of(id, addr, within * 2).await {
         Ok(answer) => answer,
         Err(CallError::Request(
             error @ (RequestError::TimedOut | RequestError::Unreachable { .. }),
         )) => {
-            return Err(Obstacle::Lasting(format!("the node at {addr} does not answer: {error}")));
+            return Err(Obstacle::Permanent(format!(
+                "the node at {addr} does not answer: {error}"
+            )));
         }
-        Err(_) => return Err(Obstacle::Passing),
+        Err(_) => return Err(Obstacle::Transient),
     };
-    if !matches!(status, ClusterStatus::Joined { cluster, .. } if Some(cluster) == shared.peers.cluster())
-    {
-        return Err(Obstacle::Lasting(format!(
+    let has_joined = match status {
+        ClusterStatus::Joined { cluster, .. } => Some(cluster) == shared.peers.cluster(),
+        ClusterStatus::NotJoined { .. } => false,
+    };
+    if !has_joined {
+        return Err(Obstacle::Permanent(format!(
             "the node at {addr} has not joined this cluster: start it with --peers first"
         )));
     }
-    let profile = shared.peers.profile_of(id, addr, within).await.map_err(|_| Obstacle::Passing)?;
-    if rule == DataDirRule::Required && profile.is_some_and(|its| !shared.is_as_durable(&its)) {
-        return Err(Obstacle::Lasting(format!(
+
+    // A node of release 0.3 or earlier has no profile, and passes this check.
+    let profile = shared
+        .peers
+        .profile_of(id, addr, within)
+        .await
+        .map_err(|_| Obstacle::Transient)?;
+    let is_durable = profile.is_none_or(|profile| shared.is_as_durable(&profile));
+    if rule == DataDirRule::Required && !is_durable {
+        return Err(Obstacle::Permanent(format!(
             "the node at {addr} has no data directory, so it would lose its vote at each restart. Give it one \
              (`data_dir`, `--data`), or allow that (`without_data_dir`, `--without-data-dir`)"
         )));
     }
-    // Nodes of release 0.2 or earlier are learners in any case.
-    let started = if serves_views {
-        start_replication(shared, raft, id, addr, within).await
-    } else {
-        Ok(())
-    };
-    match started {
-        Ok(()) => {}
-        Err(CallError::Refused(reason)) => return Err(Obstacle::Lasting(reason)),
-        Err(_) => return Err(Obstacle::Passing),
+
+    // A node that serves no views is of release 0.2 or earlier, and is a learner already.
+    if serves_views {
+        match start_replication(shared, raft, id, addr, within).await {
+            Ok(()) => {}
+            Err(CallError::Refused(reason)) => return Err(Obstacle::Permanent(reason)),
+            Err(_) => return Err(Obstacle::Transient),
+        }
     }
+
     let mut metrics = raft.metrics();
     while !has_caught_up(&metrics.borrow_watched(), id.0) {
-        metrics.changed().await.map_err(|_| Obstacle::Passing)?;
+        metrics.changed().await.map_err(|_| Obstacle::Transient)?;
     }
     Ok(())
 }
@@ -248,32 +314,62 @@ async fn refuse_unless_majorities_answer(
     before: &Voters,
     after: &Voters,
 ) -> Result<(), Obstacle> {
-    let can_vote = async |id: u64| {
-        let addr = addr_of(shared, raft, id)?;
-        if id != shared.me.id.0 {
-            let within = answer_timeout(shared) * 3 / 2;
-            let profile = shared.peers.profile_of(NodeId(id), &addr, within).await.ok()?;
-            profile.is_none_or(|its| its.can_vote).then_some(())?;
-        }
-        Some(id)
-    };
-    let mut asked: FuturesUnordered<_> = before.union(after).copied().map(can_vote).collect();
+    let mut asked: FuturesUnordered<_> = before
+        .union(after)
+        .copied()
+        .map(|id| async move { (id, can_vote(shared, raft, id).await) })
+        .collect();
+
+    // The wait ends as soon as both majorities have answered, so that a voter that is down does not delay the change.
     let mut answering = Voters::new();
-    let lacks_majority = |of: &Voters, answering: &Voters| (of & answering).len() <= of.len() / 2;
-    while let Some(lacking) = [after, before].into_iter().find(|of| lacks_majority(of, &answering))
-    {
-        let Some(answer) = asked.next().await else {
-            let silent = lacking.difference(&answering).filter_map(|id| addr_of(shared, raft, *id));
-            return Err(Obstacle::Lasting(format!(
-                "the cluster would lose its quorum, because only {} of the {} founders {} the change can vote. Start or \
-                 replace these first: {}",
-                (lacking & &answering).len(),
+    loop {
+        let (lacking, when) = if !has_majority(after, &answering) {
+            (after, "after")
+        } else if !has_majority(before, &answering) {
+            (before, "before")
+        } else {
+            return Ok(());
+        };
+
+        let Some((id, is_able)) = asked.next().await else {
+            let silent: Vec<String> = lacking
+                .difference(&answering)
+                .filter_map(|id| addr_of(shared, raft, *id))
+                .map(|addr| addr.to_string())
+                .collect();
+            return Err(Obstacle::Permanent(format!(
+                "the cluster would lose its quorum, because only {} of the {} founders {when} the change can vote. \
+                 Start or replace these first: {}",
+                lacking.intersection(&answering).count(),
                 lacking.len(),
-                if lacking == after { "after" } else { "before" },
-                silent.map(|addr| addr.to_string()).collect::<Vec<_>>().join(", ")
+                silent.join(", ")
             )));
         };
-        answering.extend(answer);
+        if is_able {
+            answering.insert(id);
+        }
     }
-    Ok(())
+}
+
+/// Whether a majority of `voters` is among `answering`.
+fn has_majority(voters: &Voters, answering: &Voters) -> bool {
+    voters.intersection(answering).count() > voters.len() / 2
+}
+
+/// Whether a node answers, and runs Raft with a log of the current epoch.
+async fn can_vote(shared: &Shared, raft: &Raft, id: u64) -> bool {
+    let Some(addr) = addr_of(shared, raft, id) else {
+        return false;
+    };
+    if id == shared.me.id.0 {
+        return true;
+    }
+
+    let within = answer_timeout(shared) * 3 / 2;
+    match shared.peers.profile_of(NodeId(id), &addr, within).await {
+        Ok(Some(profile)) => profile.can_vote,
+        // A node of release 0.3 or earlier has no profile, so its answer has to be enough.
+        Ok(None) => true,
+        Err(_) => false,
+    }
 }
