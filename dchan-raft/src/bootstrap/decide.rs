@@ -7,15 +7,16 @@ use dchan_core::{Addr, ClusterId, NodeId};
 use super::{
     identity::duplicate_identity,
     probe::{
-        FounderStatus, ProbeError, ProbeResults, Standing, found, majority_refusal,
+        FounderStatus, ProbeError, ProbeResults, Standing, answered, majority_refusal,
         missing_founders,
     },
 };
 use crate::{StartStatus, network::ClusterStatus, types::InitialCluster};
 
-/// The next step of a node without a cluster. The strings give the reason.
+/// The next step of a node without a cluster.
 #[derive(Debug, PartialEq)]
 pub(super) enum Decision {
+    /// Joins an existing cluster, without being one of its initial founders.
     Join(ClusterId),
     /// Accepts the initial cluster that another founder has accepted.
     Accept(InitialCluster),
@@ -25,8 +26,15 @@ pub(super) enum Decision {
     Wait(StartStatus),
     /// Probes the founders again. Some must first be restarted with other settings.
     WaitForRestart(StartStatus),
-    /// Gives up: this node must be restarted with other settings.
+    /// Gives up for this reason: this node must be restarted with other settings.
     Refuse(String),
+}
+
+/// A founder that has answered, and belongs to a cluster.
+struct Member<'a> {
+    addr: &'a Addr,
+    cluster: ClusterId,
+    standing: Standing,
 }
 
 /// Decides whether the node `id` at `addr`, which has no cluster yet, joins a cluster, proposes one, waits or gives up.
@@ -37,6 +45,7 @@ pub(super) fn decide(
     id: NodeId,
     probes: &ProbeResults,
 ) -> Decision {
+    // A cluster that exists already comes first, because then no other one may be formed.
     if let Some(initial) = initial_clusters(probes).find(|initial| initial.includes(id)) {
         return accept_or_refuse(founders, initial);
     }
@@ -44,87 +53,116 @@ pub(super) fn decide(
     if let Some(decision) = choose_cluster(founders, is_founder, probes) {
         return decision;
     }
+
+    // No cluster was found. Before one is formed, the settings must agree.
     if let Some(reason) = address_conflict(addr, id, is_founder, probes) {
         return Decision::Refuse(reason);
     }
-    let conflicts = probes.iter().filter_map(|(other, probe)| {
-        Some((other, settings_conflict(founders, is_founder, probe)?))
-    });
-    let conflicts: Vec<(&Addr, String)> = conflicts.collect();
-    let reasons = conflicts.iter().map(|(other, reason)| (*other, reason.as_str()));
-    if let Some(reason) = majority_refusal(founders.len(), reasons) {
-        return Decision::Refuse(reason);
+    if let Some(decision) = decide_on_conflicts(founders, is_founder, probes) {
+        return decision;
     }
-    if let Some((other, reason)) = conflicts.into_iter().next() {
-        return Decision::WaitForRestart(StartStatus::SettingsConflict {
-            founder: other.clone(),
-            reason,
-        });
-    }
+
     if !is_founder {
         return Decision::Wait(StartStatus::NoCluster(missing_founders(probes)));
     }
+    // A founder that has not answered may be in a cluster.
     if probes.iter().any(|(_, probe)| probe.is_err()) {
         return Decision::Wait(StartStatus::FoundersMissing(missing_founders(probes)));
     }
-    match founders.iter().min() {
-        Some(lowest) if lowest != addr => {
-            Decision::Wait(StartStatus::AwaitingProposal(lowest.clone()))
-        }
-        _ => {
-            let others = probes.iter();
-            let others =
-                others.filter_map(|(other, probe)| Some((other.clone(), probe.as_ref().ok()?.id)));
-            Decision::Propose(others.chain([(addr.clone(), id)]).collect())
+    if let Some(lowest) = founders.iter().min()
+        && lowest != addr
+    {
+        return Decision::Wait(StartStatus::AwaitingProposal(lowest.clone()));
+    }
+
+    let mut proposed = BTreeMap::new();
+    for (other, probe) in probes {
+        if let Ok(founder) = probe {
+            proposed.insert(other.clone(), founder.id);
         }
     }
+    proposed.insert(addr.clone(), id);
+    Decision::Propose(proposed)
 }
 
 /// Decides which cluster to join, if any founder is in one. That is the cluster of a majority of `founders`, or else
 /// the only one that was found. A [doubtful](Standing::Doubtful) cluster is good enough only for a node that is in the
 /// list itself, as that is how a cluster grows, and only if no other cluster can have a majority of the list.
 fn choose_cluster(founders: &[Addr], is_founder: bool, probes: &ProbeResults) -> Option<Decision> {
-    let answered = probes.iter().filter_map(|(addr, probe)| Some((addr, probe.as_ref().ok()?)));
-    let members = answered.filter_map(|(addr, founder)| Some((addr, founder, founder.cluster()?)));
-    let members: Vec<_> = members.collect();
-    let size = |cluster| members.iter().filter(|(.., its)| *its == cluster).count();
-    let (addr, _, largest) = *members.iter().max_by_key(|(.., cluster)| size(*cluster))?;
-    if size(largest) > founders.len() / 2 {
-        return Some(Decision::Join(largest));
+    let mut members = Vec::new();
+    for (addr, probe) in probes {
+        if let Ok(founder) = probe
+            && let Some(cluster) = founder.cluster()
+        {
+            members.push(Member { addr, cluster, standing: founder.standing });
+        }
     }
-    let wait = |founder: &Addr, reason| {
-        Some(Decision::WaitForRestart(StartStatus::SettingsConflict {
-            founder: founder.clone(),
-            reason,
-        }))
-    };
-    if let Some((other, ..)) = members.iter().find(|(.., cluster)| *cluster != largest) {
-        return wait(
-            other,
-            format!(
-                "it is in another cluster than {addr}, and neither has a majority of this node's list of founders. \
-                 Start the founders that are down, or correct the list (`founders`, `--peers`)"
-            ),
+
+    let size =
+        |cluster: ClusterId| members.iter().filter(|member| member.cluster == cluster).count();
+    let largest = members.iter().max_by_key(|member| size(member.cluster))?;
+    if size(largest.cluster) > founders.len() / 2 {
+        return Some(Decision::Join(largest.cluster));
+    }
+
+    if let Some(other) = members.iter().find(|member| member.cluster != largest.cluster) {
+        let reason = format!(
+            "it is in another cluster than {}, and neither has a majority of this node's list of founders. Start the \
+             founders that are down, or correct the list (`founders`, `--peers`)",
+            largest.addr
         );
+        return Some(wait_for_restart(other.addr, reason));
     }
-    let with = |standing| members.iter().find(|(_, founder, _)| founder.standing == standing);
-    // This node and all that have answered are in this cluster or in none, so they vote in no other one.
-    let is_growing = is_founder && found(probes).count() + 1 > founders.len() / 2;
-    match with(Standing::Doubtful) {
-        Some((doubtful, ..)) if !is_growing && with(Standing::Established).is_none() => wait(
-            doubtful,
-            String::from(
-                "its cluster was founded without most of this node's list of founders, and may be a second cluster: \
-                 start the other nodes of the list, or check the network to them",
-            ),
-        ),
-        _ => Some(Decision::Join(largest)),
+
+    // Only one cluster was found. This node and all that have answered are in that cluster or in none. If together they
+    // are a majority of the list, no other cluster can have one.
+    let is_growing = is_founder && answered(probes).count() + 1 > founders.len() / 2;
+    let is_established = members.iter().any(|member| member.standing == Standing::Established);
+    if !is_growing
+        && !is_established
+        && let Some(doubtful) = members.iter().find(|member| member.standing == Standing::Doubtful)
+    {
+        let reason = String::from(
+            "its cluster was founded without most of this node's list of founders, and may be a second cluster: \
+             start the other nodes of the list, or check the network to them",
+        );
+        return Some(wait_for_restart(doubtful.addr, reason));
     }
+
+    Some(Decision::Join(largest.cluster))
+}
+
+/// Gives up if so many founders have settings that conflict with this node's that the others are no majority. If there
+/// are fewer such founders, waits until they are restarted. `None` if there is no conflict.
+fn decide_on_conflicts(
+    founders: &[Addr],
+    is_founder: bool,
+    probes: &ProbeResults,
+) -> Option<Decision> {
+    let mut conflicts: Vec<(&Addr, String)> = Vec::new();
+    for (other, probe) in probes {
+        if let Some(reason) = settings_conflict(founders, is_founder, probe) {
+            conflicts.push((other, reason));
+        }
+    }
+
+    let reasons = conflicts.iter().map(|(other, reason)| (*other, reason.as_str()));
+    if let Some(reason) = majority_refusal(founders.len(), reasons) {
+        return Some(Decision::Refuse(reason));
+    }
+
+    let (other, reason) = conflicts.into_iter().next()?;
+    Some(wait_for_restart(other, reason))
+}
+
+/// The decision to wait because of a conflict with this founder.
+fn wait_for_restart(founder: &Addr, reason: String) -> Decision {
+    Decision::WaitForRestart(StartStatus::SettingsConflict { founder: founder.clone(), reason })
 }
 
 /// The initial clusters that other founders have accepted.
 fn initial_clusters(probes: &ProbeResults) -> impl Iterator<Item = &InitialCluster> {
-    found(probes).filter_map(FounderStatus::initial)
+    answered(probes).filter_map(FounderStatus::initial)
 }
 
 /// Accepts an initial cluster that includes this node. Gives up if the settings of this node name other founders.
@@ -132,6 +170,7 @@ fn accept_or_refuse(founders: &[Addr], initial: &InitialCluster) -> Decision {
     if founders.iter().eq(initial.founders.keys()) {
         return Decision::Accept(initial.clone());
     }
+
     let theirs: Vec<_> = initial.founders.keys().collect();
     Decision::Refuse(format!(
         "the cluster was founded by {theirs:?}, and this node names {founders:?}: start it with the same founders"
@@ -146,18 +185,28 @@ fn address_conflict(
     is_founder: bool,
     probes: &ProbeResults,
 ) -> Option<String> {
-    let mut seen = HashMap::new();
-    probes.iter().find_map(|(other, probe)| match probe {
-        Err(ProbeError::SameProcess) => Some(format!(
-            "the founder {other} is this node itself, which others know as {addr}: give it one address, the same \
-             in the list of founders as where it listens or what it advertises"
-        )),
-        Err(ProbeError::SameIdentity) => Some(duplicate_identity(id, other)),
-        Ok(found) if is_founder => seen.insert(found.id, other).map(|first| {
-            format!("the founders {first} and {other} are the same node: name each founder once")
-        }),
-        _ => None,
-    })
+    let mut addr_by_id = HashMap::new();
+    for (other, probe) in probes {
+        match probe {
+            Err(ProbeError::SameProcess) => {
+                return Some(format!(
+                    "the founder {other} is this node itself, which others know as {addr}: give it one address, the \
+                     same in the list of founders as where it listens or what it advertises"
+                ));
+            }
+            Err(ProbeError::SameIdentity) => return Some(duplicate_identity(id, other)),
+            Ok(founder) if is_founder => {
+                let earlier = addr_by_id.insert(founder.id, other);
+                if let Some(first) = earlier {
+                    return Some(format!(
+                        "the founders {first} and {other} are the same node: name each founder once"
+                    ));
+                }
+            }
+            _ => {}
+        }
+    }
+    None
 }
 
 /// Returns why the settings of a founder and of this node are incompatible, or `None` if no conflict is known.

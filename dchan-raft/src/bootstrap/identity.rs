@@ -17,6 +17,7 @@ pub(crate) async fn ensure_single_instance(shared: &Shared) -> Result<(), Member
     {
         return Err(MembershipError::Refused(duplicate_identity(me.id, &last)));
     }
+
     shared.store.record_addr(&me.addr).await.map_err(storage_error)
 }
 

@@ -5,7 +5,8 @@
 //!
 //! A node that finds a member of an existing cluster joins that cluster. If the node is one of that cluster's initial
 //! founders, it accepts the same proposal as the member. If there are signs of two clusters, the node joins only one
-//! that a majority of its list of founders is in. It also waits at a cluster that may be a second one.
+//! that a majority of its list of founders is in. It also waits if the only cluster that it finds may be a *second
+//! cluster*: one that a founder has formed alone after it lost its directory (protocol rule 58).
 
 mod decide;
 mod identity;
@@ -28,7 +29,7 @@ use crate::{
 use decide::{Decision, decide};
 pub(crate) use identity::ensure_single_instance;
 pub(crate) use probe::wait_for_refusal;
-use probe::{MAX_PAUSE, note_offer, probe_founders};
+use probe::{MAX_PAUSE, note_source, probe_founders};
 pub(crate) use role::runs_raft;
 
 /// How long a node waits for the cluster before it logs a warning. Founders rarely start at the same moment.
@@ -38,21 +39,27 @@ const SLOW_START_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// it. Fails if this node stops, or if it must be restarted with other settings.
 pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, MembershipError> {
     let mut backoff = shared.backoff(shared.config.times.backoff_max.min(MAX_PAUSE));
-    let mut waiting = LogBackoff::new(Duration::ZERO);
-    let mut misconfigured = LogBackoff::new(Duration::ZERO);
+    let mut wait_log = LogBackoff::new(Duration::ZERO);
+    let mut conflict_log = LogBackoff::new(Duration::ZERO);
     let founders = &shared.config.founders;
     loop {
+        // The cluster is known from an earlier process, or the server has accepted another founder's proposal.
         let known = shared.store.cluster();
         if known.id.is_some() {
             return Ok(known);
         }
+
         let probes = probe_founders(shared).await;
         match decide(founders, &shared.me.addr, shared.me.id, &probes) {
             Decision::Join(cluster) => {
                 tracing::info!(target: targets::BOOTSTRAP, %cluster, "joins a cluster");
                 let stored = shared.store.record_cluster(cluster).await.map_err(storage_error)?;
+
+                // No founder could count as a source of the view while this node had no cluster.
                 for (addr, probe) in &probes {
-                    probe.iter().for_each(|founder| note_offer(shared, addr, founder));
+                    if let Ok(founder) = probe {
+                        note_source(shared, addr, founder);
+                    }
                 }
                 return Ok(stored);
             }
@@ -62,7 +69,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
             Decision::Propose(founders) => return propose(shared, founders).await,
             Decision::Refuse(reason) => return Err(MembershipError::Refused(reason)),
             Decision::WaitForRestart(status) => {
-                if let Some(time) = misconfigured.due() {
+                if let Some(time) = conflict_log.due() {
                     tracing::warn!(
                         target: targets::BOOTSTRAP,
                         reason = status.to_string(),
@@ -73,7 +80,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
                 shared.start_status.set(status);
             }
             Decision::Wait(status) => {
-                if let Some(time) = waiting.due() {
+                if let Some(time) = wait_log.due() {
                     let reason = status.to_string();
                     if time < SLOW_START_WARNING_DELAY {
                         tracing::info!(target: targets::BOOTSTRAP, reason, "waits for the cluster");
@@ -84,6 +91,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
                 shared.start_status.set(status);
             }
         }
+
         tokio::select! {
             biased;
             () = tokio::time::sleep(backoff.next_wait()) => {}
@@ -97,7 +105,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
 pub(crate) fn warn_if_fewer_voters(shared: &Shared) {
     let voters = shared.voter_addrs();
     let founders = &shared.config.founders;
-    if (1..founders.len()).contains(&voters.len()) {
+    if !voters.is_empty() && voters.len() < founders.len() {
         tracing::warn!(target: targets::BOOTSTRAP, ?voters, ?founders, "fewer nodes have a vote than are named as founders");
     }
 }
@@ -109,11 +117,11 @@ async fn propose(
     shared: &Shared,
     founders: BTreeMap<Addr, NodeId>,
 ) -> Result<StoredCluster, MembershipError> {
-    let cluster = {
-        let mut rng = shared.state.rng.lock();
-        // Unique even if the user sets the seed.
-        ClusterId(rng.u128(..) ^ u128::from(shared.me.boot.0) ^ u128::from(shared.me.id.0) << 64)
-    };
+    // The ids of the node and of its process make the cluster's id unique even if the user sets the seed.
+    let random = shared.state.rng.lock().u128(..);
+    let unique = (u128::from(shared.me.id.0) << 64) ^ u128::from(shared.me.boot.0);
+    let cluster = ClusterId(random ^ unique);
+
     tracing::info!(target: targets::BOOTSTRAP, %cluster, ?founders, "proposes an initial cluster");
     let initial = InitialCluster { cluster, founders };
     shared.store.record_initial_cluster(initial).await.map_err(storage_error)
@@ -124,13 +132,17 @@ async fn propose(
 pub(crate) async fn elect_first_leader(shared: Arc<Shared>, initial: InitialCluster) {
     let raft = shared.raft.wait().await;
     let is_new = raft.with_raft_state(|state| state.vote_ref().leader_id.term == 0).await;
+    // The founders are sorted by address, and the one with the lowest proposes.
     let is_proposer = initial.founders.keys().next() == Some(&shared.me.addr);
     if !is_proposer || !matches!(is_new, Ok(true)) {
         return;
     }
+
     send_initial_cluster(&shared, &initial).await;
+
+    let pre_vote = true;
     // An error means that openraft has ended.
-    let _ = raft.trigger().elect(true).await;
+    let _ = raft.trigger().elect(pre_vote).await;
 }
 
 /// Asks the other founders to accept an initial cluster, and waits until each has responded or its request has failed.

@@ -1,4 +1,6 @@
 //! Probes the founders to find out which cluster they belong to.
+//!
+//! *The list* is the list of founders in this node's settings. The voters of a cluster may differ from it.
 
 use std::{fmt, time::Duration};
 
@@ -23,6 +25,7 @@ const NEXT_FOUNDER_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct FounderStatus {
     pub(super) id: NodeId,
     pub(super) status: ClusterStatus,
+    /// False for a node of release 0.2 or earlier.
     pub(super) serves_views: bool,
     pub(super) standing: Standing,
 }
@@ -47,12 +50,12 @@ impl FounderStatus {
         }
     }
 
-    /// Whether it has a cluster, and that is this one.
+    /// Whether the founder belongs to this cluster. Always false for `None`.
     pub(super) fn is_in(&self, cluster: Option<ClusterId>) -> bool {
         cluster.is_some() && self.cluster() == cluster
     }
 
-    /// The first founders of its cluster, if it is one of them.
+    /// The initial cluster that the founder has accepted, if it is one of its cluster's initial founders.
     pub(super) fn initial(&self) -> Option<&InitialCluster> {
         match &self.status {
             ClusterStatus::Joined { initial, .. } => initial.as_ref(),
@@ -60,11 +63,12 @@ impl FounderStatus {
         }
     }
 
-    /// How many of these addresses belong to the first founders of its cluster, as far as it knows them.
-    fn first_founders_among(&self, founders: &[Addr]) -> usize {
-        let is_first =
-            |addr| self.initial().is_some_and(|initial| initial.founders.contains_key(addr));
-        founders.iter().filter(|addr| is_first(*addr)).count()
+    /// How many of these addresses belong to initial founders of the founder's cluster, as far as it knows them.
+    fn initial_founders_among(&self, founders: &[Addr]) -> usize {
+        let Some(initial) = self.initial() else {
+            return 0;
+        };
+        founders.iter().filter(|addr| initial.founders.contains_key(*addr)).count()
     }
 }
 
@@ -129,11 +133,16 @@ fn classify(error: &CallError) -> FounderError {
 
 /// Returns the founders whose status is unknown, each with its error.
 pub(super) fn missing_founders(probes: &ProbeResults) -> MissingFounders {
-    let missing = probes.iter().filter_map(|(addr, probe)| match probe.as_ref().err()? {
-        ProbeError::Unavailable(error) => Some((addr.clone(), error.clone())),
-        error => Some((addr.clone(), FounderError::Other(error.to_string()))),
-    });
-    missing.collect()
+    let mut missing = MissingFounders::new();
+    for (addr, probe) in probes {
+        let error = match probe {
+            Ok(_) => continue,
+            Err(ProbeError::Unavailable(error)) => error.clone(),
+            Err(error) => FounderError::Other(error.to_string()),
+        };
+        missing.insert(addr.clone(), error);
+    }
+    missing
 }
 
 /// Asks the other founders which cluster they belong to. A founder asks all of them, because it needs every response to
@@ -141,31 +150,36 @@ pub(super) fn missing_founders(probes: &ProbeResults) -> MissingFounders {
 /// member that serves the view. If it has been in the cluster before, it also asks the voters that it knew then.
 pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     let mut others = shared.contacts();
-    let probe = async |addr: Addr| {
-        let found = probe(shared, &addr).await;
-        (addr, found)
-    };
     if shared.is_founder() {
-        return join_all(others.into_iter().map(probe)).await;
+        return join_all(others.into_iter().map(|addr| probe_with_addr(shared, addr))).await;
     }
+
+    // A random order spreads the starting nodes over the founders.
     shared.state.rng.lock().shuffle(&mut others);
-    let (mut others, mut results) = (others.into_iter(), Vec::new());
-    let mut probes = FuturesUnordered::new();
+    let mut unasked = others.into_iter();
+    let mut in_flight = FuturesUnordered::new();
+    let mut results = Vec::new();
     loop {
-        probes.extend(others.next().map(probe));
-        let has_more = others.len() > 0;
+        // Each round asks one more founder. It ends with a result, or when the next founder is due.
+        if let Some(addr) = unasked.next() {
+            in_flight.push(probe_with_addr(shared, addr));
+        }
+        let has_more = unasked.len() > 0;
         tokio::select! {
             biased;
-            found = probes.next() => match found {
-                Some(found) => results.push(found),
+            result = in_flight.next() => match result {
+                Some(result) => results.push(result),
                 None => break,
             },
             () = tokio::time::sleep(NEXT_FOUNDER_DELAY), if has_more => {}
         }
+
+        // A node that knows its cluster needs only a source of the view.
         if shared.state.watching.first_source().is_some() || is_conclusive(shared, &results) {
             break;
         }
     }
+
     results.sort_by(|(one, _), (other, _)| one.cmp(other));
     results
 }
@@ -173,40 +187,56 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
 /// Whether a node without a cluster need not ask further founders: a member of a cluster serves the view, and a
 /// majority of the node's list has founded that cluster or is in it.
 fn is_conclusive(shared: &Shared, probes: &ProbeResults) -> bool {
+    if shared.peers.cluster().is_some() {
+        return false;
+    }
+
     let founders = &shared.config.founders;
-    let is_enough = |one: &FounderStatus| {
-        let members = found(probes).filter(|other| other.cluster() == one.cluster()).count();
-        one.cluster().is_some()
-            && members.max(one.first_founders_among(founders)) > founders.len() / 2
-    };
-    shared.peers.cluster().is_none() && found(probes).any(|one| one.serves_views && is_enough(one))
+    answered(probes).any(|founder| {
+        if !founder.serves_views || founder.cluster().is_none() {
+            return false;
+        }
+        let members = answered(probes).filter(|other| other.cluster() == founder.cluster()).count();
+        let initial_founders = founder.initial_founders_among(founders);
+        members.max(initial_founders) > founders.len() / 2
+    })
 }
 
 /// The founders that answered.
-pub(super) fn found(probes: &ProbeResults) -> impl Iterator<Item = &FounderStatus> {
+pub(super) fn answered(probes: &ProbeResults) -> impl Iterator<Item = &FounderStatus> {
     probes.iter().filter_map(|(_, probe)| probe.as_ref().ok())
 }
 
 /// Notes a founder as the first source of the view, if it is in this node's cluster and serves views.
-pub(super) fn note_offer(shared: &Shared, addr: &Addr, founder: &FounderStatus) {
+pub(super) fn note_source(shared: &Shared, addr: &Addr, founder: &FounderStatus) {
     if founder.serves_views && founder.is_in(shared.peers.cluster()) {
         shared.state.watching.set_first_source(founder.id, addr.clone());
     }
 }
 
+/// Like [`probe`], but returns an element of [`ProbeResults`].
+async fn probe_with_addr(shared: &Shared, addr: Addr) -> (Addr, Result<FounderStatus, ProbeError>) {
+    let result = probe(shared, &addr).await;
+    (addr, result)
+}
+
 /// Asks the node at a founder's address for its id, and which cluster it belongs to.
 async fn probe(shared: &Shared, addr: &Addr) -> Result<FounderStatus, ProbeError> {
     let PeerInfo { id, addr: advertised, .. } = identify(shared, addr).await?;
-    let (status, serves_views) = shared.peers.status_of(id, addr, timeout(shared)).await?;
+    let (status, serves_views) = shared.peers.status_of(id, addr, probe_timeout(shared)).await?;
     let mut founder = FounderStatus { id, status, serves_views, standing: Standing::Unknown };
+
+    // The standing matters only while this node still has to choose its cluster.
     if founder.cluster().is_some() && shared.peers.cluster().is_none() {
         founder.standing = standing(shared, addr, &advertised, &founder).await?;
     }
-    note_offer(shared, addr, &founder);
+
+    note_source(shared, addr, &founder);
     Ok(founder)
 }
 
-/// Judges the cluster of the founder at `addr`, which calls itself `advertised`. Asks for its profile unless its status is enough.
+/// Judges the cluster of the founder at `addr`, whose own settings give it the address `advertised`. Asks for the
+/// founder's profile unless its status is enough.
 async fn standing(
     shared: &Shared,
     addr: &Addr,
@@ -215,40 +245,52 @@ async fn standing(
 ) -> Result<Standing, CallError> {
     let founders = &shared.config.founders;
     let is_majority = |count| count > founders.len() / 2;
-    if founders.len() == 1 || is_majority(founder.first_founders_among(founders)) {
+    // A list with a single address can mean no other cluster than the one that is there.
+    if founders.len() == 1 || is_majority(founder.initial_founders_among(founders)) {
         return Ok(Standing::Established);
     }
-    let Some(profile) = shared.peers.profile_of(founder.id, addr, timeout(shared)).await? else {
+
+    let Some(profile) = shared.peers.profile_of(founder.id, addr, probe_timeout(shared)).await?
+    else {
         return Ok(Standing::Unknown);
     };
     let PastVoters::Known(past) = &profile.past_voters else {
         return Ok(Standing::Established);
     };
-    let has_voted = |addr: &&Addr| profile.voters.contains(addr) || past.contains(addr);
-    let listed = founders.iter().filter(has_voted).count();
-    Ok(if is_majority(listed) {
-        Standing::Established
-    } else if listed == 0 && !profile.voters.is_empty() && advertised != addr {
-        Standing::Unknown
-    } else {
-        Standing::Doubtful
-    })
+
+    let have_voted = founders
+        .iter()
+        .filter(|listed| profile.voters.contains(listed) || past.contains(listed))
+        .count();
+    if is_majority(have_voted) {
+        return Ok(Standing::Established);
+    }
+
+    // The list may name the same nodes differently than they name themselves. The addresses cannot be compared then.
+    let uses_other_names = have_voted == 0 && !profile.voters.is_empty() && advertised != addr;
+    if uses_other_names {
+        return Ok(Standing::Unknown);
+    }
+    Ok(Standing::Doubtful)
 }
 
 /// Identifies the node at an address. Fails if it has the id of this node.
 async fn identify(shared: &Shared, addr: &Addr) -> Result<PeerInfo, ProbeError> {
-    let info = shared.peers.requests.identify(addr, timeout(shared)).await;
-    let info = info.map_err(CallError::from)?;
-    match info.id == shared.me.id {
-        false => Ok(info),
-        true if info.boot == shared.me.boot => Err(ProbeError::SameProcess),
-        true => Err(ProbeError::SameIdentity),
+    let identified = shared.peers.requests.identify(addr, probe_timeout(shared)).await;
+    let info = identified.map_err(CallError::from)?;
+
+    if info.id != shared.me.id {
+        Ok(info)
+    } else if info.boot == shared.me.boot {
+        Err(ProbeError::SameProcess)
+    } else {
+        Err(ProbeError::SameIdentity)
     }
 }
 
 /// How long to wait for a founder's answer. Shorter than for other requests, as all results wait for the slowest
 /// founder.
-fn timeout(shared: &Shared) -> Duration {
+fn probe_timeout(shared: &Shared) -> Duration {
     shared.config.times.request / 2
 }
 
@@ -259,10 +301,13 @@ pub(super) fn majority_refusal<'a>(
     founders: usize,
     refusals: impl Iterator<Item = (&'a Addr, &'a str)>,
 ) -> Option<String> {
-    let refusals: Vec<String> =
-        refusals.map(|(addr, reason)| format!("{addr}: {reason}")).collect();
-    let others = founders.saturating_sub(refusals.len());
-    (!refusals.is_empty() && others <= founders / 2).then(|| refusals.join("; "))
+    let reasons: Vec<String> = refusals.map(|(addr, reason)| format!("{addr}: {reason}")).collect();
+
+    let remaining = founders.saturating_sub(reasons.len());
+    if reasons.is_empty() || remaining > founders / 2 {
+        return None;
+    }
+    Some(reasons.join("; "))
 }
 
 /// Probes the voters until so many have settings that conflict with this node's that the remaining voters are not a
@@ -271,11 +316,13 @@ pub(crate) async fn wait_for_refusal(shared: &Shared) -> MembershipError {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
         tokio::time::sleep(MAX_PAUSE + backoff.next_wait()).await;
+
         let voters = shared.expected_voter_addrs();
         let others = voters.iter().filter(|addr| **addr != shared.me.addr);
-        let found = others.map(|addr| async move { (addr, identify(shared, addr).await) });
-        let found = join_all(found).await;
-        let refusals = found.iter().filter_map(|(addr, found)| match found {
+        let asked = others.map(|addr| async move { (addr, identify(shared, addr).await) });
+        let answers = join_all(asked).await;
+
+        let refusals = answers.iter().filter_map(|(addr, answer)| match answer {
             Err(ProbeError::Rejected(reason)) => Some((*addr, reason.as_str())),
             _ => None,
         });

@@ -6,7 +6,7 @@ use dchan_core::MembershipError;
 
 use super::{
     SLOW_START_WARNING_DELAY,
-    probe::{MAX_PAUSE, ProbeError, found, majority_refusal, missing_founders, probe_founders},
+    probe::{MAX_PAUSE, ProbeError, answered, majority_refusal, missing_founders, probe_founders},
 };
 use crate::{
     StartStatus,
@@ -28,13 +28,18 @@ pub(crate) async fn runs_raft(
     if shared.store.has_vote(shared.me.id).await.map_err(storage_error)? {
         return Ok(true);
     }
+
     let mut backoff = shared.backoff(shared.config.times.backoff_max.min(MAX_PAUSE));
-    let mut waiting = LogBackoff::new(Duration::ZERO);
+    let mut wait_log = LogBackoff::new(Duration::ZERO);
     while shared.state.watching.first_source().is_none() {
         let probes = probe_founders(shared).await;
-        if found(&probes).any(|founder| founder.is_in(stored.id)) {
-            return Ok(shared.state.watching.first_source().is_none());
+        if answered(&probes).any(|founder| founder.is_in(stored.id)) {
+            // The probes have recorded a first source if any founder of this cluster serves views.
+            let can_watch = shared.state.watching.first_source().is_some();
+            return Ok(!can_watch);
         }
+
+        // The probes also cover the voters that this node knew earlier, but only configured founders can refuse it.
         let founders = &shared.config.founders;
         let refusals = probes.iter().filter_map(|(addr, probe)| match probe {
             Err(ProbeError::Rejected(reason)) if founders.contains(addr) => {
@@ -45,10 +50,14 @@ pub(crate) async fn runs_raft(
         if let Some(reason) = majority_refusal(founders.len(), refusals) {
             return Err(MembershipError::Refused(reason));
         }
+
         shared.start_status.set(StartStatus::Rejoining(missing_founders(&probes)));
-        if let Some(time) = waiting.due().filter(|time| *time >= SLOW_START_WARNING_DELAY) {
+        if let Some(time) = wait_log.due()
+            && time >= SLOW_START_WARNING_DELAY
+        {
             tracing::warn!(target: targets::BOOTSTRAP, ?founders, ?time, "waits for a founder");
         }
+
         tokio::select! {
             biased;
             () = tokio::time::sleep(backoff.next_wait()) => {}
