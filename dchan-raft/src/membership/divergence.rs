@@ -1,8 +1,9 @@
 //! Handles a leader whose log contradicts committed entries (protocol rule 81).
 //!
 //! That happens only if founders were started from older files. openraft assumes that entries with equal ids are equal,
-//! and would splice the two logs. The server keeps a leader from openraft whose ids contradict the committed ones, and
-//! a task compares the contents. Either wakes the maintenance task once this node has to give up its log.
+//! and would splice the two logs. Two checks prevent that: [`admit`] drops the requests of a leader whose log ids
+//! contradict the committed ones, and [`keep_comparing`] compares the contents of the logs. When either finds that this
+//! node has to give up its log, it sets `diverged`, and the maintenance task calls [`give_up_log`].
 
 use std::{
     io,
@@ -22,6 +23,7 @@ use crate::{
     types::{LogId, Vote},
 };
 
+/// The beginning of the fault.
 const DIVERGED: &str = "this node's log of the membership has changes that the other founders have lost, because they \
                         were started from older files";
 
@@ -34,32 +36,57 @@ pub fn is_log_erased(error: &MembershipError) -> bool {
     matches!(error, MembershipError::Storage(cause) if cause.is::<LogErased>())
 }
 
-/// Checks a request against the committed entries. Returns whether openraft may get it.
+/// What a leader's request shows about its log.
+struct LeaderLog {
+    vote: Vote,
+    /// The last entry that the leader has committed, as far as the request tells.
+    committed: Option<LogId>,
+    /// Whether the request names a log id that contradicts the entries that this node has committed.
+    contradicts: bool,
+}
+
+/// Checks a request against the committed entries, and returns whether openraft may get it. Remembers a leader that
+/// contradicts them, and sets `diverged` once a majority follows that leader.
 pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
-    let (vote, committed, contradicts) = match request {
-        Request::Append(rpc) => {
-            let entries = rpc.entries.iter().map(|entry| entry.log_id);
-            let ids = entries.chain(rpc.prev_log_id).chain(rpc.leader_commit);
-            (rpc.vote, rpc.leader_commit, shared.store.is_contradicted(&rpc.vote, ids))
-        }
-        Request::Snapshot(chunk) => {
-            let last = chunk.meta.last_log_id;
-            (chunk.vote, last, shared.store.is_contradicted(&chunk.vote, last))
-        }
-        _ => return true,
+    let Some(LeaderLog { vote, committed, contradicts }) = leader_log(shared, request) else {
+        return true;
     };
+
+    // A node without a vote must not be able to erase a log.
     if contradicts && shared.is_voter(from) {
         *shared.state.contradicting_leader.lock() = Some(vote);
     }
-    // Its heartbeats are dropped too, so that a majority which it contradicts elects another leader.
-    if *shared.state.contradicting_leader.lock() != Some(vote) {
-        // The receiver of snapshots has its own refusal.
-        return !contradicts || matches!(request, Request::Snapshot(_));
+
+    let is_contradicting_leader = *shared.state.contradicting_leader.lock() == Some(vote);
+    if is_contradicting_leader {
+        if has_majority(vote.leader_id.term, committed) {
+            let _was_set = shared.state.diverged.set(());
+        }
+        // All of its requests are dropped, even heartbeats that contradict nothing. If it contradicts a majority of the
+        // voters, they then elect another leader.
+        return false;
     }
-    if has_majority(vote.leader_id.term, committed) {
-        let _was_set = shared.state.diverged.set(());
+
+    // The server has a check of its own for snapshots, which answers with a refusal.
+    !contradicts || matches!(request, Request::Snapshot(_))
+}
+
+/// Compares the log ids in a request with the committed entries. `None` unless the request replicates a log.
+fn leader_log(shared: &Shared, request: &Request) -> Option<LeaderLog> {
+    match request {
+        Request::Append(rpc) => {
+            let entries = rpc.entries.iter().map(|entry| entry.log_id);
+            let ids = entries.chain(rpc.prev_log_id).chain(rpc.leader_commit);
+            let contradicts = shared.store.is_contradicted(&rpc.vote, ids);
+            Some(LeaderLog { vote: rpc.vote, committed: rpc.leader_commit, contradicts })
+        }
+        Request::Snapshot(chunk) => {
+            let last = chunk.meta.last_log_id;
+            let contradicts = shared.store.is_contradicted(&chunk.vote, last);
+            Some(LeaderLog { vote: chunk.vote, committed: last, contradicts })
+        }
+        _ => None,
     }
-    false
 }
 
 /// Returns whether a leader has committed an entry of its own. A majority without this node then has its log, so
@@ -71,10 +98,12 @@ fn has_majority(term: u64, committed: Option<LogId>) -> bool {
 /// Describes this node's log for another node.
 pub(super) fn summary(shared: &Shared) -> io::Result<Summary> {
     let log = shared.store.summary()?;
+
+    // Other nodes erase their logs on this claim, so only a leader that a majority follows may make it.
     let leads = shared.current_raft().is_some_and(|raft| {
         let vote = raft.metrics().borrow_watched().vote;
-        let is_own = vote == Vote::new_committed(log.term, shared.me.id.0);
-        is_own && has_quorum(shared, raft) && has_majority(log.term, log.committed)
+        let is_elected = vote == Vote::new_committed(log.term, shared.me.id.0);
+        is_elected && has_quorum(shared, raft) && has_majority(log.term, log.committed)
     });
     Ok(Summary { log, leads })
 }
@@ -89,12 +118,17 @@ pub(super) async fn keep_comparing(shared: Arc<Shared>) {
     }
 }
 
-/// Has this node give up its log, if that of the leader does not cover it. Returns whether it does so.
+/// Compares this node's log with the leader's, and returns whether it has diverged: the leader's log does not cover it.
+/// In that case this also sets `diverged`, so that the log is erased.
 pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
     let Some((leader, addr)) = shared.leader() else {
         return false;
     };
-    if leader == shared.me.id || shared.current_raft().is_none() || !shared.is_voter(leader) {
+    if leader == shared.me.id || shared.current_raft().is_none() {
+        return false;
+    }
+    // A node without a vote must not be able to erase a log.
+    if !shared.is_voter(leader) {
         return false;
     }
 
@@ -106,6 +140,7 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
     let Ok(Some(theirs)) = asking.await else {
         return false;
     };
+
     // A leader of an earlier term may have been deposed. If not, it steps down when this node rejects it.
     let has_diverged = theirs.leads && theirs.log.term >= own.term && !theirs.log.covers(&own);
     if has_diverged {
@@ -116,11 +151,13 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
 
 /// Stops openraft, erases the log, and reports a fault. The node needs a restart, because its view cannot go back.
 pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
+    // These two are known from the log, and the next process needs them to find its cluster without one.
     let voters = shared.voter_addrs();
     let epoch = shared.peers.epoch();
     if raft.shutdown().await.is_err() {
         error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
     }
+
     let erasing = async {
         shared.store.record_voters(voters).await?;
         shared.store.record_epoch(epoch).await?;
@@ -136,8 +173,10 @@ pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
         ),
     };
     error!(target: targets::MEMBERSHIP, "{fault}");
-    // Only now may the process end, or the next one would find the same log.
-    if shared.state.raft_fault.set(fault).is_ok() {
+
+    // The fault comes last, because it may end the process, and the next process must not find the same log.
+    let is_first_fault = shared.state.raft_fault.set(fault).is_ok();
+    if is_first_fault {
         shared.state.has_raft_failed.store(true, Relaxed);
     }
     shared.publish_leader(None, shared.term());

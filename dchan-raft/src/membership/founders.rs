@@ -12,67 +12,77 @@ use crate::{
     views,
 };
 
+/// The release of a leader, as far as it matters for a change of the voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Release {
+    /// Release 0.3 or earlier, which does not check that a change is safe, and knows only [`Request::ChangeVoters`].
+    Old,
+    Current,
+}
+
 /// Returns the voters, sorted by address.
 pub(super) fn list(shared: &Shared) -> Vec<Founder> {
     let view = shared.view();
-    let founders = shared.voters().into_iter().filter_map(|(id, configured)| {
-        let listed = view.nodes.get(&id).map(|node| node.addr.clone());
-        let is_listed = listed.is_some();
-        Some(Founder::new(id, listed.or(configured)?, view.leader == Some(id), is_listed))
-    });
-    let mut founders: Vec<Founder> = founders.collect();
+
+    let mut founders = Vec::new();
+    for (id, member_addr) in shared.voters() {
+        // A founder that is down keeps its vote, but is not listed in the view.
+        let listed_addr = view.nodes.get(&id).map(|node| node.addr.clone());
+        let is_listed = listed_addr.is_some();
+        let leads = view.leader == Some(id);
+        if let Some(addr) = listed_addr.or(member_addr) {
+            founders.push(Founder::new(id, addr, leads, is_listed));
+        }
+    }
+
     founders.sort_by(|one, other| one.addr.cmp(&other.addr));
     founders
 }
 
 /// Sends the change to the leader, and retries until the leader has committed or refused it. A refusal proves that
-/// nothing changes, unless an earlier attempt got no response: that one may still be on its way.
+/// nothing changes, unless an earlier attempt got no response, and so may still be on its way.
 pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(), MembershipError> {
-    let refused = MembershipError::FoundersNotChanged;
     let FounderChange { added, removed, forced, allows_no_data_dir, .. } = change;
+    // The leader cannot tell a wrong address from a removal that an earlier attempt has made, so it is checked here.
     if let Some(removed) = &removed {
-        let founders = list(shared);
-        if founders.iter().all(|founder| founder.addr != *removed) {
-            let known: Vec<_> = founders.iter().map(|founder| founder.addr.as_str()).collect();
-            return Err(refused(format!(
-                "{removed} is no founder: these are {}",
-                known.join(", ")
-            )));
-        }
+        ensure_is_founder(shared, removed)?;
     }
+
     let change = VoterChange { added, removed, forced };
-    let mut checked = None;
+    let mut known_release = None;
     let mut may_be_in_flight = false;
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     let mut log_backoff = shared.log_backoff();
     loop {
-        let response = match is_leader_current(shared, &mut checked).await {
-            Ok(true) if allows_no_data_dir => {
+        let response = match leader_release(shared, &mut known_release).await {
+            Ok(Release::Current) if allows_no_data_dir => {
                 call_leader(shared, Request::ChangeVotersWithoutDataDir(change.clone())).await
             }
             Ok(_) => call_leader(shared, Request::ChangeVoters(change.clone())).await,
-            // The change was not sent.
+            // The change was not sent, so this error must not count below as a request that may be in flight.
             Err(_) => Err(CallError::NoLeader),
         };
+
         match response {
             Ok(Response::Done) => {
                 // The change is committed, even if this node does not learn of it within the timeout.
-                let _is_known = timeout(shared.config.times.request, learn(shared, &change)).await;
+                let _is_known =
+                    timeout(shared.config.times.request, wait_until_known(shared, &change)).await;
                 return Ok(());
             }
             Ok(Response::Refused(reason)) | Err(CallError::Refused(reason)) => {
-                return Err(if may_be_in_flight {
-                    MembershipError::Unknown(reason)
-                } else {
-                    refused(reason)
-                });
+                if may_be_in_flight {
+                    return Err(MembershipError::Unknown(reason));
+                }
+                return Err(MembershipError::FoundersNotChanged(reason));
             }
             Err(CallError::Request(RequestError::TimedOut | RequestError::Broken)) => {
-                may_be_in_flight = true
+                may_be_in_flight = true;
             }
             // The leader may have changed, or needs more time.
             Ok(_) | Err(_) => {}
         }
+
         shared.log_waiting(&mut log_backoff, "a change of the founders");
         tokio::select! {
             biased;
@@ -82,34 +92,69 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
     }
 }
 
-/// Returns `false`, and logs a warning, if the known leader is of release 0.3 or earlier. Fails if it does not answer.
-/// `checked` keeps the result for the last leader that has answered.
-async fn is_leader_current(
-    shared: &Shared,
-    checked: &mut Option<(NodeId, bool)>,
-) -> Result<bool, CallError> {
-    let Some((id, addr)) = shared.leader().filter(|(id, _)| *id != shared.me.id) else {
-        return Ok(true);
-    };
-    if let Some((_, is_current)) = checked.filter(|(leader, _)| *leader == id) {
-        return Ok(is_current);
+/// Fails unless one of the founders that this node knows has the address `removed`.
+fn ensure_is_founder(shared: &Shared, removed: &Addr) -> Result<(), MembershipError> {
+    let founders = list(shared);
+    if founders.iter().any(|founder| founder.addr == *removed) {
+        return Ok(());
     }
-    let is_current =
-        shared.peers.profile_of(id, &addr, shared.config.times.request).await?.is_some();
-    if !is_current {
+
+    let known: Vec<_> = founders.iter().map(|founder| founder.addr.as_str()).collect();
+    let reason = format!("{removed} is no founder: these are {}", known.join(", "));
+    Err(MembershipError::FoundersNotChanged(reason))
+}
+
+/// Asks the known leader for its release, and logs a warning if that is old. Fails if the leader does not answer. If
+/// no leader is known, the release counts as current. `known` caches the result for the last leader that has answered.
+async fn leader_release(
+    shared: &Shared,
+    known: &mut Option<(NodeId, Release)>,
+) -> Result<Release, CallError> {
+    let Some((id, addr)) = shared.leader().filter(|(id, _)| *id != shared.me.id) else {
+        return Ok(Release::Current);
+    };
+    if let Some((known_id, release)) = *known
+        && known_id == id
+    {
+        return Ok(release);
+    }
+
+    let profile = shared.peers.profile_of(id, &addr, shared.config.times.request).await?;
+    let release = if profile.is_some() {
+        Release::Current
+    } else {
+        Release::Old
+    };
+    if release == Release::Old {
         tracing::warn!(target: targets::MEMBERS, leader = %addr, "the leader runs dchan 0.3 or earlier, which does not check that a change of the founders is safe");
     }
-    *checked = Some((id, is_current));
-    Ok(is_current)
+
+    *known = Some((id, release));
+    Ok(release)
 }
 
 /// Waits until this node's [`list`] reflects a change that the leader has committed.
-async fn learn(shared: &Shared, VoterChange { added, removed, .. }: &VoterChange) {
+async fn wait_until_known(shared: &Shared, change: &VoterChange) {
     let Some(raft) = shared.raft.get() else {
         return views::fetch_voters(shared).await;
     };
-    let votes = |addr: &Addr| list(shared).iter().any(|founder| founder.addr == *addr);
-    let is_known = || added.iter().all(votes) && (removed == added || !removed.iter().any(votes));
+
     let mut metrics = raft.metrics();
-    while !is_known() && metrics.changed().await.is_ok() {}
+    while !is_known(shared, change) {
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether this node's [`list`] reflects a change.
+fn is_known(shared: &Shared, change: &VoterChange) -> bool {
+    let founders = list(shared);
+    let has_vote = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
+
+    let is_added = change.added.as_ref().is_none_or(has_vote);
+    // If a founder is replaced by a new node at its address, that address keeps a vote.
+    let is_removed =
+        change.removed == change.added || !change.removed.as_ref().is_some_and(has_vote);
+    is_added && is_removed
 }

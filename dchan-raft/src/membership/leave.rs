@@ -31,16 +31,18 @@ pub(super) async fn leave_cluster(
     within: Duration,
 ) -> Result<(), MembershipError> {
     if shared.raft.get().is_none() && !shared.watches() {
+        // The start has not got as far as the registration.
         return Ok(());
     }
     if shared.watches() && !shared.telemetry().leader_responded_within(Duration::MAX) {
-        // It registers only after a leader has answered.
+        // No leader has ever answered this watcher, so it has not registered.
         return Ok(());
     }
     if shared.state.superseded.borrow().is_some() {
         // The entry in the view belongs to another process.
         return Ok(());
     }
+
     let deadline = Instant::now() + within;
     let left = async {
         tokio::select! {
@@ -52,10 +54,14 @@ pub(super) async fn leave_cluster(
             }
         }
     };
-    timeout_at(deadline, left).await.unwrap_or_else(|_| {
-        let reason = "no quorum in time to remove this node: its lease expires instead";
-        Err(MembershipError::Unknown(reason.into()))
-    })
+
+    match timeout_at(deadline, left).await {
+        Ok(result) => result,
+        Err(_) => {
+            let reason = "no quorum in time to remove this node: its lease expires instead";
+            Err(MembershipError::Unknown(reason.into()))
+        }
+    }
 }
 
 /// Transfers leadership, ends the replication to this node, and then removes it from the view. The first two steps take
@@ -71,9 +77,11 @@ async fn remove_self(shared: &Shared, within: Duration) -> Result<(), Membership
         };
         let _ = timeout(within / 2, handover).await;
     }
+
     // This comes last, because an operator may stop the leader as soon as the view shows that this node is gone.
     let removal = Change::NodeGone { id: shared.me.id, incarnation: shared.instance().incarnation };
     propose(shared, vec![removal]).await?;
+
     if let Some(raft) = raft {
         // If this node is still the leader, no other node knows yet that the removal is committed.
         let _ = timeout(shared.config.times.election_max, wait_for_followers(shared, raft)).await;
@@ -88,12 +96,16 @@ async fn wait_for_followers(shared: &Shared, raft: &Raft) {
     let committed = metrics.borrow_watched().local_committed.map(|last| last.index);
     let since = Instant::now();
     loop {
-        let now = metrics.borrow_watched().clone();
-        let is_leader = now.current_leader == Some(shared.me.id.0);
-        let watchers_know = shared.state.watchers.all_know(shared.view().version);
-        if !is_leader || (watchers_know && followers_know(shared, &now, committed, since)) {
+        let latest = metrics.borrow_watched().clone();
+        if latest.current_leader != Some(shared.me.id.0) {
             return;
         }
+
+        let watchers_know = shared.state.watchers.all_know(shared.view().version);
+        if watchers_know && followers_know(shared, &latest, committed, since) {
+            return;
+        }
+
         tokio::select! {
             biased;
             changed = metrics.changed() => if changed.is_err() {
@@ -115,17 +127,26 @@ fn followers_know(
 ) -> bool {
     let members = metrics.membership_config.membership();
     let view = shared.view();
+    // Only a leader has these metrics.
     let (Some(heartbeats), Some(replication)) = (&metrics.heartbeat, &metrics.replication) else {
         return true;
     };
-    let others = view.nodes.keys().filter(|id| {
-        **id != shared.me.id && members.get_node(&id.0).is_some() && !is_down(shared, **id)
-    });
-    others.copied().all(|id| {
-        let heartbeat = heartbeats.get(&id.0).copied().flatten();
-        let last = replication.get(&id.0).copied().flatten().map(|last| last.index);
-        heartbeat.is_some_and(|answered| answered.elapsed() < since.elapsed()) && last >= committed
-    })
+
+    for id in view.nodes.keys() {
+        let is_follower = *id != shared.me.id && members.get_node(&id.0).is_some();
+        if !is_follower || shared.is_link_down(*id) {
+            continue;
+        }
+
+        let last_heartbeat = heartbeats.get(&id.0).copied().flatten();
+        let has_answered =
+            last_heartbeat.is_some_and(|answered| answered.elapsed() < since.elapsed());
+        let matched = replication.get(&id.0).copied().flatten().map(|last| last.index);
+        if !has_answered || matched < committed {
+            return false;
+        }
+    }
+    true
 }
 
 /// If this node is the leader, transfers leadership to another voter. Retries until this node is no longer the leader,
@@ -134,17 +155,20 @@ async fn transfer_leadership(shared: &Shared, raft: &Raft) {
     let mut metrics = raft.metrics();
     let mut backoff = shared.backoff(shared.config.times.election_min);
     loop {
-        let now = metrics.borrow_watched().clone();
-        if now.current_leader != Some(shared.me.id.0) {
+        let latest = metrics.borrow_watched().clone();
+        if latest.current_leader != Some(shared.me.id.0) {
             return;
         }
-        let Some(successor) = successor(shared, &now) else {
+        let Some(successor) = successor(shared, &latest) else {
             return;
         };
+
         tracing::info!(target: targets::LEAVE, to = %successor, "transfers leadership");
         if raft.trigger().transfer_leader(successor.0).await.is_err() {
             return;
         }
+
+        // Give the successor the time of an election. If this node still leads after that, it tries again.
         let transferred = async {
             while metrics.borrow_watched().current_leader == Some(shared.me.id.0) {
                 if metrics.changed().await.is_err() {
@@ -160,17 +184,19 @@ async fn transfer_leadership(shared: &Shared, raft: &Raft) {
 /// Returns the voter with the longest log, among the reachable voters in the view.
 fn successor(shared: &Shared, metrics: &Metrics) -> Option<NodeId> {
     let view = shared.view();
-    let is_available =
-        |id: &NodeId| *id != shared.me.id && view.nodes.contains_key(id) && !is_down(shared, *id);
     let replication = metrics.replication.as_ref()?;
-    let last = |id: &NodeId| replication.get(&id.0).copied().flatten().map(|last| last.index);
-    let others = metrics.membership_config.voter_ids().map(NodeId).filter(is_available);
-    others.filter(|id| last(id).is_some()).max_by_key(last)
-}
 
-/// Whether the link to a node is known to be down.
-fn is_down(shared: &Shared, id: NodeId) -> bool {
-    shared.links.borrow().get(&id).is_some_and(|link| !link.alive)
+    let mut candidates = Vec::new();
+    for id in metrics.membership_config.voter_ids().map(NodeId) {
+        let is_available =
+            id != shared.me.id && view.nodes.contains_key(&id) && !shared.is_link_down(id);
+        if is_available && let Some(matched) = replication.get(&id.0).copied().flatten() {
+            candidates.push((id, matched.index));
+        }
+    }
+
+    let (id, _) = candidates.into_iter().max_by_key(|(_, matched)| *matched)?;
+    Some(id)
 }
 
 /// Asks the leader to stop replicating to this node, and retries until it confirms. Does nothing for a voter.
@@ -178,8 +204,13 @@ async fn stop_replication(shared: &Shared, raft: &Raft) {
     if raft.voter_ids().any(|id| id == shared.me.id.0) {
         return;
     }
+
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
-    while !matches!(call_leader(shared, Request::Leave).await, Ok(Response::Done)) {
+    loop {
+        let response = call_leader(shared, Request::Leave).await;
+        if matches!(response, Ok(Response::Done)) {
+            return;
+        }
         sleep(backoff.next_wait()).await;
     }
 }

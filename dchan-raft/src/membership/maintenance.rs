@@ -29,35 +29,50 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(shared: Arc<Shared>) {
     let raft = shared.raft.wait().await;
     let mut metrics = raft.metrics();
-    let (mut compacted, mut voters, mut was_active) = (Instant::now(), None, None);
+    let mut last_compaction = Instant::now();
+    // Both are `None` before the first round, which therefore counts as a change.
+    let mut seen_membership = None;
+    let mut was_active = None;
     loop {
-        let now = metrics.borrow_watched().clone();
-        if now.running_state.is_err() {
-            return report_failure(&shared, &now);
+        let latest = metrics.borrow_watched().clone();
+        if latest.running_state.is_err() {
+            return report_failure(&shared, &latest);
         }
+
+        // The leader that openraft reports on a fenced node may be from before the recovery.
         let is_fenced = shared.peers.is_fenced();
-        let leader = now.current_leader.filter(|_| !is_fenced);
-        shared.publish_leader(leader.map(NodeId), now.current_term);
-        if voters.replace(*now.membership_config.log_id()) != Some(*now.membership_config.log_id())
-        {
+        let leader = if is_fenced {
+            None
+        } else {
+            latest.current_leader.map(NodeId)
+        };
+        shared.publish_leader(leader, latest.current_term);
+
+        // The voters are no part of the view, so the task that tells the watchers of them has to be woken.
+        let membership = *latest.membership_config.log_id();
+        if seen_membership != Some(membership) {
+            seen_membership = Some(membership);
             shared.state.watchers.voters_changed.notify_one();
         }
-        let is_active = may_vote(&now) && !is_fenced;
-        // Each call makes openraft publish its metrics, which would wake this loop again at once.
-        if was_active.replace(is_active) != Some(is_active) {
+
+        // Only a voter needs openraft's ticks, which keep waking the process. They are switched only on a change,
+        // because each call makes openraft publish its metrics, which would wake this loop again at once.
+        let is_active = may_vote(&latest) && !is_fenced;
+        if was_active != Some(is_active) {
+            was_active = Some(is_active);
             raft.runtime_config().tick(is_active);
             raft.runtime_config().elect(is_active);
         }
+
+        // openraft itself compacts the log only by the number of its entries.
         let is_large = shared.store.log_bytes() > shared.config.limits.log_bytes;
-        if is_large && compacted.elapsed() > COMPACTION_INTERVAL {
-            compacted = Instant::now();
-            compact(raft, now.last_applied.map(|last| last.index)).await;
+        if is_large && last_compaction.elapsed() > COMPACTION_INTERVAL {
+            last_compaction = Instant::now();
+            compact(raft, latest.last_applied.map(|last| last.index)).await;
         }
-        shared
-            .state
-            .incoming_snapshot
-            .lock()
-            .take_if(|snapshot| snapshot.updated.elapsed() > SNAPSHOT_TIMEOUT);
+
+        discard_stalled_snapshot(&shared);
+
         tokio::select! {
             biased;
             _ = shared.state.diverged.wait() => return divergence::give_up_log(&shared, raft).await,
@@ -66,8 +81,20 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 let last = metrics.borrow_watched().clone();
                 return report_failure(&shared, &last);
             },
+            // A stalled snapshot is discarded even if the metrics never change.
             () = shared.timers.sleep(SNAPSHOT_TIMEOUT) => {}
         }
+    }
+}
+
+/// Frees an incomplete snapshot whose sender has stopped sending chunks.
+fn discard_stalled_snapshot(shared: &Shared) {
+    let mut incoming = shared.state.incoming_snapshot.lock();
+    if incoming
+        .as_ref()
+        .is_some_and(|snapshot| snapshot.updated.elapsed() > SNAPSHOT_TIMEOUT)
+    {
+        *incoming = None;
     }
 }
 
@@ -75,6 +102,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// leaves this node in it, so that its open channels keep working. Does nothing if the membership was shut down, or if
 /// a reason is already recorded.
 fn report_failure(shared: &Shared, last: &Metrics) {
+    if shared.tasks.stop.is_cancelled() {
+        return;
+    }
+
     let error = last.running_state.as_ref().err().unwrap_or(&Fatal::Stopped);
     let advice = if matches!(error, Fatal::StorageError(_)) {
         ". Check its disk first"
@@ -84,7 +115,9 @@ fn report_failure(shared: &Shared, last: &Metrics) {
     let fault = format!(
         "Raft has failed, so this node has no vote and opens no channels until it is restarted{advice}: {error}"
     );
-    if !shared.tasks.stop.is_cancelled() && shared.state.raft_fault.set(fault).is_ok() {
+
+    let is_first_fault = shared.state.raft_fault.set(fault).is_ok();
+    if is_first_fault {
         shared.state.has_raft_failed.store(true, Relaxed);
         tracing::error!(target: targets::MAINTENANCE, %error, "Raft has failed: this node has no vote, and opens no channels, until it is restarted. Channels that are open flow on");
         shared.publish_leader(None, last.current_term);
@@ -94,9 +127,8 @@ fn report_failure(shared: &Shared, last: &Metrics) {
 /// Returns whether this node can take part in elections. A removed voter still can, until its removal is committed.
 fn may_vote(metrics: &Metrics) -> bool {
     let effective = metrics.membership_config.voter_ids();
-    effective
-        .chain(metrics.committed_membership_config.voter_ids())
-        .any(|id| id == metrics.id)
+    let committed = metrics.committed_membership_config.voter_ids();
+    effective.chain(committed).any(|id| id == metrics.id)
 }
 
 /// Triggers a new snapshot without waiting for it, and purges the log entries up to `upto` that a finished snapshot

@@ -1,4 +1,18 @@
 //! [`RaftMembership`] and its life cycle: starting, keeping the node registered, serving other nodes, and leaving.
+//!
+//! `start` spawns these tasks, which end when the membership stops, at the latest:
+//!
+//! | module | task |
+//! |---|---|
+//! | `server` | answers the requests of other nodes |
+//! | `registration` | keeps this node in the view, and renews its lease |
+//! | `maintenance` | monitors openraft |
+//! | `divergence` | compares this node's log with that of the leader |
+//! | `lookout` | looks for parts of the cluster that have lost track of each other |
+//! | `past_voters` | records the addresses that have had a vote |
+//! | `crate::leader_client` | sends this node's changes to the leader |
+//! | `crate::leadership` | does the leader's periodic work, while this node leads |
+//! | `crate::views` | pushes the view to watchers, or receives it on a watcher |
 
 mod divergence;
 mod error;
@@ -70,11 +84,22 @@ pub struct RaftMembership {
 /// long as an fsync takes.
 const MIN_TASK_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The receiving ends of the queues that the tasks read.
 struct Queues {
     /// The requests of other nodes.
     questions: mpsc::Receiver<Question>,
     /// The changes that this node proposes.
     proposals: mpsc::Receiver<Proposal>,
+}
+
+/// The values of the metrics that need a started membership. All are zero before the start and after leaving.
+#[derive(Default)]
+struct Gauges {
+    founders: usize,
+    founders_up: usize,
+    votes: bool,
+    last_entry: u64,
+    log_bytes: usize,
 }
 
 impl RaftMembership {
@@ -87,10 +112,13 @@ impl RaftMembership {
     ///
     /// Fails if a setting is out of range, or if the data directory cannot be read.
     pub fn new(dir: DataDir, config: RaftConfig) -> Result<Self, NewError> {
-        let (config, dir) = (config.validated()?, Arc::new(dir));
-        let store = match dir.is_in_memory() {
-            true => Store::in_memory(dir, config.writes),
-            false => Store::on_disk(dir, config.writes)?,
+        let config = config.validated()?;
+
+        let dir = Arc::new(dir);
+        let store = if dir.is_in_memory() {
+            Store::in_memory(dir, config.writes)
+        } else {
+            Store::on_disk(dir, config.writes)?
         };
         Ok(Self::with_store(store, config))
     }
@@ -137,11 +165,14 @@ impl RaftMembership {
     /// Creates the state that the tasks share, and the queues that they read. Fails if the membership has already
     /// started or left.
     fn init_shared(&self, context: Context) -> Result<(Arc<Shared>, Queues), MembershipError> {
-        let started = || MembershipError::Refused("a membership is started once".into());
-        let store = self.store.lock().take().ok_or_else(started)?;
+        let Some(store) = self.store.lock().take() else {
+            return Err(MembershipError::Refused("a membership is started once".into()));
+        };
+
         let Context { me, requests, questions, links, timers, .. } = context;
         let (proposals, proposed) = mpsc::channel(self.config.limits.waiting);
         let queues = Queues { questions, proposals: proposed };
+
         let raft = Arc::new(SetOnce::new());
         let peers = PeerClient {
             requests,
@@ -165,6 +196,7 @@ impl RaftMembership {
             state,
             start_status: self.start_status.clone(),
         });
+
         self.shared.send_replace(Some(shared.clone()));
         Ok((shared, queues))
     }
@@ -174,15 +206,20 @@ impl RaftMembership {
 impl Membership for RaftMembership {
     async fn start(&self, context: Context) -> Result<(), MembershipError> {
         let (shared, queues) = self.init_shared(context)?;
-        let (id, stored) = (shared.me.id, shared.store.dir().node_id());
+        let id = shared.me.id;
+        let stored = shared.store.dir().node_id();
         if id != stored {
             let reason = format!("the data directory is node {stored}'s, not {id}'s");
             return Err(MembershipError::Refused(reason));
         }
+
+        // The server comes first, because founders need each other's answers to form a cluster.
         shared.spawn(Box::pin(server::run(shared.clone(), queues.questions)));
         if shared.is_founder() && shared.config.founders.len() > 1 {
             shared.warn_if_not_durable();
         }
+
+        // Find the cluster, and take part in it as a Raft member or as a watcher.
         bootstrap::ensure_single_instance(&shared).await?;
         let cluster = bootstrap::find_cluster(&shared).await?;
         let runs_raft = bootstrap::runs_raft(&shared, &cluster).await?;
@@ -192,6 +229,8 @@ impl Membership for RaftMembership {
         } else {
             start::watch(&shared, &cluster);
         }
+
+        // A watcher spawns these tasks too, because it may run Raft later. Those that need Raft wait for it.
         shared.spawn(Box::pin(views::publish(shared.clone())));
         shared.spawn(Box::pin(leader_client::send_proposals(shared.clone(), queues.proposals)));
         shared.spawn(Box::pin(registration::run(shared.clone())));
@@ -200,28 +239,36 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(divergence::keep_comparing(shared.clone())));
         shared.spawn(Box::pin(lookout::run(shared.clone())));
         shared.spawn(Box::pin(past_voters::record(shared.clone())));
+
         tokio::select! {
             biased;
             registered = start::wait_until_registered(&shared) => registered?,
             refused = bootstrap::wait_for_refusal(&shared) => return Err(refused),
             () = start::wait_for_view_without_quorum(&shared) => {}
         }
-        // Once the node has started, only a restart can give it another log.
-        if divergence::compare_with_leader(&shared).await {
-            return Err(shared.error_for_fault(shared.state.raft_fault.wait().await));
+
+        // Check for a diverged log before the start succeeds. Afterwards, only a restart can give the node another log.
+        let has_diverged = divergence::compare_with_leader(&shared).await;
+        if has_diverged {
+            // The maintenance task erases the log, and then sets the fault.
+            let fault = shared.state.raft_fault.wait().await;
+            return Err(shared.error_for_fault(fault));
         }
+
         bootstrap::warn_if_fewer_voters(&shared);
         shared.start_status.set(StartStatus::Started);
         Ok(())
     }
 
     async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {
+        // A call before the start waits for it.
         let mut started = self.shared.subscribe();
         tokio::select! {
             biased;
             _ = started.wait_for(Option::is_some) => {}
             () = self.stop.token().cancelled() => {}
         }
+
         let shared = self.shared().ok_or(MembershipError::Stopped)?;
         shared.note_tags(&changes);
         leader_client::apply(&shared, changes).await
@@ -237,33 +284,50 @@ impl Membership for RaftMembership {
     /// restarted. It then cannot vote or open channels, but its open channels keep working. A full disk is a fault
     /// only until there is room again.
     fn status(&self) -> MembershipStatus {
-        let telemetry = &self.telemetry;
+        // This spans the interval between two renewals, even on a watcher, and a failover of the leader.
         let times = &self.config.times;
+        let max_silence = times.lease * 2 + times.election_max * 2;
+
         let mut status = MembershipStatus::default();
-        status.quorum = telemetry.leader_responded_within(times.lease * 2 + times.election_max * 2);
-        status.leader_changes = telemetry.leader_changes();
+        status.quorum = self.telemetry.leader_responded_within(max_silence);
+        status.leader_changes = self.telemetry.leader_changes();
         status.stopped = self.stop.token().is_cancelled();
-        status.samples = telemetry.samples();
-        let shared = self.shared();
-        status.fault = shared.as_ref().and_then(|shared| shared.fault());
-        status.needs_restart = shared.as_ref().is_some_and(|shared| shared.needs_restart());
-        status.lacks_vote = shared.as_ref().is_some_and(|shared| shared.lacks_vote());
-        let raft = shared.as_ref().and_then(|shared| shared.metrics());
-        status.term = shared.as_ref().map_or(0, |shared| shared.term());
-        let last = raft.and_then(|raft| raft.last_log_index).unwrap_or(0);
-        let log = shared.as_ref().map_or(0, |shared| shared.store.log_bytes());
-        let votes = shared.as_ref().is_some_and(|shared| shared.votes());
-        let voters = shared.as_ref().map_or_else(Vec::new, |shared| founders::list(shared));
-        let up = voters.iter().filter(|voter| voter.listed).count();
+        status.samples = self.telemetry.samples();
+
+        let mut gauges = Gauges::default();
+        if let Some(shared) = self.shared() {
+            status.fault = shared.fault();
+            status.needs_restart = shared.needs_restart();
+            status.lacks_vote = shared.lacks_vote();
+            status.term = shared.term();
+            gauges = Gauges::read(&shared);
+        }
+
         status.samples.extend([
-            sample("dchan_founders", "Founders (Raft voters) of the cluster.", voters.len() as f64),
-            sample("dchan_founders_up", "Founders that are in the membership view.", up as f64),
-            sample("dchan_votes", "Whether this node votes for the leader.", f64::from(votes)),
-            sample("dchan_raft_last_entry", "The number of the last log entry.", last as f64),
+            sample(
+                "dchan_founders",
+                "Founders (Raft voters) of the cluster.",
+                gauges.founders as f64,
+            ),
+            sample(
+                "dchan_founders_up",
+                "Founders that are in the membership view.",
+                gauges.founders_up as f64,
+            ),
+            sample(
+                "dchan_votes",
+                "Whether this node votes for the leader.",
+                f64::from(gauges.votes),
+            ),
+            sample(
+                "dchan_raft_last_entry",
+                "The number of the last log entry.",
+                gauges.last_entry as f64,
+            ),
             sample(
                 "dchan_raft_log_bytes",
                 "The size of the log, in memory and on disk.",
-                log as f64,
+                gauges.log_bytes as f64,
             ),
             sample("dchan_raft_tasks", "Tasks of the membership.", self.tasks.len() as f64),
         ]);
@@ -289,7 +353,9 @@ impl Membership for RaftMembership {
     /// In every case, all tasks have finished when this returns, unless the disk of the data directory hangs. The tasks
     /// are then abandoned, and the directory stays locked.
     async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
-        let (deadline, mut left) = (Instant::now() + within, Ok(()));
+        let deadline = Instant::now() + within;
+
+        let mut left = Ok(());
         if let Some(shared) = self.shared()
             && !self.stop.token().is_cancelled()
         {
@@ -297,6 +363,7 @@ impl Membership for RaftMembership {
             // The last tenth of the time is for the tasks, which may be waiting for the disk.
             left = shared.scope(leave::leave_cluster(&shared, within - within / 10)).await;
         }
+
         self.stop.token().cancel();
         self.tasks.close();
         let deadline = deadline.max(Instant::now() + MIN_TASK_STOP_TIMEOUT);
@@ -304,8 +371,23 @@ impl Membership for RaftMembership {
             let tasks = self.tasks.len();
             error!(target: targets::MEMBERSHIP, tasks, "the disk of the data directory does not answer: stops without waiting for it");
         }
+
+        // Release the data directory. The store is still here if the membership was never started.
         self.shared.send_replace(None);
         self.store.lock().take();
         left
+    }
+}
+
+impl Gauges {
+    fn read(shared: &Shared) -> Self {
+        let founders = founders::list(shared);
+        Self {
+            founders: founders.len(),
+            founders_up: founders.iter().filter(|founder| founder.listed).count(),
+            votes: shared.votes(),
+            last_entry: shared.metrics().and_then(|metrics| metrics.last_log_index).unwrap_or(0),
+            log_bytes: shared.store.log_bytes(),
+        }
     }
 }

@@ -7,33 +7,41 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{state::Shared, telemetry::targets, types::PastVoters};
 
-/// Runs on a node with Raft, until that ends.
+/// Keeps the record up to date. Waits until this node runs Raft, and returns when Raft ends.
 pub(super) async fn record(shared: Arc<Shared>) {
     let mut metrics = shared.raft.wait().await.metrics();
+
+    // A node without a record copies that of the leader, because a snapshot does not show the earlier voters.
     let mut past = loop {
         if let Some(past) = shared.past_voters() {
             break past;
         }
+
         if shared.leader().is_none() {
-            let Ok(()) = metrics.changed().await else {
+            if metrics.changed().await.is_err() {
                 return;
-            };
-        } else if let Some(past) = ask_leader(&shared).await {
-            break past;
-        } else {
-            shared.timers.sleep(shared.config.times.lease).await;
+            }
+            continue;
         }
+
+        if let Some(past) = ask_leader(&shared).await {
+            break past;
+        }
+        shared.timers.sleep(shared.config.times.lease).await;
     };
+
+    // Add the voters of each Raft membership from here on.
     loop {
-        let seen = *metrics.borrow_watched().membership_config.log_id();
+        let recorded = *metrics.borrow_watched().membership_config.log_id();
         past.extend(shared.voter_addrs());
         if let Err(error) = shared.store.record_past_voters(past.clone()).await {
             tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record that the founders have changed");
         }
-        while *metrics.borrow_watched().membership_config.log_id() == seen {
-            let Ok(()) = metrics.changed().await else {
+
+        while *metrics.borrow_watched().membership_config.log_id() == recorded {
+            if metrics.changed().await.is_err() {
                 return;
-            };
+            }
         }
     }
 }
@@ -42,5 +50,9 @@ pub(super) async fn record(shared: Arc<Shared>) {
 async fn ask_leader(shared: &Shared) -> Option<PastVoters> {
     let (id, addr) = shared.leader()?;
     let profile = shared.peers.profile_of(id, &addr, shared.config.times.request).await.ok()?;
-    Some(profile.map_or(PastVoters::Unrecorded, |profile| profile.past_voters))
+    match profile {
+        Some(profile) => Some(profile.past_voters),
+        // A leader of release 0.3 or earlier keeps no record.
+        None => Some(PastVoters::Unrecorded),
+    }
 }

@@ -1,5 +1,8 @@
 //! Keeps the node registered in the membership view: registers it, renews its lease, and registers it again if the
 //! leader removed it.
+//!
+//! A node *registers* to get its entry in the view. A node that runs Raft also *joins*, so that the leader replicates
+//! the log to it. The response to each renewal of the lease shows whether either is needed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +28,7 @@ const WATCHER_RENEWAL_FACTOR: f64 = 1.9;
 const NO_VOTE_WARNING_DELAY: Duration = Duration::from_secs(8);
 
 /// How often a process that has yielded to another one with its identity dials the founders.
-const COPY_DIAL_INTERVAL: Duration = Duration::from_secs(3);
+const SUPERSEDED_DIAL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The next step, given the leader's response to a lease renewal.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,9 +64,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// for it. Returns only after [`Action::GiveUp`], which ends openraft on this node.
 async fn keep_registered(shared: &Shared) {
     let new_backoff = || shared.backoff(shared.config.times.backoff_max);
-    let (mut backoff, mut quorum_loss) = (new_backoff(), QuorumLossReporter::default());
+    let mut backoff = new_backoff();
+    let mut quorum_loss = QuorumLossReporter::default();
     let mut was_registered = false;
-    let mut no_vote = LogBackoff::new(NO_VOTE_WARNING_DELAY);
+    let mut no_vote_warnings = LogBackoff::new(NO_VOTE_WARNING_DELAY);
     loop {
         let action = renew_lease(shared).await;
         match &action {
@@ -77,13 +81,15 @@ async fn keep_registered(shared: &Shared) {
                 quorum_loss.report_if_due(shared).await;
             }
         }
+
         let is_registered = matches!(action, Ok(Action::Wait));
         let has_succeeded = match action {
-            Ok(Action::Wait) => true,
-            Ok(Action::Join) => join(shared).await,
-            Ok(Action::StopReplication) => {
-                matches!(call_leader(shared, Request::Leave).await, Ok(Response::Done))
+            Ok(Action::Wait) => {
+                was_registered = true;
+                true
             }
+            Ok(Action::Join) => join(shared).await,
+            Ok(Action::StopReplication) => stop_replication(shared).await,
             Ok(Action::Register) => {
                 let is_done = register(shared, was_registered).await;
                 was_registered |= is_done;
@@ -92,26 +98,31 @@ async fn keep_registered(shared: &Shared) {
             Ok(Action::GiveUp) => return give_up(shared, was_registered).await,
             Ok(Action::Retry) | Err(_) => false,
         };
-        was_registered |= is_registered;
         if has_succeeded {
             backoff = new_backoff();
         }
+
+        // Until the leader has confirmed the registration, this node asks again after a short pause.
         if is_registered {
             if shared.is_founder() && !shared.votes() {
-                warn_if_due(shared, &mut no_vote);
+                warn_of_missing_vote(shared, &mut no_vote_warnings);
             }
             wait_for_renewal(shared).await;
-        } else if shared.pause_until_new_leader(backoff.next_wait()).await {
-            // The new leader may need a moment more for its quorum.
-            backoff = new_backoff();
+        } else {
+            let has_new_leader = shared.pause_until_new_leader(backoff.next_wait()).await;
+            if has_new_leader {
+                // The new leader may need a moment more for its quorum, so the next pauses are short again.
+                backoff = new_backoff();
+            }
         }
     }
 }
 
-/// Warns that this node has no vote, though its settings name it as a founder.
-fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
-    if no_vote.due().is_some() {
-        let (addr, voters) = (&shared.me.addr, shared.voter_addrs());
+/// Warns, if a line is due, that this node has no vote although its settings name it as a founder.
+fn warn_of_missing_vote(shared: &Shared, no_vote_warnings: &mut LogBackoff) {
+    if no_vote_warnings.due().is_some() {
+        let addr = &shared.me.addr;
+        let voters = shared.voter_addrs();
         tracing::warn!(
             target: targets::LEASE,
             ?voters,
@@ -124,20 +135,35 @@ fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
 /// Renews this node's lease with the leader, and returns the next step.
 async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     let instance = shared.instance();
-    let seen = shared.view().version;
-    let status = request_renewal(shared, instance)
-        .await
-        .inspect_err(|_| shared.set_ahead(false))?;
-    shared.set_ahead(shared.watches() && status.version < seen);
+    let version_before = shared.view().version;
+    let status = match request_renewal(shared, instance).await {
+        Ok(status) => status,
+        Err(error) => {
+            // Only responses show that this node's view is ahead, so a time without a leader must not lead to a fault.
+            shared.set_ahead(false);
+            return Err(error);
+        }
+    };
+
+    // If a watcher's view stays ahead of the leader's, the founders were started from older files. A node that runs
+    // Raft detects that by its log instead (see `divergence`).
+    shared.set_ahead(shared.watches() && status.version < version_before);
     if let Some(fault) = shared.ahead_fault()
         && shared.telemetry().log_limit.pass("ahead").is_some()
     {
         tracing::error!(target: targets::LEASE, "{fault}");
     }
+
+    // This node's cluster has a leader, so no other cluster has taken the place of its founders.
     shared.telemetry().record_leader_response();
-    shared.state.other_cluster_at.lock().take();
+    *shared.state.other_cluster_at.lock() = None;
     raise(&shared.state.watching.leader_version, status.version);
-    let addr = (!shared.watches()).then_some(shared.me.addr.as_str());
+
+    let addr = if shared.watches() {
+        None
+    } else {
+        Some(shared.me.addr.as_str())
+    };
     Ok(decide(&status, instance, addr, shared.view().version.0))
 }
 
@@ -152,6 +178,7 @@ async fn request_renewal(
         .nodes
         .get(&shared.me.id)
         .is_some_and(|entry| entry.boot == instance.boot);
+
     let hedge = async {
         // Almost half of a watcher's lease may have passed already, and the detour must fit into the rest.
         let times = &shared.config.times;
@@ -163,9 +190,11 @@ async fn request_renewal(
         response = call_leader(shared, Request::RenewLease(instance)) => response,
         Some(status) = hedge, if is_listed => return Ok(status),
     };
+
     match response {
         Ok(Response::Lease(status)) => Ok(status),
         Ok(_) => Err(CallError::NoLeader),
+        // The leader cannot be dialled, so the request may have failed before the hedge was due.
         Err(error @ CallError::Request(RequestError::Unreachable { .. })) if is_listed => {
             let forwarded =
                 timeout(shared.config.times.request / 2, renew_through_founder(shared)).await;
@@ -184,31 +213,52 @@ fn decide(
     addr: Option<&str>,
     seen: u64,
 ) -> Action {
-    match status.registered {
-        // If both processes kept registering, they would evict each other forever.
-        Some(registered)
-            if registered.boot != instance.boot
-                && registered.incarnation >= instance.incarnation =>
-        {
-            Action::GiveUp
-        }
-        _ if addr.is_none() && status.replication_addr.is_some() => Action::StopReplication,
-        _ if addr.is_some() && status.replication_addr.is_none() => Action::Join,
-        // An old replication address is corrected last, as replication prefers the address in the view.
-        Some(registered) if registered == instance => {
-            let is_current = status.replication_addr.as_deref() == addr;
-            if is_current { Action::Wait } else { Action::Join }
-        }
-        _ if status.version.0 < seen => Action::Retry,
-        _ => Action::Register,
+    // If both processes kept registering, they would evict each other forever.
+    if let Some(registered) = status.registered
+        && registered.boot != instance.boot
+        && registered.incarnation >= instance.incarnation
+    {
+        return Action::GiveUp;
     }
+
+    let runs_raft = addr.is_some();
+    let is_replicated = status.replication_addr.is_some();
+    if is_replicated && !runs_raft {
+        return Action::StopReplication;
+    }
+    if runs_raft && !is_replicated {
+        return Action::Join;
+    }
+
+    if status.registered != Some(instance) {
+        let is_leader_behind = status.version.0 < seen;
+        return if is_leader_behind {
+            Action::Retry
+        } else {
+            Action::Register
+        };
+    }
+
+    // An old replication address is corrected last, as replication prefers the address in the view.
+    if status.replication_addr.as_deref() != addr {
+        return Action::Join;
+    }
+    Action::Wait
 }
 
 /// Asks the leader to replicate the log to this node at its current address. Returns whether the leader has confirmed
 /// that: if not, it may still happen.
 async fn join(shared: &Shared) -> bool {
     let addr = shared.me.addr.clone();
-    matches!(call_leader(shared, Request::Join { addr }).await, Ok(Response::Done))
+    let response = call_leader(shared, Request::Join { addr }).await;
+    matches!(response, Ok(Response::Done))
+}
+
+/// Asks the leader to stop replicating the log to this node, which is a former learner. Returns whether the leader has
+/// confirmed that.
+async fn stop_replication(shared: &Shared) -> bool {
+    let response = call_leader(shared, Request::Leave).await;
+    matches!(response, Ok(Response::Done))
 }
 
 /// Registers this process in the view, unless openraft has failed. Returns whether a leader confirmed the registration
@@ -219,9 +269,14 @@ async fn register(shared: &Shared, was_registered: bool) -> bool {
     if shared.state.raft_fault.get().is_some() {
         return false;
     }
-    if was_registered && !raise_incarnation(shared) {
-        return false;
+
+    if was_registered {
+        let is_raised = raise_incarnation(shared);
+        if !is_raised {
+            return false;
+        }
     }
+
     let me = &shared.me;
     let entry = NodeEntry {
         addr: me.addr.clone(),
@@ -230,9 +285,11 @@ async fn register(shared: &Shared, was_registered: bool) -> bool {
         tags: shared.tags(),
     };
     let change = vec![Change::Node { id: me.id, entry }];
+
     // Do not wait for this node's view, which may get the change much later, from a snapshot. The lease must be renewed
     // in the meantime.
-    matches!(timeout(shared.config.times.request * 4, propose(shared, change)).await, Ok(Ok(_)))
+    let committed = timeout(shared.config.times.request * 4, propose(shared, change)).await;
+    matches!(committed, Ok(Ok(_)))
 }
 
 /// Raises the incarnation on disk, and returns whether that succeeded. If not, the node reports a fault until a later
@@ -249,6 +306,7 @@ fn raise_incarnation(shared: &Shared) -> bool {
                 let suppressed = held.lines();
                 tracing::error!(target: targets::LEASE, %error, suppressed, "this node was removed from the cluster, and cannot register again");
             }
+
             let fault = format!("cannot register again: {error}");
             shared.telemetry().set_registration_fault(Some(fault));
             false
@@ -259,7 +317,8 @@ fn raise_incarnation(shared: &Shared) -> bool {
 /// Stops openraft on this node permanently, because another process has its identity and two voters must not share one
 /// vote.
 async fn give_up(shared: &Shared, was_registered: bool) {
-    // A process that has displaced this one runs beside it. One that was there first may have ended long ago.
+    // If this process was registered, the other one has displaced it, and so runs beside it. Otherwise the other
+    // process was there first, and may have ended long ago.
     let causes = if was_registered {
         ":"
     } else {
@@ -272,9 +331,11 @@ async fn give_up(shared: &Shared, was_registered: bool) {
         shared.me.id
     );
     tracing::error!(target: targets::LEASE, reason, "this node is removed from the cluster, and has no vote");
+
     shared.state.superseded.send_replace(Some(reason.clone()));
     // An error means that openraft has failed before, for another reason.
     let _ = shared.state.raft_fault.set(reason);
+
     if let Some(raft) = shared.raft.get()
         && raft.shutdown().await.is_err()
     {
@@ -288,9 +349,9 @@ async fn keep_dialling(shared: &Shared) {
     let times = &shared.config.times;
     loop {
         let founders = shared.known_founders();
-        let dial = |addr| shared.peers.requests.identify(addr, times.request);
-        let _refused = join_all(founders.iter().map(dial)).await;
-        shared.timers.sleep(COPY_DIAL_INTERVAL).await;
+        let dials = founders.iter().map(|addr| shared.peers.requests.identify(addr, times.request));
+        let _refused = join_all(dials).await;
+        shared.timers.sleep(SUPERSEDED_DIAL_INTERVAL).await;
     }
 }
 
@@ -303,12 +364,13 @@ async fn wait_for_renewal(shared: &Shared) {
         drop(view.wait_for(|view| view.nodes.contains_key(&id)).await);
         drop(view.wait_for(|view| !view.nodes.contains_key(&id)).await);
     };
-    let interval = shared.config.times.lease.mul_f64(if shared.watches() {
-        WATCHER_RENEWAL_FACTOR
-    } else {
-        1.0
-    });
-    let due = interval.mul_f64(0.75 + shared.state.rng.lock().f64() / 4.0);
+
+    let factor = if shared.watches() { WATCHER_RENEWAL_FACTOR } else { 1.0 };
+    let interval = shared.config.times.lease.mul_f64(factor);
+    // The jitter only shortens the interval, by up to a quarter, because the leader relies on its upper bound.
+    let jitter = 0.75 + shared.state.rng.lock().f64() / 4.0;
+    let due = interval.mul_f64(jitter);
+
     tokio::select! {
         biased;
         () = removed => {}

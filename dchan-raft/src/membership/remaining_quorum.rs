@@ -15,14 +15,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// can change the view then. A shorter gap is ignored, because a voter may be restarting.
 pub(super) async fn wait_until_quorum_gone(shared: &Shared) {
     let limit = shared.config.times.election_min;
-    let mut since = None;
+    let mut gone_since = None;
     loop {
         let now = Instant::now();
         if is_quorum_left(shared).await {
-            since = None;
-        } else if now - *since.get_or_insert(now) >= limit {
-            return;
+            gone_since = None;
+        } else {
+            let since = *gone_since.get_or_insert(now);
+            if now - since >= limit {
+                return;
+            }
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -30,23 +34,31 @@ pub(super) async fn wait_until_quorum_gone(shared: &Shared) {
 /// Whether a majority of the voters may still be running, so that they could change the view.
 async fn is_quorum_left(shared: &Shared) -> bool {
     let voters = shared.voters();
-    let running = voters.iter().map(|(id, addr)| may_run(shared, *id, addr.as_ref()));
-    let running = join_all(running).await.into_iter().filter(|may_run| *may_run);
-    running.count() > voters.len() / 2
+    let checks = voters.iter().map(|(id, addr)| may_run(shared, *id, addr.as_ref()));
+    let answers = join_all(checks).await;
+
+    let running = answers.into_iter().filter(|may_run| *may_run).count();
+    running > voters.len() / 2
 }
 
 /// Returns whether a voter's process may still be running. Returns `false` if its address is unreachable, another node
 /// answers there, or the voter is not in the view. Returns `true` on timeout, because the voter may be cut off from
-/// this node only. `configured_addr` is its address in the Raft membership, which is used while the view is empty.
-async fn may_run(shared: &Shared, id: NodeId, configured_addr: Option<&Addr>) -> bool {
+/// this node only. `member_addr` is its address in the Raft membership, which is used while the view is empty.
+async fn may_run(shared: &Shared, id: NodeId, member_addr: Option<&Addr>) -> bool {
     if id == shared.me.id {
         return true;
     }
+
     // A node that has just joined has an empty view, and relies on the addresses in the Raft membership.
-    let configured_addr = configured_addr.filter(|_| shared.view().nodes.is_empty()).cloned();
-    let Some(addr) = shared.peers.addr_of(id).or(configured_addr) else {
+    let fallback = if shared.view().nodes.is_empty() {
+        member_addr.cloned()
+    } else {
+        None
+    };
+    let Some(addr) = shared.peers.addr_of(id).or(fallback) else {
         return false;
     };
+
     match shared.peers.requests.identify(&addr, shared.config.times.election_min).await {
         Ok(found) => found.id == id,
         Err(RequestError::Unreachable { kind, .. }) => kind != ErrorKind::Unreachable,

@@ -30,53 +30,74 @@ use crate::{
     views,
 };
 
+/// The bytes of a request that one permit of the concurrency limit stands for. This is about the size of a small
+/// request's task.
+const BYTES_PER_PERMIT: usize = 4096;
+
 /// Handles requests until the queue is closed. Drops a request without a response if it is invalid, comes from another
 /// cluster, or exceeds the concurrency limit.
 pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Question>) {
-    let half = shared.config.limits.questions / 2 * units(Requests::MAX) as usize;
+    // Half of the limit is reserved for Raft's own requests, so that other requests cannot crowd them out.
+    let half = shared.config.limits.questions / 2 * permits_for(Requests::MAX) as usize;
     let for_raft = Arc::new(Semaphore::new(half));
     let for_others = Arc::new(Semaphore::new(half));
+
     while let Some(Question { from, body, reply }) = questions.recv().await {
+        // A claim is no request: the node passes it on from a handshake of another cluster.
         if from == ADDRESS_CLAIM {
             on_address_claim(&shared, &body);
             continue;
         }
-        let Envelope { cluster, request } = match Envelope::decode(&body) {
-            Ok(envelope) => envelope,
-            Err(error) => {
-                shared.telemetry().report_malformed(Malformed::Request, &error);
-                continue;
-            }
-        };
-        if let Err(reason) = validate::request(from, &request, shared.peers.term_limit(from)) {
-            shared.telemetry().report_malformed(Malformed::Request, &reason);
+
+        let Some(Envelope { cluster, request }) = decode_request(&shared, from, &body) else {
             continue;
-        }
-        // No pre-vote counts without the summary, so other requests must not crowd that out either.
+        };
+
+        // No pre-vote counts without the summary of the voter's log, so a request for that is treated as one of Raft.
         let is_summary = matches!(request, Request::Status) && cluster == Some(Envelope::SUMMARY);
-        let permits = if request.is_raft_rpc() || is_summary {
+        let limit = if request.is_raft_rpc() || is_summary {
             &for_raft
         } else {
             &for_others
         };
-        let Ok(permit) = permits.clone().try_acquire_many_owned(units(body.len())) else {
+        let Ok(permit) = limit.clone().try_acquire_many_owned(permits_for(body.len())) else {
             shared.telemetry().report_refused_request();
             continue;
         };
+
         let own = shared.peers.cluster();
-        if !request.precedes_membership() && (own.is_none() || cluster != own) {
+        let is_same_cluster = own.is_some() && cluster == own;
+        if !is_same_cluster && !request.precedes_membership() {
             tracing::debug!(target: targets::SERVER, peer = %from, ?cluster, ?own, "a request of another cluster is dropped");
             continue;
         }
+
         let response = respond(shared.clone(), from, request, cluster, permit, reply);
         poll_then_spawn(&shared, Box::pin(response)).await;
     }
 }
 
-/// Returns the share of the concurrency limit that a request of `len` bytes uses, in units of 4 KiB. That is about the
-/// size of a small request's task. Weighting by size lets hundreds of nodes join at once.
-fn units(len: usize) -> u32 {
-    (len / 4096) as u32 + 1
+/// Decodes and validates a request of the node `from`. Reports it and returns `None` if it is malformed.
+fn decode_request(shared: &Shared, from: NodeId, body: &[u8]) -> Option<Envelope> {
+    let envelope = match Envelope::decode(body) {
+        Ok(envelope) => envelope,
+        Err(error) => {
+            shared.telemetry().report_malformed(Malformed::Request, &error);
+            return None;
+        }
+    };
+
+    if let Err(reason) = validate::request(from, &envelope.request, shared.peers.term_limit(from)) {
+        shared.telemetry().report_malformed(Malformed::Request, &reason);
+        return None;
+    }
+    Some(envelope)
+}
+
+/// Returns the share of the concurrency limit that a request of `len` bytes uses. Weighting by size lets hundreds of
+/// nodes join at once.
+fn permits_for(len: usize) -> u32 {
+    (len / BYTES_PER_PERMIT) as u32 + 1
 }
 
 /// Polls a response future once, and spawns a task if it is still pending. Requests thus reach openraft in the order of
@@ -97,17 +118,22 @@ async fn respond(
     permit: OwnedSemaphorePermit,
     reply: oneshot::Sender<Bytes>,
 ) {
-    let response = match request {
-        Request::Status => Some(status(&shared, cluster)),
-        request if shared.peers.is_outdated(from, &request) => {
-            Some(Response::Recovered(shared.recovery_notice()))
+    let response = if matches!(request, Request::Status) {
+        status(&shared, cluster)
+    } else if shared.peers.is_outdated(from, &request) {
+        // The sender has missed a recovery, so openraft must not see its log (protocol rule 57).
+        Response::Recovered(shared.recovery_notice())
+    } else {
+        let is_admitted = divergence::admit(&shared, from, &request);
+        if !is_admitted {
+            return;
         }
-        request if !divergence::admit(&shared, from, &request) => None,
-        request => handle_request(&shared, from, request).await,
+        let Some(response) = handle_request(&shared, from, request).await else {
+            return;
+        };
+        response
     };
-    let Some(response) = response else {
-        return;
-    };
+
     match encode(&response) {
         // An error means that the sender no longer waits.
         Ok(bytes) => drop(reply.send(bytes)),
@@ -132,6 +158,7 @@ async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Opti
         Request::ForwardLease => Some(leader_client::forward_lease(shared, from).await),
         Request::RunRaft => Some(run_raft(shared, from).await),
         Request::ViewChanged(changed) => Some(views::on_changed(shared, from, &changed)),
+        // No election may begin while this node fsyncs a vote, or just after (protocol rule 79).
         Request::PreVote(_)
             if shared.store.election_hold().is_active(shared.config.times.election_min) =>
         {
@@ -151,12 +178,17 @@ async fn append(
     rpc: AppendEntriesRequest<TypeConfig>,
 ) -> Option<AppendEntriesResponse<TypeConfig>> {
     let raft = shared.running_raft()?;
+
+    // Founders that were started from older files can elect a second leader for a term. openraft must not get its
+    // requests, and the response makes it step down (protocol rule 81).
     if let Some(higher) =
         answered_vote::for_second_leader(shared.store.vote(), &rpc.vote, shared.me.id.0)
     {
         return Some(AppendEntriesResponse::HigherVote(higher));
     }
-    Some(raft.append_entries(rpc).await.ok()?.into())
+
+    let response = raft.append_entries(rpc).await.ok()?;
+    Some(response.into())
 }
 
 /// Passes a request that another node's openraft has sent to openraft on this node. `None` if openraft has failed.
@@ -180,24 +212,33 @@ async fn handle_raft_rpc(raft: &Raft, request: Request) -> Option<Response> {
 /// `claimant` is the address of that voter.
 fn on_address_claim(shared: &Shared, claimant: &[u8]) {
     let is_alone = shared.config.founders == [shared.me.addr.clone()] && shared.voters().len() == 1;
+    if !is_alone {
+        return;
+    }
+
     let claimant = String::from_utf8_lossy(claimant);
-    if is_alone && let Some(fault) = shared.state.address_claim.record(&claimant) {
+    if let Some(fault) = shared.state.address_claim.record(&claimant) {
         tracing::error!(target: targets::BOOTSTRAP, "{fault}");
     }
 }
 
-/// Returns the response to [`Request::Status`] in the form that the sender has asked for. A second cluster refuses, so
-/// that no further node joins it.
+/// Returns the response to [`Request::Status`] in the form that the sender has asked for, by putting one of the
+/// constants of [`Envelope`] in the place of its cluster id.
 fn status(shared: &Shared, form: Option<ClusterId>) -> Response {
-    match (shared.state.address_claim.fault(), form) {
-        (Some(fault), _) => Response::Refused(fault),
-        (None, Some(Envelope::PROFILE)) => Response::Profile(shared.profile()),
-        (None, Some(Envelope::SUMMARY)) => match divergence::summary(shared) {
+    // A node that has founded a second cluster refuses, so that no further node joins it.
+    if let Some(fault) = shared.state.address_claim.fault() {
+        return Response::Refused(fault);
+    }
+
+    match form {
+        Some(Envelope::PROFILE) => Response::Profile(shared.profile()),
+        Some(Envelope::SUMMARY) => match divergence::summary(shared) {
             Ok(summary) => Response::Summary(summary),
             Err(error) => Response::Refused(error.to_string()),
         },
-        (None, Some(Envelope::NEWER)) => Response::Greeting(cluster_status(shared)),
-        (None, _) => Response::Status(cluster_status(shared)),
+        Some(Envelope::NEWER) => Response::Greeting(cluster_status(shared)),
+        // The sender is of release 0.2 or earlier.
+        _ => Response::Status(cluster_status(shared)),
     }
 }
 
@@ -221,13 +262,15 @@ fn cluster_status(shared: &Shared) -> ClusterStatus {
 /// founders.
 async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Option<Response> {
     let has_same_founders = shared.config.founders.iter().eq(initial.founders.keys());
-    if !has_same_founders || initial.founders.get(&shared.me.addr) != Some(&shared.me.id) {
+    let names_this_node = initial.founders.get(&shared.me.addr) == Some(&shared.me.id);
+    if !has_same_founders || !names_this_node {
         if let Some(held) = shared.telemetry().log_limit.pass("founding") {
             let suppressed = held.lines();
             tracing::warn!(target: targets::SERVER, ?initial, founders = ?shared.config.founders, suppressed, "founding refused: the lists of founders differ");
         }
         return Some(Response::Refused("the lists of founders differ".into()));
     }
+
     let stored = match shared.store.record_initial_cluster(initial).await {
         Ok(stored) => stored,
         Err(error) => {
@@ -236,23 +279,27 @@ async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Opt
         }
     };
     shared.state.initial_cluster_accepted.notify_one();
+
     // The proposer stands for election next, and openraft must have started here to grant its vote.
     let _ = timeout(shared.config.times.request / 2, shared.raft.wait()).await;
     stored.initial.map(Response::Accepted)
 }
 
-/// Starts Raft on this node at the request of a voter, and responds once it is running. This node may not know yet that
-/// the sender is a voter.
+/// Starts Raft on this node at the request of a voter, and responds once it is running.
 async fn run_raft(shared: &Shared, from: NodeId) -> Response {
-    if shared.voters().iter().all(|(id, _)| *id != from) {
+    // This is no refusal, because this node may not know yet that the sender is a voter.
+    if !shared.is_voter(from) {
         return Response::Retry;
     }
+
+    // The leader may soon count on this vote, so the node must not return from a crash as a watcher.
     if let Err(error) = shared.store.record_promotion().await {
         return Response::Refused(format!(
             "{} cannot write to its data directory: {error}",
             shared.me.addr
         ));
     }
+
     if shared.watches() {
         shared.state.watching.needs_raft.notify_one();
     }
@@ -270,26 +317,29 @@ async fn receive_snapshot(shared: &Shared, from: NodeId, chunk: SnapshotChunk) -
     if chunk.vote < known {
         return Some(Response::SnapshotInstalled(SnapshotResponse::new(known)));
     }
+
     let assembled = {
         let mut slot = shared.state.incoming_snapshot.lock();
         let max_size = shared.config.limits.snapshot;
         SnapshotAssembly::add_chunk(&mut slot, from, chunk, max_size, Instant::now())
     };
-    let reason = match assembled {
+    let (vote, snapshot) = match assembled {
         Assembled::Incomplete => return Some(Response::NextChunk),
-        Assembled::Invalid(reason) => reason,
-        Assembled::Complete(vote, snapshot) => {
-            match snapshot_error(shared, raft, &snapshot).await {
-                Some(reason) => reason,
-                None => {
-                    let installed = raft.install_full_snapshot(vote, snapshot).await;
-                    return installed.ok().map(Response::SnapshotInstalled);
-                }
-            }
-        }
+        Assembled::Invalid(reason) => return Some(refuse_snapshot(shared, reason)),
+        Assembled::Complete(vote, snapshot) => (vote, snapshot),
     };
+
+    if let Some(reason) = snapshot_error(shared, raft, &snapshot).await {
+        return Some(refuse_snapshot(shared, reason));
+    }
+    let installed = raft.install_full_snapshot(vote, snapshot).await.ok()?;
+    Some(Response::SnapshotInstalled(installed))
+}
+
+/// Reports a malformed snapshot, and returns the response to it.
+fn refuse_snapshot(shared: &Shared, reason: &str) -> Response {
     shared.telemetry().report_malformed(Malformed::Snapshot, &reason);
-    Some(Response::Refused(reason.into()))
+    Response::Refused(reason.into())
 }
 
 /// Returns why a snapshot must not be installed, or `None` if it is valid. An invalid snapshot would stop openraft
@@ -298,17 +348,21 @@ async fn snapshot_error(shared: &Shared, raft: &Raft, snapshot: &Snapshot) -> Op
     if !is_valid_snapshot(&snapshot.snapshot, shared.peers.cluster()) {
         return Some("a snapshot that is no view of this cluster");
     }
+
     let last = snapshot.meta.last_log_id;
     let contradicts = raft.with_raft_state(move |state| {
         let committed = state.local_committed().copied();
-        // Openraft ignores a snapshot that is older than the last committed entry.
-        last > committed && last.map(|last| last.index) <= committed.map(|last| last.index)
+        // Log ids are ordered by their terms first. openraft ignores a snapshot that is not newer than the last
+        // committed entry, but one that is newer must also reach beyond that entry's index.
+        let is_newer = last > committed;
+        is_newer && last.map(|last| last.index) <= committed.map(|last| last.index)
     });
-    // An error means that openraft has ended already.
-    contradicts
-        .await
-        .unwrap_or(false)
-        .then_some("a snapshot that contradicts committed entries")
+
+    match contradicts.await {
+        Ok(true) => Some("a snapshot that contradicts committed entries"),
+        // An error means that openraft has ended already.
+        Ok(false) | Err(_) => None,
+    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ use crate::{
     views,
 };
 
-/// Entries get the time of a few slow fsyncs. A request that is lost holds up their replication for as long.
+/// The minimum timeout of a request that carries log entries. It leaves the follower time for a few slow fsyncs, but a
+/// lost request holds up the replication for as long.
 const MIN_DATA_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Starts openraft for the cluster that this node belongs to. It runs until the membership stops. In a new cluster,
@@ -31,6 +32,7 @@ pub(super) async fn start_raft(
         return Err(MembershipError::Stopped);
     };
     publish_cluster_id(shared, cluster);
+
     let config = shared.config.for_openraft().map_err(storage_error)?;
     let tracker = &shared.tasks.tracker;
     let stopped = CancellationToken::new();
@@ -42,45 +44,62 @@ pub(super) async fn start_raft(
         stopped: stopped.clone(),
         _token: tracker.token(),
     };
-    let (view, telemetry) = (shared.peers.view.clone(), shared.telemetry().clone());
+    let view = shared.peers.view.clone();
+    let telemetry = shared.telemetry().clone();
     let machine = StateMachine::new(&shared.store, cluster, view, telemetry, Some(tracker.token()));
-    let (id, mut store) = (shared.me.id.0, shared.store.clone());
+
+    let mut store = shared.store.clone();
     if let Some(initial) = &stored.initial {
         store.write_initial_entry(initial).await.map_err(storage_error)?;
     }
-    let vote = store.read_vote().await.map_err(storage_error)?;
-    let raft = Raft::new(id, Arc::new(config), network, store, machine).await;
-    let raft = raft.map_err(storage_error)?;
-    let (running, stopping) = (raft.clone(), shared.clone());
-    let shutdown = async move {
-        stopping.tasks.wait_for_callers().await;
-        if running.shutdown().await.is_err() {
-            tracing::error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
-        }
-        stopped.cancel();
-    };
+    // This vote tells whether the node was the last leader. Read it before openraft can change it.
+    let last_vote = store.read_vote().await.map_err(storage_error)?;
+    let raft = Raft::new(shared.me.id.0, Arc::new(config), network, store, machine)
+        .await
+        .map_err(storage_error)?;
+
+    // `Shared::spawn` would end this task just when its work begins.
+    let shutdown = shut_down_when_stopped(shared.clone(), raft.clone(), stopped);
     tracker.spawn(environment::task(shared.scope(shutdown)));
-    // It cannot be set already, as a membership starts once.
+
+    // This wakes the tasks that wait for Raft. It cannot fail, because a membership starts Raft only once.
     let _ = shared.raft.set(raft);
-    // Only a thread of the store's own may be blocked, and a simulation has none.
+
+    // On a full disk, a write waits by blocking its thread. Only the store's own thread may be blocked, and a
+    // simulation has none.
     if shared.config.writes == Writes::Thread && environment::current().is_none() {
         shared.store.full_disk().wait_for_room_until(shared.tasks.leaving.clone());
     }
-    shared.spawn(Box::pin(stand_again(shared.clone(), vote)));
+
+    shared.spawn(Box::pin(campaign_if_last_leader(shared.clone(), last_vote)));
     if let Some(initial) = stored.initial {
         shared.spawn(Box::pin(elect_first_leader(shared.clone(), initial)));
     }
     Ok(())
 }
 
-async fn stand_again(shared: Arc<Shared>, stored: Option<Vote>) {
+/// Shuts openraft down once the membership has stopped. Then cancels `stopped`, which ends the requests that openraft
+/// has left in flight.
+async fn shut_down_when_stopped(shared: Arc<Shared>, raft: Raft, stopped: CancellationToken) {
+    shared.tasks.wait_for_callers().await;
+    if raft.shutdown().await.is_err() {
+        tracing::error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
+    }
+    stopped.cancel();
+}
+
+/// Shortens the election after all voters have restarted, if `last_vote` shows that this node was their leader.
+async fn campaign_if_last_leader(shared: Arc<Shared>, last_vote: Option<Vote>) {
     let raft = shared.raft.wait().await;
-    comeback::run(raft, shared.me.id.0, stored, || !shared.peers.is_fenced()).await;
+    comeback::run(raft, shared.me.id.0, last_vote, || !shared.peers.is_fenced()).await;
 }
 
 /// Begins to watch the view of the cluster that this node belongs to.
 pub(super) fn watch(shared: &Arc<Shared>, stored: &StoredCluster) {
-    stored.id.into_iter().for_each(|cluster| publish_cluster_id(shared, cluster));
+    if let Some(cluster) = stored.id {
+        publish_cluster_id(shared, cluster);
+    }
+
     shared.state.watching.begin();
     shared.spawn(Box::pin(views::watch(shared.clone())));
     shared.spawn(Box::pin(start_raft_if_needed(shared.clone())));
@@ -107,16 +126,9 @@ fn publish_cluster_id(shared: &Shared, cluster: ClusterId) {
 pub(super) async fn wait_until_registered(shared: &Shared) -> Result<(), MembershipError> {
     let mut view = shared.peers.view.subscribe();
     let mut superseded = shared.state.superseded.subscribe();
-    let is_registered = |view: &Arc<View>| {
-        let instance = shared.instance();
-        let entry = view.nodes.get(&shared.me.id);
-        entry.is_some_and(|node| {
-            node.boot == instance.boot && node.incarnation == instance.incarnation
-        })
-    };
     tokio::select! {
         biased;
-        registered = view.wait_for(is_registered) => {
+        registered = view.wait_for(|view| is_registered(shared, view)) => {
             registered.map(|_| ()).map_err(|_| MembershipError::Stopped)
         }
         reason = superseded.wait_for(Option::is_some) => {
@@ -128,16 +140,28 @@ pub(super) async fn wait_until_registered(shared: &Shared) -> Result<(), Members
     }
 }
 
+/// Whether the view contains this process in its current incarnation.
+fn is_registered(shared: &Shared, view: &View) -> bool {
+    let instance = shared.instance();
+    let Some(entry) = view.nodes.get(&shared.me.id) else {
+        return false;
+    };
+    entry.boot == instance.boot && entry.incarnation == instance.incarnation
+}
+
 /// Waits until a node that may [start without a quorum](crate::RaftConfig::start_without_quorum_after) has waited long
 /// enough for a leader, and has the view of a founder. Never returns on other nodes.
 pub(super) async fn wait_for_view_without_quorum(shared: &Shared) {
-    let Some(delay) = shared.config.start_without_quorum_after.filter(|_| shared.watches()) else {
-        return std::future::pending().await;
+    let delay = match shared.config.start_without_quorum_after {
+        Some(delay) if shared.watches() => delay,
+        _ => return std::future::pending().await,
     };
+
     sleep(delay).await;
     // A leader that has answered will register this node, unless it has just lost its quorum.
     while shared.telemetry().leader_responded_within(delay) {
         sleep(shared.config.times.heartbeat).await;
     }
+
     views::fetch_view(shared).await;
 }
