@@ -3,14 +3,17 @@
 pub struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
+    /// Begins to read at the first byte.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
+    /// Returns whether all bytes have been read.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the next byte.
     pub fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else {
             return 0;
@@ -19,6 +22,7 @@ impl<'a> Input<'a> {
         *first
     }
 
+    /// Reads one byte as a decision between two ways.
     pub fn flag(&mut self) -> bool {
         self.byte() & 1 != 0
     }

@@ -211,6 +211,7 @@ impl Home {
         (self.settings().copies() > 0).then(|| self.next_mark())
     }
 
+    /// Returns the mark that the copy of the next job would get.
     pub fn next_mark(&self) -> CopyMark {
         self.copies.history.mark(self.store.next_number())
     }
