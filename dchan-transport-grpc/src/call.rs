@@ -14,6 +14,7 @@ use crate::{
     connection::Http2Connection, error, h2_future::H2Future, http2, rope::Rope, secure::Socket,
 };
 
+/// The HTTP path of the method `Link`.
 pub(crate) const LINK_PATH: &str = "/dchan.v1.Transport/Link";
 const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -33,6 +34,7 @@ pub(crate) async fn start_call(
     let broken = |error| error::http_error("dial", to, &error);
     let (mut requests, connection) = http2::client().handshake(socket).await.map_err(broken)?;
     let connection = Http2Connection::new(H2Future::Client(connection));
+
     let request = Request::builder()
         .method(Method::POST)
         .uri(format!("http://{to}{LINK_PATH}"))
@@ -40,6 +42,8 @@ pub(crate) async fn start_call(
         .header(CONTENT_TYPE, GRPC_CONTENT_TYPE)
         .body(())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
+
+    // Nothing else drives the connection, so each wait on it goes through `run_until`.
     connection
         .run_until(poll_fn(|cx| requests.poll_ready(cx)))
         .await
@@ -47,16 +51,20 @@ pub(crate) async fn start_call(
     let (response, outgoing) = requests.send_request(request, false).map_err(broken)?;
     // Once the request handle is dropped, the connection closes with its last stream.
     drop(requests);
+
     let response = connection.run_until(response).await.map_err(broken)?;
     let (head, incoming) = response.into_parts();
+    // A gRPC status belongs in the trailers. In the headers, it means that the server has ended the call at once.
     if let Some(status) = Status::from_header_map(&head.headers) {
         return Err(error::status_error("dial", to, status));
     }
     if head.status != StatusCode::OK || !is_grpc(&head.headers) {
-        let what = format!("expected an answer of gRPC, and there was HTTP status {}", head.status);
+        let reason =
+            format!("expected an answer of gRPC, and there was HTTP status {}", head.status);
         let kind = error::http_status_kind(head.status);
-        return Err(TransportError::new(kind, "dial", to).because(what));
+        return Err(TransportError::new(kind, "dial", to).because(reason));
     }
+
     Ok((connection, Call { outgoing, incoming, trailers: None }))
 }
 
@@ -68,6 +76,7 @@ pub(crate) async fn accept_call(
     let broken = |error| error::http_error("accept from", peer, &error);
     let mut connection: server::Connection<_, _> =
         http2::server().handshake(socket).await.map_err(broken)?;
+
     loop {
         let Some(call) = connection.accept().await else {
             return Err(TransportError::new(ErrorKind::Broken, "accept from", peer));
@@ -77,10 +86,14 @@ pub(crate) async fn accept_call(
             respond.send_response(rejection, true).map_err(broken)?;
             continue;
         }
+
+        // The headers of the response tell the client that its call is accepted.
         let outgoing = respond.send_response(response(StatusCode::OK), false).map_err(broken)?;
         let connection = Http2Connection::new(H2Future::Server(connection));
-        // Write the response now, because the client is waiting for it.
+        // This poll writes those headers to the socket, because the client is waiting for them.
         connection.poll_if_woken();
+
+        // The sink sends the trailers when it is closed. Status 0 is OK.
         let mut trailers = HeaderMap::new();
         trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
         let call = Call { outgoing, incoming: request.into_body(), trailers: Some(trailers) };
@@ -96,6 +109,8 @@ fn rejection(request: &Request<RecvStream>) -> Option<Response<()>> {
     if request.method() == Method::POST && request.uri().path() == LINK_PATH {
         return None;
     }
+
+    // gRPC reports an unknown method with HTTP status 200, and its own status in a header.
     let mut response = response(StatusCode::OK);
     let status = Status::unimplemented(format!("there is only {LINK_PATH}"));
     // This fails only for text that is not allowed in a header.
@@ -103,6 +118,7 @@ fn rejection(request: &Request<RecvStream>) -> Option<Response<()>> {
     Some(response)
 }
 
+/// Returns the head of a response with the content type of gRPC.
 fn response(status: StatusCode) -> Response<()> {
     let mut response = Response::new(());
     *response.status_mut() = status;
@@ -110,7 +126,10 @@ fn response(status: StatusCode) -> Response<()> {
     response
 }
 
+/// Returns whether the content type is that of gRPC. It may have a suffix, as in `application/grpc+proto`.
 fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    kind.is_some_and(|kind| kind.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
+    let Some(content_type) = headers.get(CONTENT_TYPE) else {
+        return false;
+    };
+    content_type.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes())
 }

@@ -3,6 +3,9 @@
 //!
 //! prost would copy the payloads. Here, an outgoing message references the buffers that lanes retain until the peer
 //! acknowledges them, and the payloads of an incoming message are slices of HTTP/2's receive buffers.
+//!
+//! In this file, a *message* is a gRPC message, and a *frame* is one of dchan's [frames](Frame) inside it. A *piece* is
+//! a buffer that HTTP/2 has received. Pieces and messages can begin and end anywhere within each other.
 
 use std::mem;
 
@@ -29,6 +32,19 @@ const COPY_BELOW: usize = 1024;
 /// keep its whole read buffer alive, which can be as large as the largest piece.
 const MERGE_BELOW: usize = 64 * 1024;
 
+/// The number of the protobuf field `Frames.frames`.
+const FIELD_FRAMES: u32 = 1;
+/// The number of the protobuf field `Frame.lane`.
+const FIELD_LANE: u32 = 1;
+/// The number of the protobuf field `Frame.payload`.
+const FIELD_PAYLOAD: u32 = 2;
+/// The number of the protobuf field `Frame.last`.
+const FIELD_LAST: u32 = 3;
+/// The length of the key that precedes each of these fields, and holds its number and wire type.
+const KEY_LEN: usize = 1;
+/// The compression flag of a message that is not compressed.
+const UNCOMPRESSED: u8 = 0;
+
 /// The peer sent bytes that are not a message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -37,65 +53,99 @@ pub(crate) struct Malformed(String);
 /// Takes frames off the front of the batch and encodes them as one message: at least one frame, unless the batch is
 /// empty.
 pub(crate) fn encode(batch: &mut FrameBatch) -> Rope {
-    let (mut count, mut len, mut copied) = (0, 0, PREFIX_LEN);
-    for frame in batch.iter().take(MAX_FRAMES) {
-        let inside = encoded_len(frame);
-        let field = 1 + encoded_len_varint(inside as u64) + inside;
-        if count > 0 && len + field > TARGET_MESSAGE_BYTES {
-            break;
-        }
-        (count, len) = (count + 1, len + field);
-        let payload = frame.payload.len();
-        copied += if payload < COPY_BELOW { field } else { field - payload };
-    }
+    let size = MessageSize::of_next(batch);
     let mut message = Rope::default();
-    // One buffer for everything that is not a large payload.
-    let mut head = BytesMut::with_capacity(copied);
-    head.put_u8(0);
-    head.put_u32(u32::try_from(len).expect("frames are of limited size"));
-    for frame in (0..count).map_while(|_| batch.pop()) {
-        encode_header(&frame, &mut head);
+
+    // Everything except the large payloads is written into this one allocation.
+    let mut copied = BytesMut::with_capacity(size.copied_bytes);
+    copied.put_u8(UNCOMPRESSED);
+    copied.put_u32(u32::try_from(size.len).expect("frames are of limited size"));
+
+    for frame in (0..size.frames).map_while(|_| batch.pop()) {
+        encode_header(&frame, &mut copied);
         if frame.payload.len() < COPY_BELOW {
-            head.put_slice(&frame.payload);
+            copied.put_slice(&frame.payload);
         } else {
-            message.push(head.split().freeze());
+            // The bytes so far go before the payload. `split` leaves the rest of the allocation for those after it.
+            message.push(copied.split().freeze());
             message.push(frame.payload);
         }
     }
-    message.push(head.freeze());
+
+    message.push(copied.freeze());
     message
 }
 
-/// The length of a `Frame` in protobuf, without its tag and length.
-fn encoded_len(frame: &Frame) -> usize {
-    let payload = frame.payload.len();
-    let lane = if frame.lane.0 == 0 {
-        0
-    } else {
-        1 + encoded_len_varint(frame.lane.0)
-    };
-    let bytes = if payload == 0 {
-        0
-    } else {
-        1 + encoded_len_varint(payload as u64) + payload
-    };
-    lane + bytes + if frame.last { 2 } else { 0 }
+/// The size of a message. It is computed before the message is written, because the prefix holds the length.
+struct MessageSize {
+    /// The number of frames.
+    frames: usize,
+    /// The length without the prefix, in bytes.
+    len: usize,
+    /// The number of bytes that are written instead of referenced: the prefix, the headers and the small payloads.
+    copied_bytes: usize,
 }
 
-/// Writes a field `frames` up to its payload, which must follow.
-fn encode_header(frame: &Frame, out: &mut impl BufMut) {
-    encode_key(1, WireType::LengthDelimited, out);
-    encode_varint(encoded_len(frame) as u64, out);
+impl MessageSize {
+    /// Measures the message that holds as many frames from the front of the batch as fit.
+    fn of_next(batch: &FrameBatch) -> Self {
+        let mut size = Self { frames: 0, len: 0, copied_bytes: PREFIX_LEN };
+        for frame in batch.iter().take(MAX_FRAMES) {
+            let field_len = delimited_field_len(encoded_len(frame));
+            if size.frames > 0 && size.len + field_len > TARGET_MESSAGE_BYTES {
+                break;
+            }
+
+            size.frames += 1;
+            size.len += field_len;
+
+            let payload_len = frame.payload.len();
+            size.copied_bytes += if payload_len < COPY_BELOW {
+                field_len
+            } else {
+                field_len - payload_len
+            };
+        }
+        size
+    }
+}
+
+/// Returns the length of the fields of a `Frame` in protobuf, which omits those that are zero, empty or false.
+fn encoded_len(frame: &Frame) -> usize {
+    let mut len = 0;
     if frame.lane.0 != 0 {
-        encode_key(1, WireType::Varint, out);
+        len += KEY_LEN + encoded_len_varint(frame.lane.0);
+    }
+    if frame.last {
+        len += KEY_LEN + 1;
+    }
+    if !frame.payload.is_empty() {
+        len += delimited_field_len(frame.payload.len());
+    }
+    len
+}
+
+/// Returns the length of a length-delimited field: its key, its length and its content.
+fn delimited_field_len(content_len: usize) -> usize {
+    KEY_LEN + encoded_len_varint(content_len as u64) + content_len
+}
+
+/// Writes one element of `Frames.frames`, except for the bytes of its payload, which must follow.
+fn encode_header(frame: &Frame, out: &mut impl BufMut) {
+    encode_key(FIELD_FRAMES, WireType::LengthDelimited, out);
+    encode_varint(encoded_len(frame) as u64, out);
+
+    if frame.lane.0 != 0 {
+        encode_key(FIELD_LANE, WireType::Varint, out);
         encode_varint(frame.lane.0, out);
     }
     if frame.last {
-        encode_key(3, WireType::Varint, out);
+        encode_key(FIELD_LAST, WireType::Varint, out);
         encode_varint(1, out);
     }
+    // Protobuf allows fields in any order. The payload goes last, so that no other field follows its bytes.
     if !frame.payload.is_empty() {
-        encode_key(2, WireType::LengthDelimited, out);
+        encode_key(FIELD_PAYLOAD, WireType::LengthDelimited, out);
         encode_varint(frame.payload.len() as u64, out);
     }
 }
@@ -103,6 +153,7 @@ fn encode_header(frame: &Frame, out: &mut impl BufMut) {
 /// Decodes messages from the pieces that HTTP/2 receives.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
+    /// The pieces that are not decoded yet, oldest first.
     arrived: Rope,
     /// Small pieces that came after `arrived`, copied together.
     merged: BytesMut,
@@ -113,6 +164,7 @@ pub(crate) struct Decoder {
 impl Decoder {
     /// Adds a piece that was received.
     pub(crate) fn push(&mut self, piece: Bytes) {
+        // A piece that arrives in an empty decoder is never copied, because it usually holds whole messages.
         if self.arrived.has_remaining() && piece.len() < MERGE_BELOW {
             self.merged.extend_from_slice(&piece);
         } else {
@@ -128,33 +180,39 @@ impl Decoder {
         }
     }
 
-    /// Returns whether `count` bytes have arrived. If so, they are in `arrived`.
-    fn has_bytes(&mut self, count: usize) -> bool {
-        if self.arrived.remaining() + self.merged.len() < count {
-            return false;
-        }
-        self.flush_merged();
-        true
+    /// Returns the number of received bytes that are not decoded yet.
+    fn buffered(&self) -> usize {
+        self.arrived.remaining() + self.merged.len()
     }
 
     /// Returns whether all received bytes have been decoded, so that the stream may end here.
     pub(crate) fn is_empty(&self) -> bool {
+        // `merged` is empty whenever `arrived` is.
         self.expected.is_none() && !self.arrived.has_remaining()
     }
 
-    /// Adds the frames of the next message to `frames` and returns `true`, if the whole message has arrived.
+    /// Adds the frames of the next message to `frames`. Returns `false`, and adds nothing, if that message has not
+    /// arrived completely.
     pub(crate) fn next(&mut self, frames: &mut FrameBatch) -> Result<bool, Malformed> {
-        if self.expected.is_none() && self.has_bytes(PREFIX_LEN) {
+        if self.expected.is_none() && self.buffered() >= PREFIX_LEN {
+            self.flush_merged();
             self.expected = Some(decode_prefix(&mut self.arrived)?);
         }
-        let Some(len) = self.expected.filter(|len| self.has_bytes(*len)) else {
+
+        let Some(len) = self.expected else {
             return Ok(false);
         };
+        if self.buffered() < len {
+            return Ok(false);
+        }
+        self.flush_merged();
         self.expected = None;
+
         if self.arrived.chunk().len() >= len {
-            // The usual case: payloads are slices of one piece.
+            // Usually the message is within one piece, which is faster to read than the rope.
             decode_message(&mut self.arrived.copy_to_bytes(len), frames)?;
         } else {
+            // Only a payload that spans several pieces is copied.
             decode_message(&mut (&mut self.arrived).take(len), frames)?;
         }
         Ok(true)
@@ -167,7 +225,8 @@ fn decode_prefix(from: &mut impl Buf) -> Result<usize, Malformed> {
     from.copy_to_slice(&mut prefix);
     let [compressed, len @ ..] = prefix;
     let len = u32::from_be_bytes(len) as usize;
-    if compressed != 0 {
+
+    if compressed != UNCOMPRESSED {
         return Err(malformed("a message is compressed, though none may be"));
     }
     if len > MAX_MESSAGE_BYTES {
@@ -183,11 +242,12 @@ fn decode_message(from: &mut impl Buf, frames: &mut FrameBatch) -> Result<(), Ma
     let mut count = 0;
     while from.has_remaining() {
         match decode_key(from).map_err(malformed)? {
-            (1, WireType::LengthDelimited) => {
+            (FIELD_FRAMES, WireType::LengthDelimited) => {
                 count += 1;
                 if count > MAX_FRAMES {
                     return Err(malformed("too many frames in a message"));
                 }
+
                 let len = decode_len(from, 0)?;
                 frames.push(decode_frame(from, len)?);
             }
@@ -200,21 +260,27 @@ fn decode_message(from: &mut impl Buf, frames: &mut FrameBatch) -> Result<(), Ma
 /// Takes a `Frame` of `len` bytes, which `from` must have.
 fn decode_frame(from: &mut impl Buf, len: usize) -> Result<Frame, Malformed> {
     let mut frame = Frame::new(LaneId(0), Bytes::new());
-    let after = from.remaining() - len;
-    while from.remaining() > after {
+
+    // `from` also holds what follows the frame. The frame ends when only those bytes remain.
+    let bytes_behind = from.remaining() - len;
+    while from.remaining() > bytes_behind {
         match decode_key(from).map_err(malformed)? {
-            (1, WireType::Varint) => {
+            (FIELD_LANE, WireType::Varint) => {
                 frame.lane = LaneId(decode_varint(from).map_err(malformed)?);
             }
-            (2, WireType::LengthDelimited) => {
-                let len = decode_len(from, after)?;
-                frame.payload = from.copy_to_bytes(len);
+            (FIELD_PAYLOAD, WireType::LengthDelimited) => {
+                let payload_len = decode_len(from, bytes_behind)?;
+                frame.payload = from.copy_to_bytes(payload_len);
             }
-            (3, WireType::Varint) => frame.last = decode_varint(from).map_err(malformed)? != 0,
+            (FIELD_LAST, WireType::Varint) => {
+                frame.last = decode_varint(from).map_err(malformed)? != 0;
+            }
             (tag, wire) => skip_unknown(wire, tag, from)?,
         }
     }
-    if from.remaining() < after {
+
+    // A varint or an unknown field may have run past the frame's end.
+    if from.remaining() < bytes_behind {
         return Err(malformed("a field is longer than its message"));
     }
     if frame.payload.len() > Frame::MAX {
@@ -223,12 +289,12 @@ fn decode_frame(from: &mut impl Buf, len: usize) -> Result<Frame, Malformed> {
     Ok(frame)
 }
 
-/// Takes the length of a field, and checks that the field ends before the last `after` bytes.
-fn decode_len(from: &mut impl Buf, after: usize) -> Result<usize, Malformed> {
+/// Takes the length of a field, and checks that the field leaves at least `bytes_behind` bytes in `from`.
+fn decode_len(from: &mut impl Buf, bytes_behind: usize) -> Result<usize, Malformed> {
     let len = decode_varint(from).map_err(malformed)?;
-    let most = from.remaining().saturating_sub(after);
+    let max_len = from.remaining().saturating_sub(bytes_behind);
     match usize::try_from(len) {
-        Ok(len) if len <= most => Ok(len),
+        Ok(len) if len <= max_len => Ok(len),
         _ => Err(malformed("a field is longer than its message")),
     }
 }

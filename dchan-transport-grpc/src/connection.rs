@@ -28,7 +28,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// the receiving task both poll the connection, and so write to and read from the socket themselves.
 pub(crate) struct Http2Connection<C: Http2Future = H2Future> {
     inline: Arc<InlinePolled<C, Waiters>>,
+    /// Whether this side has ended its direction.
     send_closed: AtomicBool,
+    /// Whether the peer has ended its direction, and all of it was read.
     receive_closed: AtomicBool,
 }
 
@@ -107,16 +109,22 @@ impl<C: Http2Future> Http2Connection<C> {
 impl<C: Http2Future> Drop for Http2Connection<C> {
     /// Closes the socket: at once, or after the last bytes are written if both directions have ended.
     fn drop(&mut self) {
-        // The connection holds its waker, which holds the connection: taking it breaks that cycle.
-        let connection = self.inline.take();
+        // The connection holds its waker, which holds the connection. Taking it out breaks that cycle.
+        let Some(mut connection) = self.inline.take() else {
+            return;
+        };
+
         let is_closed = *self.send_closed.get_mut() && *self.receive_closed.get_mut();
-        if let Some(mut connection) = connection.filter(|_| is_closed) {
-            // The last bytes may not have been written yet.
-            connection.close_when_written();
-            // The timeout is created in the task: this may be dropped outside of a runtime.
-            let closing = async { timeout(CLOSE_TIMEOUT, connection).await };
-            self.inline.scheduler().runtime.spawn(closing);
+        if !is_closed {
+            // Dropping `connection` closes the socket, which aborts the call.
+            return;
         }
+
+        // The last bytes may not have been written yet, and neither the sink nor the stream is left to write them.
+        connection.close_when_written();
+        // A timeout needs a runtime, and this method may run outside of one. The task therefore creates the timeout.
+        let closing = async { timeout(CLOSE_TIMEOUT, connection).await };
+        self.inline.scheduler().runtime.spawn(closing);
     }
 }
 

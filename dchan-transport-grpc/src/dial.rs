@@ -1,3 +1,5 @@
+//! The dialling side of a new connection, which is the gRPC client.
+
 use dchan_core::{Addr, Connection, TransportError, tls::Tls};
 use futures::TryFutureExt;
 use tokio::net::TcpStream;
@@ -14,12 +16,15 @@ pub(crate) async fn dial(to: &Addr, tls: Option<&Tls>) -> Result<Connection, Tra
     let failed = |error| TransportError::io("dial", to, error);
     let socket = to.reach(|at| TcpStream::connect(at).map_err(failed)).await?;
     socket.set_nodelay(true).map_err(failed)?;
+
     let ReadySocket { socket, identity, refusal } = match tls {
         Some(tls) => secure::connect_tls(socket, to, tls).await?,
         None => secure::plain_text(socket),
     };
 
-    let called = start_call(socket, to).await;
-    let (connection, call) = called.map_err(|error| refusal.explain(error))?;
+    // In TLS 1.3, the dialler finishes its handshake before the listener has checked the dialler's certificate. A
+    // refusal therefore shows only here, as a failure of the call.
+    let (connection, call) =
+        start_call(socket, to).await.map_err(|error| refusal.explain(error))?;
     Ok(establish(connection, call, to.clone(), identity))
 }

@@ -1,3 +1,5 @@
+//! Converts the errors of gRPC, HTTP/2 and TLS into transport errors.
+
 use std::{error::Error as _, io};
 
 use dchan_core::{Addr, ErrorKind, TransportError, tls::explain};
@@ -5,7 +7,7 @@ use http::StatusCode;
 use rustls::CertificateError;
 use tonic::{Code, Status};
 
-/// The error of a connection whose call ended with `status`.
+/// Returns the error of a connection whose call ended with `status`.
 pub(crate) fn status_error(operation: &'static str, peer: &Addr, status: Status) -> TransportError {
     let kind = match status.code() {
         // tonic uses these codes for messages that are undecodable or too long.
@@ -31,13 +33,14 @@ pub(crate) fn http_status_kind(status: StatusCode) -> ErrorKind {
     }
 }
 
-/// The error of a connection whose HTTP/2 failed.
+/// Returns the error of a connection whose HTTP/2 failed.
 pub(crate) fn http_error(
     operation: &'static str,
     peer: &Addr,
     error: &h2::Error,
 ) -> TransportError {
     let kind = match error.get_io() {
+        // A socket error is classified in the same way as outside of HTTP/2.
         Some(io) => TransportError::io(operation, peer, io.kind().into()).kind,
         None => ErrorKind::Broken,
     };
@@ -51,30 +54,34 @@ pub(crate) fn tls_error(operation: &'static str, peer: &Addr, error: io::Error) 
     let Some(why) = tls_refusal(&error) else {
         return TransportError::io(operation, peer, error);
     };
-    let kind = match rustls_error(&error) {
-        // The clock of this machine may not be set yet: a dialler tries again.
-        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext {
-            ..
-        })) if operation == "dial" => ErrorKind::Unreachable,
-        _ => ErrorKind::Refused,
+
+    let is_not_valid_yet = matches!(
+        rustls_error(&error),
+        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }))
+    );
+    let kind = if is_not_valid_yet && operation == "dial" {
+        ErrorKind::Unreachable
+    } else {
+        ErrorKind::Refused
     };
     TransportError::new(kind, operation, peer).because(why)
 }
 
-/// Returns the cause of a socket's error, if it is one of rustls.
+/// Returns the rustls error that a socket's error wraps, if there is one.
 fn rustls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Why one side refused the other in the TLS handshake. `None` for any other error.
+/// Returns why one side refused the other in the TLS handshake, or `None` for any other error.
 pub(crate) fn tls_refusal(error: &io::Error) -> Option<String> {
-    Some(match rustls_error(error)? {
+    let reason = match rustls_error(error)? {
         rustls::Error::AlertReceived(alert) => {
             format!("{} ({error})", explain(u8::from(*alert)))
         }
         rustls::Error::InvalidMessage(_) => {
             format!("the peer does not speak TLS, as this node does ({error})")
         }
-        error => error.to_string(),
-    })
+        other => other.to_string(),
+    };
+    Some(reason)
 }

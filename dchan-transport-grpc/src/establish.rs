@@ -1,3 +1,5 @@
+//! The last step of dialling and of accepting: the two directions of a call become a sink and a stream of frames.
+
 use std::sync::Arc;
 
 use dchan_core::{Addr, Connection, Identity};
@@ -15,6 +17,7 @@ pub(crate) fn establish(
     let Call { outgoing, incoming, trailers } = call;
     let stream = GrpcStream::new(connection.clone(), incoming, peer.clone());
     let sink = GrpcSink { connection, outgoing, trailers, peer: peer.clone() };
+
     let established = Connection::new(sink, stream, peer);
     match identity {
         Some(identity) => established.with_identity(identity),

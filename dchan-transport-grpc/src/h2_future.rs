@@ -1,3 +1,5 @@
+//! One future for h2's client and server connections, so that the rest of the crate need not tell them apart.
+
 use std::{
     pin::{Pin, pin},
     task::{Context, Poll, ready},
@@ -6,6 +8,8 @@ use std::{
 use crate::{rope::Rope, secure::Socket};
 
 /// A future that drives the I/O of an HTTP/2 connection until it ends. Errors are reported through its streams.
+///
+/// [`H2Future`] is the only implementation outside of tests.
 pub(crate) trait Http2Future: Future<Output = ()> + Send + Unpin + 'static {
     /// Makes the future end as soon as everything is written: no further stream will be opened.
     fn close_when_written(&mut self);
@@ -23,6 +27,7 @@ impl Future for H2Future {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match &mut *self {
             Self::Client(connection) => pin!(connection).poll(cx).map(|_error_for_streams| ()),
+            // Polling for further calls is what drives the I/O of a server's connection.
             Self::Server(connection) => loop {
                 match ready!(connection.poll_accept(cx)) {
                     // A connection carries only one call. Dropping a further call refuses it.
@@ -36,7 +41,7 @@ impl Future for H2Future {
 
 impl Http2Future for H2Future {
     fn close_when_written(&mut self) {
-        // A client's connection ends by itself: its handle for requests is dropped.
+        // A client's connection ends by itself, because `start_call` has dropped its handle for requests.
         if let Self::Server(connection) = self {
             connection.graceful_shutdown();
         }

@@ -33,14 +33,14 @@ macro_rules! configure {
     };
 }
 
-/// The settings of a dialler.
+/// Returns the settings of a dialler.
 pub(crate) fn client() -> client::Builder {
     let mut builder = client::Builder::new();
     configure!(builder).enable_push(false);
     builder
 }
 
-/// The settings of a listener: each connection carries one gRPC call.
+/// Returns the settings of a listener. Each connection carries one gRPC call.
 pub(crate) fn server() -> server::Builder {
     let mut builder = server::Builder::new();
     configure!(builder).max_concurrent_streams(1);

@@ -1,3 +1,5 @@
+//! The listening side of a new connection, which is the gRPC server.
+
 use std::{io, net::SocketAddr};
 
 use async_trait::async_trait;
@@ -20,15 +22,20 @@ pub(crate) async fn listen(
     at: &Addr,
     tls: Option<Tls>,
 ) -> Result<Box<dyn Listener>, TransportError> {
-    let bind = async {
-        let listener = TcpListener::bind(at.as_str()).await?;
-        let local = listener.local_addr()?.into();
-        let (retry, log) = Default::default();
-        Ok(Box::new(GrpcListener { listener, local, tls, retry, log }) as Box<dyn Listener>)
-    };
-    bind.await.map_err(|error| TransportError::io("listen at", at, error))
+    let failed = |error| TransportError::io("listen at", at, error);
+    let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
+    let local = Addr::from(listener.local_addr().map_err(failed)?);
+
+    Ok(Box::new(GrpcListener {
+        listener,
+        local,
+        tls,
+        retry: SocketRetry::default(),
+        log: LogLimit::default(),
+    }))
 }
 
+/// Accepts TCP connections. Their handshakes run in the futures that it returns, so a slow peer delays no other.
 #[derive(Debug)]
 struct GrpcListener {
     listener: TcpListener,
@@ -47,13 +54,13 @@ impl Listener for GrpcListener {
     async fn accept(&mut self) -> Result<Incoming, TransportError> {
         loop {
             let accepted = self.listener.accept().await;
-            if let Some((socket, from)) = self.check_accepted(accepted).await? {
-                let peer = Addr::from(from);
-                return Ok(Incoming::new(
-                    peer.clone(),
-                    accept_connection(socket, peer, self.tls.clone()),
-                ));
-            }
+            let Some((socket, from)) = self.check_accepted(accepted).await? else {
+                continue;
+            };
+
+            let peer = Addr::from(from);
+            let ready = accept_connection(socket, peer.clone(), self.tls.clone());
+            return Ok(Incoming::new(peer, ready));
         }
     }
 }
@@ -71,9 +78,13 @@ impl GrpcListener {
             }
             Err(error) => error,
         };
+
+        // `accept` also fails if a waiting connection has broken, or if the machine is short of memory or file
+        // descriptors. Only an error that shows the listening socket to be unusable ends the listener.
         let Some(pause) = self.retry.after(&error) else {
             return Err(TransportError::io("accept at", &self.local, error));
         };
+
         if self.retry.is_stuck()
             && let Some(held) = self.log.pass("accept")
         {
@@ -92,16 +103,17 @@ async fn accept_connection(
     peer: Addr,
     tls: Option<Tls>,
 ) -> Result<Connection, TransportError> {
-    let nodelay = socket.set_nodelay(true);
-    nodelay.map_err(|error| TransportError::io("accept from", &peer, error))?;
+    socket
+        .set_nodelay(true)
+        .map_err(|error| TransportError::io("accept from", &peer, error))?;
 
     let ReadySocket { socket, identity, refusal } = match tls {
         Some(tls) => secure::accept_tls(socket, &peer, &tls).await?,
         None => secure::plain_text(socket),
     };
 
-    let called = accept_call(socket, &peer).await;
-    let (connection, call) = called.map_err(|error| refusal.explain(error))?;
+    let (connection, call) =
+        accept_call(socket, &peer).await.map_err(|error| refusal.explain(error))?;
     Ok(establish(connection, call, peer, identity))
 }
 

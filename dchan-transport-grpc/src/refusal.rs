@@ -1,10 +1,10 @@
 //! Captures the reason why a peer refuses a connection.
 //!
 //! h2 reduces a socket error to a short text. A wrapper around the socket therefore records the original reason while
-//! HTTP/2 reads from it.
+//! HTTP/2 reads from it. The wrapper also limits how much HTTP/2 reads without yielding.
 
 use std::{
-    io, mem,
+    io,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
@@ -21,7 +21,7 @@ const READ_BUDGET: usize = 256 * 1024;
 /// The possible first bytes from a peer that speaks TLS: the record types of an alert and of a handshake.
 const TLS_RECORD_TYPES: [u8; 2] = [21, 22];
 
-/// Why the peer refused the connection, if that is known.
+/// Why the peer refused the connection, if that is known. Clones share the reason.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RefusalReason(Arc<OnceLock<String>>);
 
@@ -34,27 +34,57 @@ impl RefusalReason {
             None => error,
         }
     }
+
+    /// Records the reason, unless there is one already: later errors follow from the first.
+    fn record(&self, reason: String) {
+        let _already_known = self.0.set(reason);
+    }
+}
+
+/// Whether this node uses TLS on a socket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encryption {
+    Tls,
+    PlainText,
 }
 
 /// A socket that notes why the peer refuses the connection.
 pub(crate) struct RefusalDetector<S> {
     socket: S,
-    /// The connection has no TLS.
-    is_plain: bool,
+    encryption: Encryption,
+    /// Whether any read has succeeded.
     has_read: bool,
-    /// The number of bytes read since the last yield.
-    read: usize,
+    /// The number of bytes read since a read last returned `Pending`.
+    read_since_yield: usize,
     reason: RefusalReason,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RefusalDetector<S> {
-    pub(crate) fn new(socket: S, is_plain: bool) -> Self {
-        Self { socket, is_plain, has_read: false, read: 0, reason: RefusalReason::default() }
+    pub(crate) fn new(socket: S, encryption: Encryption) -> Self {
+        Self {
+            socket,
+            encryption,
+            has_read: false,
+            read_since_yield: 0,
+            reason: RefusalReason::default(),
+        }
     }
 
-    /// The reason, which is known once the socket has read it.
+    /// Returns a handle that shows the reason as soon as the socket has read it.
     pub(crate) fn reason(&self) -> RefusalReason {
         self.reason.clone()
+    }
+
+    /// Checks the first byte that the peer has sent, if any. A node without a certificate would take a TLS record for
+    /// malformed HTTP/2, which would not tell the operator what is wrong.
+    fn on_first_read(&mut self, first_byte: Option<&u8>) {
+        self.has_read = true;
+
+        let peer_speaks_tls = first_byte.is_some_and(|byte| TLS_RECORD_TYPES.contains(byte));
+        if peer_speaks_tls && self.encryption == Encryption::PlainText {
+            self.reason
+                .record("the peer speaks TLS, and this node has no certificate".to_owned());
+        }
     }
 
     /// Returns the result of a write. If the write failed because the peer closed the connection, first reads what the
@@ -68,13 +98,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RefusalDetector<S> {
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
+
         let Poll::Ready(Err(error)) = &written else {
             return written;
         };
+
         let is_closed = matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset);
         if is_closed && !self.has_read {
-            // The runtime may not have noticed yet that the socket is readable. It will, because the socket is closed.
-            ready!(Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut [0; 1024])))?;
+            // This read is only for the reason that it records. It is pending if the runtime has not noticed yet that
+            // the socket is readable. That does not last, because the socket is closed.
+            let mut discarded = [0; 1024];
+            ready!(Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut discarded)))?;
         }
         written
     }
@@ -86,31 +120,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for RefusalDetector<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        if self.read >= READ_BUDGET {
-            self.read = 0;
+        if self.read_since_yield >= READ_BUDGET {
+            // The socket may have more, so this asks to be polled again.
+            self.read_since_yield = 0;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let Poll::Ready(read) = Pin::new(&mut self.socket).poll_read(cx, buffer) else {
-            self.read = 0;
+
+        let filled_before = buffer.filled().len();
+        let Poll::Ready(result) = Pin::new(&mut self.socket).poll_read(cx, buffer) else {
+            self.read_since_yield = 0;
             return Poll::Pending;
         };
-        self.read += buffer.filled().len() - before;
-        let reason = match &read {
-            Err(error) => error::tls_refusal(error),
-            Ok(()) if !mem::replace(&mut self.has_read, true) && self.is_plain => {
-                let is_tls =
-                    buffer.filled().get(before).is_some_and(|byte| TLS_RECORD_TYPES.contains(byte));
-                is_tls.then(|| "the peer speaks TLS, and this node has no certificate".to_owned())
+        self.read_since_yield += buffer.filled().len() - filled_before;
+
+        match &result {
+            Ok(()) if self.has_read => {}
+            Ok(()) => self.on_first_read(buffer.filled().get(filled_before)),
+            Err(error) => {
+                if let Some(reason) = error::tls_refusal(error) {
+                    self.reason.record(reason);
+                }
             }
-            Ok(()) => None,
-        };
-        if let Some(reason) = reason {
-            // Later errors follow from the first one.
-            let _known = self.reason.0.set(reason);
         }
-        Poll::Ready(read)
+        Poll::Ready(result)
     }
 }
 

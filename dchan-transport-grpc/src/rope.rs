@@ -2,14 +2,17 @@
 
 use std::{collections::VecDeque, io::IoSlice};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// A sequence of bytes in several buffers, which are not copied.
 #[derive(Debug, Default)]
 pub(crate) struct Rope {
-    /// The first piece. Most ropes have only one, and so never allocate the queue.
+    /// The first piece, which is empty only if the whole rope is. Most ropes have no other piece, and so never allocate
+    /// `rest`.
     front: Bytes,
+    /// The further pieces. None of them is empty.
     rest: VecDeque<Bytes>,
+    /// The number of bytes in all pieces.
     len: usize,
 }
 
@@ -19,6 +22,7 @@ impl Rope {
         if piece.is_empty() {
             return;
         }
+
         self.len += piece.len();
         if self.front.is_empty() {
             self.front = piece;
@@ -32,8 +36,8 @@ impl Rope {
         self.copy_to_bytes(self.len)
     }
 
-    /// Replaces the first piece by the next one, if it is used up.
-    fn next_piece(&mut self) {
+    /// If the first piece is used up, replaces it by the next one.
+    fn refill_front(&mut self) {
         if self.front.is_empty() {
             self.front = self.rest.pop_front().unwrap_or_default();
         }
@@ -52,20 +56,24 @@ impl Buf for Rope {
     fn chunks_vectored<'a>(&'a self, out: &mut [IoSlice<'a>]) -> usize {
         let pieces =
             std::iter::once(&self.front).chain(&self.rest).filter(|piece| !piece.is_empty());
-        out.iter_mut()
-            .zip(pieces)
-            .map(|(slot, piece)| *slot = IoSlice::new(piece))
-            .count()
+
+        let mut filled = 0;
+        for (slot, piece) in out.iter_mut().zip(pieces) {
+            *slot = IoSlice::new(piece);
+            filled += 1;
+        }
+        filled
     }
 
     fn advance(&mut self, mut count: usize) {
         assert!(count <= self.len, "{count} bytes of {}", self.len);
         self.len -= count;
+
         while count > 0 {
-            let here = count.min(self.front.len());
-            self.front.advance(here);
-            count -= here;
-            self.next_piece();
+            let from_front = count.min(self.front.len());
+            self.front.advance(from_front);
+            count -= from_front;
+            self.refill_front();
         }
     }
 
@@ -74,11 +82,12 @@ impl Buf for Rope {
         if count <= self.front.len() {
             self.len -= count;
             let bytes = self.front.split_to(count);
-            self.next_piece();
+            self.refill_front();
             return bytes;
         }
-        let mut bytes = bytes::BytesMut::with_capacity(count);
-        bytes::BufMut::put(&mut bytes, self.take(count));
+
+        let mut bytes = BytesMut::with_capacity(count);
+        bytes.put(self.take(count));
         bytes.freeze()
     }
 }

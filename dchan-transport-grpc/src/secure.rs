@@ -16,11 +16,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::{
     error,
-    refusal::{RefusalDetector, RefusalReason},
+    refusal::{Encryption, RefusalDetector, RefusalReason},
 };
 
-/// How long to wait for a refused peer to close the connection, and how many bytes to read from it in the meantime.
+/// How long to wait for a refused peer to close the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of bytes to read from a refused peer during that wait.
 const MAX_DRAINED_BYTES: u64 = 64 * 1024;
 /// The name of HTTP/2 in the TLS handshake (ALPN).
 const ALPN_PROTOCOL: &[u8] = b"h2";
@@ -49,10 +50,14 @@ pub(crate) async fn connect_tls(
     let name = ServerName::try_from(to.host().to_owned())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
     let connector = TlsConnector::from(Arc::new(tls.client(ALPN_PROTOCOL)));
-    let socket = connector.connect(name, socket).await;
-    let socket = socket.map_err(|error| error::tls_error("dial", to, error))?;
-    let identity = socket.get_ref().1.peer_certificates().and_then(identity_of);
-    Ok(ReadySocket::new(socket, identity, false))
+    let socket = connector
+        .connect(name, socket)
+        .await
+        .map_err(|error| error::tls_error("dial", to, error))?;
+
+    let (_tcp, session) = socket.get_ref();
+    let identity = session.peer_certificates().and_then(identity_of);
+    Ok(ReadySocket::new(socket, identity, Encryption::Tls))
 }
 
 /// Does the listener's part of the TLS handshake.
@@ -61,16 +66,20 @@ pub(crate) async fn accept_tls(
     peer: &Addr,
     tls: &Tls,
 ) -> Result<ReadySocket, TransportError> {
-    let accepting = TlsAcceptor::from(Arc::new(tls.server(ALPN_PROTOCOL))).accept(socket);
+    let config = Arc::new(tls.server(ALPN_PROTOCOL));
+    let accepting = TlsAcceptor::from(config).accept(socket);
     let socket = match accepting.into_fallible().await {
         Ok(socket) => socket,
         Err((error, socket)) => {
+            // The error of the handshake is the one to report, however the socket closes.
             let _closed = timeout(DRAIN_TIMEOUT, drain_and_close(socket)).await;
             return Err(error::tls_error("accept from", peer, error));
         }
     };
-    let identity = socket.get_ref().1.peer_certificates().and_then(identity_of);
-    Ok(ReadySocket::new(socket, identity, false))
+
+    let (_tcp, session) = socket.get_ref();
+    let identity = session.peer_certificates().and_then(identity_of);
+    Ok(ReadySocket::new(socket, identity, Encryption::Tls))
 }
 
 /// Performs a lingering close: waits for a refused peer to close the connection first. Closing a socket with unread
@@ -78,17 +87,18 @@ pub(crate) async fn accept_tls(
 async fn drain_and_close(mut socket: TcpStream) -> io::Result<()> {
     socket.shutdown().await?;
     let mut rest = (&mut socket).take(MAX_DRAINED_BYTES);
-    tokio::io::copy(&mut rest, &mut tokio::io::sink()).await.map(|_read| ())
+    tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+    Ok(())
 }
 
 /// Prepares a socket without TLS.
 pub(crate) fn plain_text(socket: TcpStream) -> ReadySocket {
-    ReadySocket::new(socket, None, true)
+    ReadySocket::new(socket, None, Encryption::PlainText)
 }
 
 impl ReadySocket {
-    fn new(socket: impl Io + 'static, identity: Option<Identity>, is_plain: bool) -> Self {
-        let socket = RefusalDetector::new(socket, is_plain);
+    fn new(socket: impl Io + 'static, identity: Option<Identity>, encryption: Encryption) -> Self {
+        let socket = RefusalDetector::new(socket, encryption);
         let refusal = socket.reason();
         Self { socket: Box::new(socket), identity, refusal }
     }

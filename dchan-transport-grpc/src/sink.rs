@@ -1,3 +1,5 @@
+//! The sending side of a connection, which encodes batches of frames and hands them to HTTP/2.
+
 use std::{
     fmt,
     sync::Arc,
@@ -27,23 +29,21 @@ impl GrpcSink {
         if self.outgoing.capacity() > 0 {
             return Ok(());
         }
+
+        // HTTP/2 assigns capacity only on request, and the last request may be used up. The new one is granted at once
+        // if the window and the buffer allow it.
         self.outgoing.reserve_capacity(SEND_BUFFER);
         if self.outgoing.capacity() > 0 {
             return Ok(());
         }
-        let (connection, outgoing) = (&self.connection, &mut self.outgoing);
-        let poll_capacity = |cx: &mut Context<'_>| {
-            connection.poll_if_woken();
-            loop {
-                match ready!(outgoing.poll_capacity(cx)) {
-                    Some(Ok(_)) if outgoing.capacity() > 0 => return Poll::Ready(Ok(())),
-                    Some(Ok(_)) => {}
-                    Some(Err(error)) => return Poll::Ready(Err(error)),
-                    None => return Poll::Ready(Err(h2::Reason::STREAM_CLOSED.into())),
-                }
-            }
-        };
-        connection.wait_to_send(poll_capacity).await
+
+        // Capacity returns when the connection writes what is buffered, or reads a window update from the peer.
+        self.connection
+            .wait_to_send(|cx| {
+                self.connection.poll_if_woken();
+                poll_capacity(&mut self.outgoing, cx)
+            })
+            .await
     }
 
     fn error(&self, operation: &'static str, error: &h2::Error) -> TransportError {
@@ -60,16 +60,11 @@ impl FrameSink for GrpcSink {
         if batch.is_empty() {
             return Ok(());
         }
+
+        // This is the only wait. No frame leaves the batch before it, so the method is cancel safe.
         self.wait_for_capacity().await.map_err(|error| self.error("send to", &error))?;
-        let outgoing = &mut self.outgoing;
-        let sent = self.connection.poll_after(|| {
-            loop {
-                outgoing.send_data(codec::encode(batch), false)?;
-                if batch.is_empty() || outgoing.capacity() == 0 {
-                    return Ok(());
-                }
-            }
-        });
+
+        let sent = self.connection.poll_after(|| send_messages(&mut self.outgoing, batch));
         sent.map_err(|error| self.error("send to", &error))
     }
 
@@ -83,9 +78,11 @@ impl FrameSink for GrpcSink {
         let outgoing = &mut self.outgoing;
         let closed = self.connection.poll_after(|| match trailers {
             Some(trailers) => outgoing.send_trailers(trailers),
+            // A client ends its direction with an empty DATA frame that has the flag END_STREAM.
             None => outgoing.send_data(Rope::default(), true),
         });
         closed.map_err(|error| self.error("close to", &error))?;
+
         self.connection.mark_send_closed();
         Ok(())
     }
@@ -94,5 +91,34 @@ impl FrameSink for GrpcSink {
 impl fmt::Debug for GrpcSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GrpcSink").field("peer", &self.peer).finish_non_exhaustive()
+    }
+}
+
+/// Ready when the stream has capacity for at least one byte, or has failed.
+fn poll_capacity(
+    outgoing: &mut SendStream<Rope>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), h2::Error>> {
+    loop {
+        match ready!(outgoing.poll_capacity(cx)) {
+            Some(Ok(_)) if outgoing.capacity() > 0 => return Poll::Ready(Ok(())),
+            // The capacity is gone again. The next poll registers this task for more.
+            Some(Ok(_)) => {}
+            Some(Err(error)) => return Poll::Ready(Err(error)),
+            None => return Poll::Ready(Err(h2::Reason::STREAM_CLOSED.into())),
+        }
+    }
+}
+
+/// Hands messages to HTTP/2 until the batch is empty or the stream has no capacity left. The last message may exceed
+/// the capacity. HTTP/2 buffers the excess.
+fn send_messages(outgoing: &mut SendStream<Rope>, batch: &mut FrameBatch) -> Result<(), h2::Error> {
+    loop {
+        let message = codec::encode(batch);
+        outgoing.send_data(message, false)?;
+
+        if batch.is_empty() || outgoing.capacity() == 0 {
+            return Ok(());
+        }
     }
 }

@@ -1,10 +1,6 @@
-use std::{
-    fmt,
-    future::poll_fn,
-    mem,
-    sync::Arc,
-    task::{Context, Poll},
-};
+//! The receiving side of a connection, which decodes the data from HTTP/2 into batches of frames.
+
+use std::{fmt, future::poll_fn, mem, sync::Arc, task::Poll};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,6 +26,7 @@ pub(crate) struct GrpcStream {
     decoder: Decoder,
     /// How many received bytes are not returned to the peer's window yet.
     unreleased: usize,
+    /// Whether the peer has ended its direction without an error.
     has_ended: bool,
     peer: Addr,
 }
@@ -40,34 +37,46 @@ impl GrpcStream {
         Self { connection, incoming, decoder, unreleased: 0, has_ended: false, peer }
     }
 
-    /// Waits for bytes. `None` at the end of the stream's data.
+    /// Waits for the next piece of the stream's data. Returns `None` after the last one.
     async fn receive_bytes(&mut self) -> Option<Result<Bytes, h2::Error>> {
-        let (connection, incoming) = (&self.connection, &mut self.incoming);
-        let mut has_polled = false;
-        let poll_data = |cx: &mut Context<'_>| {
-            // The first poll takes the data that HTTP/2 has buffered. A later poll follows a wake-up, so there was
-            // none.
-            let is_woken = mem::replace(&mut has_polled, true);
-            if is_woken {
-                connection.poll_if_woken();
-            }
-            match incoming.poll_data(cx) {
-                Poll::Pending if !is_woken && connection.poll_if_woken() => incoming.poll_data(cx),
-                polled => polled,
-            }
-        };
-        connection.wait_to_receive(poll_data).await
+        let mut is_first_poll = true;
+        self.connection
+            .wait_to_receive(|cx| {
+                if !is_first_poll {
+                    // The last poll found no data, so any new data has to come from the socket.
+                    self.connection.poll_if_woken();
+                    return self.incoming.poll_data(cx);
+                }
+                is_first_poll = false;
+
+                // HTTP/2 may have data from an earlier read of the socket, which saves a poll of the connection.
+                let buffered = self.incoming.poll_data(cx);
+                if buffered.is_ready() {
+                    return buffered;
+                }
+
+                let was_woken = self.connection.poll_if_woken();
+                if was_woken {
+                    self.incoming.poll_data(cx)
+                } else {
+                    Poll::Pending
+                }
+            })
+            .await
     }
 
     /// Waits for the trailers. Fails if they say that the call ended with an error, or if it ended within a message.
     async fn receive_end(&mut self) -> Result<(), TransportError> {
-        let (connection, incoming) = (&self.connection, &mut self.incoming);
-        let trailers = connection.run_until(poll_fn(|cx| incoming.poll_trailers(cx))).await;
+        let arrival = poll_fn(|cx| self.incoming.poll_trailers(cx));
+        let trailers = self.connection.run_until(arrival).await;
         let trailers = trailers.map_err(|error| self.error(&error))?;
+
         if !self.decoder.is_empty() {
             return Err(TransportError::new(ErrorKind::Protocol, "receive from", &self.peer)
                 .because("the stream ended within a message"));
         }
+
+        // A client sends no trailers, so a missing status is a regular end.
         match trailers.as_ref().and_then(tonic::Status::from_header_map) {
             Some(status) if status.code() != tonic::Code::Ok => {
                 Err(error::status_error("receive from", &self.peer, status))
@@ -76,15 +85,20 @@ impl GrpcStream {
         }
     }
 
-    /// Adds the frames that have arrived to the batch, a whole message at a time, until it holds at least `enough`
-    /// bytes or [`MAX_FRAMES`] more frames.
-    fn decode(&mut self, batch: &mut FrameBatch, enough: usize) -> Result<(), TransportError> {
-        let before = batch.len();
-        while batch.bytes() < enough && batch.len() - before < MAX_FRAMES {
-            let found = self.decoder.next(batch).map_err(|error| {
+    /// Adds the frames that have arrived to the batch, a whole message at a time, until the batch holds at least
+    /// `target_bytes` or has gained [`MAX_FRAMES`] frames.
+    fn decode(
+        &mut self,
+        batch: &mut FrameBatch,
+        target_bytes: usize,
+    ) -> Result<(), TransportError> {
+        let frames_before = batch.len();
+        // Empty frames add no bytes, so the number of frames needs a limit of its own.
+        while batch.bytes() < target_bytes && batch.len() - frames_before < MAX_FRAMES {
+            let has_decoded = self.decoder.next(batch).map_err(|error| {
                 TransportError::new(ErrorKind::Protocol, "receive from", &self.peer).because(error)
             })?;
-            if !found {
+            if !has_decoded {
                 break;
             }
         }
@@ -98,8 +112,9 @@ impl GrpcStream {
         if self.unreleased < RELEASE_BYTES {
             return Ok(());
         }
-        let released = mem::take(&mut self.unreleased);
-        let released = self.incoming.flow_control().release_capacity(released);
+
+        let count = mem::take(&mut self.unreleased);
+        let released = self.incoming.flow_control().release_capacity(count);
         released.map_err(|error| self.error(&error))
     }
 
@@ -111,15 +126,19 @@ impl GrpcStream {
 #[async_trait]
 impl FrameStream for GrpcStream {
     async fn recv(&mut self, batch: &mut FrameBatch) -> Result<Received, TransportError> {
-        let (before, enough) = (batch.len(), batch.bytes() + BATCH_BYTES);
+        let frames_before = batch.len();
+        let target_bytes = batch.bytes() + BATCH_BYTES;
+
         loop {
-            self.decode(batch, enough)?;
-            if batch.len() > before {
+            // An earlier call may have left whole messages in the decoder, so decoding comes before reading.
+            self.decode(batch, target_bytes)?;
+            if batch.len() > frames_before {
                 return Ok(Received::Frames);
             }
             if self.has_ended {
                 return Ok(Received::End);
             }
+
             match self.receive_bytes().await {
                 Some(Ok(bytes)) => self.on_bytes(bytes)?,
                 Some(Err(error)) => return Err(self.error(&error)),

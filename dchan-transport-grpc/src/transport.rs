@@ -1,3 +1,5 @@
+//! The public type of this crate, which checks that an address is allowed and then dials it or listens at it.
+
 use async_trait::async_trait;
 use dchan_core::{Addr, Connection, ErrorKind, Listener, Transport, TransportError, tls::Tls};
 

@@ -1,4 +1,8 @@
 //! Chooses the task that polls an HTTP/2 connection after an event.
+//!
+//! An *event* is a wake-up of the connection, for example because its socket has become readable. The connection has no
+//! task of its own, so the sending or the receiving task polls it, if one of them is waiting for it. Otherwise a
+//! short-lived *fallback task* does.
 
 use std::{
     sync::{
@@ -26,6 +30,7 @@ pub(crate) struct Waiters {
     pub(crate) receiver: Arc<Waiter>,
     /// Whether a fallback task has been spawned to poll the connection, because neither task was waiting.
     has_fallback: AtomicBool,
+    /// The runtime that owns the connection's socket.
     pub(crate) runtime: Handle,
 }
 
@@ -45,19 +50,28 @@ impl<C: Http2Future> Schedule<C> for Waiters {
     /// Wakes a waiting task so that it polls the connection. If no task is waiting, spawns a fallback task.
     fn schedule(connection: &Arc<InlinePolled<C, Self>>) {
         let Self { sender, receiver, has_fallback, runtime } = connection.scheduler();
+
         if let Some(waiter) = [sender, receiver].into_iter().find(|waiter| waiter.is_waiting()) {
             ArcWake::wake_by_ref(waiter);
-        } else if !has_fallback.swap(true, SeqCst) {
-            // Both tasks are busy elsewhere, and usually return before this delay has passed.
-            let connection = connection.clone();
-            runtime.spawn(async move {
-                sleep(FALLBACK_DELAY).await;
-                connection.scheduler().has_fallback.store(false, SeqCst);
-                if connection.has_event() {
-                    connection.poll_after(|| ());
-                }
-            });
+            return;
         }
+
+        let had_fallback = has_fallback.swap(true, SeqCst);
+        if had_fallback {
+            return;
+        }
+
+        let connection = connection.clone();
+        runtime.spawn(async move {
+            // Both tasks are busy elsewhere. One of them usually returns during this delay, and handles the event.
+            sleep(FALLBACK_DELAY).await;
+
+            // The flag is cleared before the check, so that an event after the check gets a new fallback task.
+            connection.scheduler().has_fallback.store(false, SeqCst);
+            if connection.has_event() {
+                connection.poll_after(|| ());
+            }
+        });
     }
 }
 
@@ -68,7 +82,7 @@ impl<C: Http2Future> Schedule<C> for Waiters {
 #[derive(Default)]
 pub(crate) struct Waiter {
     task: AtomicWaker,
-    /// One of the constants below.
+    /// [`ABSENT`], [`IDLE`], [`POLLING`] or [`WOKEN`].
     state: AtomicU8,
 }
 
@@ -102,6 +116,7 @@ impl Waiter {
         cx: &mut Context<'_>,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
+        // `poll` gets this waiter as its waker, so that a wake-up during the poll does not reschedule the task.
         let waker = waker_ref(self);
         for _ in 0..MAX_POLLS {
             self.state.store(POLLING, SeqCst);
@@ -113,8 +128,12 @@ impl Waiter {
                 break;
             }
         }
+
+        // From `IDLE` on, wake-ups go to the task's own waker, so that must be registered first.
         self.task.register(cx.waker());
-        if self.state.swap(IDLE, SeqCst) == WOKEN {
+        let previous_state = self.state.swap(IDLE, SeqCst);
+        if previous_state == WOKEN {
+            // A wake-up has come since the last poll began. The task yields, and is polled again.
             self.task.wake();
         }
         Poll::Pending
@@ -125,6 +144,7 @@ impl ArcWake for Waiter {
     /// Wakes the task, or makes it poll once more if it is polling.
     fn wake_by_ref(this: &Arc<Self>) {
         match this.state.compare_exchange(POLLING, WOKEN, SeqCst, SeqCst) {
+            // The task sees `WOKEN` when its poll returns.
             Ok(_) | Err(WOKEN) => {}
             Err(_) => this.task.wake(),
         }
