@@ -21,9 +21,12 @@ use quinn_proto::RttEstimator;
 
 /// Closes a connection, and lifts its congestion window so that the closing packet is sent.
 pub(crate) fn close_connection(connection: &Connection, code: VarInt, reason: &[u8]) {
-    if let Ok(control) = connection.congestion_state().into_any().downcast::<CloseBypass>() {
-        control.closing.store(true, Relaxed);
+    // quinn hands out only a clone of its controller, but the clone shares the flag with the original.
+    let controller = connection.congestion_state().into_any();
+    if let Ok(bypass) = controller.downcast::<CloseBypass>() {
+        bypass.closing.store(true, Relaxed);
     }
+
     connection.close(code, reason);
 }
 

@@ -1,3 +1,5 @@
+//! The state that both directions of a connection share, and how the connection is closed.
+
 use std::{
     fmt,
     sync::{
@@ -34,8 +36,14 @@ impl QuicConnection {
         peer: Addr,
         socket: Arc<Socket>,
     ) -> Arc<Self> {
-        let (send_closed, receive_closed) = Default::default();
-        Arc::new(Self { quinn, driver, peer, send_closed, receive_closed, socket })
+        Arc::new(Self {
+            quinn,
+            driver,
+            peer,
+            send_closed: AtomicBool::new(false),
+            receive_closed: AtomicBool::new(false),
+            socket,
+        })
     }
 
     /// Records that the peer has acknowledged all data from this side, including the end of each stream. Dropping the
@@ -44,7 +52,7 @@ impl QuicConnection {
         self.send_closed.store(true, Relaxed);
     }
 
-    /// Notes that everything that the peer has sent was read, the end of each stream included.
+    /// Records that this side has read all data from the peer, including the end of each stream.
     pub(crate) fn mark_receive_closed(&self) {
         self.receive_closed.store(true, Relaxed);
     }
@@ -54,12 +62,11 @@ impl Drop for QuicConnection {
     /// Closes the connection, with a code that tells the peer whether both directions had ended.
     fn drop(&mut self) {
         let is_done = *self.send_closed.get_mut() && *self.receive_closed.get_mut();
-        let (code, reason) = if is_done {
-            (CODE_DONE, &b"done"[..])
+        if is_done {
+            close_connection(&self.quinn, CODE_DONE, b"done");
         } else {
-            (CODE_ABORTED, &b"aborted"[..])
-        };
-        close_connection(&self.quinn, code, reason);
+            close_connection(&self.quinn, CODE_ABORTED, b"aborted");
+        }
     }
 }
 

@@ -1,3 +1,5 @@
+//! The dialling side of a new connection, which is the QUIC client.
+
 use std::{net::SocketAddr, sync::Arc};
 
 use dchan_core::{Addr, Connection, ErrorKind, TransportError};
@@ -14,9 +16,9 @@ pub(crate) async fn dial(
     sockets: &Sockets,
     security: &Security,
 ) -> Result<Connection, TransportError> {
-    let (connection, first) = connect(to, sockets, security).await?;
+    let (connection, first_stream) = connect(to, sockets, security).await?;
     let identity = security.peer_identity(&connection.quinn);
-    establish(connection, "dial", Some(first), identity).await
+    establish(connection, "dial", Some(first_stream), identity).await
 }
 
 /// Checks that the address is [allowed](Security::check_allowed), performs the handshake with the first of the host's
@@ -29,7 +31,9 @@ pub(crate) async fn connect(
 ) -> Result<(Arc<QuicConnection>, RecvStream), TransportError> {
     security.check_allowed("dial", to)?;
     let config = security.client_config("dial", to)?;
+
     to.reach(async |at| {
+        // The probe is polled first, because it must be sent before the handshake's first packet.
         tokio::select! {
             biased;
             error = port_unreachable(at) => Err(TransportError::io("dial", to, error)),
@@ -49,15 +53,18 @@ async fn connect_to(
     let socket = sockets
         .for_dialling(at)
         .map_err(|error| TransportError::io("dial", to, error))?;
+
     let (connecting, driver) =
         Driver::spawned_by(|| socket.endpoint.connect_with(config, at, to.host()));
     let connecting = connecting
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
-    let error = |error: ConnectionError| connection_error("dial", to, error);
-    let connection =
-        QuicConnection::new(connecting.await.map_err(error)?, driver, to.clone(), socket);
+
+    let failed = |error: ConnectionError| connection_error("dial", to, error);
+    let quinn = connecting.await.map_err(failed)?;
+    let connection = QuicConnection::new(quinn, driver, to.clone(), socket);
+
     // The dialler's handshake finishes before the listener has verified the client certificate. The listener opens a
     // stream once it has.
-    let first = connection.quinn.accept_uni().await.map_err(error)?;
-    Ok((connection, first))
+    let first_stream = connection.quinn.accept_uni().await.map_err(failed)?;
+    Ok((connection, first_stream))
 }

@@ -1,8 +1,9 @@
-//! The futures that do quinn's I/O, which a sending task can poll inline.
+//! quinn's *drivers*, the futures that do the I/O of an endpoint or a connection. Each runs as a task, and a sending
+//! task can also poll the driver of its connection inline.
 //!
-//! A packet passes the drivers of the endpoint and of the connection, the reader and the application. tokio runs only
-//! four tasks in a row that wake each other, and wakes another thread for the fifth. An answer would need that fifth
-//! task, the connection's driver, so the sink polls the driver itself.
+//! Inline polling shortens a round trip. A request passes four tasks that each wake the next: the endpoint's driver,
+//! the connection's driver, the reader and the application. The answer would need a fifth, the connection's driver
+//! again. tokio runs only four such tasks in a row, and wakes another thread for the fifth.
 
 use std::{
     cell::Cell,
@@ -24,6 +25,7 @@ thread_local! {
 #[derive(Clone, Default)]
 pub(crate) struct Driver(Weak<Inline>);
 
+/// A driver that its task and the sending tasks can all poll.
 type Inline = InlinePolled<BoxFuture<'static, ()>, TaskWaker>;
 
 impl Driver {
@@ -37,17 +39,23 @@ impl Driver {
 
     /// Calls `connect`, which creates a connection, and also returns the driver that it has spawned.
     pub(crate) fn spawned_by<T>(connect: impl FnOnce() -> T) -> (T, Self) {
+        // quinn spawns the driver during `connect`, on this thread. If `connect` fails before that, an earlier driver
+        // must not be mistaken for the new one.
         LAST_SPAWNED.take();
         let connecting = connect();
-        (connecting, LAST_SPAWNED.take())
+        let driver = LAST_SPAWNED.take();
+        (connecting, driver)
     }
 
     /// Runs `write`, and then polls the driver to transmit what was written. If another thread is polling the driver,
-    /// its task does that instead.
+    /// the driver's task transmits it instead.
     pub(crate) fn poll_after<T>(&self, write: impl FnOnce() -> T) -> T {
         let Some(inline) = self.0.upgrade() else {
+            // The driver has ended, so there is nothing to poll.
             return write();
         };
+
+        // The driver may create timers, which belong to its own runtime.
         let _entered = inline.scheduler().runtime.enter();
         inline.poll_after(write)
     }
@@ -80,7 +88,7 @@ impl Future for DriverTask {
 
 impl Drop for DriverTask {
     fn drop(&mut self) {
-        // The driver holds its waker, which holds the driver.
+        // The driver holds its waker, which holds the driver. Taking it out breaks that cycle.
         drop(self.0.take());
     }
 }

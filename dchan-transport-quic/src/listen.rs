@@ -1,3 +1,5 @@
+//! The listening side of a new connection, which is the QUIC server.
+
 use std::{io, sync::Arc};
 
 use async_trait::async_trait;
@@ -27,31 +29,31 @@ pub(crate) async fn listen(
 ) -> Result<Box<dyn Listener>, TransportError> {
     security.check_allowed("listen at", at)?;
     let config = security.server_config("listen at", at)?;
-    let bind = async {
-        let listening = bind_first(at, sockets, config).await?;
-        let local = listening.0.endpoint.local_addr()?.into();
-        Ok(Box::new(QuicListener { listening, local, security, handshakes: Arc::default() })
-            as Box<dyn Listener>)
-    };
-    bind.await.map_err(|error| TransportError::io("listen at", at, error))
+
+    let failed = |error| TransportError::io("listen at", at, error);
+    let listening = bind_first(at, sockets, config).await.map_err(failed)?;
+    let local = Addr::from(listening.socket.endpoint.local_addr().map_err(failed)?);
+
+    Ok(Box::new(QuicListener { listening, local, security, handshakes: Arc::default() }))
 }
 
-/// Listens at the first address of a host that is available.
+/// Listens at the first of the host's addresses that can be bound. If none can, returns the error of the last.
 async fn bind_first(
     at: &Addr,
     sockets: &Sockets,
     config: ServerConfig,
 ) -> io::Result<ListeningSocket> {
-    let mut failure = io::ErrorKind::NotFound.into();
-    for at in lookup_host(at.as_str()).await? {
-        match sockets.listen(at, config.clone()).await {
+    let mut last_error = io::ErrorKind::NotFound.into();
+    for resolved in lookup_host(at.as_str()).await? {
+        match sockets.listen(resolved, config.clone()).await {
             Ok(listening) => return Ok(listening),
-            Err(error) => failure = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(failure)
+    Err(last_error)
 }
 
+/// Accepts QUIC connections. Their handshakes run in the futures that it returns, so a slow peer delays no other.
 #[derive(Debug)]
 struct QuicListener {
     listening: ListeningSocket,
@@ -68,19 +70,22 @@ impl Listener for QuicListener {
     }
 
     async fn accept(&mut self) -> Result<Incoming, TransportError> {
-        let socket = &self.listening.0;
+        let socket = &self.listening.socket;
         let incoming = loop {
-            let incoming = socket.endpoint.accept().await.ok_or_else(|| {
-                TransportError::new(ErrorKind::Broken, "accept at", &self.local)
-                    .because("its socket has failed")
-            })?;
+            let Some(incoming) = socket.endpoint.accept().await else {
+                return Err(TransportError::new(ErrorKind::Broken, "accept at", &self.local)
+                    .because("its socket has failed"));
+            };
             if let Some(incoming) = self.accept_or_retry(incoming) {
                 break incoming;
             }
         };
+
         let peer = Addr::from(incoming.remote_address());
         let accepting =
             accept_connection(incoming, peer.clone(), socket.clone(), self.security.clone());
+
+        // The handshake counts as in progress from here until its future completes or is dropped.
         let handshake = self.handshakes.clone();
         let ready = async move {
             let _handshake = handshake;
@@ -94,11 +99,17 @@ impl QuicListener {
     /// Returns the incoming connection. If [`MAX_UNVALIDATED_HANDSHAKES`] handshakes are in progress and the client's
     /// address is not validated, sends a Retry packet instead and returns `None`. The client then retries with a token.
     fn accept_or_retry(&self, incoming: quinn::Incoming) -> Option<quinn::Incoming> {
-        let must_validate = Arc::strong_count(&self.handshakes) > MAX_UNVALIDATED_HANDSHAKES;
-        if !must_validate || incoming.remote_address_validated() {
+        // One of the references is the listener's own.
+        let in_progress = Arc::strong_count(&self.handshakes) - 1;
+        if in_progress < MAX_UNVALIDATED_HANDSHAKES || incoming.remote_address_validated() {
             return Some(incoming);
         }
-        incoming.retry().err().map(quinn::RetryError::into_incoming)
+
+        match incoming.retry() {
+            Ok(()) => None,
+            // QUIC allows only one Retry for each connection attempt.
+            Err(not_allowed) => Some(not_allowed.into_incoming()),
+        }
     }
 }
 
@@ -109,10 +120,14 @@ async fn accept_connection(
     socket: Arc<Socket>,
     security: Security,
 ) -> Result<Connection, TransportError> {
+    // The certificates may have been renewed since the socket was bound, so its configuration is not used.
     let config = security.server_config("accept from", &peer)?;
-    let error = |error| connection_error("accept from", &peer, error);
     let (connecting, driver) = Driver::spawned_by(|| incoming.accept_with(Arc::new(config)));
-    let quinn = connecting.map_err(error)?.await.map_err(error)?;
+
+    let failed = |error| connection_error("accept from", &peer, error);
+    let connecting = connecting.map_err(failed)?;
+    let quinn = connecting.await.map_err(failed)?;
+
     let identity = security.peer_identity(&quinn);
     let connection = QuicConnection::new(quinn, driver, peer.clone(), socket);
     establish(connection, "accept from", None, identity).await

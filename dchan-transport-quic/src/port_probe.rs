@@ -27,37 +27,45 @@ const FAST_PROBE_DURATION: Duration = Duration::from_millis(1500);
 /// function therefore sends empty datagrams, which QUIC ignores, from a separate socket. It sends them repeatedly,
 /// because they can be lost and the port can close later.
 ///
-/// The first probe is sent in the first poll. Poll this future before the handshake begins: its first packet would use
-/// up the host's one report of this second, and its retransmission a second later that of the next.
+/// The first probe is sent in the first poll. Poll this future before the handshake begins. Otherwise the handshake's
+/// first packet uses up the host's one report of this second, and its retransmission uses up the report of the next.
 pub(crate) async fn port_unreachable(at: SocketAddr) -> io::Error {
-    let probing = async {
-        let any: IpAddr = match at {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        // A new socket of tokio would wait for the reactor before it sends.
-        let socket = std::net::UdpSocket::bind((any, 0))?;
-        socket.set_nonblocking(true)?;
-        socket.connect(at)?;
-        socket.send(&[])?;
-        let (socket, began) = (UdpSocket::from_std(socket)?, Instant::now());
-        loop {
-            let interval = if began.elapsed() < FAST_PROBE_DURATION {
-                FAST_PROBE_INTERVAL
-            } else {
-                PROBE_INTERVAL
-            };
-            if let Ok(answered) = timeout(interval, socket.recv(&mut [0])).await {
-                return answered;
-            }
-            socket.send(&[]).await?;
-        }
-    };
-    match probing.await {
+    match probe(at).await {
         Err(error) if is_port_unreachable(error.kind()) => io::ErrorKind::ConnectionRefused.into(),
         Err(error) if is_without_route(error.kind()) => error,
-        // Other errors, and an answer, say nothing about the port.
+        // Neither an answer nor any other error shows that the port is closed, so the handshake decides.
         _ => std::future::pending().await,
+    }
+}
+
+/// Sends empty datagrams to the address until the socket reports an error, or a datagram comes back.
+async fn probe(at: SocketAddr) -> io::Result<()> {
+    let any_ip: IpAddr = match at {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+
+    // The first probe goes through a socket of the standard library, because a new socket of tokio would wait for the
+    // reactor before it sends.
+    let std_socket = std::net::UdpSocket::bind((any_ip, 0))?;
+    std_socket.set_nonblocking(true)?;
+    // The operating system reports ICMP messages as errors of a socket that is connected.
+    std_socket.connect(at)?;
+    std_socket.send(&[])?;
+
+    let socket = UdpSocket::from_std(std_socket)?;
+    let began = Instant::now();
+    loop {
+        let interval = if began.elapsed() < FAST_PROBE_DURATION {
+            FAST_PROBE_INTERVAL
+        } else {
+            PROBE_INTERVAL
+        };
+        if let Ok(received) = timeout(interval, socket.recv(&mut [0])).await {
+            return received.map(|_len| ());
+        }
+
+        socket.send(&[]).await?;
     }
 }
 
@@ -67,7 +75,7 @@ fn is_port_unreachable(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
 }
 
-/// Whether this machine cannot send to the address, for example as it has no IPv6.
+/// Returns whether this error means that this machine cannot send to the address, for example because it has no IPv6.
 fn is_without_route(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::AddrNotAvailable | io::ErrorKind::NetworkUnreachable)
 }

@@ -1,3 +1,5 @@
+//! The runtime that quinn gets. It differs from the default only in how it spawns tasks.
+
 use std::{io, net::UdpSocket, pin::Pin, sync::Arc, time::Instant};
 
 use futures::future::BoxFuture;

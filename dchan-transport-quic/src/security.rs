@@ -18,8 +18,9 @@ use crate::tuning;
 const ALPN_PROTOCOL: &[u8] = b"dchan-quic/1";
 /// The maximum number of clients that can wait for the listener to accept them.
 const MAX_INCOMING: usize = 1024;
-/// The number of bytes that are buffered for waiting clients: for each client, and in total.
+/// The maximum number of bytes that are buffered for one waiting client.
 const INCOMING_BUFFER: u64 = 16 << 10;
+/// The maximum number of bytes that are buffered for all waiting clients together.
 const INCOMING_BUFFER_TOTAL: u64 = 4 << 20;
 
 /// The transport's certificates, or its settings for running without them.
@@ -41,18 +42,21 @@ impl Security {
         self.insecure = true;
     }
 
-    /// The configuration of a connection that this node dials. The address must be [allowed](Self::check_allowed).
+    /// Returns the configuration for a connection that this node dials. The address must be
+    /// [allowed](Self::check_allowed).
     pub(crate) fn client_config(
         &self,
         operation: &'static str,
         to: &Addr,
     ) -> Result<ClientConfig, TransportError> {
-        let config = match &self.tls {
+        let tls_config = match &self.tls {
             Some(tls) => tls.client(ALPN_PROTOCOL),
             None => self.throw_away(operation, to)?.client(ALPN_PROTOCOL),
         };
-        let config = QuicClientConfig::try_from(config).map_err(refused_error(operation, to))?;
-        let mut config = ClientConfig::new(Arc::new(config));
+        let crypto =
+            QuicClientConfig::try_from(tls_config).map_err(refused_error(operation, to))?;
+
+        let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(tuning::config());
         Ok(config)
     }
@@ -62,14 +66,16 @@ impl Security {
     pub(crate) fn server_config(
         &self,
         operation: &'static str,
-        with: &Addr,
+        addr: &Addr,
     ) -> Result<ServerConfig, TransportError> {
-        let config = match &self.tls {
+        let tls_config = match &self.tls {
             Some(tls) => tls.server(ALPN_PROTOCOL),
-            None => self.throw_away(operation, with)?.server(ALPN_PROTOCOL),
+            None => self.throw_away(operation, addr)?.server(ALPN_PROTOCOL),
         };
-        let config = QuicServerConfig::try_from(config).map_err(refused_error(operation, with))?;
-        let mut config = ServerConfig::with_crypto(Arc::new(config));
+        let crypto =
+            QuicServerConfig::try_from(tls_config).map_err(refused_error(operation, addr))?;
+
+        let mut config = ServerConfig::with_crypto(Arc::new(crypto));
         config
             .transport_config(tuning::config())
             .max_incoming(MAX_INCOMING)
@@ -96,7 +102,9 @@ impl Security {
 
     /// Returns the identity in the peer's certificate, or `None` without certificates.
     pub(crate) fn peer_identity(&self, connection: &quinn::Connection) -> Option<Identity> {
+        // Without `tls`, the peer's certificate was not verified, and so proves nothing.
         self.tls.as_ref()?;
+
         let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         identity_of(&chain)
     }
@@ -105,20 +113,23 @@ impl Security {
     fn throw_away(
         &self,
         operation: &'static str,
-        with: &Addr,
+        addr: &Addr,
     ) -> Result<&ThrowAway, TransportError> {
         if let Some(generated) = self.throw_away.get() {
             return Ok(generated);
         }
-        let generated = ThrowAway::new().map_err(refused_error(operation, with))?;
+
+        // Generating can fail, so it cannot run inside `get_or_init`. If two threads race, both use the certificate
+        // that is stored first.
+        let generated = ThrowAway::new().map_err(refused_error(operation, addr))?;
         Ok(self.throw_away.get_or_init(|| generated))
     }
 }
 
-/// Turns an error of the TLS configuration into one of the connection.
+/// Returns a function that turns an error of the TLS configuration into a transport error.
 fn refused_error<E: std::error::Error + Send + Sync + 'static>(
     operation: &'static str,
-    with: &Addr,
+    addr: &Addr,
 ) -> impl FnOnce(E) -> TransportError {
-    move |error| TransportError::new(ErrorKind::Refused, operation, with).because(error)
+    move |error| TransportError::new(ErrorKind::Refused, operation, addr).because(error)
 }

@@ -1,3 +1,8 @@
+//! The UDP sockets of a transport, each with its quinn endpoint.
+//!
+//! Many connections share one socket, and keep it open. A listener's socket can therefore outlive the listener. It then
+//! refuses new connections until another listener takes it over.
+
 use std::{
     collections::HashMap,
     io,
@@ -19,35 +24,42 @@ use crate::{error::CODE_DONE, runtime::InlineRuntime, tuning, udp::RetryingSocke
 
 /// How long to retry an address that is in use, because recently closed connections keep it bound for a moment.
 const MAX_ADDR_WAIT: Duration = Duration::from_secs(1);
+/// The pause between two attempts to bind such an address.
+const ADDR_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A UDP socket and the connections that use it. Once no connection or listener refers to it, it is closed.
 #[derive(Debug)]
 pub(crate) struct Socket {
     pub(crate) endpoint: Endpoint,
-    /// Refuses new connections after the listener was dropped.
+    /// The task that refuses new connections. `Some` from when the socket's listener is dropped until another listener
+    /// takes the socket over.
     refuse_task: Mutex<Option<JoinHandle<()>>>,
     /// The runtime on which the socket was bound. The listener may be dropped outside of any.
     runtime: Handle,
 }
 
 impl Socket {
+    /// Binds a new socket. It accepts connections only if it has a `server` configuration.
     fn bind(at: SocketAddr, server: Option<ServerConfig>) -> io::Result<Arc<Self>> {
-        let (socket, runtime) = (Arc::new(RetryingSocket::bind(at)?), Arc::new(InlineRuntime));
+        let udp = Arc::new(RetryingSocket::bind(at)?);
         let config = tuning::endpoint();
-        let endpoint = Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
-        let runtime = Handle::current();
-        Ok(Arc::new(Self { endpoint, refuse_task: Mutex::new(None), runtime }))
+        let endpoint =
+            Endpoint::new_with_abstract_socket(config, server, udp, Arc::new(InlineRuntime))?;
+
+        Ok(Arc::new(Self { endpoint, refuse_task: Mutex::new(None), runtime: Handle::current() }))
     }
 
     /// Returns whether the socket has stopped working, because the operating system closed it or its runtime has shut
     /// down. As a side effect, refuses one pending incoming connection, if there is one.
     fn has_failed(&self) -> bool {
+        // `accept` returns `None` once the driver of the endpoint has ended.
         matches!(self.endpoint.accept().now_or_never(), Some(None))
     }
 
     /// Refuses all new connections from now on, until [`refuse_task`](Self::refuse_task) is aborted.
     fn start_refusing(&self) {
         self.refuse_pending();
+
         let endpoint = self.endpoint.clone();
         let refuse_task = self.runtime.spawn(async move {
             while let Some(incoming) = endpoint.accept().await {
@@ -67,10 +79,12 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // quinn keeps the socket open while its last connections drain. Without this, a client that dials meanwhile
-        // would wait until it times out.
+        // quinn keeps the socket open while its last connections drain. Unless the endpoint is closed, a client that
+        // dials meanwhile gets no answer, and waits until it times out.
         self.endpoint.close(CODE_DONE, b"done");
         self.refuse_pending();
+
+        // The task holds the endpoint, which would keep the socket open.
         if let Some(refuse_task) = self.refuse_task.get_mut() {
             refuse_task.abort();
         }
@@ -83,30 +97,40 @@ pub(crate) struct Sockets {
     /// The sockets with a listener, or with connections that a dropped listener has accepted. The next listener at the
     /// same address uses the socket again.
     listening: Mutex<HashMap<SocketAddr, Weak<Socket>>>,
-    /// The sockets to dial from, for IPv4 and for IPv6. All peers share them, as quinn allocates 2 MiB for each socket.
-    dialling: Mutex<[Weak<Socket>; 2]>,
+    dialling: Mutex<DiallingSockets>,
+}
+
+/// The sockets to dial from. All peers share them, because quinn allocates 2 MiB for each socket.
+#[derive(Clone, Debug, Default)]
+struct DiallingSockets {
+    v4: Weak<Socket>,
+    v6: Weak<Socket>,
 }
 
 /// A socket whose connections may be accepted. Once this is dropped, new ones are refused.
 #[derive(Debug)]
-pub(crate) struct ListeningSocket(pub(crate) Arc<Socket>);
+pub(crate) struct ListeningSocket {
+    pub(crate) socket: Arc<Socket>,
+}
 
 impl Sockets {
     /// Returns the socket to dial an address from. It is bound to no address, so that it still works after the machine
     /// has moved to another network.
     pub(crate) fn for_dialling(&self, to: SocketAddr) -> io::Result<Arc<Socket>> {
-        let (any, family) = match to {
-            SocketAddr::V4(_) => (SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), 0),
-            SocketAddr::V6(_) => (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), 1),
-        };
         let mut dialling = self.dialling.lock();
-        if let Some(socket) = dialling[family].upgrade()
+        let (shared, any_addr) = match to {
+            SocketAddr::V4(_) => (&mut dialling.v4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
+            SocketAddr::V6(_) => (&mut dialling.v6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
+        };
+
+        if let Some(socket) = shared.upgrade()
             && !socket.has_failed()
         {
             return Ok(socket);
         }
-        let socket = Socket::bind(any, None)?;
-        dialling[family] = Arc::downgrade(&socket);
+
+        let socket = Socket::bind(any_addr, None)?;
+        *shared = Arc::downgrade(&socket);
         Ok(socket)
     }
 
@@ -114,7 +138,9 @@ impl Sockets {
     pub(crate) fn connections(&self) -> usize {
         let listening: Vec<_> = self.listening.lock().values().cloned().collect();
         let dialling = self.dialling.lock().clone();
-        let sockets = listening.iter().chain(&dialling).filter_map(Weak::upgrade);
+
+        let sockets =
+            listening.iter().chain([&dialling.v4, &dialling.v6]).filter_map(Weak::upgrade);
         sockets.map(|socket| socket.endpoint.open_connections()).sum()
     }
 
@@ -127,50 +153,58 @@ impl Sockets {
     ) -> io::Result<ListeningSocket> {
         let deadline = Instant::now() + MAX_ADDR_WAIT;
         loop {
-            if let Some(again) = self.reuse_listening(at)? {
-                return Ok(again);
+            if let Some(reused) = self.reuse_listening(at)? {
+                return Ok(reused);
             }
+
             match Socket::bind(at, Some(config.clone())) {
-                Ok(socket) => {
-                    let at = socket.endpoint.local_addr()?;
-                    let mut map = self.listening.lock();
-                    map.retain(|_, socket| socket.strong_count() > 0);
-                    map.insert(at, Arc::downgrade(&socket));
-                    return Ok(ListeningSocket(socket));
-                }
+                Ok(socket) => return self.add_listening(socket),
                 Err(error) if error.kind() != io::ErrorKind::AddrInUse => return Err(error),
                 Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => sleep(MAX_ADDR_WAIT / 20).await,
+                Err(_) => sleep(ADDR_RETRY_INTERVAL).await,
             }
         }
+    }
+
+    /// Remembers a new socket for later listeners at its address, and forgets the sockets that have closed.
+    fn add_listening(&self, socket: Arc<Socket>) -> io::Result<ListeningSocket> {
+        // The bound address differs from the requested one if that had the port 0.
+        let bound_addr = socket.endpoint.local_addr()?;
+
+        let mut listening = self.listening.lock();
+        listening.retain(|_, other| other.strong_count() > 0);
+        listening.insert(bound_addr, Arc::downgrade(&socket));
+        Ok(ListeningSocket { socket })
     }
 
     /// Returns the socket that a dropped listener has left at this address, if there is one that still works. Fails if
     /// a listener of this transport still uses the address.
     fn reuse_listening(&self, at: SocketAddr) -> io::Result<Option<ListeningSocket>> {
-        let mut map = self.listening.lock();
-        let Some(socket) = map.get(&at).and_then(Weak::upgrade) else {
+        let mut listening = self.listening.lock();
+        let Some(socket) = listening.get(&at).and_then(Weak::upgrade) else {
             return Ok(None);
         };
-        let refuse_task = socket.refuse_task.lock().take();
-        match refuse_task {
-            Some(refuse_task) => {
-                refuse_task.abort();
-                if socket.has_failed() {
-                    // Its connections may use the address for a while.
-                    map.remove(&at);
-                    return Ok(None);
-                }
-                Ok(Some(ListeningSocket(socket)))
-            }
-            None => Err(io::ErrorKind::AddrInUse.into()),
+
+        // Only a socket whose listener was dropped has this task.
+        let Some(refuse_task) = socket.refuse_task.lock().take() else {
+            return Err(io::ErrorKind::AddrInUse.into());
+        };
+        refuse_task.abort();
+
+        if socket.has_failed() {
+            // The socket's connections may keep the address bound for a while. Without its entry, the caller's next
+            // attempts do not mistake it for a socket that has a listener.
+            listening.remove(&at);
+            return Ok(None);
         }
+
+        Ok(Some(ListeningSocket { socket }))
     }
 }
 
 impl Drop for ListeningSocket {
     fn drop(&mut self) {
-        self.0.start_refusing();
+        self.socket.start_refusing();
     }
 }
 

@@ -1,3 +1,5 @@
+//! The receiving end of one QUIC stream.
+
 use std::{
     array,
     pin::{Pin, pin},
@@ -19,13 +21,23 @@ pub(crate) struct StreamReader {
     /// Whether this is the first stream of its direction, which alone may carry the `Ready` and `End` units.
     is_first: bool,
     decoder: Decoder,
-    /// What [`update_allocated`](Self::update_allocated) last returned.
-    allocated: usize,
+    /// This stream's share of the connection's total memory for incomplete frames. Only the owner of that total changes
+    /// it.
+    pub(crate) counted: usize,
+}
+
+/// What a successful read of a stream has found.
+#[derive(Debug)]
+pub(crate) enum ReadOutcome {
+    /// More bytes, which are in the reader's decoder.
+    Bytes,
+    /// The end of the stream.
+    End,
 }
 
 impl StreamReader {
     pub(crate) fn new(stream: RecvStream, is_first: bool) -> Self {
-        Self { stream, is_first, decoder: Decoder::default(), allocated: 0 }
+        Self { stream, is_first, decoder: Decoder::default(), counted: 0 }
     }
 
     pub(crate) fn is_first(&self) -> bool {
@@ -38,10 +50,9 @@ impl StreamReader {
         self.decoder.buffered()
     }
 
-    /// Returns how many bytes the buffer took at the last call, and how many it takes now.
-    pub(crate) fn update_allocated(&mut self) -> (usize, usize) {
-        let before = std::mem::replace(&mut self.allocated, self.decoder.allocated());
-        (before, self.allocated)
+    /// Returns an upper bound on the memory that the reader's buffer keeps alive, in bytes.
+    pub(crate) fn allocated(&self) -> usize {
+        self.decoder.allocated()
     }
 
     /// Moves an incomplete unit into a buffer of exactly its size, so that the old buffer can be freed.
@@ -57,26 +68,31 @@ impl StreamReader {
             }
             Some(unit) => Ok(Some(unit)),
             None => {
+                // The stream may stay idle for long, and a connection can have many such streams.
                 self.decoder.release_if_empty();
                 Ok(None)
             }
         }
     }
 
-    /// Reads what has arrived. Ready with `false` at the end of the stream.
-    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ReadError>> {
+    /// Copies the bytes that have arrived into the decoder.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReadOutcome, ReadError>> {
         let mut chunks: [Bytes; MAX_CHUNKS] = array::from_fn(|_| Bytes::new());
-        // Cancel-safe: a future that is dropped while it is pending has read nothing.
+        // Each poll can use a new future, because one that is dropped while it is pending has read nothing.
         let read = ready!(pin!(self.stream.read_chunks(&mut chunks)).poll(cx))?;
-        let Some(read) = read else {
-            return Poll::Ready(Ok(false));
+        let Some(count) = read else {
+            return Poll::Ready(Ok(ReadOutcome::End));
         };
-        chunks[..read].iter().for_each(|chunk| self.decoder.push(chunk));
-        Poll::Ready(Ok(true))
+
+        for chunk in &chunks[..count] {
+            self.decoder.push(chunk);
+        }
+        Poll::Ready(Ok(ReadOutcome::Bytes))
     }
 }
 
-/// Reads once from a stream, and returns the stream with the result: `false` at its end.
+/// A future that reads once from a stream, and returns the stream with the result. It owns the stream meanwhile, so
+/// that the reads of all streams can wait in one set.
 #[derive(Debug)]
 pub(crate) struct PendingRead(Option<StreamReader>);
 
@@ -87,13 +103,18 @@ impl PendingRead {
 }
 
 impl Future for PendingRead {
-    type Output = (StreamReader, Result<bool, ReadError>);
+    type Output = (StreamReader, Result<ReadOutcome, ReadError>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // The stream is missing only after the future has completed.
         let Some(stream) = &mut self.0 else {
             return Poll::Pending;
         };
         let read = ready!(stream.poll_read(cx));
-        self.0.take().map_or(Poll::Pending, |stream| Poll::Ready((stream, read)))
+
+        match self.0.take() {
+            Some(stream) => Poll::Ready((stream, read)),
+            None => Poll::Pending,
+        }
     }
 }

@@ -1,3 +1,5 @@
+//! The sending end of one QUIC stream.
+
 use std::{
     collections::VecDeque,
     pin::pin,
@@ -14,18 +16,20 @@ use crate::unit::encode_frame;
 #[derive(Debug)]
 pub(crate) struct StreamWriter {
     stream: SendStream,
+    /// The data that QUIC has not taken yet, oldest first.
     chunks: VecDeque<Bytes>,
+    /// The number of bytes in `chunks`.
     buffered: usize,
-    /// The number of buffered bytes that the sink has added to its total for blocked streams. 0 if this stream is not
-    /// blocked.
-    counted: usize,
+    /// This stream's share of the sink's total of blocked bytes, or 0 if the stream is not blocked. Only the sink
+    /// changes it.
+    pub(crate) counted: usize,
     /// Whether to finish the stream after the last chunk.
-    finish: bool,
+    must_finish: bool,
 }
 
 impl StreamWriter {
     pub(crate) fn new(stream: SendStream) -> Self {
-        Self { stream, chunks: VecDeque::new(), buffered: 0, counted: 0, finish: false }
+        Self { stream, chunks: VecDeque::new(), buffered: 0, counted: 0, must_finish: false }
     }
 
     pub(crate) fn id(&self) -> StreamId {
@@ -40,25 +44,22 @@ impl StreamWriter {
 
     /// Adds a frame to be written.
     pub(crate) fn push_frame(&mut self, frame: Frame) {
-        let (first, second) = encode_frame(frame);
-        self.push(first);
-        second.into_iter().for_each(|second| self.push(second));
+        let (unit, large_payload) = encode_frame(frame);
+        self.push(unit);
+        if let Some(payload) = large_payload {
+            self.push(payload);
+        }
     }
 
     /// Finishes the stream as soon as QUIC has taken everything.
     pub(crate) fn finish_when_drained(&mut self) {
-        self.finish = true;
+        self.must_finish = true;
         self.finish_if_drained();
     }
 
-    /// Counts the bytes that QUIC has not taken. Returns how many were counted before, and how many are now.
-    pub(crate) fn count_buffered(&mut self) -> (usize, usize) {
-        (std::mem::replace(&mut self.counted, self.buffered), self.buffered)
-    }
-
-    /// Forgets what was counted.
-    pub(crate) fn reset_count(&mut self) {
-        self.counted = 0;
+    /// Returns the number of bytes that QUIC has not taken.
+    pub(crate) fn buffered(&self) -> usize {
+        self.buffered
     }
 
     /// Whether QUIC has taken everything.
@@ -68,7 +69,7 @@ impl StreamWriter {
 
     /// Whether QUIC has taken everything, and the stream is finished.
     pub(crate) fn is_finished(&self) -> bool {
-        self.finish && self.is_drained()
+        self.must_finish && self.is_drained()
     }
 
     /// Writes as much as QUIC accepts. Returns `Ready` when everything is written. Otherwise QUIC wakes the task when
@@ -77,12 +78,15 @@ impl StreamWriter {
         while !self.chunks.is_empty() {
             let written = {
                 let chunks = self.chunks.make_contiguous();
-                // Cancel-safe: a future that is dropped while it is pending has written nothing.
+                // Each poll can use a new future, because one that is dropped while it is pending has written nothing.
                 ready!(pin!(self.stream.write_chunks(chunks)).poll(cx))?
             };
+
+            // `written.chunks` counts only whole chunks. quinn has cut the written part off the next one.
             self.chunks.drain(..written.chunks);
             self.buffered -= written.bytes;
         }
+
         self.finish_if_drained();
         Poll::Ready(Ok(()))
     }
@@ -96,8 +100,8 @@ impl StreamWriter {
         }
     }
 
-    /// Waits until the peer has acknowledged everything, or has stopped reading: then returns its error code. The
-    /// stream must be finished.
+    /// Returns a future that yields `None` when the peer has acknowledged everything, or the peer's error code if it
+    /// has stopped reading. The stream must be finished.
     pub(crate) fn acknowledged(
         &self,
     ) -> impl Future<Output = Result<Option<VarInt>, StoppedError>> + Send + 'static {

@@ -1,3 +1,5 @@
+//! The public type of this crate, which holds the certificates and the sockets that its connections share.
+
 use std::sync::Arc;
 
 use async_trait::async_trait;

@@ -30,10 +30,11 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// size that a path supports. quinn passes ten packets at a time to the kernel, which accepts at most 65,507 bytes.
 pub(crate) const MTU: u16 = 6550;
 
-/// The settings of an endpoint. They include the largest packet that it receives, which it tells its peers.
+/// Returns the settings of an endpoint. They include the largest packet that it receives, which it tells its peers.
 pub(crate) fn endpoint() -> EndpointConfig {
     let mut config = EndpointConfig::default();
-    // This fails only for sizes that are too small for QUIC.
+    // Path MTU discovery never exceeds the size that the peer announces, and quinn's default is 1,472 bytes. The call
+    // fails only for sizes that QUIC does not allow.
     let _large_enough = config.max_udp_payload_size(MTU);
     config
 }
@@ -43,11 +44,13 @@ pub(crate) fn endpoint() -> EndpointConfig {
 /// An idle QUIC connection causes more wake-ups than a TCP connection, because the response to a heartbeat is
 /// acknowledged by a separate packet.
 pub(crate) fn config() -> Arc<TransportConfig> {
-    let mut config = TransportConfig::default();
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MTU);
+
+    let mut config = TransportConfig::default();
     config
         .max_concurrent_uni_streams(MAX_STREAMS.into())
+        // The protocol uses neither bidirectional streams nor datagrams, so the peer may not send any.
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(STREAM_WINDOW.into())

@@ -1,3 +1,5 @@
+//! The UDP socket beneath a quinn endpoint.
+
 use std::{
     io::{self, IoSliceMut},
     net::SocketAddr,
@@ -28,9 +30,11 @@ pub(crate) struct RetryingSocket {
     receive_retry: Mutex<ReceiveRetry>,
 }
 
+/// The backoff after failed receives.
 #[derive(Debug, Default)]
 struct ReceiveRetry {
     retry: SocketRetry,
+    /// The pause that must end before the next attempt.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -38,12 +42,15 @@ impl RetryingSocket {
     /// Binds a socket with large buffers.
     pub(crate) fn bind(at: SocketAddr) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(at), Type::DGRAM, Some(Protocol::UDP))?;
-        // Smaller buffers work, too.
-        let _ =
-            (socket.set_recv_buffer_size(BUFFER_SIZE), socket.set_send_buffer_size(BUFFER_SIZE));
+
+        // The system may refuse these sizes. The socket works with smaller buffers too.
+        let _refused = socket.set_recv_buffer_size(BUFFER_SIZE);
+        let _refused = socket.set_send_buffer_size(BUFFER_SIZE);
+
         socket.set_nonblocking(true)?;
         socket.bind(&at.into())?;
-        Ok(Self::new(TokioRuntime.wrap_udp_socket(socket.into())?))
+        let registered = TokioRuntime.wrap_udp_socket(socket.into())?;
+        Ok(Self::new(registered))
     }
 
     fn new(socket: Arc<dyn AsyncUdpSocket>) -> Self {
@@ -56,8 +63,8 @@ impl AsyncUdpSocket for RetryingSocket {
     /// allocates buffers for 32 times that many packets of the maximum size, which is 13 MiB for the 64 that the kernel
     /// reports. A coalesced datagram has at most 64 KiB, however, so 2 MiB are enough.
     fn max_receive_segments(&self) -> usize {
-        let most = usize::from(u16::MAX).div_ceil(MTU.into());
-        self.socket.max_receive_segments().min(most)
+        let packets_in_64_kib = usize::from(u16::MAX).div_ceil(MTU.into());
+        self.socket.max_receive_segments().min(packets_in_64_kib)
     }
 
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
@@ -80,19 +87,21 @@ impl AsyncUdpSocket for RetryingSocket {
                 ready!(pausing.as_mut().poll(cx));
                 *pause = None;
             }
+
             let error = match ready!(self.socket.poll_recv(cx, into, meta)) {
                 Ok(received) => {
                     retry.on_success();
                     return Poll::Ready(Ok(received));
                 }
-                // A datagram to some peer was rejected, which quinn ignores.
+                // Some peer has rejected an earlier datagram. quinn ignores this error, so it needs no pause.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                     return Poll::Ready(Err(error));
                 }
                 Err(error) => error,
             };
+
             match retry.after(&error) {
-                Some(after) => *pause = Some(Box::pin(sleep(after))),
+                Some(delay) => *pause = Some(Box::pin(sleep(delay))),
                 None => return Poll::Ready(Err(error)),
             }
         }

@@ -10,7 +10,10 @@ use dchan_core::{Frame, LaneId};
 const HEADER_LEN: usize = 12;
 /// A payload of at most this many bytes is copied behind its header. Larger ones are sent from the lane's buffer.
 const MAX_COPIED_BYTES: usize = 4 * 1024;
+/// The width of the header's field for the length of the payload, in bytes.
+const LEN_FIELD_BYTES: usize = 3;
 
+// The kinds of units.
 const FRAME: u8 = 0;
 const LAST_FRAME: u8 = 1;
 const READY: u8 = 2;
@@ -19,9 +22,9 @@ const END: u8 = 3;
 /// A unit that was received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
-    /// A frame: the number is its lane.
+    /// A frame. The unit's number is the frame's lane.
     Frame(Frame),
-    /// The first unit of a direction's first stream: its sender has accepted the other side.
+    /// The first unit on a direction's first stream. It says that its sender has accepted the connection.
     Ready,
     /// The last unit on a direction's first stream. It carries the total number of streams that the direction has
     /// opened, including this one. All of them will be finished. If the first stream ends without this unit, the peer
@@ -41,34 +44,37 @@ impl std::fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// The bytes of [`Unit::Ready`].
+/// Encodes [`Unit::Ready`].
 pub(crate) fn encode_ready() -> Bytes {
     encode_header(READY, 0, 0, 0).freeze()
 }
 
-/// The bytes of [`Unit::End`].
+/// Encodes [`Unit::End`].
 pub(crate) fn encode_end(streams: u64) -> Bytes {
     encode_header(END, 0, streams, 0).freeze()
 }
 
-/// The bytes of a frame in one buffer, or the header and the payload in two. The payload must have at most
-/// [`Frame::MAX`] bytes.
+/// Encodes a frame, whose payload must have at most [`Frame::MAX`] bytes. Returns the whole unit and `None` if the
+/// payload is small, and otherwise the header and the payload.
 pub(crate) fn encode_frame(frame: Frame) -> (Bytes, Option<Bytes>) {
     let Frame { lane, payload, last } = frame;
     let kind = if last { LAST_FRAME } else { FRAME };
+
     if payload.len() > MAX_COPIED_BYTES {
-        return (encode_header(kind, payload.len(), lane.0, 0).freeze(), Some(payload));
+        let header = encode_header(kind, payload.len(), lane.0, 0);
+        return (header.freeze(), Some(payload));
     }
-    let mut all = encode_header(kind, payload.len(), lane.0, payload.len());
-    all.put_slice(&payload);
-    (all.freeze(), None)
+
+    let mut unit = encode_header(kind, payload.len(), lane.0, payload.len());
+    unit.put_slice(&payload);
+    (unit.freeze(), None)
 }
 
-/// Writes all of a unit but its payload, into a buffer with room for `extra` more bytes.
-fn encode_header(kind: u8, len: usize, number: u64, extra: usize) -> BytesMut {
-    let mut header = BytesMut::with_capacity(HEADER_LEN + extra);
+/// Writes the header of a unit into a new buffer, which has capacity for `spare` more bytes.
+fn encode_header(kind: u8, payload_len: usize, number: u64, spare: usize) -> BytesMut {
+    let mut header = BytesMut::with_capacity(HEADER_LEN + spare);
     header.put_u8(kind);
-    header.put_uint(len as u64, 3);
+    header.put_uint(payload_len as u64, LEN_FIELD_BYTES);
     header.put_u64(number);
     header
 }
@@ -96,7 +102,7 @@ impl Decoder {
         }
     }
 
-    /// Moves the rest into a buffer of its size, so that the payloads before it can be freed.
+    /// Moves the undecoded bytes into a buffer of their size, so that the payloads before them can be freed.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.buffer = BytesMut::from(&self.buffer[..]);
         self.allocated = self.buffer.len();
@@ -115,11 +121,15 @@ impl Decoder {
 
     /// Takes the next unit, if it has arrived completely.
     pub(crate) fn next(&mut self) -> Result<Option<Unit>, Malformed> {
+        // This only peeks at the header, which stays in the buffer until the whole unit has arrived.
         let Some((mut header, rest)) = self.buffer.split_at_checked(HEADER_LEN) else {
             return Ok(None);
         };
-        let (kind, len) = (header.get_u8(), header.get_uint(3) as usize);
+        let kind = header.get_u8();
+        let len = header.get_uint(LEN_FIELD_BYTES) as usize;
         let number = header.get_u64();
+
+        // The header is checked before its payload has arrived, so that an invalid one cannot make the buffer grow.
         match kind {
             FRAME | LAST_FRAME if len > Frame::MAX => return Err(Malformed("a frame is too long")),
             FRAME | LAST_FRAME => {}
@@ -130,13 +140,15 @@ impl Decoder {
         if rest.len() < len {
             return Ok(None);
         }
+
         self.buffer.advance(HEADER_LEN);
         let payload = self.buffer.split_to(len).freeze();
-        Ok(Some(match kind {
+        let unit = match kind {
             READY => Unit::Ready,
             END => Unit::End(number),
             _ => Unit::Frame(Frame { lane: LaneId(number), payload, last: kind == LAST_FRAME }),
-        }))
+        };
+        Ok(Some(unit))
     }
 }
 
