@@ -1,3 +1,5 @@
+//! A certificate authority (CA) for one cluster, which issues the certificates of its nodes.
+
 use std::{fmt, net::IpAddr};
 
 use rcgen::{
@@ -50,14 +52,17 @@ impl Authority {
     /// Returns an error if the operating system cannot provide secure random numbers.
     pub fn new() -> Result<Self, AuthorityError> {
         let key = KeyPair::generate()?;
+
         // The name is unique, because two CAs with the same name would be confused until a signature check fails.
-        let mut params =
-            params(&format!("dchan authority {:016x}", fastrand::u64(..)), AUTHORITY_VALIDITY);
+        let name = format!("dchan authority {:016x}", fastrand::u64(..));
+        let mut params = common_params(&name, AUTHORITY_VALIDITY);
+        // A path length of 0 means that this CA can issue node certificates, but no further CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let made = params.self_signed(&key)?;
-        let validity = Validity::of_authority(made.der())?;
-        Ok(Self { certificate: made.pem(), issuer: Issuer::new(params, key), validity })
+
+        let certificate = params.self_signed(&key)?;
+        let validity = Validity::of_authority(certificate.der())?;
+        Ok(Self { certificate: certificate.pem(), issuer: Issuer::new(params, key), validity })
     }
 
     /// Loads an existing certificate authority from PEM.
@@ -70,22 +75,23 @@ impl Authority {
     /// Returns an error if the inputs are not PEM certificates and a PEM key, if no certificate matches the key, or if
     /// the matching certificate has expired or is not a CA certificate.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
-        let unusable = |what| move |source| AuthorityError::Unusable { what, source };
-        // The library's errors about PEM quote their input.
-        let key = Pem { what: "the key of the authority", bytes: key.as_bytes() }.private_key();
         let key =
-            key.map_err(|error| unusable("key")(rcgen::Error::PemError(error.to_string())))?;
-        let key = KeyPair::try_from(&key).map_err(unusable("key"))?;
-        let text = Pem { what: "the authority", bytes: certificate.as_bytes() };
-        let own = text
-            .certificates()?
-            .into_iter()
-            .find(|certificate| is_for_key(certificate, &key));
-        let own = own.ok_or(AuthorityError::OtherKey)?;
-        let validity = Validity::of_authority(&own)?;
-        validity.check_end(UnixTime::now())?;
-        let issuer = Issuer::from_ca_cert_der(&own, key).map_err(unusable("certificate"))?;
-        Ok(Self { certificate: text.only_certificates(), issuer, validity })
+            parse_key(key).map_err(|source| AuthorityError::Unusable { what: "key", source })?;
+
+        let pem = Pem { what: "the authority", bytes: certificate.as_bytes() };
+        let certificates = pem.certificates()?;
+        let Some(own) = certificates.iter().find(|certificate| is_for_key(certificate, &key))
+        else {
+            return Err(AuthorityError::OtherKey);
+        };
+
+        let validity = Validity::of_authority(own)?;
+        validity.check_not_expired(UnixTime::now())?;
+
+        let issuer = Issuer::from_ca_cert_der(own, key)
+            .map_err(|source| AuthorityError::Unusable { what: "certificate", source })?;
+        // The certificates are given to every node, so a key in the same text must be left out.
+        Ok(Self { certificate: pem.only_certificates(), issuer, validity })
     }
 
     /// Issues a node certificate for the given hosts. It is valid for one year, or until the CA expires if that is
@@ -123,8 +129,10 @@ impl Authority {
         if !(1..=255).contains(&cluster.len()) {
             return Err(AuthorityError::ClusterName { len: cluster.len() });
         }
+
         let (from, until) = self.default_period();
-        self.sign(vec![SanType::URI(any_host::uri_for(cluster).try_into()?)], from, until)
+        let uri = SanType::URI(any_host::uri_for(cluster).try_into()?);
+        self.sign(vec![uri], from, until)
     }
 
     /// Issues a node certificate for the given hosts with an explicit validity period.
@@ -140,11 +148,14 @@ impl Authority {
         from: OffsetDateTime,
         until: OffsetDateTime,
     ) -> Result<Issued, AuthorityError> {
-        let names: Result<Vec<_>, _> = hosts.into_iter().map(|host| name(host.as_ref())).collect();
-        let names = names?;
+        let mut names = Vec::new();
+        for host in hosts {
+            names.push(subject_alt_name(host.as_ref())?);
+        }
         if names.is_empty() {
             return Err(AuthorityError::NoHost);
         }
+
         self.sign(names, from, until)
     }
 
@@ -166,12 +177,17 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Returns the validity period of a node certificate that is issued now.
+    /// Returns the beginning and the end of the validity of a node certificate that is issued now.
     fn default_period(&self) -> (OffsetDateTime, OffsetDateTime) {
         let now = OffsetDateTime::now_utc();
-        let end = i64::try_from(self.validity.until).map(OffsetDateTime::from_unix_timestamp);
-        let until = now + NODE_VALIDITY;
-        (now - CLOCK_SKEW, if let Ok(Ok(end)) = end { end.min(until) } else { until })
+
+        // Peers refuse the certificate once the CA has expired, so it does not claim to be valid for longer.
+        let mut until = now + NODE_VALIDITY;
+        if let Some(authority_end) = self.validity.end() {
+            until = until.min(authority_end);
+        }
+
+        (now - CLOCK_SKEW, until)
     }
 
     /// Creates a key and a node certificate with these subject alternative names.
@@ -181,14 +197,18 @@ impl Authority {
         from: OffsetDateTime,
         until: OffsetDateTime,
     ) -> Result<Issued, AuthorityError> {
-        self.validity.check_end(UnixTime::now())?;
-        let mut params = params("dchan node", NODE_VALIDITY);
-        (params.not_before, params.not_after) = (from, until);
+        self.validity.check_not_expired(UnixTime::now())?;
+
+        let mut params = common_params("dchan node", NODE_VALIDITY);
+        params.not_before = from;
+        params.not_after = until;
         params.subject_alt_names = names;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // A node both listens and dials with the same certificate.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Issued { certificate, key: key.serialize_pem() })
@@ -207,6 +227,14 @@ impl Issued {
     }
 }
 
+/// Parses the first private key in a PEM text.
+fn parse_key(text: &str) -> Result<KeyPair, rcgen::Error> {
+    // rcgen does not get the text itself, because its errors about PEM quote their input, which is a secret.
+    let pem = Pem { what: "the key of the authority", bytes: text.as_bytes() };
+    let der = pem.private_key().map_err(|error| rcgen::Error::PemError(error.to_string()))?;
+    KeyPair::try_from(&der)
+}
+
 /// Whether `key` is the private key of the certificate.
 fn is_for_key(certificate: &CertificateDer<'_>, key: &KeyPair) -> bool {
     X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
@@ -215,29 +243,35 @@ fn is_for_key(certificate: &CertificateDer<'_>, key: &KeyPair) -> bool {
 }
 
 /// Returns the parameters that all certificates share: a name, and a validity period from [`CLOCK_SKEW`] ago until
-/// `good` from now.
-fn params(name: &str, good: Duration) -> CertificateParams {
+/// `lifetime` from now.
+fn common_params(name: &str, lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
+
     let now = OffsetDateTime::now_utc();
-    (params.not_before, params.not_after) = (now - CLOCK_SKEW, now + good);
+    params.not_before = now - CLOCK_SKEW;
+    params.not_after = now + lifetime;
     params
 }
 
 /// Converts a host to its form in a certificate. Fails unless it is an IP address or a DNS name that peers can check.
-fn name(host: &str) -> Result<SanType, AuthorityError> {
+fn subject_alt_name(host: &str) -> Result<SanType, AuthorityError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(ip));
     }
+
     let refused = || AuthorityError::Host { host: secrets::shown(host).to_owned() };
-    // Peers compare the certificate with this form of the name. It has no trailing dot, and they do not accept one in a
-    // certificate.
-    let checked = DnsName::try_from(host).map_err(|_| refused())?;
-    if checked.as_ref() != host {
+
+    // Peers compare the certificate with the host as rustls parses it, which removes a trailing dot. They do not accept
+    // such a dot in a certificate, so a host that parsing changes is refused.
+    let parsed = DnsName::try_from(host).map_err(|_| refused())?;
+    if parsed.as_ref() != host {
         return Err(refused());
     }
-    Ok(SanType::DnsName(host.try_into().map_err(|_| refused())?))
+
+    let name = host.try_into().map_err(|_| refused())?;
+    Ok(SanType::DnsName(name))
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! A node's TLS configuration, and how it follows changes of its files.
+
 use std::{
     fmt, fs,
     path::{Path, PathBuf},
@@ -9,7 +11,7 @@ use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::time::Instant;
 
-use super::{TlsError, material::Material};
+use super::{TlsError, identity::is_any_host_uri, material::Material};
 use crate::{
     base::secrets,
     log::ErrorChain,
@@ -35,28 +37,33 @@ pub struct Tls {
     shared: Arc<Shared>,
 }
 
+/// What the clones of a [`Tls`] share.
 struct Shared {
+    /// `None` if the certificates were given in memory.
     files: Option<Files>,
     state: Mutex<State>,
 }
 
+/// The part of the configuration that changes when the certificates are renewed.
 struct State {
     material: Arc<Material>,
-    /// The contents of the files when they were last read. Modification times are not compared, because container
-    /// images give all files the same time.
-    read: Option<Contents>,
-    looked: Instant,
+    /// The contents of the files when `material` was last set. Any other contents count as a change. Modification times
+    /// are not compared, because container images give all files the same time.
+    contents: Option<Contents>,
+    /// When the files were last checked for changes.
+    checked_at: Instant,
 }
 
+/// The paths from which the configuration is loaded.
 enum Files {
     Separate { ca: PathBuf, certificate: PathBuf, key: PathBuf },
     Identity(PathBuf),
 }
 
-/// The authorities, the certificate and the key, in PEM.
+/// The contents of [`Files`], in PEM.
 #[derive(PartialEq, Eq)]
 enum Contents {
-    Separate([Vec<u8>; 3]),
+    Separate { ca: Vec<u8>, certificate: Vec<u8>, key: Vec<u8> },
     Identity(Vec<u8>),
 }
 
@@ -106,7 +113,8 @@ impl Tls {
     ///
     /// Returns an error in the same cases as [`from_identity_file`](Self::from_identity_file).
     pub fn from_identity_pem(identity: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Ok(Self::new(Material::from_identity(identity.as_ref())?, None, None))
+        let material = Material::from_identity(identity.as_ref())?;
+        Ok(Self::new(material, None, None))
     }
 
     /// Creates the configuration from PEM data in memory.
@@ -127,16 +135,18 @@ impl Tls {
         Ok(Self::new(material, None, None))
     }
 
+    /// Reads and parses the files for the first time.
     fn load(files: Files) -> Result<Self, TlsError> {
-        let read = files.read()?;
-        Ok(Self::new(read.material()?, Some(read), Some(files)))
+        let contents = files.read()?;
+        let material = contents.parse()?;
+        Ok(Self::new(material, Some(contents), Some(files)))
     }
 
-    /// Creates the configuration. `read` is the contents of `files`; both are `None` if the certificates do not come
-    /// from files.
-    fn new(material: Material, read: Option<Contents>, files: Option<Files>) -> Self {
+    /// Creates the configuration. `contents` is what was read from `files`. Both are `None` if the certificates do not
+    /// come from files.
+    fn new(material: Material, contents: Option<Contents>, files: Option<Files>) -> Self {
         material.log("certificates read");
-        let state = State { material: Arc::new(material), read, looked: now() };
+        let state = State { material: Arc::new(material), contents, checked_at: Instant::now() };
         Self { shared: Arc::new(Shared { files, state: Mutex::new(state) }) }
     }
 
@@ -150,11 +160,15 @@ impl Tls {
         let Some(files) = &self.shared.files else {
             return Ok(());
         };
-        let read = files.read()?;
-        let material = Arc::new(read.material()?);
+
+        let contents = files.read()?;
+        let material = Arc::new(contents.parse()?);
         material.log("certificates renewed");
+
         let mut state = self.shared.state.lock();
-        (state.material, state.read, state.looked) = (material, Some(read), now());
+        state.material = material;
+        state.contents = Some(contents);
+        state.checked_at = Instant::now();
         Ok(())
     }
 
@@ -171,22 +185,21 @@ impl Tls {
     ) -> Result<(), TlsError> {
         let material = Material::new(ca.as_ref(), certificate.as_ref(), key.as_ref())?;
         material.log("certificates renewed");
-        // Files that are unreadable now count as changed once they become readable.
-        let read = self.shared.files.as_ref().and_then(|files| files.read().ok());
+
+        // Remembering what the files contain now keeps the next check from undoing this replacement. Files that are
+        // unreadable now count as changed once they become readable.
+        let contents = self.shared.files.as_ref().and_then(|files| files.read().ok());
+
         let mut state = self.shared.state.lock();
-        (state.material, state.read) = (Arc::new(material), read);
+        state.material = Arc::new(material);
+        state.contents = contents;
         Ok(())
     }
 
     /// Returns the hosts in the node's certificate: DNS names and IP addresses.
     pub fn names(&self) -> Vec<String> {
         let material = self.material();
-        material
-            .names
-            .iter()
-            .filter(|name| any_host::cluster_in(name).is_none())
-            .cloned()
-            .collect()
+        material.names.iter().filter(|name| !is_any_host_uri(name)).cloned().collect()
     }
 
     /// Returns the clusters in which the node's certificate is valid [for any host](Self::is_for_any_host). The names
@@ -243,70 +256,77 @@ impl Tls {
     /// Returns the current certificates. Checks the files first if that was not done recently.
     fn material(&self) -> Arc<Material> {
         let mut state = self.shared.state.lock();
-        let Some(files) = &self.shared.files else {
-            return state.material.clone();
-        };
-        if state.looked.elapsed() < RELOAD_CHECK_INTERVAL {
-            return state.material.clone();
-        }
-        state.looked = now();
-        match files.read().and_then(|read| read.changed_since(state.read.as_ref())) {
-            Ok(None) => {}
-            Ok(Some((read, material))) => {
-                material.log("certificates renewed");
-                (state.material, state.read) = (Arc::new(material), Some(read));
-            }
-            // The files may be incomplete because they are being written. They are checked again later.
-            Err(error) => {
-                tracing::warn!(error = %ErrorChain(&error), "the changed certificates cannot be used: the previous ones stay in use")
+
+        if let Some(files) = &self.shared.files
+            && state.checked_at.elapsed() >= RELOAD_CHECK_INTERVAL
+        {
+            state.checked_at = Instant::now();
+            if let Err(error) = state.reload_if_changed(files) {
+                // The files may be incomplete because they are being written. They are checked again later.
+                tracing::warn!(
+                    error = %ErrorChain(&error),
+                    "the changed certificates cannot be used: the previous ones stay in use"
+                );
             }
         }
+
         state.material.clone()
+    }
+}
+
+impl State {
+    /// Reads the files, and uses their certificates if the contents have changed. After an error, nothing is changed.
+    fn reload_if_changed(&mut self, files: &Files) -> Result<(), TlsError> {
+        let contents = files.read()?;
+        if self.contents.as_ref() == Some(&contents) {
+            return Ok(());
+        }
+
+        let material = contents.parse()?;
+        material.log("certificates renewed");
+        self.material = Arc::new(material);
+        self.contents = Some(contents);
+        Ok(())
     }
 }
 
 impl Files {
     /// Reads all files.
     fn read(&self) -> Result<Contents, TlsError> {
-        Ok(match self {
-            Self::Separate { ca, certificate, key } => {
-                Contents::Separate([read(ca)?, read(certificate)?, read(key)?])
-            }
-            Self::Identity(path) => Contents::Identity(read(path)?),
-        })
+        match self {
+            Self::Separate { ca, certificate, key } => Ok(Contents::Separate {
+                ca: read_file(ca)?,
+                certificate: read_file(certificate)?,
+                key: read_file(key)?,
+            }),
+            Self::Identity(path) => Ok(Contents::Identity(read_file(path)?)),
+        }
     }
 }
 
 impl Contents {
     /// Parses and checks the texts: see [`Material::new`].
-    fn material(&self) -> Result<Material, TlsError> {
+    fn parse(&self) -> Result<Material, TlsError> {
         match self {
-            Self::Separate([ca, certificate, key]) => Material::new(ca, certificate, key),
+            Self::Separate { ca, certificate, key } => Material::new(ca, certificate, key),
             Self::Identity(identity) => Material::from_identity(identity),
         }
     }
-
-    /// Parses the contents if they differ from `before`.
-    fn changed_since(self, before: Option<&Self>) -> Result<Option<(Self, Material)>, TlsError> {
-        if before == Some(&self) {
-            return Ok(None);
-        }
-        let material = self.material()?;
-        Ok(Some((self, material)))
-    }
 }
 
+/// Returns a copy of the configuration that offers `protocol` as its only ALPN name.
 fn with_protocol(server: &ServerConfig, protocol: &[u8]) -> ServerConfig {
     let mut server = server.clone();
     server.alpn_protocols = vec![protocol.to_vec()];
     server
 }
 
-/// Reads a file. The error has its path, unless that is the content of the file by mistake.
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| match secrets::shown(&path.to_string_lossy()) {
-        secrets::HIDDEN => TlsError::Read { path: secrets::HIDDEN.into(), source },
-        _ => TlsError::Read { path: path.into(), source },
+/// Reads a file. The error names the path, unless the path looks like a secret: a key may have been given in its place.
+fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|source| {
+        let is_secret = secrets::shown(&path.to_string_lossy()) == secrets::HIDDEN;
+        let shown_path = if is_secret { Path::new(secrets::HIDDEN) } else { path };
+        TlsError::Read { path: shown_path.into(), source }
     })
 }
 
@@ -316,15 +336,6 @@ impl fmt::Debug for Tls {
             .field("names", &self.shared.state.lock().material.names)
             .finish()
     }
-}
-
-/// Returns the real current time, which is used to rate-limit the checks for changed files.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "files change in real time, whatever tests do with theirs"
-)]
-fn now() -> Instant {
-    Instant::now()
 }
 
 #[cfg(test)]

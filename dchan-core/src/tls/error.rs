@@ -1,3 +1,5 @@
+//! The errors of loading a node's certificates, and of issuing certificates.
+
 use std::{error::Error, io, path::PathBuf};
 
 /// The error returned when a TLS configuration is invalid.

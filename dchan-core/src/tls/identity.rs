@@ -1,3 +1,5 @@
+//! Reads the names in a certificate, and explains the alerts with which a peer refuses a handshake.
+
 use std::net::IpAddr;
 
 use crate::{Identity, transport::any_host};
@@ -8,9 +10,9 @@ use x509_parser::{extensions::GeneralName, prelude::FromDer, prelude::X509Certif
 ///
 /// The caller must have verified the chain.
 pub fn identity_of(chain: &[CertificateDer<'_>]) -> Option<Identity> {
-    let first = chain.first()?;
-    let certificate = first.as_ref().to_vec().into();
-    Some(Identity { names: names_of(first), certificate })
+    let end_entity = chain.first()?;
+    let certificate = end_entity.as_ref().to_vec().into();
+    Some(Identity { names: names_of(end_entity), certificate })
 }
 
 /// Returns the DNS names and IP addresses in a certificate, and the URIs that make it valid for any host. Empty if it
@@ -22,38 +24,58 @@ pub(super) fn names_of(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(Some(names)) = parsed.subject_alternative_name() else {
         return Vec::new();
     };
-    let name = |name: &GeneralName<'_>| match name {
-        // Only a URI is the mark. Another CA may put any text into a DNS name.
-        GeneralName::DNSName(name) if !is_mark(name) => Some((*name).to_owned()),
-        GeneralName::URI(uri) if is_mark(uri) => Some((*uri).to_owned()),
-        GeneralName::IPAddress(octets) => ip(octets).map(|ip| ip.to_string()),
+
+    names.value.general_names.iter().filter_map(name_as_text).collect()
+}
+
+/// Returns a subject alternative name as text, if it is a host or makes the certificate valid for any host.
+fn name_as_text(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        // Another CA may put any text into a DNS name. One that looks like the URI for any host is left out, because
+        // the two could not be told apart as text.
+        GeneralName::DNSName(name) if !is_any_host_uri(name) => Some((*name).to_owned()),
+        GeneralName::URI(uri) if is_any_host_uri(uri) => Some((*uri).to_owned()),
+        GeneralName::IPAddress(octets) => ip_from_octets(octets).map(|ip| ip.to_string()),
         _ => None,
-    };
-    names.value.general_names.iter().filter_map(name).collect()
+    }
 }
 
 /// Whether one of the [names](names_of) of a certificate makes it valid for any host of some cluster.
-pub(super) fn is_mark(name: &str) -> bool {
+pub(super) fn is_any_host_uri(name: &str) -> bool {
     any_host::cluster_in(name).is_some()
 }
 
-/// Converts an IP address in a certificate. `None` unless it has 4 or 16 bytes.
-fn ip(octets: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+/// Converts an IP address in a certificate. Returns `None` unless it has 4 or 16 bytes.
+fn ip_from_octets(octets: &[u8]) -> Option<IpAddr> {
+    if let Ok(v4) = <[u8; 4]>::try_from(octets) {
+        return Some(IpAddr::from(v4));
+    }
+    let v6 = <[u8; 16]>::try_from(octets).ok()?;
+    Some(IpAddr::from(v6))
 }
+
+// The numbers of TLS alerts (RFC 8446, section 6).
+const BAD_CERTIFICATE: u8 = 42;
+const CERTIFICATE_EXPIRED: u8 = 45;
+const CERTIFICATE_UNKNOWN: u8 = 46;
+const UNKNOWN_CA: u8 = 48;
+const DECRYPT_ERROR: u8 = 51;
+const CERTIFICATE_REQUIRED: u8 = 116;
+const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// Returns an explanation of a TLS alert for operators. Peers only send the alert's number.
 pub fn explain(alert: u8) -> &'static str {
     match alert {
-        42 | 46 => {
+        BAD_CERTIFICATE | CERTIFICATE_UNKNOWN => {
             "the peer does not accept our certificate: is it for the host that the peer dialled? If it is for any \
              host, upgrade all nodes first: dchan 0.3 and earlier refuse such a certificate"
         }
-        45 => "the peer says that our certificate is expired, or not valid yet",
-        48 | 51 => "the peer does not know the authority that made our certificate",
-        116 => "the peer asks for a certificate, and this node has none",
-        120 => "the peer speaks another protocol",
+        CERTIFICATE_EXPIRED => "the peer says that our certificate is expired, or not valid yet",
+        UNKNOWN_CA | DECRYPT_ERROR => {
+            "the peer does not know the authority that made our certificate"
+        }
+        CERTIFICATE_REQUIRED => "the peer asks for a certificate, and this node has none",
+        NO_APPLICATION_PROTOCOL => "the peer speaks another protocol",
         _ => "the peer refused our part of the TLS handshake",
     }
 }

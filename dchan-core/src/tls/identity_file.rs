@@ -14,10 +14,13 @@ pub(super) struct IdentityFile {
     pub(super) key: PrivateKeyDer<'static>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What a certificate in the file is for.
 enum Role {
+    /// It is not a CA certificate.
     Node,
+    /// It belongs to a CA, and another CA has issued it.
     Intermediate,
+    /// It belongs to a CA, and is self-signed.
     Root,
 }
 
@@ -25,51 +28,63 @@ impl IdentityFile {
     /// Fails unless there is exactly one node certificate, exactly one key, and at least one CA certificate.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, TlsError> {
         let pem = Pem { what: "the identity", bytes };
-        let mut certificates = Vec::new();
-        for (at, certificate) in pem.certificates()?.into_iter().enumerate() {
-            let damaged =
-                || pem.error("certificates", format!("certificate {} is damaged", at + 1));
-            certificates.push((role_of(&certificate).ok_or_else(damaged)?, certificate));
+
+        let mut nodes = Vec::new();
+        let mut intermediates = Vec::new();
+        let mut authorities = Vec::new();
+        for (index, certificate) in pem.certificates()?.into_iter().enumerate() {
+            match role_of(&certificate) {
+                Some(Role::Node) => nodes.push(certificate),
+                // The node both presents an intermediate certificate and trusts it.
+                Some(Role::Intermediate) => {
+                    intermediates.push(certificate.clone());
+                    authorities.push(certificate);
+                }
+                Some(Role::Root) => authorities.push(certificate),
+                None => {
+                    let reason = format!("certificate {} is damaged", index + 1);
+                    return Err(pem.error("certificates", reason));
+                }
+            }
         }
-        let with_roles = |roles: &[Role]| -> Vec<_> {
-            let found = certificates.iter().filter(|(role, _)| roles.contains(role));
-            found.map(|(_, certificate)| certificate.clone()).collect()
-        };
-        let mut chain = with_roles(&[Role::Node]);
-        if chain.len() != 1 {
-            let reason = format!("found {}; {HINT}", chain.len());
+
+        if nodes.len() != 1 {
+            let reason = format!("found {}; {HINT}", nodes.len());
             return Err(pem.error("one certificate of a node", reason));
         }
-        chain.extend(with_roles(&[Role::Intermediate]));
-        let authorities = with_roles(&[Role::Root, Role::Intermediate]);
         if authorities.is_empty() {
             let reason = format!("there is none; {HINT}");
             return Err(pem.error("the certificate of the authority", reason));
         }
-        Ok(Self { authorities, chain, key: only_key(pem)? })
+        let key = only_key(pem)?;
+
+        let chain = [nodes, intermediates].concat();
+        Ok(Self { authorities, chain, key })
     }
 }
 
+/// The advice that ends an error about missing or surplus certificates.
 const HINT: &str = "`dchan certs issue --any-host` makes a complete file";
 
-/// Returns `None` if the certificate cannot be parsed.
+/// Returns the role of a certificate, or `None` if the certificate cannot be parsed.
 fn role_of(certificate: &CertificateDer<'_>) -> Option<Role> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    Some(match parsed.is_ca() {
-        false => Role::Node,
-        true if parsed.subject() == parsed.issuer() => Role::Root,
-        true => Role::Intermediate,
-    })
+    if !parsed.is_ca() {
+        Some(Role::Node)
+    } else if parsed.subject() == parsed.issuer() {
+        Some(Role::Root)
+    } else {
+        Some(Role::Intermediate)
+    }
 }
 
 /// Returns the key. A second one is refused, because `cat certs/*` would put the CA's key on every machine.
 fn only_key(pem: Pem<'_>) -> Result<PrivateKeyDer<'static>, TlsError> {
-    match pem.count_keys() {
-        0 | 1 => pem.private_key(),
-        keys => {
-            let reason =
-                format!("found {keys}; the key of the authority must never be in this file");
-            Err(pem.error("one private key", reason))
-        }
+    let keys = pem.count_keys();
+    if keys > 1 {
+        let reason = format!("found {keys}; the key of the authority must never be in this file");
+        return Err(pem.error("one private key", reason));
     }
+
+    pem.private_key()
 }

@@ -1,3 +1,6 @@
+//! Builds the rustls configurations of a node from its *material*: its certificate chain, its private key, and the
+//! certificate authorities (CAs) that it trusts.
+
 use std::sync::Arc;
 
 use rustls::{
@@ -9,20 +12,28 @@ use rustls::{
 };
 
 use super::{
-    TlsError, identity::names_of, identity_file::IdentityFile, pem::Pem, provider, trusted::Trusted,
+    TlsError,
+    identity::names_of,
+    identity_file::IdentityFile,
+    pem::Pem,
+    provider,
+    trusted::{AuthorityCount, Trusted},
 };
 
-/// The certificates and the key of a node at one time.
+/// The maximum number of a certificate's names in a log line.
+const MAX_LOGGED_NAMES: usize = 8;
+
+/// The certificates and the key of a node at one time. A renewal replaces the whole value.
 #[derive(Debug)]
 pub(super) struct Material {
     pub(super) client: ClientConfig,
     pub(super) server: ServerConfig,
-    /// Also admits clients without a certificate.
+    /// Like `server`, but also admits clients without a certificate.
     pub(super) open_server: ServerConfig,
     /// The hosts in the certificate, and its URI if it is for any host.
     pub(super) names: Vec<String>,
-    /// The number of currently valid CAs, and the total number of CAs.
-    pub(super) authorities: (usize, usize),
+    /// The number of CAs when the material was loaded.
+    authorities: AuthorityCount,
 }
 
 impl Material {
@@ -31,16 +42,20 @@ impl Material {
     pub(super) fn new(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let authorities = Pem { what: "the authority", bytes: ca }.certificates()?;
         let trusted = Trusted::new(authorities, UnixTime::now())?;
+
         let chain = Pem { what: "the certificate", bytes: certificate }.certificates()?;
-        Self::from_parts(trusted, chain, Pem { what: "the key", bytes: key }.private_key()?)
+        let key = Pem { what: "the key", bytes: key }.private_key()?;
+        Self::from_parts(trusted, chain, key)
     }
 
     /// Parses an identity file, and checks its parts as [`new`](Self::new) does.
     pub(super) fn from_identity(pem: &[u8]) -> Result<Self, TlsError> {
         let IdentityFile { authorities, chain, key } = IdentityFile::parse(pem)?;
-        Self::from_parts(Trusted::new(authorities, UnixTime::now())?, chain, key)
+        let trusted = Trusted::new(authorities, UnixTime::now())?;
+        Self::from_parts(trusted, chain, key)
     }
 
+    /// Builds all configurations. `chain` begins with the node's own certificate.
     fn from_parts(
         trusted: Trusted,
         chain: Vec<CertificateDer<'static>>,
@@ -50,19 +65,27 @@ impl Material {
         if names.is_empty() {
             return Err(TlsError::Nameless);
         }
-        let (authorities, trusted) = (trusted.count(UnixTime::now()), Arc::new(trusted));
-        let client = client(trusted.clone(), chain.clone(), key.clone_key())?;
-        let open_server = server(Arc::new(trusted.optional()), chain.clone(), key.clone_key())?;
-        Ok(Self { client, server: server(trusted, chain, key)?, open_server, names, authorities })
+
+        let authorities = trusted.count(UnixTime::now());
+        let trusted = Arc::new(trusted);
+        let lenient = Arc::new(trusted.with_optional_client_certificate());
+
+        let client = client_config(trusted.clone(), chain.clone(), key.clone_key())?;
+        let open_server = server_config(lenient, chain.clone(), key.clone_key())?;
+        let server = server_config(trusted, chain, key)?;
+        Ok(Self { client, server, open_server, names, authorities })
     }
 
     /// Logs the certificates that are now in use, as a warning if some CAs have expired or are not valid yet. `what`
     /// names the event and starts the log line.
     pub(super) fn log(&self, what: &'static str) {
-        let (authorities, all) = self.authorities;
-        let names = self.names.iter().take(8).cloned().collect::<Vec<_>>().join(", ");
-        if authorities < all {
-            let others = all - authorities;
+        let logged_names = &self.names[..self.names.len().min(MAX_LOGGED_NAMES)];
+        let names = logged_names.join(", ");
+
+        // The names of these variables are those of the log line's fields.
+        let authorities = self.authorities.valid;
+        let others = self.authorities.total - authorities;
+        if others > 0 {
             tracing::warn!(
                 authorities,
                 others,
@@ -77,7 +100,7 @@ impl Material {
 
 /// Builds the configuration for outgoing connections. The node presents its certificate, and requires a certificate for
 /// the dialled host, or for any host, from a `trusted` CA.
-fn client(
+fn client_config(
     trusted: Arc<Trusted>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -89,6 +112,7 @@ fn client(
         .with_custom_certificate_verifier(trusted)
         .with_client_auth_cert(chain, key)
         .map_err(|source| unusable("the certificate and its key", source))?;
+
     // Resuming a session would skip the check of certificates.
     client.resumption = Resumption::disabled();
     Ok(client)
@@ -96,7 +120,7 @@ fn client(
 
 /// Builds the configuration for incoming connections. The node presents its certificate, and requires a client
 /// certificate from a `trusted` CA.
-fn server(
+fn server_config(
     trusted: Arc<Trusted>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -107,6 +131,8 @@ fn server(
         .with_client_cert_verifier(trusted)
         .with_single_cert(chain, key)
         .map_err(|source| unusable("the certificate and its key", source))?;
+
+    // Sessions cannot be resumed, because that would skip the check of certificates.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     Ok(server)

@@ -1,4 +1,7 @@
 //! Parses PEM files as they occur in practice: with byte-order marks, in UTF-16, indented, or joined without a newline.
+//!
+//! This module only splits a file into *blocks*, each from one `BEGIN` to the next. rustls then decodes each block
+//! separately, so that no block can be skipped unnoticed.
 
 use std::{borrow::Cow, str};
 
@@ -11,6 +14,8 @@ use super::TlsError;
 
 const BEGIN: &[u8] = b"BEGIN ";
 const DASHES: &[u8] = b"-----";
+/// The length at which a block's label is cut off.
+const MAX_LABEL_BYTES: usize = 64;
 
 /// One of a node's PEM inputs.
 #[derive(Clone, Copy)]
@@ -27,19 +32,24 @@ impl Pem<'_> {
     pub(super) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         const EXPECTED: &str = "certificates";
         let text = self.text();
+
         let mut found = Vec::new();
-        for (at, block) in blocks(&text).enumerate() {
-            match block.read() {
+        for (index, block) in blocks(&text).iter().enumerate() {
+            match block.decode() {
                 Ok((SectionKind::Certificate, der)) => found.push(der.into()),
-                Ok((kind, _)) if kind != SectionKind::Crl => {}
-                _ if block.is_for_keys() => {}
-                Ok(_) => {
-                    let reason = "lists of revoked certificates are not supported".to_owned();
-                    return Err(self.error(EXPECTED, block.named(at, &reason)));
+                Ok((SectionKind::Crl, _)) => {
+                    let reason = "lists of revoked certificates are not supported";
+                    return Err(self.error(EXPECTED, block.describe_problem(index, reason)));
                 }
-                Err(reason) => return Err(self.error(EXPECTED, block.named(at, &reason))),
+                // The other kinds, such as keys and signing requests, cannot be CA certificates.
+                Ok(_) => {}
+                Err(_) if block.is_for_keys() => {}
+                Err(reason) => {
+                    return Err(self.error(EXPECTED, block.describe_problem(index, reason)));
+                }
             }
         }
+
         if found.is_empty() {
             return Err(self.error(EXPECTED, "there is none".into()));
         }
@@ -49,38 +59,45 @@ impl Pem<'_> {
     /// Returns the certificate blocks unchanged, without any keys that the input also contains.
     pub(super) fn only_certificates(self) -> String {
         let text = self.text();
-        let is_one = |block: &Block<'_>| matches!(block.read(), Ok((SectionKind::Certificate, _)));
-        let certificates = blocks(&text).filter(is_one);
+
+        let mut certificates = String::new();
+        for block in blocks(&text) {
+            if let Ok((SectionKind::Certificate, _)) = block.decode() {
+                certificates.push_str(&String::from_utf8_lossy(block.without_trailing_text()));
+                certificates.push('\n');
+            }
+        }
         certificates
-            .map(|block| format!("{}\n", String::from_utf8_lossy(block.until_end())))
-            .collect()
     }
 
-    /// Returns the first private key.
+    /// Returns the first private key. If there is none, the error names the first block that cannot be decoded, which
+    /// may be a key with a passphrase.
     pub(super) fn private_key(self) -> Result<PrivateKeyDer<'static>, TlsError> {
         const EXPECTED: &str = "a private key";
         let text = self.text();
-        let mut unusable = None;
-        for (at, block) in blocks(&text).enumerate() {
-            match block.read() {
+
+        let mut first_problem = None;
+        for (index, block) in blocks(&text).iter().enumerate() {
+            match block.decode() {
                 Ok((kind, der)) => {
                     if let Some(key) = PrivateKeyDer::from_pem(kind, der) {
                         return Ok(key);
                     }
                 }
                 Err(reason) => {
-                    unusable.get_or_insert_with(|| block.named(at, &reason));
+                    first_problem.get_or_insert_with(|| block.describe_problem(index, reason));
                 }
             }
         }
-        Err(self.error(EXPECTED, unusable.unwrap_or_else(|| "there is none".into())))
+
+        let reason = first_problem.unwrap_or_else(|| "there is none".into());
+        Err(self.error(EXPECTED, reason))
     }
 
     /// Returns the number of private keys, including those that cannot be read.
     pub(super) fn count_keys(self) -> usize {
-        blocks(&self.text())
-            .filter(|block| block.label().ends_with("PRIVATE KEY"))
-            .count()
+        let text = self.text();
+        blocks(&text).iter().filter(|block| block.is_private_key()).count()
     }
 
     /// Returns the error for an input that lacks the `expected` content.
@@ -90,13 +107,15 @@ impl Pem<'_> {
 
     /// Returns the text. Converts it if it is in UTF-16, which some Windows shells write.
     fn text(&self) -> Cow<'_, [u8]> {
-        let unit: fn([u8; 2]) -> u16 = match self.bytes {
+        // UTF-16 is recognized by its byte-order mark.
+        let to_code_unit: fn([u8; 2]) -> u16 = match self.bytes {
             [0xff, 0xfe, ..] => u16::from_le_bytes,
             [0xfe, 0xff, ..] => u16::from_be_bytes,
             _ => return Cow::Borrowed(self.bytes),
         };
-        let units = self.bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        let text: String = char::decode_utf16(units)
+
+        let code_units = self.bytes.chunks_exact(2).map(|pair| to_code_unit([pair[0], pair[1]]));
+        let text: String = char::decode_utf16(code_units)
             .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
             .collect();
         Cow::Owned(text.into_bytes())
@@ -107,72 +126,92 @@ impl Pem<'_> {
 struct Block<'a>(&'a [u8]);
 
 /// Splits the text at every BEGIN after a dash, wherever it is in its line.
-fn blocks(text: &[u8]) -> impl Iterator<Item = Block<'_>> {
-    let starts = (1..text.len())
-        .filter(|at| text[*at..].starts_with(BEGIN) && text[at - 1] == b'-')
-        // The dashes after END may be followed by those of the next BEGIN on the same line. The first five belong to
-        // END.
-        .map(|at| {
-            at - text[..at].iter().rev().take(DASHES.len()).take_while(|c| **c == b'-').count()
-        });
-    let starts: Vec<usize> = starts.collect();
-    let ends: Vec<usize> = starts.iter().skip(1).copied().chain([text.len()]).collect();
-    starts.into_iter().zip(ends).map(|(from, to)| Block(&text[from..to]))
+fn blocks(text: &[u8]) -> Vec<Block<'_>> {
+    let mut starts = Vec::new();
+    for begin in 1..text.len() {
+        let (before, rest) = text.split_at(begin);
+        if !rest.starts_with(BEGIN) || !before.ends_with(b"-") {
+            continue;
+        }
+
+        // The block starts at the dashes before BEGIN. It takes at most five, because the dashes that close the END of
+        // the previous block may directly precede them.
+        let dashes =
+            before.iter().rev().take(DASHES.len()).take_while(|byte| **byte == b'-').count();
+        starts.push(begin - dashes);
+    }
+
+    let mut blocks = Vec::new();
+    for (index, start) in starts.iter().enumerate() {
+        let end = starts.get(index + 1).copied().unwrap_or(text.len());
+        blocks.push(Block(&text[*start..end]));
+    }
+    blocks
 }
 
 impl Block<'_> {
-    /// Returns the kind and the decoded content, or why it cannot be read.
-    fn read(&self) -> Result<(SectionKind, Vec<u8>), String> {
-        // The library requires BEGIN and END at the start of a line.
+    /// Returns the kind and the decoded content, or why the block cannot be decoded.
+    fn decode(&self) -> Result<(SectionKind, Vec<u8>), &'static str> {
+        // rustls requires BEGIN and END at the start of a line, so indentation is removed.
         let lines: Vec<&[u8]> =
-            self.0.split(|c| b"\r\n".contains(c)).map(<[u8]>::trim_ascii).collect();
-        match <(SectionKind, Vec<u8>)>::from_pem_slice(&lines.join(&b'\n')) {
-            Ok(read) => Ok(read),
-            Err(error) => Err(describe(&error).into()),
-        }
+            self.0.split(|byte| b"\r\n".contains(byte)).map(<[u8]>::trim_ascii).collect();
+        let trimmed = lines.join(&b'\n');
+
+        <(SectionKind, Vec<u8>)>::from_pem_slice(&trimmed).map_err(|error| describe(&error))
     }
 
-    /// The block without what follows its END.
-    fn until_end(&self) -> &[u8] {
+    /// Returns the block up to the dashes that close its END line, or all of it if it has no such line.
+    fn without_trailing_text(&self) -> &[u8] {
         const END: &[u8] = b"-----END ";
-        let end = self.0.windows(END.len()).position(|at| at == END);
-        let dashes = end.and_then(|end| {
-            let label = end + END.len();
-            let close = self.0[label..].windows(DASHES.len()).position(|at| at == DASHES)?;
-            Some(label + close + DASHES.len())
-        });
-        &self.0[..dashes.unwrap_or(self.0.len())]
+        let Some(end) = find(self.0, END) else {
+            return self.0;
+        };
+
+        let label_start = end + END.len();
+        let Some(label_len) = find(&self.0[label_start..], DASHES) else {
+            return self.0;
+        };
+        &self.0[..label_start + label_len + DASHES.len()]
     }
 
-    /// Returns the label after BEGIN.
+    /// Returns the label after BEGIN, or `?` if that does not look like a label.
     fn label(&self) -> &str {
-        let label = self.0.trim_ascii_start().strip_prefix(DASHES).unwrap_or(self.0);
-        let label = label.strip_prefix(BEGIN).unwrap_or(label);
-        let end = label.iter().position(|c| b"-\r\n".contains(c)).unwrap_or(label.len());
+        let after_dashes = self.0.trim_ascii_start().strip_prefix(DASHES).unwrap_or(self.0);
+        let after_begin = after_dashes.strip_prefix(BEGIN).unwrap_or(after_dashes);
+        let end = after_begin.iter().position(|byte| b"-\r\n".contains(byte));
+        let label = &after_begin[..end.unwrap_or(after_begin.len())];
 
-        // If the dashes and the line break are missing, the key itself follows the label.
-        let words = &label[..end];
-        let is_label = words.iter().all(|c| matches!(c, b'A'..=b'Z' | b'0'..=b'9' | b' '));
-        if is_label {
-            str::from_utf8(&words[..end.min(64)]).unwrap_or("?")
-        } else {
-            "?"
+        // If the closing dashes and the line break are missing, a key may directly follow the label. Errors show the
+        // label, so text with other characters than those of a label is withheld.
+        if !label.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b' ')) {
+            return "?";
         }
+        str::from_utf8(&label[..label.len().min(MAX_LABEL_BYTES)]).unwrap_or("?")
+    }
+
+    /// Whether the label is that of a private key, in any format, with or without a passphrase.
+    fn is_private_key(&self) -> bool {
+        self.label().ends_with("PRIVATE KEY")
     }
 
     /// Whether the label is that of a private key, or of the curve parameters that some tools write before one. Such a
-    /// block may stand next to certificates even if it cannot be read.
+    /// block may stand next to certificates even if it cannot be decoded.
     fn is_for_keys(&self) -> bool {
-        self.label().ends_with("PRIVATE KEY") || self.label().ends_with("PARAMETERS")
+        self.is_private_key() || self.label().ends_with("PARAMETERS")
     }
 
-    /// Describes which block cannot be used, and why. `at` is the block's zero-based index.
-    fn named(&self, at: usize, reason: &str) -> String {
-        format!("block {} ({:?}) cannot be used: {reason}", at + 1, self.label())
+    /// Describes which block cannot be used, and why. `index` counts the blocks from 0.
+    fn describe_problem(&self, index: usize, reason: &str) -> String {
+        format!("block {} ({:?}) cannot be used: {reason}", index + 1, self.label())
     }
 }
 
-/// Says why a block cannot be read. The library's own text quotes the input, which may be a private key.
+/// Returns the offset at which `needle` first occurs in `haystack`.
+fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+    haystack.windows(needle.len()).position(|window| window == needle)
+}
+
+/// Says why a block cannot be decoded. The error's own text quotes the input, which may be a private key.
 fn describe(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::NoItemsFound => "of an unknown kind",

@@ -1,3 +1,5 @@
+//! Encryption without authentication, with a self-signed certificate that is generated in memory.
+
 use std::sync::Arc;
 
 use rustls::{
@@ -32,10 +34,12 @@ impl ThrowAway {
     /// Returns an error if the operating system cannot provide secure random numbers.
     pub fn new() -> Result<Self, TlsError> {
         let what = "a throw-away key";
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
-        let made = made.map_err(|source| unusable(what, source))?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()])
+            .map_err(|source| unusable(what, source))?;
+        let chain = vec![generated.cert.der().clone()];
+        let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der())
             .map_err(|reason| TlsError::Pem { what, expected: "a key", reason: reason.into() })?;
+
         let mut client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(|source| unusable("TLS 1.3", source))?
@@ -43,14 +47,16 @@ impl ThrowAway {
             .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider())))
             .with_no_client_auth();
         client.resumption = Resumption::disabled();
+
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(|source| unusable("TLS 1.3", source))?
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
+            .with_single_cert(chain, key)
             .map_err(|source| unusable(what, source))?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
+
         Ok(Self { client, server })
     }
 

@@ -19,12 +19,13 @@ use rustls::{
 
 use super::{
     TlsError,
-    identity::{is_mark, names_of},
+    identity::{is_any_host_uri, names_of},
     material::unusable,
     provider,
     validity::Validity,
 };
 
+/// What errors call the input with the CA certificates.
 const INPUT_NAME: &str = "the authority";
 
 /// The trusted CAs of a cluster. A CA is only trusted while its own certificate is valid. webpki does not check that,
@@ -32,17 +33,27 @@ const INPUT_NAME: &str = "the authority";
 #[derive(Clone, Debug)]
 pub(super) struct Trusted {
     authorities: Vec<Root>,
-    /// Their names, which the listening node sends in the handshake.
-    names: Vec<DistinguishedName>,
+    /// The subjects of the authorities, which the listening node sends in the handshake.
+    subjects: Vec<DistinguishedName>,
     /// Verifies the signatures of handshakes, which do not depend on the authority.
     signatures: Arc<WebPkiServerVerifier>,
     needs_client_certificate: bool,
 }
 
+/// One trusted CA.
 #[derive(Clone, Debug)]
 struct Root {
     certificate: CertificateDer<'static>,
     validity: Validity,
+}
+
+/// The number of trusted CAs at one time.
+#[derive(Debug)]
+pub(super) struct AuthorityCount {
+    /// The number of CAs whose own certificates are valid.
+    pub(super) valid: usize,
+    /// The number of all CAs, including those that have expired or are not valid yet.
+    pub(super) total: usize,
 }
 
 impl Trusted {
@@ -54,28 +65,35 @@ impl Trusted {
     ) -> Result<Self, TlsError> {
         let mut authorities = Vec::new();
         for certificate in certificates {
-            let validity = Validity::of_authority(&certificate);
-            let validity = validity.map_err(|source| unusable(INPUT_NAME, source))?;
+            let validity = Validity::of_authority(&certificate)
+                .map_err(|source| unusable(INPUT_NAME, source))?;
             authorities.push(Root { certificate, validity });
         }
+
+        // If the CA that expires last has expired, all have.
         if let Some(last) = authorities.iter().max_by_key(|authority| authority.validity.until) {
-            last.validity.check_end(now).map_err(|source| unusable(INPUT_NAME, source))?;
+            last.validity
+                .check_not_expired(now)
+                .map_err(|source| unusable(INPUT_NAME, source))?;
         }
-        let roots = store(&authorities).map_err(|source| unusable(INPUT_NAME, source))?;
-        let names = roots.subjects();
-        let signatures = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
-        let signatures = signatures.map_err(|source| unusable(INPUT_NAME, source))?;
-        Ok(Self { authorities, names, signatures, needs_client_certificate: true })
+
+        let roots = root_store(&authorities).map_err(|source| unusable(INPUT_NAME, source))?;
+        let subjects = roots.subjects();
+        let signatures = WebPkiServerVerifier::builder_with_provider(roots, provider())
+            .build()
+            .map_err(|source| unusable(INPUT_NAME, source))?;
+
+        Ok(Self { authorities, subjects, signatures, needs_client_certificate: true })
     }
 
     /// Returns a verifier that also admits clients without a certificate. It verifies those that have one.
-    pub(super) fn optional(&self) -> Self {
+    pub(super) fn with_optional_client_certificate(&self) -> Self {
         Self { needs_client_certificate: false, ..self.clone() }
     }
 
     /// Returns how many authorities are valid at that time, and how many there are.
-    pub(super) fn count(&self, now: UnixTime) -> (usize, usize) {
-        (self.valid_roots(now).count(), self.authorities.len())
+    pub(super) fn count(&self, now: UnixTime) -> AuthorityCount {
+        AuthorityCount { valid: self.valid_roots(now).count(), total: self.authorities.len() }
     }
 
     /// The authorities whose own certificates are valid at that time.
@@ -87,27 +105,38 @@ impl Trusted {
 
     /// Returns the authorities that are valid at that time, or why there is none.
     fn roots(&self, now: UnixTime) -> Result<Arc<RootCertStore>, Error> {
-        let roots = store(self.valid_roots(now))?;
-        if !roots.is_empty() {
-            return Ok(roots);
+        let roots = root_store(self.valid_roots(now))?;
+        if roots.is_empty() {
+            return Err(Error::InvalidCertificate(self.why_none_is_valid(now)));
         }
-        let time = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let all = || self.authorities.iter().map(|authority| authority.validity);
-        let next = all().map(|validity| validity.from).filter(|from| *from > now.as_secs()).min();
-        Err(Error::InvalidCertificate(match next {
-            Some(from) => {
-                CertificateError::NotValidYetContext { time: now, not_before: time(from) }
-            }
-            None => {
-                let last = all().map(|validity| validity.until).max().unwrap_or_default();
-                CertificateError::ExpiredContext { time: now, not_after: time(last) }
-            }
-        }))
+        Ok(roots)
+    }
+
+    /// Returns the error for a time at which no authority is valid. If one becomes valid later, the error says so,
+    /// because a dialler then tries again: this machine's clock may not be set yet.
+    fn why_none_is_valid(&self, now: UnixTime) -> CertificateError {
+        let starts = self.authorities.iter().map(|authority| authority.validity.from);
+        if let Some(next_start) = starts.filter(|start| *start > now.as_secs()).min() {
+            return CertificateError::NotValidYetContext {
+                time: now,
+                not_before: unix_time(next_start),
+            };
+        }
+
+        let ends = self.authorities.iter().map(|authority| authority.validity.until);
+        let last_end = ends.max().unwrap_or_default();
+        CertificateError::ExpiredContext { time: now, not_after: unix_time(last_end) }
     }
 }
 
-/// Combines certificates of authorities for a verifier.
-fn store<'a>(authorities: impl IntoIterator<Item = &'a Root>) -> Result<Arc<RootCertStore>, Error> {
+fn unix_time(seconds: u64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+}
+
+/// Collects the certificates of authorities in the form that a verifier takes.
+fn root_store<'a>(
+    authorities: impl IntoIterator<Item = &'a Root>,
+) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.certificate.clone())?;
@@ -116,7 +145,7 @@ fn store<'a>(authorities: impl IntoIterator<Item = &'a Root>) -> Result<Arc<Root
 }
 
 /// Converts the error of a verifier that could not be created.
-fn not_built(error: impl ToString) -> Error {
+fn builder_error(error: impl ToString) -> Error {
     Error::General(error.to_string())
 }
 
@@ -132,7 +161,9 @@ impl ServerCertVerifier for Trusted {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let roots = self.roots(now)?;
-        if names_of(end_entity).iter().any(|name| is_mark(name)) {
+
+        // A certificate for any host has no name to compare with the dialled host, so only its chain is verified.
+        if names_of(end_entity).iter().any(|name| is_any_host_uri(name)) {
             let parsed = ParsedCertificate::try_from(end_entity)?;
             let algorithms = provider().signature_verification_algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
@@ -144,8 +175,10 @@ impl ServerCertVerifier for Trusted {
             )?;
             return Ok(ServerCertVerified::assertion());
         }
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
-        let verifier = verifier.map_err(not_built)?;
+
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
+            .build()
+            .map_err(builder_error)?;
         verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)
     }
 
@@ -178,7 +211,7 @@ impl ClientCertVerifier for Trusted {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.names
+        &self.subjects
     }
 
     /// Accepts a certificate if an authority that is valid now has issued it.
@@ -189,8 +222,9 @@ impl ClientCertVerifier for Trusted {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let roots = self.roots(now)?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-        let verifier = verifier.map_err(not_built)?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
+            .build()
+            .map_err(builder_error)?;
         verifier.verify_client_cert(end_entity, intermediates, now)
     }
 
@@ -256,7 +290,7 @@ mod tests {
         let by_day = |node| (5..35).filter(|on| lets_in(node, *on)).collect::<Vec<_>>();
         assert_eq!(by_day(&by_old), (10..=20).collect::<Vec<_>>());
         assert_eq!(by_day(&by_new), (15..=30).collect::<Vec<_>>());
-        assert_eq!([12, 17, 25, 31].map(|on| trusted.count(day(on)).0), [1, 2, 1, 0]);
+        assert_eq!([12, 17, 25, 31].map(|on| trusted.count(day(on)).valid), [1, 2, 1, 0]);
         let name = "node".try_into().unwrap();
         let dials = |on| trusted.verify_server_cert(&by_old, &[], &name, &[], day(on));
         assert!(dials(20).is_ok());
