@@ -1,4 +1,11 @@
 //! A log-linear histogram of the time that a server takes to handle calls.
+//!
+//! Below 8 µs, each microsecond has its own bucket. From there on, each power of two is divided into four buckets of
+//! equal width. The highest bit of a duration in microseconds and the two bits after it thus identify its bucket:
+//!
+//! | microseconds | 0 | … | 7 | 8–9 | 10–11 | 12–13 | 14–15 | 16–19 | … |
+//! |---|---|---|---|---|---|---|---|---|---|
+//! | bucket | 0 | … | 7 | 8 | 9 | 10 | 11 | 12 | … |
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -9,16 +16,19 @@ use parking_lot::Mutex;
 
 use super::Durations;
 
-/// The number of buckets. The last one holds all durations above a minute.
+/// The number of buckets. The last one holds all durations from about two minutes on.
 const BUCKETS: usize = 104;
+/// The number of buckets at the start that each hold a single number of microseconds.
+const EXACT_BUCKETS: u64 = 8;
 
 /// Counts a server's calls by duration.
 #[derive(Debug)]
 pub(crate) struct CallTimes {
-    /// The buckets, in microseconds. Each power of two is divided into four buckets.
+    /// The number of answered calls in each bucket.
     answered: [AtomicU64; BUCKETS],
+    /// The number of calls that got no reply.
     failed: AtomicU64,
-    /// The same calls as `answered`, in the fewer and round buckets that are exported.
+    /// The same calls as `answered`, in the coarser buckets with round bounds that Prometheus gets.
     durations: Mutex<Durations>,
 }
 
@@ -65,23 +75,33 @@ impl CallTimes {
 impl CallCounts {
     /// Returns the inclusive upper bound of a histogram bucket.
     pub fn limit(bucket: usize) -> Duration {
-        let micros = match bucket as u64 {
-            bucket @ 0..8 => bucket,
-            bucket => ((4 + bucket % 4 + 1) << (bucket / 4 - 1)) - 1,
-        };
-        Duration::from_micros(micros)
+        let bucket = bucket as u64;
+        if bucket < EXACT_BUCKETS {
+            return Duration::from_micros(bucket);
+        }
+
+        // This inverts the function `bucket`. In units of the bucket's width, its power of two begins at 4.
+        let width_log2 = bucket / 4 - 1;
+        let quarter = bucket % 4;
+        let next_bucket_start = (4 + quarter + 1) << width_log2;
+        Duration::from_micros(next_bucket_start - 1)
     }
 }
 
-/// Returns the bucket for a duration. Below 8 µs, each microsecond has its own bucket.
+/// Returns the bucket for a duration.
 fn bucket(took: Duration) -> usize {
     let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-    if micros < 8 {
+    if micros < EXACT_BUCKETS {
         return micros as usize;
     }
+
+    // The two bits after the highest one say in which quarter of its power of two the duration is.
     let power = micros.ilog2() as usize;
     let quarter = (micros >> (power - 2)) as usize % 4;
-    ((power - 1) * 4 + quarter).min(BUCKETS - 1)
+
+    // The buckets of 2³ begin at 8, directly after the exact ones.
+    let first_of_power = (power - 1) * 4;
+    (first_of_power + quarter).min(BUCKETS - 1)
 }
 
 #[cfg(test)]

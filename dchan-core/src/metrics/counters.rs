@@ -17,9 +17,9 @@ use super::{RoundTrips, Traffic};
 pub(crate) struct Tally(Mutex<BTreeMap<&'static str, u64>>);
 
 impl Tally {
-    /// Counts one event with the label `word`.
-    pub(crate) fn count(&self, word: &'static str) {
-        *self.0.lock().entry(word).or_default() += 1;
+    /// Counts one event with this label.
+    pub(crate) fn count(&self, label: &'static str) {
+        *self.0.lock().entry(label).or_default() += 1;
     }
 
     /// Returns the counts by label.
@@ -37,7 +37,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Counts frames that were sent or received together. `bytes`: the total size of their payloads.
+    /// Counts frames that were sent or received together. `bytes` is the total size of their payloads.
     pub(crate) fn add_frames(&self, frames: usize, bytes: usize) {
         self.frames.fetch_add(frames as u64, Relaxed);
         self.bytes.fetch_add(bytes as u64, Relaxed);
@@ -50,9 +50,11 @@ impl Meter {
 
     /// Returns the current totals.
     pub(crate) fn read(&self) -> Traffic {
-        let [frames, bytes, messages] =
-            [&self.frames, &self.bytes, &self.messages].map(|count| count.load(Relaxed));
-        Traffic { frames, bytes, messages }
+        Traffic {
+            frames: self.frames.load(Relaxed),
+            bytes: self.bytes.load(Relaxed),
+            messages: self.messages.load(Relaxed),
+        }
     }
 }
 
@@ -81,14 +83,19 @@ pub(crate) struct NodeCounters {
     pub(crate) handshakes_failed: Tally,
     /// Protocol violations by any host, by kind.
     pub(crate) breaches: Tally,
+    /// Broadcasts that pass through other nodes.
     pub(crate) streams: Arc<StreamCounters>,
 }
 
 /// The counters behind [`BroadcastMetrics`](super::BroadcastMetrics).
 #[derive(Debug, Default)]
 pub(crate) struct StreamCounters {
+    /// The bytes of other nodes' broadcasts that this node has relayed.
     pub(crate) relayed: AtomicU64,
+    /// The bytes of this node's broadcasts that lanes did not send, because the receiving node had them already.
     pub(crate) referred: AtomicU64,
+    /// How often a node in one of this node's trees got another parent.
     pub(crate) moves: AtomicU64,
+    /// Fallbacks to direct copies, by reason.
     pub(crate) evictions: Tally,
 }

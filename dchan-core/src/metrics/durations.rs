@@ -34,7 +34,7 @@ const MINUTE: u64 = 60 * SECOND;
 /// A histogram of the durations of jobs or calls, with buckets from 100 µs to 6 hours.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Durations {
-    /// The last bucket holds the durations above all bounds.
+    /// The number of durations in each bucket. The additional last bucket holds the durations above all bounds.
     counts: [u64; BOUNDS.len() + 1],
     sum: Duration,
 }
@@ -43,7 +43,8 @@ impl Durations {
     /// Adds a duration.
     pub fn record(&mut self, time: Duration) {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        self.counts[BOUNDS.partition_point(|bound| *bound < micros)] += 1;
+        let bucket = BOUNDS.partition_point(|bound| *bound < micros);
+        self.counts[bucket] += 1;
         self.sum = self.sum.saturating_add(time);
     }
 

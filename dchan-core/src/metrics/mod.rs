@@ -1,4 +1,5 @@
-//! The metrics of a node.
+//! The metrics of a node: the counters that it updates while it runs, the snapshot that it returns, and the export of
+//! that snapshot to Prometheus.
 
 mod call_times;
 mod counters;
@@ -244,6 +245,7 @@ impl NamespaceMetrics {
         self.waiting += others.waiting;
         self.credit += others.credit;
         self.homeless += others.homeless;
+        // Both groups count receivers of the same channel, so a sum would count them twice.
         self.receivers = self.receivers.max(others.receivers);
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Boot, Dropped, Durations, MembershipStatus, Namespace, NodeId, QueueActivity, ReceiverId,
     ServerMetrics, Version, WorkerMetrics,
-    metrics::{ListMetrics, QueueMetrics, RetainedMetrics, RoundTrips, Traffic},
+    metrics::{JobCounts, ListMetrics, QueueMetrics, RetainedMetrics, RoundTrips, Traffic},
 };
 
 /// A metric family as it was parsed.

@@ -1,3 +1,5 @@
+//! Statistics of the round-trip times to a peer.
+
 use std::time::Duration;
 
 use serde::Serialize;
@@ -19,9 +21,15 @@ pub struct RoundTrips {
 impl RoundTrips {
     /// Adds the round trip of a heartbeat to all statistics.
     pub(crate) fn record(&mut self, time: Duration) {
+        let smoothed = match self.smoothed {
+            Some(average) => (average * 7 + time) / 8,
+            None => time,
+        };
+        let min = self.min.unwrap_or(time).min(time);
+
         self.last = Some(time);
-        self.smoothed = Some(self.smoothed.map_or(time, |average| (average * 7 + time) / 8));
-        self.min = Some(self.min.map_or(time, |least| least.min(time)));
+        self.smoothed = Some(smoothed);
+        self.min = Some(min);
         self.histogram.record(time);
     }
 }
@@ -58,8 +66,8 @@ impl Histogram {
 
     /// Adds a duration to its bucket, and to the sum.
     fn record(&mut self, time: Duration) {
-        let at = Self::BOUNDS.partition_point(|bound| *bound < time);
-        self.counts[at] += 1;
+        let bucket = Self::BOUNDS.partition_point(|bound| *bound < time);
+        self.counts[bucket] += 1;
         self.sum = self.sum.saturating_add(time);
     }
 

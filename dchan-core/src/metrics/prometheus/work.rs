@@ -1,228 +1,323 @@
 //! The metric families of queues, workers and servers.
 
-use std::{collections::BTreeMap, fmt::Display};
+use std::collections::BTreeMap;
 
-use super::text::{
-    Kind::{self, Counter, Gauge},
-    Label, Text,
-};
-use crate::{
-    Durations, Metrics, Namespace, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics,
-};
+use super::text::{Labelled, Text, counter, gauge, histogram, label, with_label};
+use crate::{Metrics, Namespace, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics};
 
-/// A queue, worker or server, with its labels.
-type Labelled<'a, T> = (Vec<Label<'a>>, &'a T);
+/// The values of the label `priority`, in the order of `QueueActivity::oldest_by_priority`.
+const PRIORITIES: [&str; 3] = ["high", "normal", "low"];
 
 impl Text {
+    /// Writes the number of jobs in each state for each durable queue.
+    pub(super) fn job_counts(&mut self, metrics: &Metrics) {
+        let mut queues = local_queues(&metrics.queues);
+        if let Some(leader) = leader(metrics) {
+            queues.extend(replicated_queues(&leader.queues));
+        }
+
+        let family =
+            gauge("dchan_waiting_jobs", "Jobs stored on this node that are ready for a worker.");
+        self.values(family, &queues, |jobs| jobs.waiting);
+
+        let family = gauge(
+            "dchan_delayed_jobs",
+            "Jobs stored on this node that are delayed or awaiting a retry.",
+        );
+        self.values(family, &queues, |jobs| jobs.delayed);
+
+        let family = gauge("dchan_running_jobs", "Jobs stored on this node that a worker holds.");
+        self.values(family, &queues, |jobs| jobs.running);
+
+        let family =
+            gauge("dchan_failed_jobs", "Jobs stored on this node that have failed permanently.");
+        self.values(family, &queues, |jobs| jobs.failed);
+
+        let family = gauge(
+            "dchan_faulty_queues",
+            "1 for each queue on this node that is damaged or cannot be opened.",
+        );
+        self.values(family, &local_queues(&metrics.queue_faults), |_reason| 1);
+    }
+
     /// Writes the throughput and the latencies of each durable queue.
     pub(super) fn queue_activity(&mut self, metrics: &Metrics) {
-        let all = labelled(&metrics.queue_activity, leader(metrics).map(|led| &led.queue_activity));
-        let help = "Time for which the oldest waiting job has been ready for a worker, or 0.";
-        self.values(&all, ("dchan_oldest_waiting_job_seconds", Gauge, help), |q| {
-            q.oldest_waiting.as_secs_f64()
-        });
-        let help = "1 if the queue is paused on this node, otherwise 0.";
-        self.values(&all, ("dchan_paused_queues", Gauge, help), |q| u8::from(q.paused));
-        let help = "Jobs added to the queue, excluding duplicates.";
-        self.values(&all, ("dchan_jobs_pushed_total", Counter, help), |q| q.pushed);
-        let help = "Pushes that were refused because the queue, the memory or the disk was full.";
-        self.values(&all, ("dchan_pushes_failed_total", Counter, help), |q| q.pushes_failed);
-        let help = "Jobs that a worker completed.";
-        self.values(&all, ("dchan_jobs_done_total", Counter, help), |q| q.done);
-        let help = "Jobs that failed permanently.";
-        self.values(&all, ("dchan_jobs_failed_total", Counter, help), |q| q.failed);
-        let help = "Attempts that failed, were refused or lost their worker.";
-        self.values(&all, ("dchan_job_attempts_failed_total", Counter, help), |q| {
-            q.attempts_failed
-        });
-        let help = "Time from when a job was ready until its attempt began (queue latency).";
-        self.histograms(&all, ("dchan_job_wait_seconds", help), |q| Some(&q.waits));
-        let help = "Time from the beginning of an attempt until its worker reported the outcome.";
-        self.histograms(&all, ("dchan_job_run_seconds", help), |q| Some(&q.runs));
-        self.dispatch(metrics);
+        let mut queues = local_queues(&metrics.queue_activity);
+        if let Some(leader) = leader(metrics) {
+            queues.extend(replicated_queues(&leader.queue_activity));
+        }
+
+        let family = gauge(
+            "dchan_oldest_waiting_job_seconds",
+            "Time for which the oldest waiting job has been ready for a worker, or 0.",
+        );
+        self.values(family, &queues, |queue| queue.oldest_waiting.as_secs_f64());
+
+        let family =
+            gauge("dchan_paused_queues", "1 if the queue is paused on this node, otherwise 0.");
+        self.values(family, &queues, |queue| u8::from(queue.paused));
+
+        let family =
+            counter("dchan_jobs_pushed_total", "Jobs added to the queue, excluding duplicates.");
+        self.values(family, &queues, |queue| queue.pushed);
+
+        let family = counter(
+            "dchan_pushes_failed_total",
+            "Pushes that were refused because the queue, the memory or the disk was full.",
+        );
+        self.values(family, &queues, |queue| queue.pushes_failed);
+
+        let family = counter("dchan_jobs_done_total", "Jobs that a worker completed.");
+        self.values(family, &queues, |queue| queue.done);
+
+        let family = counter("dchan_jobs_failed_total", "Jobs that failed permanently.");
+        self.values(family, &queues, |queue| queue.failed);
+
+        let family = counter(
+            "dchan_job_attempts_failed_total",
+            "Attempts that failed, were refused or lost their worker.",
+        );
+        self.values(family, &queues, |queue| queue.attempts_failed);
+
+        let family = histogram(
+            "dchan_job_wait_seconds",
+            "Time from when a job was ready until its attempt began (queue latency).",
+        );
+        self.histograms(family, &queues, |queue| Some(&queue.waits));
+
+        let family = histogram(
+            "dchan_job_run_seconds",
+            "Time from the beginning of an attempt until its worker reported the outcome.",
+        );
+        self.histograms(family, &queues, |queue| Some(&queue.runs));
     }
 
     /// Writes what only replicated queues have: cancellations, expiries, schedules, limits and priorities.
-    fn dispatch(&mut self, metrics: &Metrics) {
-        let none = BTreeMap::new();
-        let all = labelled(&none, leader(metrics).map(|led| &led.queue_activity));
-        let help = "Jobs that were cancelled, discarded or replaced.";
-        self.values(&all, ("dchan_jobs_cancelled_total", Counter, help), |q| q.cancelled);
-        let help = "Jobs that expired before they began.";
-        self.values(&all, ("dchan_jobs_expired_total", Counter, help), |q| q.expired);
-        let help = "Ticks of schedules that added a job.";
-        self.values(&all, ("dchan_schedule_ticks_total", Counter, help), |q| q.ticks);
-        let help =
-            "Ticks that were skipped because the previous job was not over or the queue was full.";
-        self.values(&all, ("dchan_schedule_ticks_skipped_total", Counter, help), |q| {
-            q.ticks_skipped
-        });
-        let help = "Waiting jobs that only a limit of the queue keeps from beginning.";
-        self.values(&all, ("dchan_held_back_jobs", Gauge, help), |q| q.held_back);
+    pub(super) fn replicated_queue_activity(&mut self, metrics: &Metrics) {
+        let queues = match leader(metrics) {
+            Some(leader) => replicated_queues(&leader.queue_activity),
+            None => Vec::new(),
+        };
 
-        let help = "Memory that the queue takes on each founder.";
-        self.values(&all, ("dchan_queue_memory_bytes", Gauge, help), |q| q.memory);
-        let help = "Size of the queue's jobs on the disk of each founder.";
-        self.values(&all, ("dchan_queue_disk_bytes", Gauge, help), |q| q.disk);
-        let name = "dchan_queue_max_jobs";
-        self.family(name, Gauge, "Unfinished jobs at which a queue with a bound refuses pushes.");
-        for (labels, queue) in &all {
-            if let Some(bound) = queue.at_most {
-                self.sample(name, labels, bound);
-            }
-        }
+        let family = counter(
+            "dchan_jobs_cancelled_total",
+            "Jobs that were cancelled, discarded or replaced.",
+        );
+        self.values(family, &queues, |queue| queue.cancelled);
 
-        let name = "dchan_oldest_waiting_job_by_priority_seconds";
-        self.family(
-            name,
-            Gauge,
+        let family = counter("dchan_jobs_expired_total", "Jobs that expired before they began.");
+        self.values(family, &queues, |queue| queue.expired);
+
+        let family = counter("dchan_schedule_ticks_total", "Ticks of schedules that added a job.");
+        self.values(family, &queues, |queue| queue.ticks);
+
+        let family = counter(
+            "dchan_schedule_ticks_skipped_total",
+            "Ticks that were skipped because the previous job was not over or the queue was full.",
+        );
+        self.values(family, &queues, |queue| queue.ticks_skipped);
+
+        let family = gauge(
+            "dchan_held_back_jobs",
+            "Waiting jobs that only a limit of the queue keeps from beginning.",
+        );
+        self.values(family, &queues, |queue| queue.held_back);
+
+        let family =
+            gauge("dchan_queue_memory_bytes", "Memory that the queue takes on each founder.");
+        self.values(family, &queues, |queue| queue.memory);
+
+        let family = gauge(
+            "dchan_queue_disk_bytes",
+            "Size of the queue's jobs on the disk of each founder.",
+        );
+        self.values(family, &queues, |queue| queue.disk);
+
+        let family = gauge(
+            "dchan_queue_max_jobs",
+            "Unfinished jobs at which a queue with a bound refuses pushes.",
+        );
+        self.optional_values(family, &queues, |queue| queue.at_most);
+
+        let family = gauge(
+            "dchan_oldest_waiting_job_by_priority_seconds",
             "Time for which the oldest waiting job of a priority has been ready, or 0.",
         );
-        for (labels, queue) in &all {
-            for (priority, time) in ["high", "normal", "low"].iter().zip(queue.oldest_by_priority) {
-                let labels = [&labels[..], &[label("priority", priority)]].concat();
-                self.sample(name, &labels, time.as_secs_f64());
+        self.begin(family);
+        for queue in &queues {
+            for (priority, waited) in PRIORITIES.into_iter().zip(queue.metrics.oldest_by_priority) {
+                let labels = with_label(&queue.labels, label("priority", &priority));
+                self.sample(family.name, &labels, waited.as_secs_f64());
             }
         }
     }
 
-    /// Writes the state of this node's copy of the replicated queues and, on their leader, of all copies.
+    /// Writes the state of this node's copy of the replicated queues. Without a copy, the families have no samples.
     pub(super) fn replica(&mut self, replica: Option<&ReplicaMetrics>) {
-        let member = Vec::from_iter(replica.map(|replica| (Vec::new(), replica)));
-        let help = "1 if this node leads the replicated queues, otherwise 0.";
-        self.values(&member, ("dchan_replica_leads", Gauge, help), |r| {
-            u8::from(r.leader.is_some())
-        });
-        let help = "1 if this node knows a leader of the replicated queues, otherwise 0.";
-        self.values(&member, ("dchan_replica_has_leader", Gauge, help), |r| u8::from(r.has_leader));
-        let help = "1 if this node's copy of the replicated queues has a fault, otherwise 0.";
-        self.values(&member, ("dchan_replica_fault", Gauge, help), |r| u8::from(r.fault.is_some()));
-        let help =
-            "1 if the disk under this node's copy has been slow for some seconds, otherwise 0.";
-        self.values(&member, ("dchan_replica_slow_disk", Gauge, help), |r| {
-            u8::from(r.slow_disk.is_some())
-        });
-        let help = "Time until an entry of the replicated queues was fsynced on this node.";
-        self.histograms(&member, ("dchan_replica_write_seconds", help), |r| Some(&r.writes));
-        let leader = replica.and_then(|replica| replica.leader.as_ref());
-        let led = Vec::from_iter(leader.map(|led| (Vec::new(), led)));
-        let help = "1 if the replicated queues refuse pushes for lack of disk space, otherwise 0.";
-        self.values(&led, ("dchan_replicas_full", Gauge, help), |led| u8::from(led.full));
-        self.capacities(leader);
-        let help = "Copies of the replicated queues on the founders, by state.";
-        self.family("dchan_replicas", Gauge, help);
-        let Some(QueueLeaderMetrics { in_step, catching_up, missing, .. }) = leader else {
-            return;
-        };
-        for (state, copies) in
-            [("in_step", in_step), ("catching_up", catching_up), ("missing", missing)]
-        {
-            self.sample("dchan_replicas", &[label("state", &state)], copies);
-        }
+        let replica = replica.map(Labelled::bare);
+
+        let family = gauge(
+            "dchan_replica_leads",
+            "1 if this node leads the replicated queues, otherwise 0.",
+        );
+        self.values(family, replica.as_slice(), |replica| u8::from(replica.leader.is_some()));
+
+        let family = gauge(
+            "dchan_replica_has_leader",
+            "1 if this node knows a leader of the replicated queues, otherwise 0.",
+        );
+        self.values(family, replica.as_slice(), |replica| u8::from(replica.has_leader));
+
+        let family = gauge(
+            "dchan_replica_fault",
+            "1 if this node's copy of the replicated queues has a fault, otherwise 0.",
+        );
+        self.values(family, replica.as_slice(), |replica| u8::from(replica.fault.is_some()));
+
+        let family = gauge(
+            "dchan_replica_slow_disk",
+            "1 if the disk under this node's copy has been slow for some seconds, otherwise 0.",
+        );
+        self.values(family, replica.as_slice(), |replica| u8::from(replica.slow_disk.is_some()));
+
+        let family = histogram(
+            "dchan_replica_write_seconds",
+            "Time until an entry of the replicated queues was fsynced on this node.",
+        );
+        self.histograms(family, replica.as_slice(), |replica| Some(&replica.writes));
     }
 
-    /// Writes how much memory and disk the replicated queues take, and how much they may take.
-    fn capacities(&mut self, leader: Option<&QueueLeaderMetrics>) {
-        let name = "dchan_replicas_used_bytes";
-        self.family(name, Gauge, "Memory or disk that all replicated queues take on each founder.");
+    /// Writes how much memory and disk the replicated queues take and may take, and the states of all their copies.
+    /// The families have samples only on the leader.
+    pub(super) fn all_replicas(&mut self, metrics: &Metrics) {
+        let leader = leader(metrics);
+
+        let family = gauge(
+            "dchan_replicas_full",
+            "1 if the replicated queues refuse pushes for lack of disk space, otherwise 0.",
+        );
+        self.begin(family);
         if let Some(leader) = leader {
-            self.sample(name, &[label("resource", &"memory")], leader.memory);
-            self.sample(name, &[label("resource", &"disk")], leader.disk);
+            self.sample(family.name, &[], u8::from(leader.full));
         }
 
-        let name = "dchan_replicas_capacity_bytes";
-        self.family(name, Gauge, "Memory or disk that all replicated queues may take.");
+        let family = gauge(
+            "dchan_replicas_used_bytes",
+            "Memory or disk that all replicated queues take on each founder.",
+        );
+        self.begin(family);
+        if let Some(leader) = leader {
+            self.sample(family.name, &[label("resource", &"memory")], leader.memory);
+            self.sample(family.name, &[label("resource", &"disk")], leader.disk);
+        }
+
+        let family = gauge(
+            "dchan_replicas_capacity_bytes",
+            "Memory or disk that all replicated queues may take.",
+        );
+        self.begin(family);
         if let Some(capacity) = leader.and_then(|leader| leader.memory_capacity) {
-            self.sample(name, &[label("resource", &"memory")], capacity);
+            self.sample(family.name, &[label("resource", &"memory")], capacity);
         }
         if let Some(capacity) = leader.and_then(|leader| leader.disk_capacity) {
-            self.sample(name, &[label("resource", &"disk")], capacity);
+            self.sample(family.name, &[label("resource", &"disk")], capacity);
+        }
+
+        let family =
+            gauge("dchan_replicas", "Copies of the replicated queues on the founders, by state.");
+        self.begin(family);
+        if let Some(leader) = leader {
+            self.sample(family.name, &[label("state", &"in_step")], leader.in_step);
+            self.sample(family.name, &[label("state", &"catching_up")], leader.catching_up);
+            self.sample(family.name, &[label("state", &"missing")], leader.missing);
         }
     }
 
     /// Writes the metrics of each worker. They are not summed by channel, because such a sum would decrease when one of
     /// the workers closes, which a counter must not.
-    pub(super) fn workers<'a>(&mut self, workers: &'a [WorkerMetrics]) {
-        let labels = |w: &'a WorkerMetrics| {
-            vec![label("namespace", &w.namespace), label("receiver", &w.id.counter)]
-        };
-        let all: Vec<_> = workers.iter().map(|w| (labels(w), w)).collect();
-        let help = "Jobs that the worker can run at once (concurrency).";
-        self.values(&all, ("dchan_worker_slots", Gauge, help), |w| w.slots);
-        let help = "Jobs that the worker is running.";
-        self.values(&all, ("dchan_worker_running_jobs", Gauge, help), |w| w.running);
-        let help = "Jobs that the worker completed.";
-        self.values(&all, ("dchan_worker_jobs_done_total", Counter, help), |w| w.done);
-        let help = "Attempts that the worker failed or refused.";
-        self.values(&all, ("dchan_worker_attempts_failed_total", Counter, help), |w| {
-            w.attempts_failed
-        });
-        let help = "Time that the worker took for an attempt, unless it has more than 64 slots.";
-        self.histograms(&all, ("dchan_worker_job_seconds", help), |w| w.runs.as_ref());
+    pub(super) fn workers(&mut self, metrics: &[WorkerMetrics]) {
+        let mut workers = Vec::new();
+        for worker in metrics {
+            let labels =
+                vec![label("namespace", &worker.namespace), label("receiver", &worker.id.counter)];
+            workers.push(Labelled { labels, metrics: worker });
+        }
+
+        let family =
+            gauge("dchan_worker_slots", "Jobs that the worker can run at once (concurrency).");
+        self.values(family, &workers, |worker| worker.slots);
+
+        let family = gauge("dchan_worker_running_jobs", "Jobs that the worker is running.");
+        self.values(family, &workers, |worker| worker.running);
+
+        let family = counter("dchan_worker_jobs_done_total", "Jobs that the worker completed.");
+        self.values(family, &workers, |worker| worker.done);
+
+        let family = counter(
+            "dchan_worker_attempts_failed_total",
+            "Attempts that the worker failed or refused.",
+        );
+        self.values(family, &workers, |worker| worker.attempts_failed);
+
+        let family = histogram(
+            "dchan_worker_job_seconds",
+            "Time that the worker took for an attempt, unless it has more than 64 slots.",
+        );
+        self.histograms(family, &workers, |worker| worker.runs.as_ref());
     }
 
     /// Writes the metrics of each server.
-    pub(super) fn servers<'a>(&mut self, servers: &'a [ServerMetrics]) {
-        let labels = |s: &'a ServerMetrics| {
-            vec![label("call", &s.service), label("receiver", &s.id.counter)]
-        };
-        let all: Vec<_> = servers.iter().map(|s| (labels(s), s)).collect();
-        let help = "Calls that the server can handle at once (concurrency).";
-        self.values(&all, ("dchan_server_slots", Gauge, help), |s| s.slots);
-        let help = "Calls that the server is handling.";
-        self.values(&all, ("dchan_server_running_calls", Gauge, help), |s| s.running);
-        let help = "Calls without a reply, because the handler panicked or missed the deadline.";
-        self.values(&all, ("dchan_server_calls_failed_total", Counter, help), |s| s.failed);
-        let help = "Time that the handler took for an answered call.";
-        self.histograms(&all, ("dchan_server_call_seconds", help), |s| Some(&s.answered));
-    }
-
-    /// Writes a family with one value for each of `all`.
-    fn values<T, V: Display>(
-        &mut self,
-        all: &[Labelled<'_, T>],
-        (name, kind, help): (&str, Kind, &str),
-        value: impl Fn(&T) -> V,
-    ) {
-        self.family(name, kind, help);
-        for (labels, one) in all {
-            self.sample(name, labels, value(one));
+    pub(super) fn servers(&mut self, metrics: &[ServerMetrics]) {
+        let mut servers = Vec::new();
+        for server in metrics {
+            let labels =
+                vec![label("call", &server.service), label("receiver", &server.id.counter)];
+            servers.push(Labelled { labels, metrics: server });
         }
-    }
 
-    /// Writes a family with one histogram for each of `all` that has one.
-    fn histograms<T>(
-        &mut self,
-        all: &[Labelled<'_, T>],
-        (name, help): (&str, &str),
-        durations: impl Fn(&T) -> Option<&Durations>,
-    ) {
-        self.family(name, Kind::Histogram, help);
-        for (labels, one) in all {
-            if let Some(durations) = durations(one) {
-                self.durations(name, labels, durations);
-            }
-        }
+        let family =
+            gauge("dchan_server_slots", "Calls that the server can handle at once (concurrency).");
+        self.values(family, &servers, |server| server.slots);
+
+        let family = gauge("dchan_server_running_calls", "Calls that the server is handling.");
+        self.values(family, &servers, |server| server.running);
+
+        let family = counter(
+            "dchan_server_calls_failed_total",
+            "Calls without a reply, because the handler panicked or missed the deadline.",
+        );
+        self.values(family, &servers, |server| server.failed);
+
+        let family = histogram(
+            "dchan_server_call_seconds",
+            "Time that the handler took for an answered call.",
+        );
+        self.histograms(family, &servers, |server| Some(&server.answered));
     }
 }
 
-pub(super) fn leader(metrics: &Metrics) -> Option<&QueueLeaderMetrics> {
+/// Returns what this node reports as the leader of the replicated queues, or `None` if it is not their leader.
+fn leader(metrics: &Metrics) -> Option<&QueueLeaderMetrics> {
     metrics.replica.as_ref()?.leader.as_ref()
 }
 
-/// Labels a node's own queues, and the replicated ones that it leads. These have series of their own, because a counter
-/// that included both queues of a name would decrease when the leader changes.
-pub(super) fn labelled<'a, T>(
-    own: &'a BTreeMap<Namespace, T>,
-    replicated: Option<&'a BTreeMap<Namespace, T>>,
-) -> Vec<Labelled<'a, T>> {
-    let own = own.iter().map(|(name, one)| (vec![label("namespace", name)], one));
-    let marked = |(name, one): (&'a Namespace, &'a T)| {
-        (vec![label("namespace", name), label("replicated", &true)], one)
-    };
-    own.chain(replicated.into_iter().flatten().map(marked)).collect()
+/// Labels the queues on this node's own disk.
+fn local_queues<T>(queues: &BTreeMap<Namespace, T>) -> Vec<Labelled<'_, T>> {
+    let mut labelled = Vec::new();
+    for (name, metrics) in queues {
+        let labels = vec![label("namespace", name)];
+        labelled.push(Labelled { labels, metrics });
+    }
+    labelled
 }
 
-fn label<'a>(name: &'static str, value: &'a dyn Display) -> Label<'a> {
-    (name, value)
+/// Labels the replicated queues that this node leads. An additional label keeps each apart from a local queue of the
+/// same name, because a counter that included both would decrease when the leader changes.
+fn replicated_queues<T>(queues: &BTreeMap<Namespace, T>) -> Vec<Labelled<'_, T>> {
+    let mut labelled = Vec::new();
+    for (name, metrics) in queues {
+        let labels = vec![label("namespace", name), label("replicated", &true)];
+        labelled.push(Labelled { labels, metrics });
+    }
+    labelled
 }
