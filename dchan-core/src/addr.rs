@@ -1,4 +1,11 @@
-use std::{fmt, net::SocketAddr, str::FromStr, sync::Arc};
+//! Network addresses, and their validation.
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    str::FromStr,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +37,16 @@ impl Addr {
 
     /// Returns the host in the form that TLS needs, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
-        let (host, _) = split(&self.0).unwrap_or((&self.0, ""));
-        host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host)
+        let host = self.written_host();
+        strip_brackets(host).unwrap_or(host)
+    }
+
+    /// Returns the host as it is written in the address, with the brackets of an IPv6 address.
+    fn written_host(&self) -> &str {
+        match split(&self.0) {
+            Some((host, _port)) => host,
+            None => &self.0,
+        }
     }
 
     /// Returns the port.
@@ -42,7 +57,7 @@ impl Addr {
     /// Returns an address with the same host and the given port.
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
-        let host = split(&self.0).map_or(&*self.0, |(host, _)| host);
+        let host = self.written_host();
         Self(format!("{host}:{port}").into())
     }
 
@@ -51,7 +66,7 @@ impl Addr {
     ///
     /// Other host names are not resolved, and return `false`.
     pub fn is_loopback(&self) -> bool {
-        match self.host().parse::<std::net::IpAddr>() {
+        match self.host().parse::<IpAddr>() {
             Ok(ip) => ip.is_loopback(),
             Err(_) => self.host().eq_ignore_ascii_case("localhost"),
         }
@@ -69,6 +84,27 @@ fn split(text: &str) -> Option<(&str, &str)> {
     text.rsplit_once(':')
 }
 
+/// Returns the text between the brackets of an IPv6 host, or `None` if the host has no brackets.
+fn strip_brackets(host: &str) -> Option<&str> {
+    host.strip_prefix('[')?.strip_suffix(']')
+}
+
+/// Returns whether the host is an IPv6 address in brackets, or has only the characters of a name. An IPv4 address
+/// passes as a name.
+fn is_valid_host(host: &str) -> bool {
+    if let Some(ipv6) = strip_brackets(host) {
+        return ipv6.parse::<Ipv6Addr>().is_ok();
+    }
+    !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+/// Returns whether the port is a number from 0 to 65535, written with digits only.
+fn is_valid_port(port: &str) -> bool {
+    // `parse` alone would accept a leading `+`.
+    port.parse::<u16>().is_ok() && port.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 /// The error returned when a string is not a valid [`Addr`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address: expected host:port, {reason}")]
@@ -77,36 +113,36 @@ pub struct AddrError {
     reason: &'static str,
 }
 
+impl AddrError {
+    fn new(text: &str, reason: &'static str) -> Self {
+        // The text may be a secret that was given by mistake, or a long one from a peer.
+        let text = secrets::shown(text).chars().take(Addr::MAX).collect();
+        Self { text, reason }
+    }
+}
+
 impl FromStr for Addr {
     type Err = AddrError;
 
     /// Parses an address, and validates its length, its port and the characters of its host. Does not resolve the host.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let refuse = |reason| {
-            // The text may come from a peer, so the error contains only its start.
-            Err(AddrError { text: secrets::shown(text).chars().take(Self::MAX).collect(), reason })
-        };
         if text.len() > Self::MAX {
-            return refuse("at most 260 bytes");
+            return Err(AddrError::new(text, "at most 260 bytes"));
         }
+
         let Some((host, port)) = split(text) else {
-            return refuse("but there is no colon");
+            return Err(AddrError::new(text, "but there is no colon"));
         };
-        if port.parse::<u16>().is_err() || !port.bytes().all(|b| b.is_ascii_digit()) {
-            return refuse("with a port from 0 to 65535");
+        if !is_valid_port(port) {
+            return Err(AddrError::new(text, "with a port from 0 to 65535"));
         }
-        let known = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
-            Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
-            None => {
-                !host.is_empty()
-                    && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
-            }
-        };
-        if known {
-            Ok(Self(text.into()))
-        } else {
-            refuse("with a DNS name, an IPv4 address or an IPv6 address in brackets as the host")
+        if !is_valid_host(host) {
+            let reason =
+                "with a DNS name, an IPv4 address or an IPv6 address in brackets as the host";
+            return Err(AddrError::new(text, reason));
         }
+
+        Ok(Self(text.into()))
     }
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 /// retry at the same time.
 #[derive(Debug)]
 pub struct Backoff {
-    next: Duration,
+    /// The upper bound of the next delay.
+    bound: Duration,
     max: Duration,
     random: fastrand::Rng,
 }
@@ -15,14 +16,16 @@ pub struct Backoff {
 impl Backoff {
     /// Creates a backoff whose first delay is at most `first`. `max` limits all delays, and must be at least `first`.
     pub fn new(first: Duration, max: Duration, random: fastrand::Rng) -> Self {
-        Self { next: first, max, random }
+        Self { bound: first, max, random }
     }
 
     /// Returns the delay before the next attempt. On average it is twice the previous one, until the limit is reached.
     pub fn next_wait(&mut self) -> Duration {
-        let wait = self.next;
-        self.next = (wait * 2).min(self.max);
-        wait / 2 + wait.mul_f64(self.random.f64() / 2.0)
+        let bound = self.bound;
+        self.bound = (bound * 2).min(self.max);
+
+        let jitter = bound.mul_f64(self.random.f64() / 2.0);
+        bound / 2 + jitter
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+/// Defines [`Breach`], with its list of all variants and their names, from one table.
 macro_rules! breaches {
     ($($(#[$doc:meta])* $kind:ident => $name:literal,)*) => {
         /// A kind of protocol violation by a peer, or a reason for refusing a connection.
@@ -28,6 +29,7 @@ macro_rules! breaches {
     };
 }
 
+// The order matters: the variants from `Undecodable` on are those for which `is_violation` is true.
 breaches! {
     /// The transport could not split the received bytes into frames.
     Malformed => "malformed",

@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 /// Wakes tasks that wait for a condition. Signalling a change costs almost nothing while no task is waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
+    /// The number of tasks in [`wait_until`](Self::wait_until).
     watchers: AtomicUsize,
     changed: Notify,
 }
@@ -25,15 +26,19 @@ impl Changes {
         }
     }
 
-    /// Waits until `is` returns true.
-    pub(crate) async fn wait_until(&self, mut is: impl FnMut() -> bool) {
+    /// Waits until `condition` returns true. It is called at once, and again after each change.
+    pub(crate) async fn wait_until(&self, mut condition: impl FnMut() -> bool) {
+        // The task is counted before it checks the condition, so that no later change skips the notification.
         self.watchers.fetch_add(1, Ordering::SeqCst);
         let _watcher = Watcher(&self.watchers);
+
         loop {
+            // The task registers before each check, so that a change between the check and the wait wakes it.
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            if is() {
+
+            if condition() {
                 return;
             }
             changed.await;

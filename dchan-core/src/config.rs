@@ -1,6 +1,11 @@
 //! Node configuration: defaults and validation.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+const PIB: u64 = 1 << 50;
 
 /// The configuration of a node. Every setting has a default.
 #[derive(Clone, Debug)]
@@ -179,9 +184,9 @@ impl Default for Times {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            message: 64 << 20,
-            retained: 256 << 20,
-            link: 4 << 20,
+            message: 64 * MIB,
+            retained: 256 * MIB,
+            link: 4 * MIB,
             lanes: 65_536,
             handshakes: 256,
             questions: 256,
@@ -190,6 +195,8 @@ impl Default for Limits {
     }
 }
 
+/// The lower bound for every interval and timeout.
+const MIN_DURATION: Duration = Duration::from_millis(1);
 /// The upper bound for every interval and timeout: one year. Much longer durations would overflow an `Instant`.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -216,62 +223,73 @@ impl Config {
     ///
     /// Returns a [`ConfigError`] that names the first invalid setting, its value and the expected range.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let name = self.cluster_name.len();
-        if !(1..=255).contains(&name) {
-            return Err(ConfigError::new(
-                "cluster_name",
-                format!("{name} bytes long"),
-                "1 to 255 bytes",
-            ));
+        let name_len = self.cluster_name.len();
+        if !(1..=255).contains(&name_len) {
+            let found = format!("{name_len} bytes long");
+            return Err(ConfigError::new("cluster_name", found, "1 to 255 bytes"));
         }
+
         self.times.check()?;
-        let Limits { message, retained, link, lanes, handshakes, questions, strangers } =
-            self.limits;
-        let ranges = [
-            ("limits.message", message, 1, 1 << 30),
-            ("limits.retained", retained, 64 << 10, 1 << 50),
-            ("limits.link", link, 256 << 10, 1 << 30),
-            ("limits.lanes", lanes as u64, 1, 1 << 24),
-            ("limits.handshakes", handshakes as u64, 1, 1 << 16),
-            ("limits.questions", questions as u64, 1, 1 << 16),
-            ("limits.strangers", strangers as u64, 1, 1 << 20),
-        ];
-        for (field, found, least, most) in ranges {
-            if !(least..=most).contains(&found) {
-                let expected = format!("{least} to {most}");
-                return Err(ConfigError::new(field, found.to_string(), expected));
-            }
-        }
-        Ok(())
+        self.limits.check()
     }
+}
+
+impl Limits {
+    /// Checks that each limit is within its range.
+    fn check(&self) -> Result<(), ConfigError> {
+        let Self { message, retained, link, lanes, handshakes, questions, strangers } = *self;
+
+        check_limit("limits.message", message, 1..=GIB)?;
+        check_limit("limits.retained", retained, 64 * KIB..=PIB)?;
+        check_limit("limits.link", link, 256 * KIB..=GIB)?;
+        check_limit("limits.lanes", lanes as u64, 1..=16_777_216)?;
+        check_limit("limits.handshakes", handshakes as u64, 1..=65_536)?;
+        check_limit("limits.questions", questions as u64, 1..=65_536)?;
+        check_limit("limits.strangers", strangers as u64, 1..=1_048_576)
+    }
+}
+
+/// Checks that the value of the setting `field` is within `range`.
+fn check_limit(
+    field: &'static str,
+    value: u64,
+    range: RangeInclusive<u64>,
+) -> Result<(), ConfigError> {
+    if range.contains(&value) {
+        return Ok(());
+    }
+    let expected = format!("{} to {}", range.start(), range.end());
+    Err(ConfigError::new(field, value.to_string(), expected))
 }
 
 impl Times {
     /// Checks that each duration is between 1 ms and one year, and no shorter than the duration that must expire before
     /// it. `item` may have any value.
     fn check(&self) -> Result<(), ConfigError> {
-        let least = Duration::from_millis(1);
-        let order = [
-            ("times.heartbeat", self.heartbeat, least),
-            ("times.suspect", self.suspect, self.heartbeat),
-            ("times.silence", self.silence, self.suspect),
-            ("times.lane", self.lane, self.silence),
-            ("times.handshake", self.handshake, least),
-            ("times.redial.0", self.redial.0, least),
-            ("times.redial.1", self.redial.1, self.redial.0),
-        ];
-        for (field, found, above) in order {
-            if found < above {
-                let expected = format!("at least {above:?}");
-                return Err(ConfigError::new(field, format!("{found:?}"), expected));
-            }
-            if found > MAX_DURATION {
-                let expected = format!("at most {MAX_DURATION:?}");
-                return Err(ConfigError::new(field, format!("{found:?}"), expected));
-            }
-        }
-        Ok(())
+        check_duration("times.heartbeat", self.heartbeat, MIN_DURATION)?;
+        check_duration("times.suspect", self.suspect, self.heartbeat)?;
+        check_duration("times.silence", self.silence, self.suspect)?;
+        check_duration("times.lane", self.lane, self.silence)?;
+
+        check_duration("times.handshake", self.handshake, MIN_DURATION)?;
+
+        let (first_delay, max_delay) = self.redial;
+        check_duration("times.redial.0", first_delay, MIN_DURATION)?;
+        check_duration("times.redial.1", max_delay, first_delay)
     }
+}
+
+/// Checks that the value of the setting `field` is between `min` and [`MAX_DURATION`].
+fn check_duration(field: &'static str, value: Duration, min: Duration) -> Result<(), ConfigError> {
+    if value < min {
+        let expected = format!("at least {min:?}");
+        return Err(ConfigError::new(field, format!("{value:?}"), expected));
+    }
+    if value > MAX_DURATION {
+        let expected = format!("at most {MAX_DURATION:?}");
+        return Err(ConfigError::new(field, format!("{value:?}"), expected));
+    }
+    Ok(())
 }
 
 /// Which size limit applies to a message.
@@ -289,7 +307,7 @@ impl SizeLimit {
     pub(crate) fn bytes(self, configured: u64) -> u64 {
         match self {
             Self::Configured => configured,
-            Self::Large => configured.max(4 << 20),
+            Self::Large => configured.max(4 * MIB),
         }
     }
 }

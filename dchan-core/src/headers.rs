@@ -1,4 +1,7 @@
 //! Message headers: key-value strings that accompany the value of a message.
+//!
+//! Headers are kept in the form in which they are sent, so that sending only copies them. That form is a sequence of
+//! *entries*. An entry is a key followed by its value, and each of these two *parts* is preceded by its length.
 
 mod block;
 mod buffer;
@@ -22,7 +25,7 @@ use self::buffer::Buffer;
 /// ```
 #[derive(Clone, Default)]
 pub struct Headers {
-    /// Each key and its value, encoded with postcard.
+    /// The entries, in the order in which they were set. Each part is encoded as postcard encodes a string.
     entries: Buffer,
 }
 
@@ -62,7 +65,7 @@ impl Headers {
 
     #[inline]
     fn entries(&self) -> Entries<'_> {
-        Entries(self.entries.as_slice())
+        Entries { rest: self.entries.as_slice() }
     }
 
     /// Returns the number of headers.
@@ -92,15 +95,22 @@ impl Headers {
         self.push(key.as_bytes(), value.as_bytes());
     }
 
+    /// Removes the entry with this key, if there is one, by encoding all other entries again.
     fn remove(&mut self, key: &str) {
-        if self.entries().any(|(other, _)| other == key.as_bytes()) {
-            let earlier = std::mem::take(self);
-            let others = earlier.entries().filter(|(other, _)| *other != key.as_bytes());
-            others.for_each(|(other, value)| self.push(other, value));
+        let key = key.as_bytes();
+        if !self.entries().any(|(other, _)| other == key) {
+            return;
+        }
+
+        let earlier = std::mem::take(self);
+        for (other, value) in earlier.entries() {
+            if other != key {
+                self.push(other, value);
+            }
         }
     }
 
-    /// Appends a key that is not there yet.
+    /// Appends an entry. The headers must not contain its key yet.
     #[inline]
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) {
         put_length(key.len(), |length| self.entries.extend(length));
@@ -121,14 +131,14 @@ impl Headers {
             return Err(HeadersError::TooLarge { size });
         }
         if self.entries().any(|(key, _)| is_reserved(key)) {
-            Err(self.reserved_key())
-        } else {
-            Ok(())
+            return Err(self.reserved_key_error());
         }
+        Ok(())
     }
 
+    /// Returns the error for the first reserved key. It is built here to keep the inlined code of `check` small.
     #[cold]
-    fn reserved_key(&self) -> HeadersError {
+    fn reserved_key_error(&self) -> HeadersError {
         let key = self.iter().map(|(key, _)| key).find(|key| is_reserved(key.as_bytes()));
         HeadersError::Reserved(key.unwrap_or_default().into())
     }
@@ -141,8 +151,10 @@ impl Headers {
 
     /// Returns the number of bytes that the headers add to a message, including their length prefix.
     pub(crate) fn size_in_message(&self) -> usize {
-        let digits = usize::BITS - (self.size() | 1).leading_zeros();
-        digits.div_ceil(7) as usize + self.size()
+        // The prefix is a varint with 7 bits in each byte. The `| 1` gives a size of 0 its one byte.
+        let significant_bits = usize::BITS - (self.size() | 1).leading_zeros();
+        let prefix_len = significant_bits.div_ceil(7) as usize;
+        prefix_len + self.size()
     }
 }
 
@@ -174,22 +186,28 @@ impl fmt::Debug for Headers {
 }
 
 /// An iterator over the keys and values of encoded headers. Stops at the first entry that is cut off.
-struct Entries<'a>(&'a [u8]);
+struct Entries<'a> {
+    /// The bytes after the last entry that was returned.
+    rest: &'a [u8],
+}
 
 impl<'a> Iterator for Entries<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let (key, rest) = take_part(self.0)?;
+        let (key, rest) = take_part(self.rest)?;
         let (value, rest) = take_part(rest)?;
-        self.0 = rest;
+        self.rest = rest;
         Some((key, value))
     }
 }
 
+/// Returns the key and the value of an entry as strings, or `None` if either is not UTF-8.
 fn as_text<'a>((key, value): (&'a [u8], &'a [u8])) -> Option<(&'a str, &'a str)> {
-    Some((str::from_utf8(key).ok()?, str::from_utf8(value).ok()?))
+    let key = str::from_utf8(key).ok()?;
+    let value = str::from_utf8(value).ok()?;
+    Some((key, value))
 }
 
 #[inline]
@@ -197,7 +215,8 @@ fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(Headers::RESERVED.as_bytes())
 }
 
-/// Splits a length-prefixed byte string from the bytes that follow it.
+/// Returns the length-prefixed byte string at the start of `from`, without its prefix, and the bytes that follow it.
+/// Returns `None` if the string is cut off.
 #[inline]
 fn take_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
     match from {
@@ -208,12 +227,14 @@ fn take_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
+/// Like [`take_part`], for a length that takes several bytes.
 #[cold]
 fn take_long_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
     postcard::take_from_bytes(from).ok()
 }
 
-/// Writes a length as a postcard varint: 7 bits per byte, least significant first.
+/// Writes a length as a postcard varint: 7 bits per byte, least significant first. The high bit of a byte says that
+/// another byte follows.
 #[inline(always)]
 fn put_length(mut len: usize, mut write: impl FnMut(&[u8])) {
     while len > 0x7f {

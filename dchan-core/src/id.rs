@@ -4,6 +4,7 @@ use std::{borrow::Cow, cell::RefCell, fmt, num::ParseIntError, str::FromStr, syn
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+/// Defines an id that wraps an integer, is serialized as that integer, and is displayed in the given format.
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $int:ty, $format:literal) => {
         $(#[$doc])*
@@ -78,8 +79,10 @@ impl JobId {
     #[must_use]
     pub fn child(self, label: &str) -> Self {
         let material = [&self.0.to_be_bytes(), label.as_bytes()].concat();
+        let hash = blake3::derive_key("dchan child of a job id", &material);
+
         let mut id = [0; 16];
-        id.copy_from_slice(&blake3::derive_key("dchan child of a job id", &material)[..16]);
+        id.copy_from_slice(&hash[..16]);
         Self(u128::from_be_bytes(id))
     }
 }
@@ -102,8 +105,11 @@ impl JobOrigin {
     /// Creates the origin of the jobs that the process `sender` sends on a lane. `lane` holds numbers that identify the
     /// lane within that process.
     pub(crate) fn new(sender: Boot, lane: &[u64]) -> Self {
-        let mix_in = |origin, number: &u64| mix(origin ^ u128::from(*number));
-        Self(lane.iter().fold(mix(sender.0.into()), mix_in))
+        let mut origin = mix(u128::from(sender.0));
+        for number in lane {
+            origin = mix(origin ^ u128::from(*number));
+        }
+        Self(origin)
     }
 
     /// Returns the id of the job with this number in the lane.
@@ -116,8 +122,10 @@ impl JobOrigin {
 /// sending node and the processing node both compute the id of a job.
 fn mix(number: u128) -> u128 {
     const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
-    let half = |number: u128| (number ^ (number >> 64)).wrapping_mul(MULTIPLIER);
-    let mixed = half(half(number ^ MULTIPLIER));
+
+    // A multiplication carries each bit only upwards, so each round first folds the high half into the low half.
+    let round = |state: u128| (state ^ (state >> 64)).wrapping_mul(MULTIPLIER);
+    let mixed = round(round(number ^ MULTIPLIER));
     mixed ^ (mixed >> 64)
 }
 
@@ -173,15 +181,17 @@ impl Namespace {
     /// Returns a [`NamespaceError`] if `name` is empty, is longer than [`MAX`](Self::MAX) bytes, or contains `*` or
     /// `>`.
     pub fn new(name: &str) -> Result<Self, NamespaceError> {
-        match name.len() {
-            0 => return Err(NamespaceError::Empty),
-            n if n > Self::MAX => return Err(NamespaceError::TooLong { len: n }),
-            _ => {}
+        if name.is_empty() {
+            return Err(NamespaceError::Empty);
         }
-        match name.chars().find(|c| matches!(c, '*' | '>')) {
-            Some(found) => Err(NamespaceError::Reserved { name: name.into(), found }),
-            None => Ok(Self(name.into())),
+        if name.len() > Self::MAX {
+            return Err(NamespaceError::TooLong { len: name.len() });
         }
+        if let Some(found) = name.chars().find(|char| matches!(char, '*' | '>')) {
+            return Err(NamespaceError::Reserved { name: name.into(), found });
+        }
+
+        Ok(Self(name.into()))
     }
 
     /// Returns the name as a string slice.
@@ -199,10 +209,15 @@ impl Namespace {
     /// Returns whether the name belongs to a private channel, an answer receiver or a single-node service. None of
     /// these is listed in the membership view.
     pub(crate) fn is_unlisted(&self) -> bool {
-        let is_listed_service = |name: &str| !name.starts_with(Self::INTERNAL);
-        self.is_internal()
-            && !self.service().is_some_and(is_listed_service)
-            && self.tapped().is_none()
+        if !self.is_internal() {
+            return false;
+        }
+
+        // Among the internal names, only an application's services and taps are listed.
+        match self.service() {
+            Some(service) => service.starts_with(Self::INTERNAL),
+            None => self.tapped().is_none(),
+        }
     }
 
     /// Returns the tap channel, which carries copies of this channel's messages.
@@ -216,6 +231,7 @@ impl Namespace {
         Some(Self(name.into()))
     }
 
+    /// What follows [`INTERNAL`](Self::INTERNAL) in the name of a tap channel. The tapped channel's name is last.
     const TAP: &str = "tap/";
 
     /// Returns whether this is the request channel of a service.
@@ -223,7 +239,7 @@ impl Namespace {
         self.service().is_some()
     }
 
-    /// The name of the service whose requests go through this channel. `None` for all other channels.
+    /// Returns the name of the service whose requests go through this channel, or `None` for all other channels.
     pub(crate) fn service(&self) -> Option<&str> {
         self.0.strip_prefix(Self::SERVICE)
     }
@@ -276,10 +292,25 @@ impl<'de> Deserialize<'de> for Namespace {
 }
 
 thread_local! {
-/// Each job of a batch has the name of its queue, which is mostly that of the job before it.
-static LAST_READ: RefCell<Option<Namespace>> = const { RefCell::new(None) };
+    /// The name that this thread has deserialized last. Each job carries the name of its queue, and consecutive jobs
+    /// mostly have the same one, so they can share one allocation.
+    static LAST_READ: RefCell<Option<Namespace>> = const { RefCell::new(None) };
 }
 
+/// Returns the name in `last` if it equals `name`. Otherwise creates the name, and stores it in `last`.
+fn reuse_or_create(last: &mut Option<Namespace>, name: &str) -> Result<Namespace, NamespaceError> {
+    if let Some(last) = last
+        && last.as_str() == name
+    {
+        return Ok(last.clone());
+    }
+
+    let created = Namespace::new(name)?;
+    *last = Some(created.clone());
+    Ok(created)
+}
+
+/// Deserializes and validates a [`Namespace`].
 struct NameVisitor;
 
 impl de::Visitor<'_> for NameVisitor {
@@ -290,13 +321,12 @@ impl de::Visitor<'_> for NameVisitor {
     }
 
     fn visit_str<E: de::Error>(self, name: &str) -> Result<Namespace, E> {
-        let shared = LAST_READ.try_with(|last| match &mut *last.borrow_mut() {
-            Some(last) if last.as_str() == name => Ok(last.clone()),
-            last => Ok(last.insert(Namespace::new(name)?).clone()),
-        });
-        shared
-            .unwrap_or_else(|_thread_is_exiting| Namespace::new(name))
-            .map_err(E::custom)
+        let reused = LAST_READ.try_with(|last| reuse_or_create(&mut last.borrow_mut(), name));
+        let result = match reused {
+            Ok(result) => result,
+            Err(_thread_is_exiting) => Namespace::new(name),
+        };
+        result.map_err(E::custom)
     }
 
     fn visit_bytes<E: de::Error>(self, name: &[u8]) -> Result<Namespace, E> {
@@ -321,26 +351,32 @@ impl From<Namespace> for String {
 impl fmt::Display for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Internal names are displayed without their prefix, which is a control character.
-        f.write_str(&printable(self.0.strip_prefix(Self::INTERNAL).unwrap_or(&self.0)))
+        let name = self.0.strip_prefix(Self::INTERNAL).unwrap_or(&self.0);
+        f.write_str(&printable(name))
     }
 }
 
 /// Escapes the characters of a text that would control a terminal or break a line of a log.
 pub(crate) fn printable(text: &str) -> Cow<'_, str> {
-    let controls = |char: char| {
-        char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    if !text.contains(controls) {
+    if !text.contains(is_unprintable) {
         return text.into();
     }
-    let escape = |char: char| {
-        if controls(char) {
-            char.escape_default().to_string()
+
+    let mut escaped = String::with_capacity(text.len());
+    for char in text.chars() {
+        if is_unprintable(char) {
+            escaped.extend(char.escape_default());
         } else {
-            char.into()
+            escaped.push(char);
         }
-    };
-    text.chars().map(escape).collect()
+    }
+    escaped.into()
+}
+
+/// Returns whether this is a control character, a separator of lines or paragraphs, or a character that embeds,
+/// overrides or isolates the direction of text.
+fn is_unprintable(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl fmt::Debug for Namespace {

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     error::Error,
     fmt::{self, Write},
+    mem,
     time::Duration,
 };
 
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 pub struct LogLimit {
     lines: u32,
     interval: Duration,
-    kinds: Mutex<BTreeMap<&'static str, Kind>>,
+    kinds: Mutex<BTreeMap<&'static str, KindCounts>>,
 }
 
 /// Permission to write a log line, with the number of lines that were suppressed before it.
@@ -37,11 +38,15 @@ pub struct Held {
     lines: u64,
 }
 
+/// The counts of one kind of log line.
 #[derive(Debug)]
-struct Kind {
+struct KindCounts {
+    /// When the current interval began.
     since: Instant,
+    /// The number of lines that were permitted in the current interval.
     written: u32,
-    held: u64,
+    /// The number of suppressed lines that have not been reported yet, from any interval.
+    suppressed: u64,
 }
 
 impl Default for LogLimit {
@@ -63,16 +68,22 @@ impl LogLimit {
     pub fn pass(&self, kind: &'static str) -> Option<Held> {
         let now = Instant::now();
         let mut kinds = self.kinds.lock();
-        let kind = kinds.entry(kind).or_insert(Kind { since: now, written: 0, held: 0 });
-        if now.duration_since(kind.since) >= self.interval {
-            (kind.since, kind.written) = (now, 0);
+        let initial = KindCounts { since: now, written: 0, suppressed: 0 };
+        let counts = kinds.entry(kind).or_insert(initial);
+
+        if now.duration_since(counts.since) >= self.interval {
+            counts.since = now;
+            counts.written = 0;
         }
-        if kind.written >= self.lines {
-            kind.held += 1;
+
+        if counts.written >= self.lines {
+            counts.suppressed += 1;
             return None;
         }
-        kind.written += 1;
-        Some(Held { lines: std::mem::take(&mut kind.held) })
+
+        counts.written += 1;
+        let suppressed = mem::take(&mut counts.suppressed);
+        Some(Held { lines: suppressed })
     }
 
     /// Returns and resets the counts of suppressed lines for each kind whose interval has ended.
@@ -80,26 +91,31 @@ impl LogLimit {
     /// Call this periodically to log the end of a flood even if no further line follows.
     pub fn overdue(&self) -> Vec<(&'static str, u64)> {
         let now = Instant::now();
-        self.take_held(|kind| now.duration_since(kind.since) >= self.interval)
+        self.take_suppressed_if(|counts| now.duration_since(counts.since) >= self.interval)
     }
 
     /// Like [`overdue`](Self::overdue), but also for intervals that have not ended. Call this before the process exits.
     pub fn take_suppressed(&self) -> Vec<(&'static str, u64)> {
-        self.take_held(|_| true)
+        self.take_suppressed_if(|_| true)
     }
 
-    fn take_held(&self, over: impl Fn(&Kind) -> bool) -> Vec<(&'static str, u64)> {
+    /// Returns and resets the count of suppressed lines for each kind that has any, and for which `is_due` holds.
+    fn take_suppressed_if(&self, is_due: impl Fn(&KindCounts) -> bool) -> Vec<(&'static str, u64)> {
         let mut kinds = self.kinds.lock();
-        let held = |(name, kind): (&&'static str, &mut Kind)| {
-            let due = kind.held > 0 && over(kind);
-            due.then(|| (*name, std::mem::take(&mut kind.held)))
-        };
-        kinds.iter_mut().filter_map(held).collect()
+
+        let mut taken = Vec::new();
+        for (kind, counts) in kinds.iter_mut() {
+            if counts.suppressed > 0 && is_due(counts) {
+                let suppressed = mem::take(&mut counts.suppressed);
+                taken.push((*kind, suppressed));
+            }
+        }
+        taken
     }
 
     /// Whether there are suppressed lines that were not reported yet.
     pub(crate) fn is_holding(&self) -> bool {
-        self.kinds.lock().values().any(|kind| kind.held > 0)
+        self.kinds.lock().values().any(|counts| counts.suppressed > 0)
     }
 }
 
@@ -123,19 +139,24 @@ impl ErrorChain<'_> {
 impl fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = self.0.to_string();
-        let mut below = self.0.source();
-        while let Some(error) = below {
+        let mut source = self.0.source();
+        while let Some(error) = source {
             write!(text, ": {error}")?;
-            below = error.source();
+            source = error.source();
         }
-        text.chars().take(Self::MAX_CHARS).try_for_each(|char| match char.is_control() {
-            true => write!(f, "{}", char.escape_default()),
-            false => f.write_char(char),
-        })
+
+        for char in text.chars().take(Self::MAX_CHARS) {
+            if char.is_control() {
+                write!(f, "{}", char.escape_default())?;
+            } else {
+                f.write_char(char)?;
+            }
+        }
+        Ok(())
     }
 }
 
-/// Returns the value in `range` that is nearest to that of a setting, and logs a warning if that is another one.
+/// Clamps the value of the setting `name` to `range`, and logs a warning if the value was out of range.
 pub fn clamp_setting<T: Copy + Ord + std::fmt::Debug>(
     name: &str,
     value: T,

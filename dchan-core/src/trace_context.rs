@@ -20,7 +20,7 @@ const TRACESTATE_KEY: &str = "tracestate";
 const MAX_TRACEPARENT_BYTES: usize = 256;
 /// The maximum length of a `tracestate` header, which is the least that W3C asks a system to propagate.
 const MAX_TRACESTATE_BYTES: usize = 512;
-/// Longer entries are the first to be removed from a `tracestate` that is too long.
+/// Entries longer than this are the first to be removed from a `tracestate` that is too long.
 const LONG_ENTRY_BYTES: usize = 128;
 /// The maximum number of entries in a valid `tracestate`.
 const MAX_ENTRIES: usize = 32;
@@ -36,14 +36,17 @@ static IS_USED: AtomicBool = AtomicBool::new(false);
 /// The values of the two W3C headers.
 #[derive(Debug)]
 pub(crate) struct TraceContext {
+    /// The value of `traceparent`.
     pub(crate) parent: String,
+    /// The value of `tracestate`. It is never empty, and has at most [`MAX_TRACESTATE_BYTES`].
     pub(crate) state: Option<String>,
 }
 
 impl TraceContext {
     /// Creates a context, and shortens a `tracestate` that is too long.
     pub(crate) fn new(parent: String, state: Option<&str>) -> Arc<Self> {
-        Arc::new(Self { parent, state: state.map(truncate).filter(|state| !state.is_empty()) })
+        let state = state.map(truncate).filter(|state| !state.is_empty());
+        Arc::new(Self { parent, state })
     }
 
     /// Returns whether the context is short enough for headers.
@@ -101,7 +104,8 @@ pub fn in_trace_with_state<F: Future>(
     tracestate: Option<&str>,
     work: F,
 ) -> impl Future<Output = F::Output> + use<F> {
-    in_context(traceparent.map(|parent| TraceContext::new(parent.into(), tracestate)), work)
+    let trace = traceparent.map(|parent| TraceContext::new(parent.into(), tracestate));
+    in_context(trace, work)
 }
 
 /// Like [`in_trace`], with a context that exists already.
@@ -109,9 +113,11 @@ pub(crate) fn in_context<F: Future>(
     trace: Option<Arc<TraceContext>>,
     work: F,
 ) -> impl Future<Output = F::Output> + use<F> {
+    // Even `None` needs a scope, to hide the context of an outer scope, unless no task has ever had a context.
     if trace.is_none() && !is_used() {
         return Either::Left(work);
     }
+
     begin_use();
     Either::Right(CURRENT.scope(trace, work))
 }
@@ -121,6 +127,7 @@ pub(crate) fn in_context_sync<R>(trace: Option<Arc<TraceContext>>, work: impl Fn
     if trace.is_none() && !is_used() {
         return work();
     }
+
     begin_use();
     CURRENT.sync_scope(trace, work)
 }
@@ -141,7 +148,8 @@ pub(crate) fn begin_use() {
 #[cold]
 pub(crate) fn add_to(headers: &mut Headers) -> bool {
     if parent_of(headers).is_none()
-        && let Some(trace) = current().filter(|trace| trace.is_short())
+        && let Some(trace) = current()
+        && trace.is_short()
     {
         trace.set_in(headers);
     }
@@ -168,11 +176,24 @@ fn truncate(state: &str) -> String {
     if state.len() <= MAX_TRACESTATE_BYTES {
         return state.into();
     }
-    let entries = state.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    let mut entries: Vec<&str> = entries.take(MAX_ENTRIES).collect();
-    while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > MAX_TRACESTATE_BYTES + 1 {
-        let long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY_BYTES);
-        entries.remove(long.unwrap_or(entries.len() - 1));
+
+    let mut entries: Vec<&str> = state
+        .split(',')
+        .map(str::trim)
+        .filter(|entry| !entry.is_empty())
+        .take(MAX_ENTRIES)
+        .collect();
+
+    while joined_len(&entries) > MAX_TRACESTATE_BYTES {
+        let last_long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY_BYTES);
+        let last = entries.len() - 1;
+        entries.remove(last_long.unwrap_or(last));
     }
     entries.join(",")
+}
+
+/// Returns the length of the entries when they are joined with commas.
+fn joined_len(entries: &[&str]) -> usize {
+    let commas = entries.len().saturating_sub(1);
+    entries.iter().map(|entry| entry.len()).sum::<usize>() + commas
 }

@@ -1,7 +1,7 @@
 //! The wire format of headers: a block before the message, which holds its length and then the entries.
 //!
-//! Entries whose keys begin with `dchan.` are added by the sending node, and come last. Receivers ignore such entries
-//! if they do not know them.
+//! The application's headers come first. The *node entries* follow: the sending node adds them, and their keys begin
+//! with `dchan.`. Receivers ignore node entries that they do not know.
 
 use super::{Entries, Headers, as_text, is_reserved, put_length, take_part};
 
@@ -13,14 +13,15 @@ const MAX_BLOCK_BYTES: usize = 2 * Headers::MAX;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeaderBlock<'a>(&'a [u8]);
 
-/// Encodes a block, and passes its parts to `write`.
+/// Encodes a block, and passes its bytes to `write` in several slices.
 #[inline]
-pub(crate) fn put_block(headers: &Headers, node: &Headers, mut write: impl FnMut(&[u8])) {
-    debug_assert!(node.size() <= HeaderBlock::NODE, "{node:?}");
-    put_length(headers.size() + node.size(), &mut write);
+pub(crate) fn put_block(headers: &Headers, node_entries: &Headers, mut write: impl FnMut(&[u8])) {
+    debug_assert!(node_entries.size() <= HeaderBlock::NODE, "{node_entries:?}");
+
+    put_length(headers.size() + node_entries.size(), &mut write);
     write(headers.entries.as_slice());
-    if !node.is_empty() {
-        write(node.entries.as_slice());
+    if !node_entries.is_empty() {
+        write(node_entries.entries.as_slice());
     }
 }
 
@@ -32,42 +33,59 @@ impl<'a> HeaderBlock<'a> {
     #[inline]
     pub(crate) fn split(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (block, value) = Self::split_checked(message)?;
-        (block.is_short_ascii() || block.is_valid()).then_some((block, value))
-    }
-
-    /// Recognizes the usual valid block quickly. In an ASCII block, each length is a single byte.
-    #[inline]
-    fn is_short_ascii(self) -> bool {
-        let (mut at, mut is_whole) = (0, true);
-        while let Some(len) = self.0.get(at) {
-            (at, is_whole) = (at + 1 + usize::from(*len), !is_whole);
+        if block.is_valid_ascii() || block.is_valid() {
+            Some((block, value))
+        } else {
+            None
         }
-        is_whole && at == self.0.len() && at <= MAX_BLOCK_BYTES && self.0.is_ascii()
     }
 
+    /// Recognizes the usual valid block quickly: one whose bytes are all ASCII. Its texts are then valid UTF-8, and
+    /// each length is a single byte. If this returns `false`, the block may still be [valid](Self::is_valid).
+    #[inline]
+    fn is_valid_ascii(self) -> bool {
+        // This steps from length to length, over keys and values in turn. It assumes lengths of one byte, which the
+        // check for ASCII confirms below.
+        let mut offset = 0;
+        let mut lacks_value = false;
+        while let Some(len) = self.0.get(offset) {
+            offset += 1 + usize::from(*len);
+            lacks_value = !lacks_value;
+        }
+
+        !lacks_value && offset == self.0.len() && offset <= MAX_BLOCK_BYTES && self.0.is_ascii()
+    }
+
+    /// Returns whether the block consists of whole entries in UTF-8, and is not too large.
     #[inline(never)]
     fn is_valid(self) -> bool {
-        let mut entries = Entries(self.0);
+        let mut entries = Entries { rest: self.0 };
         let is_text = entries.all(|entry| as_text(entry).is_some());
-        is_text && entries.0.is_empty() && self.0.len() <= MAX_BLOCK_BYTES
+        // The iterator stops before an entry that is cut off, so that entry is left over.
+        is_text && entries.rest.is_empty() && self.0.len() <= MAX_BLOCK_BYTES
     }
 
-    /// Like [`split`](Self::split), for a message that was validated when it arrived.
+    /// Like [`split`](Self::split), but does not check the entries. This is for a message that was validated when it
+    /// arrived.
     #[inline]
     pub(crate) fn split_checked(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        take_part(message).map(|(block, value)| (Self(block), value))
+        let (block, value) = take_part(message)?;
+        Some((Self(block), value))
     }
 
     /// Returns the headers that the application set, and the entries that the sending node added.
     pub(crate) fn entries(self) -> (Headers, Headers) {
-        let (mut rest, mut node) = (Entries(self.0), self.0);
-        while let Some((key, _)) = rest.next()
+        // The node entries begin at the first reserved key.
+        let mut entries = Entries { rest: self.0 };
+        let mut node_len = self.0.len();
+        while let Some((key, _)) = entries.next()
             && !is_reserved(key)
         {
-            node = rest.0;
+            node_len = entries.rest.len();
         }
-        let (headers, node) = self.0.split_at(self.0.len() - node.len());
-        (Headers { entries: headers.into() }, Headers { entries: node.into() })
+
+        let (headers, node_entries) = self.0.split_at(self.0.len() - node_len);
+        (Headers { entries: headers.into() }, Headers { entries: node_entries.into() })
     }
 }
 

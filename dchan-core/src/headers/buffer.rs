@@ -2,6 +2,9 @@
 
 /// The number of bytes that fit without an allocation. With it, the buffer has a size of 48 bytes.
 const INLINE_BYTES: usize = 46;
+/// What a buffer allocates when it moves to the heap, besides the bytes that are being appended. This holds the inline
+/// bytes and a few further headers.
+const HEAP_RESERVE_BYTES: usize = 3 * INLINE_BYTES;
 
 /// A growable byte buffer, which moves to the heap when it exceeds [`INLINE_BYTES`].
 #[derive(Clone)]
@@ -23,6 +26,7 @@ impl Buffer {
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
+        // A buffer never shrinks, so one on the heap is not empty.
         matches!(self, Self::Inline { len: 0, .. })
     }
 
@@ -39,11 +43,12 @@ impl Buffer {
         }
     }
 
+    /// Appends bytes on the heap, and moves the buffer there first if it is inline.
     fn extend_on_heap(&mut self, more: &[u8]) {
         match self {
             Self::Heap(bytes) => bytes.extend_from_slice(more),
             Self::Inline { .. } => {
-                let mut bytes = Vec::with_capacity(3 * INLINE_BYTES + more.len());
+                let mut bytes = Vec::with_capacity(HEAP_RESERVE_BYTES + more.len());
                 bytes.extend_from_slice(self.as_slice());
                 bytes.extend_from_slice(more);
                 *self = Self::Heap(bytes);

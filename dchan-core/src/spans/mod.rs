@@ -35,7 +35,11 @@ pub struct OpenSpan(Option<Box<Span>>);
 impl OpenSpan {
     /// Wraps `span`, or holds nothing if the span is disabled.
     pub(crate) fn new(span: Span) -> Self {
-        Self((!span.is_disabled()).then(|| Box::new(span)))
+        if span.is_disabled() {
+            Self(None)
+        } else {
+            Self(Some(Box::new(span)))
+        }
     }
 
     /// The span, if there is one.
@@ -76,8 +80,12 @@ pub(crate) fn begin_sending(
     if trace_context::add_to(headers) {
         return OpenSpan::default();
     }
-    let span = || message_span("producer", "send", operation, channel);
-    begin_child(span, |trace| trace.set_in(headers))
+
+    let Some(child) = begin_child(|| message_span("producer", "send", operation, channel)) else {
+        return OpenSpan::default();
+    };
+    child.trace.set_in(headers);
+    child.span
 }
 
 /// Like [`begin_sending`], for a job that is pushed to a queue on disk.
@@ -86,63 +94,85 @@ pub fn begin_pushing(queue: &Namespace, job: JobId, headers: &mut Headers) -> Op
     if !trace_context::is_used() {
         return OpenSpan::default();
     }
-    let span = begin_sending("push", queue, headers);
-    span.as_ref().inspect(|span| record_job(span, job));
-    span
+
+    let open = begin_sending("push", queue, headers);
+    if let Some(span) = open.as_ref() {
+        record_job(span, job);
+    }
+    open
 }
 
 /// Starts the span of a call that this task makes, and stores the span's context in `trace`. Does nothing if the call
 /// already has a trace or is internal to dchan. `channel` is the request channel.
 #[cold]
 pub(crate) fn begin_call(channel: &Namespace, trace: &mut Option<Arc<TraceContext>>) -> OpenSpan {
-    match (service(channel), &trace) {
-        (Some(service), None) => {
-            begin_child(|| call_span("client", service), |own| *trace = Some(own))
-        }
-        _ => OpenSpan::default(),
+    if trace.is_some() {
+        return OpenSpan::default();
     }
+    let Some(service) = application_service(channel) else {
+        return OpenSpan::default();
+    };
+
+    let Some(child) = begin_child(|| call_span("client", service)) else {
+        return OpenSpan::default();
+    };
+    *trace = Some(child.trace);
+    child.span
 }
 
 /// Starts the span of a handler, as a child of the caller's span. Does nothing if the service is internal to dchan.
 /// `channel` is the request channel.
 #[cold]
 pub(crate) fn begin_handler(channel: &Namespace, trace: &TraceContext) -> OpenSpan {
-    let (Some(propagator), Some(service)) = (propagator(), service(channel)) else {
+    let Some(propagator) = propagator() else {
         return OpenSpan::default();
     };
+    let Some(service) = application_service(channel) else {
+        return OpenSpan::default();
+    };
+
     let span = call_span("server", service);
     propagator.set_parent_with_state(&span, &trace.parent, trace.state.as_deref());
     OpenSpan::new(span)
 }
 
 /// Returns the service whose requests go through this channel, or `None` for internal node-to-node services.
-fn service(channel: &Namespace) -> Option<&str> {
+fn application_service(channel: &Namespace) -> Option<&str> {
     channel.service().filter(|_| !channel.is_unlisted())
 }
 
-/// Starts a child of the current span, and passes its context to `set`. If a filter disables the child, passes the
-/// context of the current span instead. Returns no span if neither has a context.
-fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(Arc<TraceContext>)) -> OpenSpan {
-    let Some(propagator) = propagator() else {
-        return OpenSpan::default();
-    };
+/// A new child of the task's current span.
+struct Child {
+    /// Holds nothing if a filter has disabled the child.
+    span: OpenSpan,
+    /// The context that the message or call carries to its receiver.
+    trace: Arc<TraceContext>,
+}
+
+/// Starts a child of the current span with `create_span`. Returns `None` if there is no trace to continue, or if its
+/// context is too long for headers.
+fn begin_child(create_span: impl FnOnce() -> Span) -> Option<Child> {
+    let propagator = propagator()?;
     let current = Span::current();
     if current.is_none() {
-        return OpenSpan::default();
+        return None;
     }
-    let span = span();
-    let context_of = |span: &Span| {
-        Some(TraceContext::new(
-            propagator.traceparent(span)?,
-            propagator.tracestate(span).as_deref(),
-        ))
-    };
-    let trace = context_of(&span).or_else(|| context_of(&current));
-    let Some(trace) = trace.filter(|trace| trace.is_short()) else {
-        return OpenSpan::default();
-    };
-    set(trace);
-    OpenSpan::new(span)
+
+    // A child that a filter has disabled has no context. The trace then continues directly from the current span.
+    let span = create_span();
+    let trace = context_of(propagator, &span).or_else(|| context_of(propagator, &current))?;
+    if !trace.is_short() {
+        return None;
+    }
+
+    Some(Child { span: OpenSpan::new(span), trace })
+}
+
+/// Returns the context that identifies `span`, or `None` if the span belongs to no trace.
+fn context_of(propagator: &dyn Propagator, span: &Span) -> Option<Arc<TraceContext>> {
+    let traceparent = propagator.traceparent(span)?;
+    let tracestate = propagator.tracestate(span);
+    Some(TraceContext::new(traceparent, tracestate.as_deref()))
 }
 
 /// Creates a span for processing a message with these headers. The span is linked to the sender's span, which is also
@@ -151,8 +181,10 @@ pub(crate) fn processing(channel: &Namespace, headers: &Headers) -> Span {
     let Some(propagator) = propagator() else {
         return Span::none();
     };
+
     let is_root = Span::current().is_none();
     let span = message_span("consumer", "process", "process", channel);
+
     if let Some(traceparent) = trace_context::parent_of(headers) {
         let tracestate = trace_context::state_of(headers);
         if is_root {
@@ -177,7 +209,8 @@ pub(crate) fn processing_job(
     span
 }
 
-/// Returns the span in which a handler runs: that of its job's trace if there is one, and else one for the log.
+/// Returns the span in which a job's handler runs. If there is a propagator, this is `traced`, the span of the job in
+/// its trace. Otherwise it is a plain span, which names the job in the handler's log lines.
 pub(crate) fn handling_job(traced: Span, queue: &Namespace, id: JobId, attempt: u32) -> Span {
     if propagator().is_some() {
         traced
@@ -191,10 +224,16 @@ fn record_job(span: &Span, job: JobId) {
     span.record("messaging.message.id", display(job));
 }
 
-/// Creates a span for an operation on one message.
+/// Creates a span for an operation on one message. A span can only record fields that it was created with, so those
+/// that are set later start as `Empty`.
 fn message_span(kind: &str, operation_type: &str, operation: &str, channel: &Namespace) -> Span {
     // Do not export the name of a private channel: any process that knows it can send to the channel.
-    let channel = (!channel.is_internal()).then(|| channel.as_str());
+    let channel = if channel.is_internal() {
+        None
+    } else {
+        Some(channel.as_str())
+    };
+
     info_span!(
         target: TARGET,
         "message",
@@ -235,6 +274,9 @@ struct SpanName<'a> {
 impl fmt::Display for SpanName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.operation)?;
-        self.channel.map_or(Ok(()), |channel| write!(f, " {channel}"))
+        if let Some(channel) = self.channel {
+            write!(f, " {channel}")?;
+        }
+        Ok(())
     }
 }

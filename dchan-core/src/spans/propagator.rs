@@ -1,3 +1,5 @@
+//! The link between dchan's spans and the application's tracing system.
+
 use std::sync::OnceLock;
 
 use tracing::Span;
@@ -76,6 +78,7 @@ static PROPAGATOR: OnceLock<&'static dyn Propagator> = OnceLock::new();
 /// Only the first call has an effect.
 pub fn set_propagator(propagator: &'static dyn Propagator) {
     PROPAGATOR.get_or_init(|| propagator);
+    // Any message may have a span from here on, so sends must not skip tracing.
     trace_context::begin_use();
 }
 
