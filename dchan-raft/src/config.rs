@@ -1,6 +1,11 @@
+//! The settings of the membership's Raft, their valid ranges, and their conversion for openraft.
+
 use std::{ops::RangeInclusive, time::Duration};
 
 use dchan_core::Addr;
+
+/// The upper limit of the election timeouts and of the duration of a lease.
+const DAY_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
 /// The settings of a [`RaftMembership`](crate::RaftMembership).
 #[derive(Clone, Debug)]
@@ -61,6 +66,7 @@ impl Times {
     /// grow in proportion, and so does the time that leader failover takes.
     pub fn for_round_trip(longest: Duration) -> Self {
         let default = Self::default();
+        // The heartbeat interval must exceed the round trip. The other factors give the default election timeouts.
         let heartbeat = default.heartbeat.max(longest * 4 / 3);
         Self {
             heartbeat,
@@ -163,6 +169,7 @@ impl RaftConfig {
     pub(crate) fn validated(mut self) -> Result<Self, ConfigError> {
         self.founders.sort();
         self.founders.dedup();
+
         check_range("cluster", self.cluster.len(), 1..=255)?;
         check_range("founders", self.founders.len(), 1..=Self::MAX_FOUNDERS)?;
         self.times.check()?;
@@ -202,15 +209,17 @@ impl Times {
     /// Checks that each duration is in its range, which may depend on others: a lease must be renewed at least four
     /// times before it expires.
     fn check(&self) -> Result<(), ConfigError> {
-        let day = 86_400_000;
-        check_range("times.heartbeat (ms)", millis(self.heartbeat), 5..=60_000)?;
-        let twice = millis(self.heartbeat) * 2;
-        check_range("times.election_min (ms)", millis(self.election_min), twice..=day)?;
-        let above = millis(self.election_min) + 1;
-        check_range("times.election_max (ms)", millis(self.election_max), above..=day)?;
+        let heartbeat = millis(self.heartbeat);
+        let election_min = millis(self.election_min);
+        let election_max = millis(self.election_max);
+        let removal_after = millis(self.removal_after);
+
+        check_range("times.heartbeat (ms)", heartbeat, 5..=60_000)?;
+        check_range("times.election_min (ms)", election_min, heartbeat * 2..=DAY_MILLIS)?;
+        check_range("times.election_max (ms)", election_max, election_min + 1..=DAY_MILLIS)?;
         check_range("times.request (ms)", millis(self.request), 10..=600_000)?;
-        check_range("times.removal_after (ms)", millis(self.removal_after), 40..=day)?;
-        check_range("times.lease (ms)", millis(self.lease), 10..=millis(self.removal_after) / 4)?;
+        check_range("times.removal_after (ms)", removal_after, 40..=DAY_MILLIS)?;
+        check_range("times.lease (ms)", millis(self.lease), 10..=removal_after / 4)?;
         check_range("times.backoff_max (ms)", millis(self.backoff_max), 20..=60_000)
     }
 }
@@ -246,13 +255,17 @@ fn check_range<T: Count>(
     value: T,
     range: RangeInclusive<T>,
 ) -> Result<(), ConfigError> {
-    let (value, low, high) = (value.count(), range.start().count(), range.end().count());
+    let value = value.count();
+    let low = range.start().count();
+    let high = range.end().count();
+
     if (low..=high).contains(&value) {
         return Ok(());
     }
     Err(ConfigError { field, value, low, high })
 }
 
+/// The integer types of the settings.
 trait Count: Copy {
     /// Converts the value to the type that [`ConfigError`] reports.
     fn count(self) -> u64;

@@ -1,3 +1,5 @@
+//! The sending side of requests between nodes. It validates each response before the caller gets it.
+
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{Addr, ClusterId, NodeId, Requests, View};
@@ -45,10 +47,12 @@ impl PeerClient {
         let Some(raft) = self.raft.get() else {
             return validate::TERM_AND_INDEX_LIMIT;
         };
+
         let mut voters = raft.voter_ids().peekable();
         if voters.peek().is_none() || voters.any(|id| id == from.0) {
             return validate::TERM_AND_INDEX_LIMIT;
         }
+
         validate::term_limit_without_vote(raft.metrics().borrow_watched().current_term)
     }
 
@@ -103,9 +107,11 @@ impl PeerClient {
             _ => return Err(CallError::Unexpected),
         };
 
-        let epoch = summary.log.lineage.last().map(|last| Epoch::of(last.index));
-        let is_comparable = epoch == Some(self.epoch()) && !self.is_fenced();
-        Ok(is_comparable.then_some(summary))
+        let their_epoch = summary.log.lineage.last().map(|last| Epoch::of(last.index));
+        if their_epoch != Some(self.epoch()) || self.is_fenced() {
+            return Ok(None);
+        }
+        Ok(Some(summary))
     }
 
     /// Sends a request to the node `to`, expected at the address `at`, and returns its validated response.
@@ -123,8 +129,11 @@ impl PeerClient {
         if request.is_raft_rpc() && self.is_fenced() {
             return Err(CallError::Fenced);
         }
+
         let envelope = Envelope { cluster: self.cluster(), request };
         let response = self.send(to, at, envelope, timeout).await?;
+
+        // A node answers with its epoch instead if it finds that this node has missed a recovery.
         if let Response::Recovered(notice) = &response {
             self.on_recovery_notice(notice).await;
         }
@@ -139,14 +148,16 @@ impl PeerClient {
         envelope: Envelope,
         timeout: Duration,
     ) -> Result<Response, CallError> {
-        let response = self.requests.ask(to, at, envelope.encode()?, timeout).await?;
-        let response = decode(&response).inspect_err(|error| {
+        let bytes = self.requests.ask(to, at, envelope.encode()?, timeout).await?;
+
+        let response = decode(&bytes).inspect_err(|error| {
             self.telemetry.report_malformed(Malformed::Response, error);
         })?;
         if let Err(reason) = validate::response(&response, self.term_limit(to)) {
             self.telemetry.report_malformed(Malformed::Response, &reason);
             return Err(CallError::Unexpected);
         }
+
         match response {
             Response::Refused(reason) => Err(CallError::Refused(reason)),
             response => Ok(response),

@@ -32,9 +32,11 @@ impl PeerClient {
         if !request.is_raft_rpc() || !epoch.is_recovered() {
             return false;
         }
+
         match request.last_index() {
             Some(index) => Epoch::of(index) < epoch,
-            // A heartbeat need not name any entry.
+            // A heartbeat need not name any entry. It then counts as current only if its sender is a voter in a log of
+            // the current epoch.
             None => self.is_fenced() || !self.is_voter(from),
         }
     }
@@ -48,6 +50,7 @@ impl PeerClient {
         if notice.epoch <= known {
             return;
         }
+
         let epoch = notice.epoch;
         if self.is_voter(self.store.dir().node_id()) {
             tracing::warn!(
@@ -59,6 +62,7 @@ impl PeerClient {
         } else {
             tracing::info!(target: targets::MEMBERSHIP, %epoch, "the cluster was recovered");
         }
+
         if let Err(error) = self.store.record_epoch(epoch).await {
             tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record the epoch: after a restart this node has to learn it again");
         }
@@ -73,19 +77,16 @@ impl PeerClient {
 impl Request {
     /// The highest log index that a Raft RPC names.
     fn last_index(&self) -> Option<u64> {
-        let last = match self {
+        match self {
             Self::Append(rpc) => {
-                let named = [rpc.prev_log_id, rpc.leader_commit].into_iter().flatten();
-                return named
-                    .chain(rpc.entries.last().map(|entry| entry.log_id))
-                    .map(|id| id.index)
-                    .max();
+                let last_entry = rpc.entries.last().map(|entry| entry.log_id);
+                let named = [rpc.prev_log_id, rpc.leader_commit, last_entry];
+                named.into_iter().flatten().map(|id| id.index).max()
             }
-            Self::Vote(rpc) | Self::PreVote(rpc) => rpc.last_log_id,
-            Self::Snapshot(chunk) => chunk.meta.last_log_id,
-            Self::TransferLeader(rpc) => rpc.last_log_id().copied(),
+            Self::Vote(rpc) | Self::PreVote(rpc) => rpc.last_log_id.map(|id| id.index),
+            Self::Snapshot(chunk) => chunk.meta.last_log_id.map(|id| id.index),
+            Self::TransferLeader(rpc) => rpc.last_log_id().map(|id| id.index),
             _ => None,
-        };
-        last.map(|id| id.index)
+        }
     }
 }

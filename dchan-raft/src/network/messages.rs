@@ -1,3 +1,5 @@
+//! The requests and responses of the membership. They are encoded by position, so no variant or field may move.
+
 use bytes::Bytes;
 use dchan_core::{Addr, Boot, ClusterId, Incarnation, NodeId, RequestError, Version};
 use openraft::raft::{
@@ -54,7 +56,7 @@ pub(crate) enum Request {
     ChangeVoters(VoterChange),
     /// Like `ChangeVoters`, but the new voter needs no data directory.
     ChangeVotersWithoutDataDir(VoterChange),
-    /// Tells a node of the sender's epoch. The response has that of the node.
+    /// Tells a node of the sender's epoch. The response has the node's own epoch.
     Recovered(RecoveryNotice),
     /// Asks a founder to renew the sender's lease with the leader, and to return the leader's response.
     ForwardLease,
@@ -150,7 +152,7 @@ pub(crate) enum Response {
     Summary(Summary),
 }
 
-/// What a node tells of its log, so that another one can compare it with its own.
+/// What a node tells of its log, so that another node can compare the two logs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub(crate) log: LogSummary,

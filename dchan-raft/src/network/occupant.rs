@@ -38,7 +38,7 @@ impl PeerClient {
             Ok((ClusterStatus::Joined { cluster, .. }, _)) if Some(cluster) != self.cluster() => {
                 Occupant::OtherCluster
             }
-            // It has accepted an address claim.
+            // The node has accepted another cluster's claim to its address (protocol rule 58).
             Err(CallError::Refused(reason)) => Occupant::Refusing(reason),
             _ => Occupant::Node(id),
         }

@@ -51,6 +51,8 @@ pub(crate) struct RaftPeer {
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+/// A follower's answer to entries or a heartbeat. The outer error means that there is no valid answer, and the inner
+/// one that the follower has rejected the request.
 type Appended = Rpc<AppendResult<TypeConfig>>;
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -68,6 +70,7 @@ impl RaftPeer {
         self.network.peers.addr_of(self.id).or_else(|| self.configured_addr.clone())
     }
 
+    /// Sends a request to the node. Fails at once when openraft stops.
     async fn call(&self, request: Request, timeout: Duration) -> Result<Response, CallError> {
         let peers = &self.network.peers;
         let addr = self.addr().ok_or(CallError::UnknownAddr)?;
@@ -81,26 +84,28 @@ impl RaftPeer {
     /// Sends log entries to the node, or a heartbeat if there are none. A response that cannot belong to the request is
     /// an error.
     async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>, option: &RPCOption) -> Appended {
-        let (prev, last) = (rpc.prev_log_id, last_of(&rpc));
-        let own = rpc.vote;
+        let prev = rpc.prev_log_id;
+        let last = last_of(&rpc);
+        let own_vote = rpc.vote;
+
         // A late heartbeat is useless, but entries may take longer on a slow link.
-        let has_entries = !rpc.entries.is_empty();
-        let timeout = if has_entries {
-            self.network.data_timeout
-        } else {
+        let is_heartbeat = rpc.entries.is_empty();
+        let timeout = if is_heartbeat {
             option.hard_ttl()
+        } else {
+            self.network.data_timeout
         };
-        match self.call(Request::Append(rpc), timeout).await.map_err(rpc_error)? {
-            Response::Append(mut response) => {
-                if let AppendEntriesResponse::HigherVote(higher) = &mut response {
-                    *higher = answered_vote::of_rejection(&own, *higher, self.id.0);
-                }
-                response
-                    .for_openraft(prev, last)
-                    .ok_or_else(|| rpc_error(CallError::Unexpected))
-            }
-            _ => Err(rpc_error(CallError::Unexpected)),
+        let answer = self.call(Request::Append(rpc), timeout).await.map_err(rpc_error)?;
+        let Response::Append(mut response) = answer else {
+            return Err(rpc_error(CallError::Unexpected));
+        };
+
+        if let AppendEntriesResponse::HigherVote(higher) = &mut response {
+            *higher = answered_vote::of_rejection(&own_vote, *higher, self.id.0);
         }
+        response
+            .for_openraft(prev, last)
+            .ok_or_else(|| rpc_error(CallError::Unexpected))
     }
 
     /// Sends a `Vote` or `PreVote` request to the node.
@@ -120,6 +125,7 @@ impl RaftPeer {
     async fn lacks_its_entries(&self, timeout: Duration) -> Result<bool, CallError> {
         let peers = &self.network.peers;
         let addr = self.addr().ok_or(CallError::UnknownAddr)?;
+
         let asking = peers.summary_of(self.id, &addr, timeout);
         let Some(answer) = self.network.stopped.run_until_cancelled(asking).await else {
             return Err(RequestError::Broken.into());
@@ -138,15 +144,16 @@ impl RaftPeer {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
-        let (meta, mut rest): (_, Bytes) = (snapshot.meta, snapshot.snapshot);
-        let (total, mut offset) = (rest.len() as u64, 0);
+        let meta = snapshot.meta;
+        let mut unsent: Bytes = snapshot.snapshot;
+        let total = unsent.len() as u64;
         loop {
-            let data = rest.split_to(rest.len().min(self.network.chunk_size));
-            let sent = data.len() as u64;
+            let offset = total - unsent.len() as u64;
+            let data = unsent.split_to(unsent.len().min(self.network.chunk_size));
             let chunk = SnapshotChunk { vote, meta: meta.clone(), total, offset, data };
-            offset += sent;
+
             match self.call(Request::Snapshot(chunk), self.network.data_timeout).await? {
-                Response::NextChunk if offset < total => {}
+                Response::NextChunk if !unsent.is_empty() => {}
                 Response::SnapshotInstalled(response) => {
                     let answered = answered_vote::of_voter(&vote, response.vote, self.id.0);
                     return Ok(SnapshotResponse::new(answered));
@@ -178,18 +185,23 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let peer = self.clone();
-        let responses = input.map(move |rpc| {
-            let (peer, option, last) = (peer.clone(), option.clone(), last_of(&rpc));
+        let calls = input.map(move |rpc| {
+            let peer = peer.clone();
+            let option = option.clone();
+            let last = last_of(&rpc);
             async move { (last, peer.append(rpc, &option).await) }
         });
-        let responses: Pin<Box<dyn Stream<Item = _> + Send>> =
-            Box::pin(responses.buffered(MAX_IN_FLIGHT));
-        // Ends the stream after a failure or a partial success: the requests behind it expect entries that are missing.
-        let responses = stream::unfold(Some(responses), |responses| async {
-            let mut responses = responses?;
-            let (last, response) = responses.next().await?;
+        let pipeline: Pin<Box<dyn Stream<Item = _> + Send>> =
+            Box::pin(calls.buffered(MAX_IN_FLIGHT));
+
+        // A failure or a partial success is the last response, because the requests behind it expect entries that the
+        // follower lacks. Dropping the pipeline cancels them.
+        let responses = stream::unfold(Some(pipeline), |remaining| async {
+            let mut pipeline = remaining?;
+            let (last, response) = pipeline.next().await?;
             let is_complete = matches!(&response, Ok(Ok(upto)) if *upto == last);
-            Some((response, is_complete.then_some(responses)))
+            let remaining = if is_complete { Some(pipeline) } else { None };
+            Some((response, remaining))
         });
         Box::pin(async move { Ok(Box::pin(responses) as BoxStream<'s, _>) })
     }
@@ -199,6 +211,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        // The voter fsyncs its vote before it answers, which can take longer than openraft's own timeout.
         self.request_vote(Request::Vote(rpc.into()), DISK_TIMEOUT).await
     }
 
@@ -211,13 +224,17 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
             return Err(rpc_error(CallError::Refused("this node has only just voted".into())));
         }
 
-        // A single node with later terms must not depose a majority that has gone on without it.
+        // A single node with later terms must not depose a majority that has gone on without it. So a pre-vote counts
+        // only if this node's log covers the voter's (protocol rule 81).
         let voting = self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl());
-        let (response, is_unfit) = join(voting, self.lacks_its_entries(option.soft_ttl())).await;
-        let mut response = response?;
-        // A refusal needs no comparison, and may tell of a later term.
+        let comparing = self.lacks_its_entries(option.soft_ttl());
+        let (voted, compared) = join(voting, comparing).await;
+
+        // A refusal is passed on even if the comparison has failed, because it may tell of a later term.
+        let mut response = voted?;
         if response.vote_granted {
-            response.vote_granted = !is_unfit.map_err(rpc_error)?;
+            let lacks_entries = compared.map_err(rpc_error)?;
+            response.vote_granted = !lacks_entries;
         }
         Ok(response)
     }

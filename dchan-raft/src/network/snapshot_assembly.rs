@@ -1,3 +1,5 @@
+//! Puts a snapshot together from the chunks in which the leader sends it.
+
 use bytes::Bytes;
 use dchan_core::NodeId;
 use tokio::time::Instant;
@@ -11,6 +13,7 @@ pub(crate) struct SnapshotAssembly {
     from: NodeId,
     vote: Vote,
     meta: SnapshotMeta,
+    /// The size of the whole snapshot according to its first chunk, in bytes.
     total: u64,
     data: Vec<u8>,
     /// When the last chunk came.
@@ -39,6 +42,7 @@ impl SnapshotAssembly {
         if chunk.total > max_size as u64 {
             return Assembled::Invalid("a snapshot that is larger than the limit");
         }
+
         if chunk.offset == 0 {
             let SnapshotChunk { vote, meta, total, .. } = chunk.clone();
             *slot = Some(Self { from, vote, meta, total, data: Vec::new(), updated: now });
@@ -46,28 +50,29 @@ impl SnapshotAssembly {
         let Some(assembly) = slot else {
             return Assembled::Invalid("a chunk of a snapshot whose first chunk is missing");
         };
-        let is_same = assembly.from == from
+
+        // A chunk of another transfer leaves the present one as it is.
+        let is_same_transfer = assembly.from == from
             && assembly.vote == chunk.vote
             && assembly.meta == chunk.meta
             && assembly.total == chunk.total;
-        if !is_same || assembly.data.len() as u64 != chunk.offset {
+        if !is_same_transfer || assembly.data.len() as u64 != chunk.offset {
             return Assembled::Invalid("a chunk that does not follow the last one");
         }
         if chunk.offset + chunk.data.len() as u64 > chunk.total {
             *slot = None;
             return Assembled::Invalid("a snapshot that is longer than its first chunk said");
         }
+
         assembly.data.extend_from_slice(&chunk.data);
         assembly.updated = now;
         if (assembly.data.len() as u64) < assembly.total {
             return Assembled::Incomplete;
         }
-        let snapshot = Snapshot {
-            meta: chunk.meta,
-            snapshot: Bytes::from(std::mem::take(&mut assembly.data)),
-        };
+
+        let data = Bytes::from(std::mem::take(&mut assembly.data));
         *slot = None;
-        Assembled::Complete(chunk.vote, snapshot)
+        Assembled::Complete(chunk.vote, Snapshot { meta: chunk.meta, snapshot: data })
     }
 }
 

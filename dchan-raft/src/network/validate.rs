@@ -18,15 +18,21 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 16;
 /// The result of a check. The error describes the violation.
 type Validity = Result<(), &'static str>;
 
+/// The role in which a node sends a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Leader,
+    Candidate,
+}
+
 /// Returns the lowest term that a node in the term `own` refuses from a non-voter, which could otherwise exhaust all
 /// terms with one message.
 ///
 /// Every term up to half of [`TERM_AND_INDEX_LIMIT`] is accepted. Elections never get that far, so a node is never
 /// refused for having been offline. Exhausting the remaining terms takes 2⁴⁵ messages.
 pub(crate) fn term_limit_without_vote(own: u64) -> u64 {
-    (TERM_AND_INDEX_LIMIT / 2)
-        .max(own.saturating_add(MAX_SKIPPED_TERMS))
-        .min(TERM_AND_INDEX_LIMIT)
+    let after_skipping = own.saturating_add(MAX_SKIPPED_TERMS);
+    after_skipping.clamp(TERM_AND_INDEX_LIMIT / 2, TERM_AND_INDEX_LIMIT)
 }
 
 /// Checks that a request of openraft on the node `from` is possible: its vote is the sender's, of a term less than
@@ -36,12 +42,12 @@ pub(crate) fn request(from: NodeId, request: &Request, term_limit: u64) -> Valid
     match request {
         Request::Append(rpc) => check_append(from, rpc, term_limit),
         Request::Vote(rpc) | Request::PreVote(rpc) => {
-            check_vote(&rpc.vote, from, false, term_limit)?;
+            check_vote(&rpc.vote, from, Role::Candidate, term_limit)?;
             check_log_id(rpc.last_log_id.as_ref(), rpc.vote.leader_id.term)
         }
         Request::Snapshot(chunk) => check_snapshot(from, chunk, term_limit),
         Request::TransferLeader(rpc) => {
-            check_vote(rpc.from_leader(), from, true, term_limit)?;
+            check_vote(rpc.from_leader(), from, Role::Leader, term_limit)?;
             check_log_id(rpc.last_log_id(), rpc.from_leader().leader_id.term)
         }
         Request::Recovered(notice) => check_epoch(notice),
@@ -70,25 +76,25 @@ pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
 /// Checks that an epoch leaves room for further recoveries.
 fn check_epoch(notice: &RecoveryNotice) -> Validity {
     if notice.epoch > Epoch::MAX_ANNOUNCED {
-        Err("an epoch that is out of range")
-    } else {
-        Ok(())
+        return Err("an epoch that is out of range");
     }
+    Ok(())
 }
 
 /// Checks log entries or a heartbeat of the leader `from`: the entries must follow each other without a gap, and none
 /// may be of a later term than the leader.
 fn check_append(from: NodeId, rpc: &AppendEntriesRequest<TypeConfig>, term_limit: u64) -> Validity {
-    check_vote(&rpc.vote, from, true, term_limit)?;
+    check_vote(&rpc.vote, from, Role::Leader, term_limit)?;
     let term = rpc.vote.leader_id.term;
     check_log_id(rpc.prev_log_id.as_ref(), term)?;
     check_log_id(rpc.leader_commit.as_ref(), term)?;
+
     let mut last = rpc.prev_log_id;
     for entry in &rpc.entries {
         check_order(last.as_ref(), entry)?;
         check_log_id(Some(&entry.log_id), term)?;
-        if let EntryPayload::Membership(found) = &entry.payload {
-            check_membership(&StoredMembership::new(Some(entry.log_id), found.clone()))?;
+        if let EntryPayload::Membership(members) = &entry.payload {
+            check_membership(&StoredMembership::new(Some(entry.log_id), members.clone()))?;
         }
         last = Some(entry.log_id);
     }
@@ -101,47 +107,48 @@ fn check_order(last: Option<&LogId>, entry: &Entry) -> Validity {
     if entry.log_id.index != next {
         return Err("an entry that does not follow the last one");
     }
-    let is_older = last.is_some_and(|last| entry.log_id.leader_id.term < last.leader_id.term);
-    if is_older {
-        Err("an entry of an older term than the last one")
-    } else {
-        Ok(())
+    if last.is_some_and(|last| entry.log_id.leader_id.term < last.leader_id.term) {
+        return Err("an entry of an older term than the last one");
     }
+    Ok(())
 }
 
 /// Checks the metadata of a snapshot of the leader `from`. [`SnapshotAssembly`](super::SnapshotAssembly) checks the
 /// sizes.
 fn check_snapshot(from: NodeId, chunk: &SnapshotChunk, term_limit: u64) -> Validity {
-    check_vote(&chunk.vote, from, true, term_limit)?;
-    if chunk.meta.last_log_id.is_none() {
+    let SnapshotChunk { vote, meta, .. } = chunk;
+    check_vote(vote, from, Role::Leader, term_limit)?;
+    if meta.last_log_id.is_none() {
         return Err("a snapshot of nothing");
     }
-    check_log_id(chunk.meta.last_log_id.as_ref(), chunk.vote.leader_id.term)?;
-    check_log_id(chunk.meta.last_membership.log_id().as_ref(), chunk.vote.leader_id.term)?;
-    check_membership(&chunk.meta.last_membership)
+
+    let term = vote.leader_id.term;
+    check_log_id(meta.last_log_id.as_ref(), term)?;
+    check_log_id(meta.last_membership.log_id().as_ref(), term)?;
+    check_membership(&meta.last_membership)
 }
 
-/// Checks that a vote belongs to its sender `from`, and that its committed flag equals `committed`. A leader's vote
-/// must be committed, and a candidate's must not.
-fn check_vote(vote: &Vote, from: NodeId, committed: bool, term_limit: u64) -> Validity {
+/// Checks that a vote belongs to its sender `from`, and fits the sender's role. A leader's vote must be committed, and
+/// a candidate's must not.
+fn check_vote(vote: &Vote, from: NodeId, role: Role, term_limit: u64) -> Validity {
     check_term(vote, term_limit)?;
     if from.0 != vote.leader_id.voted_for {
         return Err("the vote of another node");
     }
-    if vote.committed != committed {
-        Err("a vote of the wrong kind")
-    } else {
-        Ok(())
+
+    let must_be_committed = role == Role::Leader;
+    if vote.committed != must_be_committed {
+        return Err("a vote of the wrong kind");
     }
+    Ok(())
 }
 
 /// Checks that the term of a vote is less than `limit`.
 fn check_term(vote: &Vote, limit: u64) -> Validity {
     if vote.leader_id.term >= limit {
-        Err("a term that is out of range")
-    } else {
-        Ok(())
+        return Err("a term that is out of range");
     }
+    Ok(())
 }
 
 /// Checks that a node in this term can have an entry with this id: the entry's term is not later, and its index is less
@@ -154,24 +161,24 @@ fn check_log_id(id: Option<&LogId>, term: u64) -> Validity {
         return Err("a log index that is out of range");
     }
     if id.leader_id.term > term {
-        Err("an entry of a later term")
-    } else {
-        Ok(())
+        return Err("an entry of a later term");
     }
+    Ok(())
 }
 
 /// Checks that there are voters, and that the address of each is known.
-fn check_membership(found: &StoredMembership) -> Validity {
-    let (found, configs) = (found.membership(), found.get_joint_config());
-    if configs.is_empty() || configs.iter().any(|config| config.is_empty()) {
+fn check_membership(members: &StoredMembership) -> Validity {
+    // A joint configuration has two sets of voters, and any other configuration has one.
+    let voter_sets = members.get_joint_config();
+    if voter_sets.is_empty() || voter_sets.iter().any(|voters| voters.is_empty()) {
         return Err("a membership without voters");
     }
-    let is_known = |id: &u64| found.get_node(id).is_some();
-    if configs.iter().flatten().all(is_known) {
-        Ok(())
-    } else {
-        Err("a voter without an address")
+
+    let mut all_voters = voter_sets.iter().flatten();
+    if all_voters.any(|voter| members.membership().get_node(voter).is_none()) {
+        return Err("a voter without an address");
     }
+    Ok(())
 }
 
 #[cfg(test)]

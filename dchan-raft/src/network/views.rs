@@ -1,3 +1,5 @@
+//! The messages with which a watcher gets the membership view, and the later changes to it.
+
 use bytes::Bytes;
 use dchan_core::{Addr, NodeId, Version};
 use serde::{Deserialize, Serialize};
@@ -5,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A watcher's request for the view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ViewRequest {
-    /// The version that the node has. `None`: it needs the whole view.
+    /// The version that the watcher has, or `None` if it needs the whole view.
     pub(crate) since: Option<Version>,
     /// The minimum version that the watcher needs. A node with an older view responds with
     /// [`Retry`](super::Response::Retry).
@@ -34,9 +36,9 @@ pub(crate) struct ViewUpdate {
 /// A chunk of a complete view. The complete view is encoded as the `Vec<Change>` that builds it from an empty one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ViewPart {
-    /// The size of the whole, in bytes.
+    /// The size of the complete view, in bytes.
     pub(crate) total: u64,
-    /// Where `data` begins in it.
+    /// Where `data` begins in the complete view.
     pub(crate) offset: u64,
     pub(crate) data: Bytes,
 }

@@ -1,7 +1,11 @@
+//! Spaces out the log lines of an operation that keeps waiting.
+
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+/// The shortest pause between two lines.
+const MIN_PAUSE: Duration = Duration::from_secs(5);
 /// The longest pause between two lines.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
@@ -9,6 +13,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct LogBackoff {
     start: Instant,
+    /// When the next line is due, counted from `start`.
     next: Duration,
 }
 
@@ -25,7 +30,10 @@ impl LogBackoff {
         if waited < self.next {
             return None;
         }
-        self.next = waited + waited.clamp(Duration::from_secs(5), MAX_PAUSE);
+
+        // A pause as long as the whole wait so far doubles the interval each time.
+        let pause = waited.clamp(MIN_PAUSE, MAX_PAUSE);
+        self.next = waited + pause;
         Some(waited)
     }
 }

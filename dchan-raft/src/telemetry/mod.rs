@@ -39,14 +39,16 @@ impl Malformed {
 }
 
 /// The counters of one membership.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Telemetry {
     /// Rate-limits the log lines that other nodes can trigger.
     pub(crate) log_limit: LogLimit,
-    /// By [`Malformed`].
+    /// One counter for each kind of [`Malformed`] input.
     malformed: [AtomicU64; Malformed::LABELS.len()],
     refused_requests: AtomicU64,
+    /// The commands that were sent to the leader.
     commands: AtomicU64,
+    /// The calls of `apply` that were batched into those commands.
     calls: AtomicU64,
     removed_nodes: AtomicU64,
     leader_changes: AtomicU64,
@@ -54,22 +56,6 @@ pub(crate) struct Telemetry {
     last_leader_response: Mutex<Option<Instant>>,
     /// Why this node could not raise its incarnation to register again, if the last attempt failed.
     registration_fault: Mutex<Option<String>>,
-}
-
-impl Default for Telemetry {
-    fn default() -> Self {
-        Self {
-            log_limit: LogLimit::default(),
-            malformed: Default::default(),
-            refused_requests: AtomicU64::new(0),
-            commands: AtomicU64::new(0),
-            calls: AtomicU64::new(0),
-            removed_nodes: AtomicU64::new(0),
-            leader_changes: AtomicU64::new(0),
-            last_leader_response: Mutex::new(None),
-            registration_fault: Mutex::new(None),
-        }
-    }
 }
 
 impl Telemetry {
@@ -134,38 +120,44 @@ impl Telemetry {
 
     /// The counters as metrics, except that of leader changes.
     pub(crate) fn samples(&self) -> Vec<Sample> {
-        let count = |name, help, count: &AtomicU64| sample(name, help, count.load(Relaxed) as f64);
         let mut samples = vec![
-            count(
+            counter(
                 "dchan_raft_proposals_total",
                 "Proposals sent to the Raft leader.",
                 &self.commands,
             ),
-            count(
+            counter(
                 "dchan_raft_calls_total",
                 "Membership updates batched into proposals to the Raft leader.",
                 &self.calls,
             ),
-            count(
+            counter(
                 "dchan_raft_nodes_removed_total",
                 "Nodes removed from the membership view by this node as leader.",
                 &self.removed_nodes,
             ),
-            count(
+            counter(
                 "dchan_raft_questions_refused_total",
                 "Requests from other nodes dropped because of the concurrency limit.",
                 &self.refused_requests,
             ),
         ];
-        let (name, help) =
-            ("dchan_raft_malformed_total", "Invalid Raft messages and log entries ignored.");
-        let malformed = Malformed::LABELS.iter().zip(&self.malformed);
-        samples.extend(malformed.map(|(label, count)| Sample {
-            label: Some(("what", label)),
-            ..sample(name, help, count.load(Relaxed) as f64)
-        }));
+
+        for (label, count) in Malformed::LABELS.into_iter().zip(&self.malformed) {
+            let unlabelled = counter(
+                "dchan_raft_malformed_total",
+                "Invalid Raft messages and log entries ignored.",
+                count,
+            );
+            samples.push(Sample { label: Some(("what", label)), ..unlabelled });
+        }
         samples
     }
+}
+
+/// The current value of a counter, as a metric without a label.
+fn counter(name: &'static str, help: &'static str, count: &AtomicU64) -> Sample {
+    sample(name, help, count.load(Relaxed) as f64)
 }
 
 /// A metric without a label.

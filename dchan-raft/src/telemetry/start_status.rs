@@ -143,7 +143,7 @@ impl fmt::Display for QuorumLoss {
             ),
             Self::DataLost { lost, founders } => {
                 let count = lost.len();
-                let addrs = lost.iter().map(Addr::as_str).collect::<Vec<_>>().join(", ");
+                let addrs = join_addrs(lost);
                 write!(
                     f,
                     "{count} of {founders} founders have lost their data directories ({addrs}): the cluster cannot \
@@ -152,7 +152,7 @@ impl fmt::Display for QuorumLoss {
                 )
             }
             Self::OtherCluster { founders } => {
-                let addrs = founders.iter().map(Addr::as_str).collect::<Vec<_>>().join(", ");
+                let addrs = join_addrs(founders);
                 write!(
                     f,
                     "the founders are now another cluster ({addrs}), which was founded without the data directories of \
@@ -169,6 +169,11 @@ impl fmt::Display for QuorumLoss {
     }
 }
 
+/// Lists addresses with commas between them.
+fn join_addrs(addrs: &[Addr]) -> String {
+    addrs.iter().map(Addr::as_str).collect::<Vec<_>>().join(", ")
+}
+
 /// Publishes the [`StartStatus`] of one membership.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StartReporter(watch::Sender<StartStatus>);
@@ -183,11 +188,11 @@ impl StartReporter {
     /// Publishes `status` if it differs from the current one. Does nothing once the node has started.
     pub(crate) fn set(&self, status: StartStatus) {
         self.0.send_if_modified(|current| {
-            let changes = *current != StartStatus::Started && *current != status;
-            if changes {
-                *current = status;
+            if *current == StartStatus::Started || *current == status {
+                return false;
             }
-            changes
+            *current = status;
+            true
         });
     }
 }

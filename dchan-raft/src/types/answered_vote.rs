@@ -1,13 +1,15 @@
-//! Corrects the vote in an answer, before openraft adopts it.
+//! Corrects the vote in another member's answer, before openraft adopts that vote (protocol rule 81).
 //!
-//! After founders were started from older files, another one can have a vote that Raft holds to be impossible. openraft
-//! would lead a term that it has not won, or ask the same follower for ever. It gets a vote for the answering member
-//! instead, which has only the effect that its next election is for a later term.
+//! After founders were started from older files, a member can answer with a vote that Raft holds to be impossible. If
+//! openraft adopted it, openraft would lead a term that it has not won, or would ask the same follower for ever. So it
+//! gets a vote for the answering member instead. The only effect of that vote is that this member's next election is
+//! for a later term.
 
 use super::Vote;
 
-/// Returns the vote of the member `from`, which has answered a request with the vote `own`.
+/// Returns the vote to adopt when the member `from` has `answered` a request that carried the vote `own`.
 pub(crate) fn of_voter(own: &Vote, answered: Vote, from: u64) -> Vote {
+    // A vote for this member in a later term than its own stems from an election that this member has forgotten.
     let is_forgotten = answered.leader_id.voted_for == own.leader_id.voted_for
         && answered.leader_id.term > own.leader_id.term;
     if is_forgotten {
@@ -17,7 +19,8 @@ pub(crate) fn of_voter(own: &Vote, answered: Vote, from: u64) -> Vote {
     }
 }
 
-/// Returns the vote for which the follower `from` has rejected the leader with the vote `own`. It has a later term.
+/// Returns the vote to adopt when the follower `from` has rejected the leader with the vote `own`. The result always
+/// has a later term than `own`, so the leader steps down.
 pub(crate) fn of_rejection(own: &Vote, answered: Vote, from: u64) -> Vote {
     if answered.leader_id.term > own.leader_id.term {
         of_voter(own, answered, from)
@@ -27,13 +30,18 @@ pub(crate) fn of_rejection(own: &Vote, answered: Vote, from: u64) -> Vote {
     }
 }
 
-/// Returns the vote with which the member `me` rejects a leader, if it has stored that another one has won the same
-/// term. openraft must not get that leader's requests.
+/// Returns the vote with which the member `me` rejects `leader`, if its `stored` vote says that another member has won
+/// the same term. openraft must not get the requests of such a second leader.
 pub(crate) fn for_second_leader(stored: Option<Vote>, leader: &Vote, me: u64) -> Option<Vote> {
-    let first = stored.filter(|stored| stored.committed)?.leader_id;
-    let is_second =
-        first.term == leader.leader_id.term && first.voted_for != leader.leader_id.voted_for;
-    is_second.then(|| Vote::new(first.term + 1, me))
+    // Only a committed vote says that its candidate has won.
+    let winner = stored.filter(|stored| stored.committed)?.leader_id;
+
+    let is_second_leader =
+        winner.term == leader.leader_id.term && winner.voted_for != leader.leader_id.voted_for;
+    if !is_second_leader {
+        return None;
+    }
+    Some(Vote::new(winner.term + 1, me))
 }
 
 #[cfg(test)]

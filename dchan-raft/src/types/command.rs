@@ -1,3 +1,5 @@
+//! The commands in the membership's log, and the ids by which retries are recognised.
+
 use std::fmt;
 
 use bytes::Bytes;

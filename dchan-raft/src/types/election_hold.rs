@@ -2,7 +2,8 @@
 //!
 //! openraft does nothing else while it waits for a vote to be fsynced, and its election timer runs on. On a slow disk,
 //! the timer has expired by then, and the next election would begin before the last one is decided. So a voter neither
-//! asks for pre-votes nor grants any during such a wait, and for a moment after it. No election begins without them.
+//! asks for pre-votes nor grants any during such a wait, and for a moment after it. That is the *hold*. It suffices,
+//! because no election begins without pre-votes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,19 +15,19 @@ use super::Vote;
 /// How long another voter may take to fsync a vote or entries. After that, its disk counts as hanging.
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The last time that openraft has waited for the disk. Clones share it.
+/// Remembers openraft's latest wait for the disk. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ElectionHold(Arc<Mutex<Wait>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Wait {
+    /// openraft has not waited yet.
     #[default]
     None,
+    /// openraft is waiting for a write.
     Pending,
-    Over {
-        ended: Instant,
-        took: Duration,
-    },
+    /// The latest write has ended.
+    Over { ended: Instant, took: Duration },
 }
 
 impl ElectionHold {

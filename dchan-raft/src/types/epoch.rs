@@ -1,3 +1,5 @@
+//! The epochs that keep a recovered cluster apart from its former founders (protocol rule 57).
+
 use std::fmt;
 
 use dchan_core::NodeId;
@@ -31,7 +33,10 @@ impl Epoch {
     /// Returns the epoch of a recovery by this survivor. If two survivors are recovered by mistake, the one with the
     /// lower epoch yields. The choice depends on the random id alone, because their logs may differ in everything else.
     pub(crate) fn next(self, survivor: NodeId) -> Self {
-        Self((self.0 / Self::CHOICES + 1) * Self::CHOICES + survivor.0 as u32 % Self::CHOICES)
+        // Each recovery has a range of epochs to itself, so it exceeds every choice that the recovery before it had.
+        let recoveries = self.0 / Self::CHOICES + 1;
+        let choice = survivor.0 as u32 % Self::CHOICES;
+        Self(recoveries * Self::CHOICES + choice)
     }
 
     pub(crate) fn number(self) -> u32 {

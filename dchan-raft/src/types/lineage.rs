@@ -2,7 +2,8 @@
 //!
 //! Raft assumes that a term has one leader. Founders that are started from older files elect the same terms again, so
 //! equal ids then prove nothing. One leader writes all entries of a term, which is why the checksums of its first
-//! entries identify all of them. That is little enough to keep long after the entries are purged.
+//! entries identify all of them. These checksums, for each recent term, are the *lineage* of a log. A lineage is small
+//! enough to keep long after the entries are purged.
 
 use std::io;
 
@@ -26,6 +27,7 @@ pub(crate) struct Lineage {
     last: Option<LogId>,
 }
 
+/// The first entries of one term.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Beginning {
     first: LogId,
@@ -37,9 +39,9 @@ struct Beginning {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LogSummary {
     pub(crate) lineage: Lineage,
-    /// The last entry that it knows as committed.
+    /// The last entry that the member knows as committed.
     pub(crate) committed: Option<LogId>,
-    /// The term of its vote.
+    /// The term of the member's vote.
     pub(crate) term: u64,
 }
 
@@ -59,9 +61,12 @@ impl Lineage {
         id: LogId,
         read: impl FnOnce() -> io::Result<E>,
     ) -> io::Result<()> {
-        if id.index != self.last.next_index() {
+        let follows_last = id.index == self.last.next_index();
+        let begins_term = self.last.is_none_or(|last| last.leader_id != id.leader_id);
+        if !follows_last {
+            // The known terms must have no gap, and it is unknown where the term of this entry has begun.
             self.terms.clear();
-        } else if self.last.is_none_or(|last| last.leader_id != id.leader_id) {
+        } else if begins_term {
             if self.terms.len() >= MAX_TERMS {
                 self.terms.remove(0);
             }
@@ -82,15 +87,17 @@ impl Lineage {
     pub(crate) fn truncate(&mut self, last: Option<LogId>) {
         let end = last.next_index();
         self.terms.retain(|term| term.first.index < end);
+
+        // The last remaining term may lose some of its sampled entries.
         if let Some(term) = self.terms.last_mut() {
-            let entries = (end - term.first.index).min(SAMPLED_ENTRIES as u64);
-            term.checksums.truncate(entries as usize);
+            let kept = (end - term.first.index).min(SAMPLED_ENTRIES as u64);
+            term.checksums.truncate(kept as usize);
         }
         self.last = last;
     }
 
-    /// Returns whether this can be the lineage of a log that ends with `last`. Check that before another node's is used
-    /// as this node's own.
+    /// Returns whether this can be the lineage of a log that ends with `last`. Check that before this node adopts a
+    /// lineage that another node has sent.
     pub(crate) fn is_sound(&self, last: Option<LogId>) -> bool {
         let is_ordered = self.terms.is_sorted_by(|one, next| {
             one.first.leader_id < next.first.leader_id && one.first.index < next.first.index
@@ -100,18 +107,24 @@ impl Lineage {
         let has_last_term = self.terms.last().is_none_or(|term| {
             last.is_some_and(|last| last.leader_id == term.first.leader_id && last >= term.first)
         });
+
         self.last == last && is_ordered && is_bounded && has_last_term
     }
 
     /// Returns whether the log has an entry with this id, or may have had it before the terms that are known.
     fn may_have(&self, id: LogId) -> bool {
-        let Some(last) = self.last.filter(|last| id.index <= last.index) else {
+        let Some(last) = self.last else {
             return false;
         };
+        if id.index > last.index {
+            return false;
+        }
+
         if let Some(term) = self.terms.iter().rfind(|term| term.first.index <= id.index) {
             return term.first.leader_id == id.leader_id;
         }
 
+        // The index lies before all known terms. What is left to check is that terms never fall within a log.
         match self.terms.first() {
             Some(oldest) => id.leader_id < oldest.first.leader_id,
             None => id == last || (id.index < last.index && id.leader_id <= last.leader_id),
@@ -120,19 +133,24 @@ impl Lineage {
 
     /// Returns whether both logs have entries of one term, and yet differ before or in it. Raft would take them for equal.
     fn is_fork_of(&self, other: &Self) -> bool {
-        for (at, term) in self.terms.iter().enumerate().rev() {
-            let is_same = |theirs: &Beginning| theirs.first.leader_id == term.first.leader_id;
-            if let Some(other_at) = other.terms.iter().rposition(is_same) {
-                let theirs = other.terms[..=other_at].iter().rev();
-                let mut pairs = self.terms[..=at].iter().rev().zip(theirs);
-                return pairs.any(|(ours, theirs)| ours.differs_from(theirs));
-            }
+        for (our_position, term) in self.terms.iter().enumerate().rev() {
+            let leader = term.first.leader_id;
+            let found = other.terms.iter().rposition(|theirs| theirs.first.leader_id == leader);
+            let Some(their_position) = found else {
+                continue;
+            };
+
+            // This is the last term that both logs have. They must agree from here backwards, as far as both are known.
+            let our_terms = self.terms[..=our_position].iter().rev();
+            let their_terms = other.terms[..=their_position].iter().rev();
+            return our_terms.zip(their_terms).any(|(ours, theirs)| ours.differs_from(theirs));
         }
         false
     }
 }
 
 impl Beginning {
+    /// Compares only the entries that both logs have, because one of them may end early in the term.
     fn differs_from(&self, other: &Self) -> bool {
         let mut checksums = self.checksums.iter().zip(&other.checksums);
         self.first != other.first || checksums.any(|(ours, theirs)| ours != theirs)
@@ -143,11 +161,13 @@ impl LogSummary {
     /// Returns whether the log of this leader or candidate has all that Raft would let the other member keep. `other`
     /// must have been taken first, as logs grow.
     ///
-    /// Unless files were put back, that is true of each leader whose term is not over.
+    /// Unless founders were started from older files, each leader whose term is not over covers all other members.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        let of_own_term = other.lineage.last.filter(|last| last.leader_id.term == self.term);
-        let mut kept = other.committed.into_iter().chain(of_own_term);
-        kept.all(|id| self.lineage.may_have(id)) && !self.lineage.is_fork_of(&other.lineage)
+        // Raft never overwrites a committed entry, and a leader never overwrites an entry of its own term.
+        let last_of_own_term = other.lineage.last.filter(|last| last.leader_id.term == self.term);
+        let mut must_keep = other.committed.into_iter().chain(last_of_own_term);
+
+        must_keep.all(|id| self.lineage.may_have(id)) && !self.lineage.is_fork_of(&other.lineage)
     }
 }
 

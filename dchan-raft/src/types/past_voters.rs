@@ -28,12 +28,16 @@ impl PastVoters {
         let Self::Known(past) = self else {
             return;
         };
+
+        // The record changes only for a new voter. All current voters then move to its end, and are forgotten last.
         let was_recorded = voters.iter().all(|voter| past.contains(voter));
         if !was_recorded {
             past.retain(|addr| !voters.contains(addr));
             past.extend(voters);
         }
-        past.drain(..past.len().saturating_sub(MAX_ADDRS));
+
+        let excess = past.len().saturating_sub(MAX_ADDRS);
+        past.drain(..excess);
     }
 }
 

@@ -35,7 +35,11 @@ impl QuietLog {
     /// Returns the quiet log under which the caller runs, for a task that it spawns.
     pub(crate) fn inherited() -> Self {
         let current = dispatcher::get_default(Dispatch::clone);
-        Self(Some(current).filter(Dispatch::is::<WithoutOpenraft>))
+        if current.is::<WithoutOpenraft>() {
+            Self(Some(current))
+        } else {
+            Self(None)
+        }
     }
 
     /// Runs a future that calls openraft.

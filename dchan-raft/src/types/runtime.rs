@@ -62,8 +62,11 @@ impl AsyncRuntime for Tokio {
     {
         // Boxed, so that the code of a task is compiled once for each type of output, and not for each future.
         let future: BoxFuture<'static, T::Output> = Box::pin(future);
-        let future = QuietLog::inherited().around(future);
-        TokioRuntime::spawn(environment::task(TIMERS.scope(TIMERS.get(), future)))
+
+        // A new task inherits neither the subscriber nor the task-local timers by itself.
+        let quiet = QuietLog::inherited().around(future);
+        let with_timers = TIMERS.scope(TIMERS.get(), quiet);
+        TokioRuntime::spawn(environment::task(with_timers))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -27,15 +27,17 @@ impl<C: RaftTypeConfig> VoteRequest<C> {
 
     /// Converts the request for a voter whose vote is `own`.
     ///
-    /// openraft wants the vote of the leader that has asked for a transfer. A successor stands in the next term, and a
-    /// term has one leader, so that is the voter's leader if it has led the term before.
+    /// openraft wants the vote of the leader that has asked for a transfer, but the wire has only a flag. A successor
+    /// stands in the next term, and a term has one leader. So if the voter's own leader has led the term before the
+    /// candidate's, that leader is the one that has asked.
     pub(crate) fn for_openraft(self, own: VoteOf<C>) -> raft::VoteRequest<C> {
         let is_next_term = own.leader_id().term().next() == self.vote.leader_id().term();
-        let has_asked = self.leadership_transfer && own.is_committed() && is_next_term;
+        let has_own_leader_asked = self.leadership_transfer && own.is_committed() && is_next_term;
+
         raft::VoteRequest {
             vote: self.vote,
             last_log_id: self.last_log_id,
-            leadership_transfer_from: has_asked.then_some(own),
+            leadership_transfer_from: has_own_leader_asked.then_some(own),
         }
     }
 }
@@ -69,8 +71,13 @@ impl<C: RaftTypeConfig> AppendEntriesResponse<C> {
     ) -> Option<AppendResult<C>> {
         match self {
             Self::Success => Some(Ok(last)),
-            Self::PartialSuccess(upto) => (prev..=last).contains(&upto).then_some(Ok(upto)),
-            Self::Conflict => Some(Err(AppendError::Conflict { log_id: prev?, hint: None })),
+            Self::PartialSuccess(upto) if (prev..=last).contains(&upto) => Some(Ok(upto)),
+            Self::PartialSuccess(_) => None,
+            Self::Conflict => {
+                // A request that begins at the start of the log has no previous entry that the follower could lack.
+                let log_id = prev?;
+                Some(Err(AppendError::Conflict { log_id, hint: None }))
+            }
             Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
         }
     }
