@@ -1,3 +1,5 @@
+//! The copy of the database in memory, which serves all reads.
+
 use std::{collections::BTreeMap, ops::RangeBounds};
 
 use dchan_core::{Addr, ClusterId};
@@ -47,6 +49,19 @@ pub(crate) struct StoredCluster {
 }
 
 impl Contents {
+    /// The last entry that this node knows as committed. Only committed entries are purged, so the last purged one
+    /// counts too.
+    pub(super) fn last_committed(&self) -> Option<LogId> {
+        self.committed.max(self.purged)
+    }
+
+    /// The latest term that this node knows of, from its vote or from a committed entry.
+    pub(super) fn term(&self) -> u64 {
+        let of_vote = self.vote.map_or(0, |vote| vote.leader_id.term);
+        let of_committed = self.last_committed().map_or(0, |last| last.leader_id.term);
+        of_vote.max(of_committed)
+    }
+
     /// Adds an entry to the log in memory, or replaces the one with that index. `len` is the encoded size of the entry,
     /// in bytes.
     pub(super) fn insert(&mut self, index: u64, entry: Entry, len: usize) {

@@ -1,3 +1,5 @@
+//! The data directory: its lock, the version of its format, and the node's identity in it.
+
 use std::{
     io,
     path::{Path, PathBuf},
@@ -13,6 +15,9 @@ use dchan_core::{
 use parking_lot::Mutex;
 
 use super::{DataDirError, checksum, files, watermark};
+
+/// The number of characters of a damaged file that an error quotes.
+const EXCERPT_CHARS: usize = 60;
 
 /// The directory with a node's persistent state: its identity, its Raft log and vote, and a snapshot of the membership
 /// view.
@@ -40,6 +45,7 @@ enum Location {
 }
 
 impl DataDir {
+    /// The version of the format that this release writes, which is also the newest one that it reads.
     const FORMAT: u32 = 1;
 
     /// Opens and locks a directory, creating it if necessary, and increments the node's incarnation number.
@@ -58,8 +64,12 @@ impl DataDir {
     /// Worst-case memory is that of the log (see [`Limits::log_bytes`](crate::Limits::log_bytes)) plus a copy of the
     /// membership view.
     pub fn in_memory() -> Self {
-        let (node, incarnation) = (random_id(), Mutex::new(Incarnation(1)));
-        Self { node, incarnation, location: Location::Memory, is_read_only: false }
+        Self {
+            node: random_id(),
+            incarnation: Mutex::new(Incarnation(1)),
+            location: Location::Memory,
+            is_read_only: false,
+        }
     }
 
     /// Creates a temporary directory, which is removed when it is no longer used.
@@ -67,12 +77,13 @@ impl DataDir {
     /// A killed process leaves the directory behind, and a cleanup job for temporary files may remove it too early.
     /// [`in_memory`](Self::in_memory) has neither problem.
     pub fn temporary() -> Result<Self, DataDirError> {
-        let builder = &mut tempfile::Builder::new();
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("dchan-");
         #[cfg(unix)]
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-        let made = builder.prefix("dchan-").tempdir();
-        let made = made.map_err(DataDirError::io(&std::env::temp_dir()))?;
-        Self::open_at(made.path().to_owned(), Some(made))
+
+        let temporary = builder.tempdir().map_err(DataDirError::io(&std::env::temp_dir()))?;
+        Self::open_at(temporary.path().to_owned(), Some(temporary))
     }
 
     /// Returns the node's id.
@@ -121,33 +132,42 @@ impl DataDir {
     /// removes the directory when it is dropped.
     fn open_at(path: PathBuf, temporary: Option<tempfile::TempDir>) -> Result<Self, DataDirError> {
         durable::create_dir(&path).map_err(DataDirError::io(&path))?;
-        let lock = Some(DirLock::acquire(&path).map_err(|error| lock_error(&path, error))?);
+        let lock = DirLock::acquire(&path).map_err(|error| lock_error(&path, error))?;
         check_links(&path)?;
-        let identity = path.join(files::IDENTITY);
-        let is_new = !fs::try_exists(&identity).map_err(DataDirError::io(&identity))?;
-        // Check this first, because a newer version may have changed all the other files.
+
+        let identity_path = path.join(files::IDENTITY);
+        let is_new = !fs::try_exists(&identity_path).map_err(DataDirError::io(&identity_path))?;
+        // The format is checked first, because a newer version may have changed all the other files.
         check_format(&path, is_new)?;
-        let known = read_identity(&path)?;
-        // This must follow the checks: a new watermark means that nothing was acknowledged, so the next start would
-        // empty the log.
+        let stored = read_identity(&path)?;
+
+        // The watermark is created only after the checks. A new one means that nothing was acknowledged, so the next
+        // start would empty the log.
         ensure_watermark(&path, is_new)?;
-        let (node, last) = known.unwrap_or_else(|| (random_id(), Incarnation(0)));
-        let incarnation = Incarnation(last.0 + 1);
-        // Write this last, because a directory without an identity file counts as empty.
+
+        let (node, incarnation) = match stored {
+            Some((node, last)) => (node, Incarnation(last.0 + 1)),
+            None => (random_id(), Incarnation(1)),
+        };
+        // The identity is written last, because a directory without that file counts as empty.
         write_identity(&path, node, incarnation)?;
-        let incarnation = Mutex::new(incarnation);
-        let location = Location::Disk { path, _lock: lock, temporary };
-        Ok(Self { node, incarnation, location, is_read_only: false })
+
+        let location = Location::Disk { path, _lock: Some(lock), temporary };
+        Ok(Self { node, incarnation: Mutex::new(incarnation), location, is_read_only: false })
     }
 
     /// Opens the directory of a stopped node, and changes nothing in it.
     pub(super) fn open_to_read(path: &Path) -> Result<Self, DataDirError> {
         let lock = DirLock::acquire_to_read(path).map_err(|error| lock_error(path, error))?;
         check_links(path)?;
-        check_format(path, false)?;
-        ensure_watermark(path, false)?;
-        let missing = || DataDirError::damaged(&path.join(files::IDENTITY), "it is missing");
-        let (node, incarnation) = read_identity(path)?.ok_or_else(missing)?;
+
+        // Neither of these creates a file in a directory that is not new.
+        let is_new = false;
+        check_format(path, is_new)?;
+        ensure_watermark(path, is_new)?;
+        let Some((node, incarnation)) = read_identity(path)? else {
+            return Err(DataDirError::damaged(&path.join(files::IDENTITY), "it is missing"));
+        };
 
         let location = Location::Disk { path: path.into(), _lock: lock, temporary: None };
         Ok(Self { node, incarnation: Mutex::new(incarnation), location, is_read_only: true })
@@ -190,6 +210,7 @@ fn check_format(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
         }
         return Err(DataDirError::damaged(&path, "it is missing"));
     };
+
     match text.trim().parse::<u32>() {
         Ok(found) if found > DataDir::FORMAT => {
             Err(DataDirError::Newer { path: dir.into(), found, known: DataDir::FORMAT })
@@ -205,13 +226,14 @@ fn check_format(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
 /// Makes sure that there is a watermark file. A new directory gets one. The store reads it when it opens the database.
 fn ensure_watermark(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
     let path = dir.join(files::WATERMARK);
-    match fs::try_exists(&path).map_err(DataDirError::io(&path))? {
-        true => Ok(()),
-        false if is_new => {
-            durable::replace(&path, &watermark::initial_bytes()).map_err(DataDirError::io(&path))
-        }
-        false => Err(DataDirError::damaged(&path, "it is missing")),
+    if fs::try_exists(&path).map_err(DataDirError::io(&path))? {
+        return Ok(());
     }
+    if !is_new {
+        return Err(DataDirError::damaged(&path, "it is missing"));
+    }
+
+    durable::replace(&path, &watermark::initial_bytes()).map_err(DataDirError::io(&path))
 }
 
 /// The identity in the directory; `None` if the directory is new.
@@ -223,24 +245,29 @@ fn read_identity(dir: &Path) -> Result<Option<(NodeId, Incarnation)>, DataDirErr
         }
         return Ok(None);
     };
-    parse_identity(&text).map(Some).ok_or_else(|| {
+
+    let Some(identity) = parse_identity(&text) else {
         let reason = format!(
             "expected a node id, an incarnation and their checksum, found {:?}",
             excerpt(&text)
         );
-        DataDirError::damaged(&path, reason)
-    })
+        return Err(DataDirError::damaged(&path, reason));
+    };
+    Ok(Some(identity))
 }
 
-/// Parses the text of the identity file. `None` if it is malformed, or does not match its checksum.
+/// Parses the identity file, which is one line with the node id in hexadecimal digits, the incarnation, and a checksum.
+/// Returns `None` if the line is malformed, or does not match its checksum.
 fn parse_identity(text: &str) -> Option<(NodeId, Incarnation)> {
     let (identity, sum) = text.strip_suffix('\n')?.rsplit_once(' ')?;
     if sum != identity_checksum(identity) {
         return None;
     }
+
     let (node, incarnation) = identity.split_once(' ')?;
-    let node = u64::from_str_radix(node, 16).ok()?;
-    Some((NodeId(node), Incarnation(incarnation.parse().ok()?)))
+    let node = NodeId(u64::from_str_radix(node, 16).ok()?);
+    let incarnation = Incarnation(incarnation.parse().ok()?);
+    Some((node, incarnation))
 }
 
 /// Replaces the identity file, and fsyncs it.
@@ -271,7 +298,7 @@ fn replace(path: &Path, text: &str) -> Result<(), DataDirError> {
 
 /// The beginning of a text, short enough for an error.
 fn excerpt(text: &str) -> String {
-    text.chars().take(60).collect()
+    text.chars().take(EXCERPT_CHARS).collect()
 }
 
 #[cfg(test)]

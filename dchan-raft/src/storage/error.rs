@@ -1,3 +1,5 @@
+//! The errors of a data directory. Each message tells the operator what to do.
+
 use std::{
     error::Error,
     io,
@@ -94,7 +96,7 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    /// Turns the error of an operation on that file or directory into [`DataDirError::Io`].
+    /// Returns a function that turns the error of an operation on `path` into [`DataDirError::Io`].
     pub(super) fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { path, source }

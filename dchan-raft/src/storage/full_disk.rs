@@ -23,8 +23,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Repeats the writes of one store while its disk is full.
 #[derive(Debug, Default)]
 pub(crate) struct FullDisk {
-    /// Writes wait from when this is set until it is cancelled. A node must be able to start or stop without room.
+    /// Writes wait only after this token is set, and only until it is cancelled. Before and after that they fail at
+    /// once, so that a full disk blocks neither the start of a node nor its shutdown.
     waits_until: OnceLock<CancellationToken>,
+    /// The text for the operator, while a write waits.
     fault: Mutex<Option<String>>,
 }
 
@@ -49,9 +51,10 @@ impl FullDisk {
     /// Calls `write` until it no longer fails for lack of room.
     pub(super) fn retry(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
         let error = match write() {
-            Err(error) if self.waits_after(&error) => error,
+            Err(error) if self.should_retry(&error) => error,
             result => return result,
         };
+
         let fault = format!(
             "the disk of the data directory is full: make room, and this node goes on by itself. It stores no changes \
              of the membership until then ({error})"
@@ -59,11 +62,11 @@ impl FullDisk {
         error!(target: targets::WRITER, "{fault}");
 
         let result = loop {
-            // Each time, as another write that has waited may have cleared it.
+            // The fault is set in each round, because another write that has waited may have cleared it.
             *self.fault.lock() = Some(fault.clone());
             thread::sleep(RETRY_INTERVAL);
             match write() {
-                Err(error) if self.waits_after(&error) => {}
+                Err(error) if self.should_retry(&error) => {}
                 result => break result,
             }
         };
@@ -75,12 +78,15 @@ impl FullDisk {
         result
     }
 
-    fn waits_after(&self, error: &io::Error) -> bool {
-        matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-            && self.waits_until.get().is_some_and(|token| !token.is_cancelled())
+    /// Returns whether a write has failed for lack of room, at a time when writes wait for room.
+    fn should_retry(&self, error: &io::Error) -> bool {
+        let is_full =
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        is_full && self.waits_until.get().is_some_and(|token| !token.is_cancelled())
     }
 }
 
+/// Only the two operations that take up space are repeated. All others are passed on as they are.
 impl<B: StorageBackend> StorageBackend for WaitingBackend<B> {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.full_disk.retry(|| self.file.set_len(len))

@@ -18,8 +18,9 @@ pub(crate) struct History {
     start: Version,
     /// The encoded changes of each version, as they were committed.
     changes: VecDeque<Bytes>,
+    /// The size of `changes`, in bytes.
     bytes: usize,
-    /// The most recently encoded complete view.
+    /// The most recently encoded complete view, with its version.
     whole: Option<(Version, Bytes)>,
 }
 
@@ -33,6 +34,7 @@ impl History {
     pub(super) fn push(&mut self, changes: Bytes) {
         self.bytes += changes.len();
         self.changes.push_back(changes);
+
         while self.changes.len() > MAX_VERSIONS || self.bytes > MAX_BYTES {
             let Some(oldest) = self.changes.pop_front() else {
                 return;
@@ -51,14 +53,21 @@ impl History {
     /// they are no longer in the history, or if the version is newer than the latest one.
     pub(crate) fn since(&self, version: Version, max: usize) -> Option<Vec<Bytes>> {
         let skipped = usize::try_from(version.0.checked_sub(self.start.0)?).ok()?;
-        let after = (skipped <= self.changes.len()).then(|| self.changes.range(skipped..))?;
+        if skipped > self.changes.len() {
+            return None;
+        }
+
+        let mut selected = Vec::new();
         let mut bytes = 0;
-        let fitting = after.take_while(|changes| {
+        for changes in self.changes.range(skipped..) {
             let is_first = bytes == 0;
             bytes += changes.len();
-            is_first || bytes <= max
-        });
-        Some(fitting.cloned().collect())
+            if bytes > max && !is_first {
+                break;
+            }
+            selected.push(changes.clone());
+        }
+        Some(selected)
     }
 
     /// Returns a complete view as an encoded `Vec<Change>`, with its version. This is either `view`, or a cached
@@ -69,36 +78,43 @@ impl History {
         view: &View,
         pinned: Option<Version>,
     ) -> Result<(Version, Bytes), postcard::Error> {
-        if let Some((version, data)) = &self.whole
-            && (Some(*version) == pinned
-                || (pinned.is_none() && self.is_near(*version, data.len())))
-        {
-            return Ok((*version, data.clone()));
+        if let Some((version, data)) = &self.whole {
+            let is_usable = match pinned {
+                // The watcher has the first parts of that version, and can go on with no other.
+                Some(pinned) => pinned == *version,
+                None => self.is_recent(*version, data.len()),
+            };
+            if is_usable {
+                return Ok((*version, data.clone()));
+            }
         }
+
         let whole = (view.version, encode(&changes_to(view))?);
         self.whole = Some(whole.clone());
         Ok(whole)
     }
 
-    /// Whether the changes since a version take less than a quarter of `bytes`.
-    fn is_near(&self, version: Version, bytes: usize) -> bool {
-        let changes = self.since(version, usize::MAX);
-        changes.is_some_and(|changes| changes.iter().map(Bytes::len).sum::<usize>() * 4 < bytes)
+    /// Whether a cached view of `view_bytes` is still worth sending: the changes since its version are in the history,
+    /// and take less than a quarter of its size.
+    fn is_recent(&self, version: Version, view_bytes: usize) -> bool {
+        let Some(changes) = self.since(version, usize::MAX) else {
+            return false;
+        };
+        let change_bytes: usize = changes.iter().map(Bytes::len).sum();
+        change_bytes * 4 < view_bytes
     }
 }
 
 /// Returns the changes that build this view from an empty one.
 fn changes_to(view: &View) -> Vec<Change> {
-    let nodes = view
-        .nodes
-        .iter()
-        .map(|(id, entry)| Change::Node { id: *id, entry: entry.clone() });
-    let receivers = view.receivers.iter().map(|((namespace, id), node)| Change::Receiver {
-        namespace: namespace.clone(),
-        id: *id,
-        node: *node,
-    });
-    nodes.chain(receivers).collect()
+    let mut changes = Vec::with_capacity(view.nodes.len() + view.receivers.len());
+    for (id, entry) in view.nodes.iter() {
+        changes.push(Change::Node { id: *id, entry: entry.clone() });
+    }
+    for ((namespace, id), node) in view.receivers.iter() {
+        changes.push(Change::Receiver { namespace: namespace.clone(), id: *id, node: *node });
+    }
+    changes
 }
 
 #[cfg(test)]

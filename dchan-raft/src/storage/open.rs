@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     DataDir, DataDirError, StoredCluster,
-    contents::Contents,
+    contents::{Contents, SizedEntry},
     files, snapshot,
     tables::{
         ADDR, CLUSTER, COMMITTED, EPOCH, INITIAL_CLUSTER, LOG, META, PAST_VOTERS, PROMOTED, PURGED,
@@ -34,9 +34,11 @@ type Result<T> = std::result::Result<T, DataDirError>;
 pub(crate) fn backend(dir: &DataDir) -> Result<FileBackend> {
     let path = dir.path().join(files::LOG);
     let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create(true).truncate(false).open(&path);
-    let file = file.and_then(|file| sync_dir(dir.path()).map(|()| file));
-    let file = file.map_err(DataDirError::io(&path))?;
+    options.read(true).write(true).create(true).truncate(false);
+    let file = options.open(&path).map_err(DataDirError::io(&path))?;
+    // The name of a new file survives a power failure only once its directory is fsynced.
+    sync_dir(dir.path()).map_err(DataDirError::io(&path))?;
+
     FileBackend::new(file).map_err(|error| DataDirError::from_database(&path, error.into()))
 }
 
@@ -57,10 +59,12 @@ pub(super) fn copied_backend(dir: &DataDir) -> Result<InMemoryBackend> {
 /// Like [`backend`], on the disk of a simulation.
 pub(super) fn simulated_backend(dir: &DataDir) -> Result<impl StorageBackend + use<>> {
     let path = dir.path().join(files::LOG);
-    let file = File::open(&path, true).and_then(|file| sync_dir(dir.path()).map(|()| file));
-    file.map(SimulatedBackend).map_err(DataDirError::io(&path))
+    let file = File::open(&path, true).map_err(DataDirError::io(&path))?;
+    sync_dir(dir.path()).map_err(DataDirError::io(&path))?;
+    Ok(SimulatedBackend(file))
 }
 
+/// A database file on the disk of a simulation.
 #[derive(Debug)]
 struct SimulatedBackend(File);
 
@@ -98,12 +102,16 @@ pub(super) fn open(
         // Nothing was acknowledged, so the file holds at most the remains of an interrupted creation.
         backend.set_len(0).map_err(DataDirError::io(&path))?;
     }
+
     let mut builder = Database::builder();
     // Without this check, the database trusts a damaged file that was closed cleanly, and panics later.
     builder.set_check_integrity_on_open(true).set_cache_size(PAGE_CACHE_BYTES);
-    let database = builder.create_with_backend(backend);
-    let database = database.map_err(|error| DataDirError::from_database(&path, error.into()))?;
+    let database = builder
+        .create_with_backend(backend)
+        .map_err(|error| DataDirError::from_database(&path, error.into()))?;
     let contents = read(&path, &database)?;
+
+    // The watermark may be behind the database, but is ahead of it only if the database has lost a transaction.
     if acknowledged > contents.transaction {
         let reason = format!(
             "it ends with transaction {}, but {acknowledged} is the last one that was acknowledged",
@@ -113,28 +121,33 @@ pub(super) fn open(
     }
     check_log(&path, &contents)?;
     check_snapshot(dir.path(), &contents)?;
+
     Ok((database, contents, watermark))
 }
 
-/// Opens the watermark file. Also returns the number in it: that of the last acknowledged transaction.
+/// Opens the watermark file. Also returns the number of the last acknowledged transaction.
 fn open_watermark(dir: &DataDir) -> Result<(AckWatermark, u64)> {
     let path = dir.path().join(files::WATERMARK);
-    let open = if dir.is_read_only {
-        AckWatermark::open_to_read
+    let opened = if dir.is_read_only {
+        AckWatermark::open_to_read(dir.path())
     } else {
-        AckWatermark::open
+        AckWatermark::open(dir.path())
     };
-    let (watermark, last) = open(dir.path()).map_err(DataDirError::io(&path))?;
-    let last =
-        last.ok_or_else(|| DataDirError::damaged(&path, "expected a number with a checksum"))?;
-    Ok((watermark, last))
+
+    let (watermark, recorded) = opened.map_err(DataDirError::io(&path))?;
+    let Some(acknowledged) = recorded else {
+        return Err(DataDirError::damaged(&path, "expected a number with a checksum"));
+    };
+    Ok((watermark, acknowledged))
 }
 
 /// Reads the whole database into memory, and checks each record. `path` is for the text of errors.
 fn read(path: &Path, database: &Database) -> Result<Contents> {
     let failed = |error: redb::Error| DataDirError::from_database(path, error);
-    let read = database.begin_read().map_err(|e| failed(e.into()))?;
-    let meta = match read.open_table(META) {
+    let reader = database.begin_read().map_err(|error| failed(error.into()))?;
+
+    // The first write to a table creates it, so a missing table is an empty one.
+    let meta = match reader.open_table(META) {
         Ok(table) => table,
         Err(TableError::TableDoesNotExist(_)) => return Ok(Contents::default()),
         Err(error) => return Err(failed(error.into())),
@@ -155,23 +168,32 @@ fn read(path: &Path, database: &Database) -> Result<Contents> {
         epoch: get(path, &meta, EPOCH)?.unwrap_or_default(),
         ..Contents::default()
     };
-    let log = match read.open_table(LOG) {
+
+    let log = match reader.open_table(LOG) {
         Ok(table) => table,
         Err(TableError::TableDoesNotExist(_)) => return Ok(contents),
         Err(error) => return Err(failed(error.into())),
     };
-    for row in log.iter().map_err(|e| failed(e.into()))? {
-        let (index, bytes) = row.map_err(|e| failed(e.into()))?;
-        let (index, bytes) = (index.value(), bytes.value());
-        let entry = verify_entry(index, bytes)
-            .and_then(|bytes| Some((decode::<Entry>(bytes).ok()?, bytes.len())));
-        let entry = entry.filter(|(entry, _)| entry.index() == index);
-        let (entry, len) = entry.ok_or_else(|| {
-            DataDirError::damaged(path, format!("entry {index} does not match its checksum"))
-        })?;
+    for row in log.iter().map_err(|error| failed(error.into()))? {
+        let (key, stored) = row.map_err(|error| failed(error.into()))?;
+        let index = key.value();
+        let Some(SizedEntry { entry, len }) = decode_entry(index, stored.value()) else {
+            let reason = format!("entry {index} does not match its checksum");
+            return Err(DataDirError::damaged(path, reason));
+        };
         contents.insert(index, entry, len);
     }
     Ok(contents)
+}
+
+/// Decodes the record of the log at `index`. Returns `None` if it is damaged, or has the entry of another index.
+fn decode_entry(index: u64, stored: &[u8]) -> Option<SizedEntry> {
+    let bytes = verify_entry(index, stored)?;
+    let entry = decode::<Entry>(bytes).ok()?;
+    if entry.index() != index {
+        return None;
+    }
+    Some(SizedEntry { entry, len: bytes.len() })
 }
 
 /// Reads the value with this name from the table `META`. `None` if it was never written; an error if it is damaged.
@@ -180,26 +202,30 @@ fn get<T: DeserializeOwned>(
     table: &impl ReadableTable<&'static str, &'static [u8]>,
     name: &str,
 ) -> Result<Option<T>> {
-    let found = table.get(name);
-    let found = found.map_err(|error| DataDirError::from_database(path, error.into()))?;
-    let Some(found) = found else {
+    let found = table
+        .get(name)
+        .map_err(|error| DataDirError::from_database(path, error.into()))?;
+    let Some(stored) = found else {
         return Ok(None);
     };
-    let value = verify_value(name, found.value()).and_then(|bytes| decode(bytes).ok());
-    value.map(Some).ok_or_else(|| {
-        DataDirError::damaged(path, format!("the record `{name}` does not match its checksum"))
-    })
+
+    let decoded = verify_value(name, stored.value()).and_then(|bytes| decode::<T>(bytes).ok());
+    let Some(value) = decoded else {
+        let reason = format!("the record `{name}` does not match its checksum");
+        return Err(DataDirError::damaged(path, reason));
+    };
+    Ok(Some(value))
 }
 
 /// Makes sure that the log has no gap, and begins after the last purged entry.
 fn check_log(path: &Path, contents: &Contents) -> Result<()> {
     let first = contents.purged.map_or(0, |purged| purged.index + 1);
-    match (first..).zip(contents.log.keys()).find(|(expected, found)| expected != *found) {
-        Some((missing, _)) => {
-            Err(DataDirError::damaged(path, format!("entry {missing} is missing")))
+    for (expected, found) in (first..).zip(contents.log.keys()) {
+        if *found != expected {
+            return Err(DataDirError::damaged(path, format!("entry {expected} is missing")));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 /// Makes sure that the snapshot covers all entries that were purged from the log.
@@ -212,13 +238,22 @@ fn check_snapshot(dir: &Path, contents: &Contents) -> Result<()> {
         }
         Err(error) => return Err(DataDirError::io(&path)(error)),
     };
+
     if last < contents.purged {
-        let end = |at: Option<LogId>| at.map_or("nothing".into(), |at| at.to_string());
-        let reason =
-            format!("expected one up to {} at least, found {}", end(contents.purged), end(last));
+        let expected = describe_id(contents.purged);
+        let found = describe_id(last);
+        let reason = format!("expected one up to {expected} at least, found {found}");
         return Err(DataDirError::damaged(&path, reason));
     }
     Ok(())
+}
+
+/// Names a log entry in the text of an error.
+fn describe_id(id: Option<LogId>) -> String {
+    match id {
+        Some(id) => id.to_string(),
+        None => "nothing".into(),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! The interface through which openraft reads and writes the log and the vote.
+//!
+//! All reads are served from memory. A change of the log is made in memory first, and then passed to the writer.
 
 use std::{fmt::Debug, io, ops::RangeBounds};
 
@@ -29,13 +31,17 @@ impl RaftLogReader<TypeConfig> for Store {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let contents = self.inner.contents.lock();
+        let mut entries = Vec::new();
         let mut bytes = 0;
-        let fitting = contents.log.range(start..end).take_while(|(_, sized)| {
+        for (_, sized) in contents.log.range(start..end) {
             let is_first = bytes == 0;
             bytes += sized.len;
-            is_first || bytes <= MAX_APPEND_BYTES
-        });
-        Ok(fitting.map(|(_, sized)| sized.entry.clone()).collect())
+            if bytes > MAX_APPEND_BYTES && !is_first {
+                break;
+            }
+            entries.push(sized.entry.clone());
+        }
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -59,14 +65,14 @@ impl RaftLogStorage<TypeConfig> for Store {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let encoded = encode_value(vote)?;
         let stored = self.inner.contents.lock().vote;
+
         let writer = &self.inner.writer;
         if only_confirms(vote, stored) {
             writer.queue(WriteOp::PutUnsynced(VOTE, encoded)).await?;
         } else {
-            self.election_hold()
-                .during(writer.write(WriteOp::Put(vec![(VOTE, encoded)])))
-                .await?;
+            self.election_hold().during(writer.put(VOTE, encoded)).await?;
         }
+
         self.inner.contents.lock().vote = Some(*vote);
         Ok(())
     }
@@ -74,6 +80,7 @@ impl RaftLogStorage<TypeConfig> for Store {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let encoded = encode_value(&committed)?;
         self.inner.contents.lock().committed = committed;
+
         // The commit index needs no fsync: if a crash loses it, openraft applies these entries again once there is a
         // leader.
         self.inner.writer.queue(WriteOp::PutUnsynced(COMMITTED, encoded)).await
@@ -88,21 +95,23 @@ impl RaftLogStorage<TypeConfig> for Store {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // openraft expects to read the entries as soon as this returns. `callback` tells it when they are fsynced.
         let mut encoded = Vec::new();
         for entry in entries {
             let bytes = encode_value(&entry)?;
             self.inner.contents.lock().insert(entry.index(), entry.clone(), bytes.len());
             encoded.push((entry.index(), bytes));
         }
+
         self.inner.writer.append(WriteOp::Append(encoded), callback).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
         self.inner.contents.lock().remove(from..);
-        self.election_hold()
-            .during(self.inner.writer.write(WriteOp::Truncate(from)))
-            .await
+
+        let truncating = self.inner.writer.write(WriteOp::Truncate(from));
+        self.election_hold().during(truncating).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -112,7 +121,9 @@ impl RaftLogStorage<TypeConfig> for Store {
             contents.purged = Some(upto);
             contents.remove(..=upto.index);
         }
-        // The snapshot has these entries. A leader that waited for the disk would send no heartbeats meanwhile.
+
+        // The purge is only queued, because a leader that waited for the disk would send no heartbeats meanwhile. That
+        // is safe, as the snapshot has these entries.
         self.inner.writer.queue(WriteOp::Purge(upto.index, encoded)).await
     }
 }

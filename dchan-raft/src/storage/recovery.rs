@@ -42,9 +42,12 @@ use crate::{
 #[derive(Debug)]
 pub struct Recovery {
     store: Store,
+    /// The state after the survivor's whole log.
     state: ReplicatedState,
     survivor: Survivor,
+    /// The epoch that the recovery begins.
     epoch: Epoch,
+    /// The recovery of the replicated queues.
     group: GroupRecovery,
 }
 
@@ -110,11 +113,13 @@ impl Recovery {
         Ok(Self::read(path.as_ref(), DataDir::open_to_read).await?.survivor)
     }
 
+    /// Opens the directory with `open`, replays its log, and chooses the new epoch.
     fn read(
         path: &Path,
         open: fn(&Path) -> Result<DataDir, DataDirError>,
     ) -> Erased<'_, Result<Self, RecoveryError>> {
         Erased::new(async move {
+            // Opening a directory without an identity would make it a new node.
             let has_identity = match fs::try_exists(&path.join(files::IDENTITY)) {
                 Err(error) if error.kind() == io::ErrorKind::NotADirectory => false,
                 found => found.map_err(DataDirError::io(path))?,
@@ -122,25 +127,28 @@ impl Recovery {
             if !has_identity {
                 return Err(RecoveryError::NotADataDir(path.into()));
             }
+
             let store = Store::on_disk(Arc::new(open(path)?), Writes::Inline)?;
             let no_log = || RecoveryError::NoLog(path.into());
-            let (cluster, addr) =
-                store.cluster().id.zip(store.recorded_addr()).ok_or_else(no_log)?;
+            let cluster = store.cluster().id.ok_or_else(no_log)?;
+            let addr = store.recorded_addr().ok_or_else(no_log)?;
             let (state, meta) = replay(&store, cluster).await.map_err(DataDirError::io(path))?;
             let last = meta.last_log_id.ok_or_else(no_log)?;
-            let (node, members) = (store.dir().node_id(), meta.last_membership.membership());
-            let term = store.inner.contents.lock().vote.map_or(0, |vote| vote.leader_id.term);
-            let known = Epoch::of(term.max(last.index).max(state.view.version.0));
-            let epoch = known.max(store.recorded_epoch()).next(node);
-            let addr_of = |voter| members.get_node(&voter)?.addr.parse().ok();
-            let mut founders: Vec<Addr> = members.voter_ids().filter_map(addr_of).collect();
-            founders.sort();
+
+            // The new epoch must exceed every term, index and version that the survivor has seen, and every epoch that
+            // it has been told of.
+            let node = store.dir().node_id();
+            let term = store.vote().map_or(0, |vote| vote.leader_id.term);
+            let highest_number = term.max(last.index).max(state.view.version.0);
+            let latest_epoch = Epoch::of(highest_number).max(store.recorded_epoch());
+            let epoch = latest_epoch.next(node);
+
             let group = GroupRecovery::open(path).map_err(DataDirError::io(path))?;
             let survivor = Survivor {
                 node,
                 addr,
                 cluster,
-                founders,
+                founders: sorted_voter_addrs(&meta.last_membership),
                 last_term: last.leader_id.term,
                 last_index: last.index,
                 nodes: state.view.nodes.len(),
@@ -171,14 +179,19 @@ impl Recovery {
     /// snapshot from the leader, and so loses its old entries.
     fn write(&mut self) -> Erased<'_, io::Result<()>> {
         Erased::new(async move {
-            let (first, Survivor { node, addr, founders, .. }) =
-                (self.epoch.first_number(), &self.survivor);
+            let Survivor { node, addr, founders, .. } = &self.survivor;
+
+            // The replicated queues go first. Their copy does not run until the membership is in the new epoch too, so
+            // the recovery can be repeated after a crash in between.
             self.group.run(self.epoch.number(), *node, addr)?;
+
+            let first = self.epoch.first_number();
             let last = LogId { leader_id: CommittedLeaderId { term: first }, index: first };
             let voters = Membership::from(BTreeMap::from([(node.0, BasicNode::new(addr))]));
             let last_membership = StoredMembership::new(Some(last), voters);
             self.state.view.version = Version(first);
             let data = encode(&self.state).map_err(io::Error::other)?;
+
             // The leader tells the former founders of the recovery if they return.
             self.store.record_voters(founders.clone()).await?;
             // The vote must not be older than the snapshot, whose atomic write is the commit point.
@@ -188,6 +201,20 @@ impl Recovery {
             self.store.purge(last).await
         })
     }
+}
+
+/// Returns the addresses of the voters, without those that are not valid.
+fn sorted_voter_addrs(members: &StoredMembership) -> Vec<Addr> {
+    let mut addrs = Vec::new();
+    for voter in members.voter_ids() {
+        if let Some(node) = members.get_node(&voter)
+            && let Ok(addr) = node.addr.parse::<Addr>()
+        {
+            addrs.push(addr);
+        }
+    }
+    addrs.sort();
+    addrs
 }
 
 /// Builds the replicated state from the snapshot and the whole log. That includes the entries that this node does not
@@ -200,7 +227,9 @@ async fn replay(store: &Store, cluster: ClusterId) -> io::Result<(ReplicatedStat
             (ReplicatedState::new(cluster), SnapshotMeta { last_log_id: None, last_membership })
         }
     };
-    let (contents, telemetry) = (store.inner.contents.lock(), Telemetry::default());
+
+    let contents = store.inner.contents.lock();
+    let telemetry = Telemetry::default();
     let next = meta.last_log_id.map_or(0, |last| last.index + 1);
     for entry in contents.log.range(next..).map(|(_, sized)| &sized.entry) {
         meta.last_log_id = Some(entry.log_id);

@@ -52,32 +52,39 @@ impl ReplicatedState {
             tracing::debug!(target: targets::STATE_MACHINE, %command, "a repeated command is skipped");
             return;
         }
+
         self.view.apply(&changes);
+
         let CommandId { node, boot, first_incarnation, sequence } = command.id;
         if sequence != CommandId::NOT_RETRIED {
             self.last_commands
                 .insert(node, LastCommand { first_incarnation, boot, sequence });
         }
+
+        // Only nodes in the view have a last command, which bounds the size of the state.
         for change in &changes {
             if let Change::NodeGone { id, .. } = change {
                 self.forget_if_removed(*id);
             }
         }
-        // Keep no deduplication state for a late command from a node that is not in the view.
+        // The command itself may be a late one, from a node that has left the view earlier.
         self.forget_if_removed(node);
     }
 
     /// Returns whether this command was already applied, or comes from an earlier process of its node. Always returns
     /// `false` for a command that is never retried, and for a command from a node that is not in the view.
     fn is_repeated(&self, id: &CommandId) -> bool {
-        let known = self.last_commands.get(&id.node);
-        let covers = |last: &LastCommand| {
-            let same_process =
-                id.first_incarnation == last.first_incarnation && id.boot == last.boot;
-            id.first_incarnation < last.first_incarnation
-                || (same_process && id.sequence <= last.sequence)
+        if id.sequence == CommandId::NOT_RETRIED {
+            return false;
+        }
+        let Some(last) = self.last_commands.get(&id.node) else {
+            return false;
         };
-        id.sequence != CommandId::NOT_RETRIED && known.is_some_and(covers)
+
+        let is_earlier_process = id.first_incarnation < last.first_incarnation;
+        let is_same_process =
+            id.first_incarnation == last.first_incarnation && id.boot == last.boot;
+        is_earlier_process || (is_same_process && id.sequence <= last.sequence)
     }
 
     /// Forgets the last command of a node that is no longer in the view.

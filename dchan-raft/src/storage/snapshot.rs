@@ -1,3 +1,5 @@
+//! The latest snapshot of the membership view, in a file of the data directory or in memory.
+
 use std::{
     io,
     path::{Path, PathBuf},
@@ -28,12 +30,16 @@ pub(crate) struct SnapshotStore {
 #[derive(Clone, Debug)]
 enum Location {
     Memory(Arc<Mutex<Option<Snapshot>>>),
-    Disk {
-        dir: Arc<DataDir>,
-        /// The last log entry in the saved snapshot. Locked while a snapshot is written.
-        saved: Arc<Mutex<Option<LogId>>>,
-        full_disk: Arc<FullDisk>,
-    },
+    Disk(OnDisk),
+}
+
+/// The snapshot in a data directory. Its methods block.
+#[derive(Clone, Debug)]
+struct OnDisk {
+    dir: Arc<DataDir>,
+    /// The last log entry in the snapshot that this process has saved. Locked while the file is written or removed.
+    saved: Arc<Mutex<Option<LogId>>>,
+    full_disk: Arc<FullDisk>,
 }
 
 /// The content of the file.
@@ -46,7 +52,8 @@ struct SnapshotFile {
 impl SnapshotStore {
     /// Keeps the snapshot in a file of the data directory. `writes` says which thread reads and writes it.
     pub(super) fn on_disk(dir: Arc<DataDir>, writes: Writes, full_disk: Arc<FullDisk>) -> Self {
-        Self { location: Location::Disk { dir, saved: Arc::default(), full_disk }, writes }
+        let on_disk = OnDisk { dir, saved: Arc::default(), full_disk };
+        Self { location: Location::Disk(on_disk), writes }
     }
 
     /// Keeps the snapshot in memory, for a node without a data directory. `writes` only says which thread encodes it.
@@ -57,37 +64,25 @@ impl SnapshotStore {
     /// Saves a snapshot, unless a newer one is saved already: while a snapshot is built, openraft may install one from
     /// the leader and purge the log up to there.
     pub(crate) async fn save(&self, meta: SnapshotMeta, data: Bytes) -> io::Result<()> {
-        let last = meta.last_log_id;
-        let (dir, saved, full_disk) = match &self.location {
-            Location::Disk { dir, saved, full_disk } => (dir, saved.clone(), full_disk.clone()),
+        match &self.location {
+            Location::Disk(on_disk) => {
+                let on_disk = on_disk.clone();
+                self.run_blocking(move || on_disk.save(meta, data)).await
+            }
             Location::Memory(saved) => {
                 let mut saved = saved.lock();
-                if saved.as_ref().is_none_or(|saved| saved.meta.last_log_id <= last) {
+                if saved.as_ref().is_none_or(|saved| saved.meta.last_log_id <= meta.last_log_id) {
                     *saved = Some(Snapshot { meta, snapshot: data });
                 }
-                return Ok(());
+                Ok(())
             }
-        };
-        let dir = dir.clone();
-        self.run_blocking(move || {
-            let path = dir.path().join(files::SNAPSHOT);
-            let mut saved = saved.lock();
-            if last < *saved {
-                return Ok(());
-            }
-            let bytes = encode(&SnapshotFile { meta, data }).map_err(io::Error::other)?;
-            let bytes = checksum::append(files::SNAPSHOT.as_bytes(), bytes.into());
-            full_disk.retry(|| durable::replace(&path, &bytes))?;
-            *saved = last;
-            Ok(())
-        })
-        .await
+        }
     }
 
     /// The latest snapshot; `None` if there is none yet. A damaged file is an error.
     pub(super) async fn load(&self) -> io::Result<Option<Snapshot>> {
-        let path: PathBuf = match &self.location {
-            Location::Disk { dir, .. } => dir.path().join(files::SNAPSHOT),
+        let path = match &self.location {
+            Location::Disk(on_disk) => on_disk.path(),
             Location::Memory(saved) => return Ok(saved.lock().clone()),
         };
         self.run_blocking(move || read(&path)).await
@@ -95,17 +90,10 @@ impl SnapshotStore {
 
     /// Removes the file of the snapshot, if there is one.
     pub(super) async fn remove(&self) -> io::Result<()> {
-        let Location::Disk { dir, saved, .. } = self.location.clone() else {
+        let Location::Disk(on_disk) = self.location.clone() else {
             return Ok(());
         };
-        self.run_blocking(move || {
-            let _writing = saved.lock();
-            match fs::remove_file(&dir.path().join(files::SNAPSHOT)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => fs::sync_dir(dir.path()),
-            }
-        })
-        .await
+        self.run_blocking(move || on_disk.remove()).await
     }
 
     /// Runs slow work on a new thread, or inline with [`Writes::Inline`]. It avoids tokio's blocking pool, because the
@@ -116,16 +104,49 @@ impl SnapshotStore {
     ) -> io::Result<T> {
         match self.writes {
             Writes::Inline => work(),
+            // A simulation runs the work in a task of its own scheduler.
             Writes::Thread if environment::current().is_some() => {
                 environment::spawn_blocking(work).await?
             }
             Writes::Thread => {
                 let (reply, done) = oneshot::channel();
-                // An error means that the caller no longer waits.
-                let work = move || drop(reply.send(work()));
-                thread::Builder::new().name("dchan-raft-snapshot".into()).spawn(work)?;
+                thread::Builder::new().name("dchan-raft-snapshot".into()).spawn(move || {
+                    let result = work();
+                    // An error means that the caller has stopped waiting.
+                    drop(reply.send(result));
+                })?;
                 done.await.map_err(io::Error::other)?
             }
+        }
+    }
+}
+
+impl OnDisk {
+    fn path(&self) -> PathBuf {
+        self.dir.path().join(files::SNAPSHOT)
+    }
+
+    /// Replaces the file atomically, unless it has a newer snapshot.
+    fn save(&self, meta: SnapshotMeta, data: Bytes) -> io::Result<()> {
+        let path = self.path();
+        let last = meta.last_log_id;
+        let mut saved = self.saved.lock();
+        if last < *saved {
+            return Ok(());
+        }
+
+        let encoded = encode(&SnapshotFile { meta, data }).map_err(io::Error::other)?;
+        let bytes = checksum::append(files::SNAPSHOT.as_bytes(), encoded.into());
+        self.full_disk.retry(|| durable::replace(&path, &bytes))?;
+        *saved = last;
+        Ok(())
+    }
+
+    fn remove(&self) -> io::Result<()> {
+        let _writing = self.saved.lock();
+        match fs::remove_file(&self.path()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => fs::sync_dir(self.dir.path()),
         }
     }
 }
@@ -137,8 +158,9 @@ pub(super) fn read(path: &Path) -> io::Result<Option<Snapshot>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let file = checksum::verify(files::SNAPSHOT.as_bytes(), &bytes);
-    let file = file.and_then(|file| decode::<SnapshotFile>(file).ok());
-    let SnapshotFile { meta, data } = file.ok_or(io::ErrorKind::InvalidData)?;
+
+    let verified = checksum::verify(files::SNAPSHOT.as_bytes(), &bytes);
+    let decoded = verified.and_then(|encoded| decode::<SnapshotFile>(encoded).ok());
+    let SnapshotFile { meta, data } = decoded.ok_or(io::ErrorKind::InvalidData)?;
     Ok(Some(Snapshot { meta, snapshot: data }))
 }

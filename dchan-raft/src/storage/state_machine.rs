@@ -69,13 +69,15 @@ impl StateMachine {
     fn publish_view(&self) {
         let view = &self.state.view;
         self.published_view.send_if_modified(|published| {
-            let changed = published.version < view.version || published.cluster != view.cluster;
-            if changed {
-                let mut view = view.clone();
-                view.leader = published.leader;
-                *published = Arc::new(view);
+            let is_outdated = published.version < view.version || published.cluster != view.cluster;
+            if !is_outdated {
+                return false;
             }
-            changed
+
+            let mut next = view.clone();
+            next.leader = published.leader;
+            *published = Arc::new(next);
+            true
         });
     }
 }
@@ -103,8 +105,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 }
             }
-            responses.extend(responder.map(|responder| (responder, self.state.view.version)));
+
+            // Only an entry that was proposed through this node has a caller that waits for it.
+            if let Some(responder) = responder {
+                responses.push((responder, self.state.view.version));
+            }
         }
+
         // Publish before responding, so that the callers find their changes in the view.
         self.publish_view();
         for (responder, version) in responses {
@@ -114,9 +121,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let (last_log_id, last_membership) = (self.last_applied, self.membership.clone());
         SnapshotBuilder {
-            meta: SnapshotMeta { last_log_id, last_membership },
+            meta: SnapshotMeta {
+                last_log_id: self.last_applied,
+                last_membership: self.membership.clone(),
+            },
             state: self.state.clone(),
             snapshots: self.snapshots.clone(),
             _token: self.token.clone(),
@@ -124,11 +133,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Bytes) -> io::Result<()> {
-        let state = decode(&data);
-        self.state = state.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        self.state =
+            decode(&data).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.snapshots.save(meta.clone(), data).await?;
+
+        // The changes that have led to the snapshot are unknown, so watchers that are behind get the whole view.
         self.history.lock().restart(self.state.view.version);
         self.publish_view();
         Ok(())
@@ -153,9 +164,13 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (state, meta) = (self.state.clone(), self.meta.clone());
-        let encoded = move || encode(&state).map_err(io::Error::other);
-        let data = self.snapshots.run_blocking(encoded).await?;
+        let state = self.state.clone();
+        let meta = self.meta.clone();
+        let data = self
+            .snapshots
+            .run_blocking(move || encode(&state).map_err(io::Error::other))
+            .await?;
+
         self.snapshots.save(meta.clone(), data.clone()).await?;
         tracing::debug!(target: targets::STATE_MACHINE, bytes = data.len(), %meta, "made a snapshot");
         Ok(Snapshot { meta, snapshot: data })

@@ -1,3 +1,8 @@
+//! The store of the membership, and the values that it keeps beside Raft's log and vote.
+//!
+//! [`raft_log`](super::raft_log) has the part that openraft calls. Unless its comment says otherwise, a `record_` method
+//! returns once its value is fsynced, and changes the copy in memory only then.
+
 use std::{io, sync::Arc, time::Duration};
 
 use dchan_core::{Addr, ClusterId, NodeId, internal::environment};
@@ -83,8 +88,8 @@ impl Store {
             writes,
             dir.clone(),
             full_disk.clone(),
-        );
-        let writer = writer.map_err(DataDirError::io(dir.path()))?;
+        )
+        .map_err(DataDirError::io(dir.path()))?;
         let snapshots = SnapshotStore::on_disk(dir.clone(), writes, full_disk.clone());
         Ok(Self::new(contents, writer, snapshots, full_disk, dir))
     }
@@ -103,16 +108,13 @@ impl Store {
         full_disk: Arc<FullDisk>,
         dir: Arc<DataDir>,
     ) -> Self {
-        let (contents, recording_cluster) = (Mutex::new(contents), tokio::sync::Mutex::default());
-        let history = Arc::default();
-        let election_hold = ElectionHold::default();
         let inner = Inner {
-            contents,
-            recording_cluster,
+            contents: Mutex::new(contents),
+            recording_cluster: tokio::sync::Mutex::default(),
             writer,
             snapshots,
-            history,
-            election_hold,
+            history: Arc::default(),
+            election_hold: ElectionHold::default(),
             full_disk,
             dir,
         };
@@ -151,23 +153,27 @@ impl Store {
 
     /// Returns whether a node is a voter according to the log. Returns `false` if the log was never used.
     pub(crate) async fn has_vote(&self, id: NodeId) -> io::Result<bool> {
-        let logged = {
-            let contents = self.inner.contents.lock();
-            let mut entries = contents.log.values().rev();
-            entries.find_map(|sized| match &sized.entry.payload {
-                EntryPayload::Membership(members) => {
-                    Some(members.voter_ids().any(|voter| voter == id.0))
-                }
-                _ => None,
-            })
-        };
-        if let Some(has_vote) = logged {
+        if let Some(has_vote) = self.has_vote_in_entries(id) {
             return Ok(has_vote);
         }
-        let snapshot = self.inner.snapshots.load().await?;
-        Ok(snapshot.is_some_and(|snapshot| {
-            snapshot.meta.last_membership.voter_ids().any(|voter| voter == id.0)
-        }))
+
+        // The last configuration may have been purged from the log, and is in the snapshot then.
+        let Some(snapshot) = self.inner.snapshots.load().await? else {
+            return Ok(false);
+        };
+        let has_vote = snapshot.meta.last_membership.voter_ids().any(|voter| voter == id.0);
+        Ok(has_vote)
+    }
+
+    /// Returns whether a node is a voter in the log's last configuration, or `None` if no entry has a configuration.
+    fn has_vote_in_entries(&self, id: NodeId) -> Option<bool> {
+        let contents = self.inner.contents.lock();
+        for sized in contents.log.values().rev() {
+            if let EntryPayload::Membership(members) = &sized.entry.payload {
+                return Some(members.voter_ids().any(|voter| voter == id.0));
+            }
+        }
+        None
     }
 
     pub(crate) fn vote(&self) -> Option<Vote> {
@@ -183,26 +189,28 @@ impl Store {
             lineage.push(sized.entry.log_id, || Ok(&sized.entry))?;
         }
 
-        let committed = contents.committed.max(contents.purged);
-        let voted_in = contents.vote.map_or(0, |vote| vote.leader_id.term);
-        let term = voted_in.max(committed.map_or(0, |last| last.leader_id.term));
-        Ok(LogSummary { lineage, committed, term })
+        Ok(LogSummary { lineage, committed: contents.last_committed(), term: contents.term() })
     }
 
-    /// Returns whether a leader that is not deposed has one of `ids` in its log, and so lacks a committed entry.
+    /// Returns whether a current leader lacks an entry that this node knows as committed. `ids` are entries of the
+    /// leader's log.
     pub(crate) fn is_contradicted(
         &self,
         leader: &Vote,
         ids: impl IntoIterator<Item = LogId>,
     ) -> bool {
         let contents = self.inner.contents.lock();
-        let Some(committed) = contents.committed.max(contents.purged) else {
+        let Some(committed) = contents.last_committed() else {
             return false;
         };
-        let voted_in = contents.vote.map_or(0, |vote| vote.leader_id.term);
-        let is_current = leader.leader_id.term >= voted_in.max(committed.leader_id.term);
-        // Within one log, later entries never have earlier terms.
-        is_current && ids.into_iter().any(|id| id.index.cmp(&committed.index) != id.cmp(&committed))
+        // Raft allows a deposed leader to lack committed entries.
+        if leader.leader_id.term < contents.term() {
+            return false;
+        }
+
+        // Ids are ordered by term, and then by index. Within one log, later entries never have earlier terms, so two ids
+        // of the same log compare as their indexes do.
+        ids.into_iter().any(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
     }
 
     /// Erases the log and the snapshot on disk, so that the next process gets them from the leader. Keeps the vote.
@@ -212,13 +220,15 @@ impl Store {
             (COMMITTED, encode_value(&None::<LogId>)?),
             // With the first entry alone, a node that has founded the cluster by itself would elect itself.
             (INITIAL_CLUSTER, encode_value(&None::<InitialCluster>)?),
+            // The others still count on this node's vote, so the next process must run Raft without a log that says so.
             (PROMOTED, encode_value(&true)?),
         ];
         let vote = self.inner.contents.lock().vote;
         if let Some(vote) = vote {
             values.push((VOTE, encode_value(&Vote { committed: false, ..vote })?));
         }
-        // In this order, because a purged log without its snapshot counts as damaged.
+
+        // The log is erased before the snapshot, because a purged log without its snapshot counts as damaged.
         self.inner.writer.write(WriteOp::Erase(values)).await?;
         self.inner.snapshots.remove().await
     }
@@ -241,7 +251,7 @@ impl Store {
     /// Records the address at which this node is started.
     pub(crate) async fn record_addr(&self, addr: &Addr) -> io::Result<()> {
         if self.recorded_addr().as_ref() != Some(addr) {
-            self.inner.writer.write(WriteOp::Put(vec![(ADDR, encode_value(addr)?)])).await?;
+            self.inner.writer.put(ADDR, encode_value(addr)?).await?;
             self.inner.contents.lock().addr = Some(addr.clone());
         }
         Ok(())
@@ -257,10 +267,7 @@ impl Store {
     pub(crate) async fn record_voters(&self, mut voters: Vec<Addr>) -> io::Result<()> {
         voters.sort();
         if self.recorded_voters() != voters {
-            self.inner
-                .writer
-                .write(WriteOp::Put(vec![(VOTERS, encode_value(&voters)?)]))
-                .await?;
+            self.inner.writer.put(VOTERS, encode_value(&voters)?).await?;
             self.inner.contents.lock().voters = voters;
         }
         Ok(())
@@ -275,10 +282,7 @@ impl Store {
     /// that, so it must not return from a crash as a watcher.
     pub(crate) async fn record_promotion(&self) -> io::Result<()> {
         if !self.is_promoted() {
-            self.inner
-                .writer
-                .write(WriteOp::Put(vec![(PROMOTED, encode_value(&true)?)]))
-                .await?;
+            self.inner.writer.put(PROMOTED, encode_value(&true)?).await?;
             self.inner.contents.lock().is_promoted = true;
         }
         Ok(())
@@ -292,10 +296,7 @@ impl Store {
     /// Records the addresses that have had a vote, which the log no longer shows after a snapshot.
     pub(crate) async fn record_past_voters(&self, past: PastVoters) -> io::Result<()> {
         if self.past_voters().as_ref() != Some(&past) {
-            self.inner
-                .writer
-                .write(WriteOp::Put(vec![(PAST_VOTERS, encode_value(&past)?)]))
-                .await?;
+            self.inner.writer.put(PAST_VOTERS, encode_value(&past)?).await?;
             self.inner.contents.lock().past_voters = Some(past);
         }
         Ok(())
@@ -315,10 +316,8 @@ impl Store {
             }
             contents.epoch = epoch;
         }
-        self.inner
-            .writer
-            .write(WriteOp::Put(vec![(EPOCH, encode_value(&epoch)?)]))
-            .await
+
+        self.inner.writer.put(EPOCH, encode_value(&epoch)?).await
     }
 
     /// Records the cluster that this node joins, unless one is recorded already. Returns the recorded one.
@@ -332,8 +331,8 @@ impl Store {
         &self,
         initial: InitialCluster,
     ) -> io::Result<StoredCluster> {
-        self.record_once(StoredCluster { id: Some(initial.cluster), initial: Some(initial) })
-            .await
+        let wanted = StoredCluster { id: Some(initial.cluster), initial: Some(initial) };
+        self.record_once(wanted).await
     }
 
     /// Writes the cluster to disk, unless one is recorded already, and returns the recorded one. Concurrent calls wait
@@ -344,15 +343,21 @@ impl Store {
         if known.id.is_some() {
             return Ok(known);
         }
-        let (id, initial) = (encode_value(&wanted.id)?, encode_value(&wanted.initial)?);
-        let mut values = vec![(CLUSTER, id), (INITIAL_CLUSTER, initial)];
+
+        let mut values = vec![
+            (CLUSTER, encode_value(&wanted.id)?),
+            (INITIAL_CLUSTER, encode_value(&wanted.initial)?),
+        ];
+        // The founders of a new cluster begin the record of past voters. Any other node gets it from a leader.
         let past = wanted.initial.as_ref().map(PastVoters::first);
         if let Some(past) = &past {
             values.push((PAST_VOTERS, encode_value(past)?));
         }
         self.inner.writer.write(WriteOp::Put(values)).await?;
+
         let mut contents = self.inner.contents.lock();
-        (contents.cluster, contents.past_voters) = (wanted.clone(), past);
+        contents.cluster = wanted.clone();
+        contents.past_voters = past;
         Ok(wanted)
     }
 
@@ -366,11 +371,13 @@ impl Store {
         if is_used {
             return Ok(());
         }
+
         let log_id = LogId { leader_id: CommittedLeaderId { term: 0 }, index: 0 };
         let voters = EntryPayload::Membership(initial.voters().into());
         let entry = Entry { log_id, payload: voters };
         let bytes = encode_value(&entry)?;
         let len = bytes.len();
+
         self.inner.writer.write(WriteOp::Append(vec![(log_id.index, bytes)])).await?;
         self.inner.contents.lock().insert(log_id.index, entry, len);
         Ok(())

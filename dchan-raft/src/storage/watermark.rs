@@ -18,6 +18,8 @@ use super::{checksum, files};
 /// The size of a slot, in bytes. The file has two slots, which are written alternately. Each has its own sector, so a
 /// power failure can damage only the slot that is being written.
 const SLOT_BYTES: usize = 512;
+/// The number of slots.
+const SLOTS: u64 = 2;
 /// The length of a number and its checksum, in bytes.
 const RECORD_LEN: usize = 12;
 
@@ -27,10 +29,9 @@ pub(super) struct AckWatermark(File);
 
 /// The content of a new file: 0 in both slots.
 pub(crate) fn initial_bytes() -> Vec<u8> {
-    let mut bytes = vec![0; 2 * SLOT_BYTES];
-    bytes[..RECORD_LEN].copy_from_slice(&slot(0));
-    bytes[SLOT_BYTES..][..RECORD_LEN].copy_from_slice(&slot(0));
-    bytes
+    let mut slot = encode_slot(0);
+    slot.resize(SLOT_BYTES, 0);
+    slot.repeat(SLOTS as usize)
 }
 
 impl AckWatermark {
@@ -47,7 +48,7 @@ impl AckWatermark {
 
     fn read(file: File) -> io::Result<(Self, Option<u64>)> {
         // The file may have become longer than it should be.
-        let bytes = file.read_up_to(2 * SLOT_BYTES as u64, 0)?;
+        let bytes = file.read_up_to(SLOTS * SLOT_BYTES as u64, 0)?;
         let last = bytes.chunks(SLOT_BYTES).filter_map(parse_slot).max();
         Ok((Self(file), last))
     }
@@ -55,19 +56,26 @@ impl AckWatermark {
     /// Writes the number of an fsynced database transaction to the file, so that the next start can detect if the
     /// database has lost it. Call this before the transaction is acknowledged. Only the first two numbers are fsynced.
     pub(super) fn record(&self, transaction: u64) -> io::Result<()> {
-        self.0.write_at(&slot(transaction), transaction % 2 * SLOT_BYTES as u64)?;
-        if transaction <= 2 { self.0.sync_data() } else { Ok(()) }
+        let offset = (transaction % SLOTS) * SLOT_BYTES as u64;
+        self.0.write_at(&encode_slot(transaction), offset)?;
+
+        // The first number in each slot replaces its 0, which would mean that the database is unused.
+        if transaction <= SLOTS {
+            self.0.sync_data()?;
+        }
+        Ok(())
     }
 }
 
 /// Encodes a transaction number with its checksum, as a slot stores it: `RECORD_LEN` bytes.
-fn slot(transaction: u64) -> Vec<u8> {
+fn encode_slot(transaction: u64) -> Vec<u8> {
     checksum::append(files::WATERMARK.as_bytes(), transaction.to_le_bytes().to_vec())
 }
 
 /// The number of the transaction in a slot; `None` if it does not match its checksum.
 fn parse_slot(bytes: &[u8]) -> Option<u64> {
-    let number = checksum::verify(files::WATERMARK.as_bytes(), bytes.get(..RECORD_LEN)?)?;
+    let record = bytes.get(..RECORD_LEN)?;
+    let number = checksum::verify(files::WATERMARK.as_bytes(), record)?;
     Some(u64::from_le_bytes(number.try_into().ok()?))
 }
 

@@ -53,11 +53,14 @@ pub(super) enum WriteOp {
     PutUnsynced(&'static str, Vec<u8>),
 }
 
+/// Writes to the database, in the order in which the writes are submitted.
 pub(super) struct Writer(Target);
 
+/// Who performs the writes.
 enum Target {
     /// Nothing is written: the store keeps its content in memory only.
     Memory,
+    /// A dedicated thread. `queue` and `thread` are `None` only while the writer is dropped.
     Thread {
         queue: Option<mpsc::Sender<QueuedWrite>>,
         thread: Option<thread::JoinHandle<()>>,
@@ -66,6 +69,7 @@ enum Target {
         /// When the thread began its current transaction.
         busy_since: Arc<Mutex<Option<Instant>>>,
     },
+    /// The task that submits a write, which blocks meanwhile.
     Inline(Box<Mutex<DatabaseWriter>>),
     /// In a simulation, a task stands in for the thread.
     Task(mpsc::Sender<QueuedWrite>),
@@ -125,20 +129,7 @@ impl Writer {
                 tokio::spawn(environment::task(writer.simulate(queued, dir)));
                 Target::Task(queue)
             }
-            Writes::Thread => {
-                let (queue, queued) = mpsc::channel(MAX_BATCH_WRITES);
-                let builder = thread::Builder::new().name("dchan-raft-store".into());
-                let (ending, ended) = sync_channel(0);
-                let busy_since = Arc::<Mutex<_>>::default();
-                let busy = busy_since.clone();
-                let thread = builder.spawn(move || {
-                    // Dropped in the reverse order.
-                    let (_ending, _dir, mut writer) = (ending, dir, writer);
-                    writer.run(queued, &busy);
-                })?;
-                let ended = Mutex::new(ended);
-                Target::Thread { queue: Some(queue), thread: Some(thread), ended, busy_since }
-            }
+            Writes::Thread => spawn_thread(writer, dir)?,
         };
         Ok(Self(target))
     }
@@ -161,6 +152,11 @@ impl Writer {
         let (reply, written) = oneshot::channel();
         self.submit(op, Completion::Reply(reply)).await?;
         written.await.map_err(|_| stopped())?
+    }
+
+    /// Writes one encoded value under its name, and returns once it is fsynced.
+    pub(super) async fn put(&self, name: &'static str, value: Vec<u8>) -> io::Result<()> {
+        self.write(WriteOp::Put(vec![(name, value)])).await
     }
 
     /// Queues a write and returns. `flushed` is notified when the write is fsynced or has failed.
@@ -204,13 +200,22 @@ impl Drop for Writer {
     /// Waits until the thread has closed the file and exited, which takes at most one fsync. If the disk hangs, this
     /// stops waiting, and the thread keeps the data directory locked until the disk responds or the process exits.
     fn drop(&mut self) {
-        if let Target::Thread { queue, thread, ended, .. } = &mut self.0 {
-            queue.take();
-            if ended.get_mut().recv_timeout(DROP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-                tracing::error!(target: targets::WRITER, "the disk of the data directory does not answer: the directory stays locked until it does, or the process ends");
-            } else if let Some(Err(_)) = thread.take().map(thread::JoinHandle::join) {
-                tracing::error!(target: targets::WRITER, "the thread that writes to the data directory has panicked");
-            }
+        let Target::Thread { queue, thread, ended, .. } = &mut self.0 else {
+            return;
+        };
+
+        // The thread ends when its queue is closed and empty. `join` has no timeout, so `ended` is awaited first.
+        *queue = None;
+        let waited = ended.get_mut().recv_timeout(DROP_TIMEOUT);
+        if waited == Err(RecvTimeoutError::Timeout) {
+            tracing::error!(target: targets::WRITER, "the disk of the data directory does not answer: the directory stays locked until it does, or the process ends");
+            return;
+        }
+
+        if let Some(thread) = thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!(target: targets::WRITER, "the thread that writes to the data directory has panicked");
         }
     }
 }
@@ -224,6 +229,26 @@ impl fmt::Debug for Writer {
             Target::Task(_) => "Writer(Task)",
         })
     }
+}
+
+/// Starts the thread that commits the writes.
+fn spawn_thread(writer: DatabaseWriter, dir: Arc<DataDir>) -> io::Result<Target> {
+    let (queue, queued) = mpsc::channel(MAX_BATCH_WRITES);
+    let (ending, ended) = sync_channel(0);
+    let busy_since = Arc::new(Mutex::new(None));
+
+    let thread_busy_since = busy_since.clone();
+    let thread = thread::Builder::new().name("dchan-raft-store".into()).spawn(move || {
+        // These are dropped in reverse order: the database is closed, then the directory is released, and only then
+        // does `ended` report the end.
+        let _ending = ending;
+        let _dir = dir;
+        let mut writer = writer;
+        writer.run(queued, &thread_busy_since);
+    })?;
+
+    let ended = Mutex::new(ended);
+    Ok(Target::Thread { queue: Some(queue), thread: Some(thread), ended, busy_since })
 }
 
 impl DatabaseWriter {
@@ -245,7 +270,9 @@ impl DatabaseWriter {
     async fn simulate(mut self, mut queued: mpsc::Receiver<QueuedWrite>, _dir: Arc<DataDir>) {
         while let Some(first) = queued.recv().await {
             let writes = batch(first, &mut queued);
-            if let Some(process) = environment::current().filter(|_| needs_fsync(&writes)) {
+            if let Some(process) = environment::current()
+                && needs_fsync(&writes)
+            {
                 tokio::time::sleep(process.disk_latency()).await;
             }
             self.commit(writes);
@@ -256,16 +283,20 @@ impl DatabaseWriter {
     /// later writes fail without being tried.
     fn commit(&mut self, writes: Vec<QueuedWrite>) {
         if self.error.is_none() {
-            // Without this, a panic of the database would leave the callers waiting.
-            let done = catch_unwind(AssertUnwindSafe(|| self.transact(&writes)));
-            let done = done.unwrap_or_else(|_| Err(io::Error::other("the database has panicked")));
-            if let Err(error) = done {
+            // A panic of the database becomes an error, because it would otherwise leave the callers waiting.
+            let committed = catch_unwind(AssertUnwindSafe(|| self.transact(&writes)))
+                .unwrap_or_else(|_| Err(io::Error::other("the database has panicked")));
+            if let Err(error) = committed {
                 tracing::error!(target: targets::WRITER, %error, "cannot write to the data directory");
                 self.error = Some(error.to_string());
             }
         }
+
         for write in writes {
-            let result = self.error.clone().map_or(Ok(()), |error| Err(io::Error::other(error)));
+            let result = match &self.error {
+                None => Ok(()),
+                Some(error) => Err(io::Error::other(error.clone())),
+            };
             write.completion.notify(result);
         }
     }
@@ -276,11 +307,15 @@ impl DatabaseWriter {
         if !needs_fsync(writes) {
             return self.write(writes, Durability::None, None).map_err(io::Error::other);
         }
+
         let number = self.transaction + 1;
         let encoded = encode_value(&number)?;
-        let written = self.write(writes, Durability::Immediate, Some(&encoded));
-        written.map_err(io::Error::other)?;
+        self.write(writes, Durability::Immediate, Some(&encoded))
+            .map_err(io::Error::other)?;
         self.transaction = number;
+
+        // The watermark comes after the fsync, so it is never ahead of the database. It comes before the callers are
+        // notified, so it covers all that was acknowledged.
         self.full_disk.retry(|| self.watermark.record(number))
     }
 
@@ -293,12 +328,14 @@ impl DatabaseWriter {
     ) -> Result<(), redb::Error> {
         let mut transaction = self.database.begin_write()?;
         transaction.set_durability(durability)?;
+
         for write in writes {
             perform(&transaction, &write.op)?;
         }
         if let Some(number) = number {
             put(&transaction, TRANSACTION, number)?;
         }
+
         transaction.commit()?;
         Ok(())
     }
@@ -306,8 +343,13 @@ impl DatabaseWriter {
 
 /// Returns a write together with those that are queued behind it.
 fn batch(first: QueuedWrite, queued: &mut mpsc::Receiver<QueuedWrite>) -> Vec<QueuedWrite> {
-    let rest = std::iter::from_fn(|| queued.try_recv().ok());
-    std::iter::once(first).chain(rest).take(MAX_BATCH_WRITES).collect()
+    let mut writes = vec![first];
+    while writes.len() < MAX_BATCH_WRITES
+        && let Ok(next) = queued.try_recv()
+    {
+        writes.push(next);
+    }
+    writes
 }
 
 fn needs_fsync(writes: &[QueuedWrite]) -> bool {
@@ -347,9 +389,8 @@ fn perform(transaction: &WriteTransaction, op: &WriteOp) -> Result<(), redb::Err
 
 /// Writes a value to the table `META`, with its checksum.
 fn put(transaction: &WriteTransaction, name: &str, value: &[u8]) -> Result<(), redb::Error> {
-    transaction
-        .open_table(META)?
-        .insert(name, value_with_checksum(name, value).as_slice())?;
+    let mut meta = transaction.open_table(META)?;
+    meta.insert(name, value_with_checksum(name, value).as_slice())?;
     Ok(())
 }
 
