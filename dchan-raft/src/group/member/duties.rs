@@ -1,6 +1,10 @@
 //! What the leader does besides replication: it opens its term for writes, and makes the members follow the founders.
+//!
+//! The leader works in *rounds*. In each, it finds out what copy each founder has, publishes that, and takes at most one
+//! step towards a configuration whose voters are exactly those copies (protocol rule 66). A copy is *in step* if it has
+//! all entries that were committed at the end of the previous round.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use dchan_core::{Founder, NodeId};
 use futures::future::join_all;
@@ -13,7 +17,7 @@ use super::{
     leadership::Leadership,
     running::Running,
     stalls::Stalls,
-    voters::{Seat, Step, next_step},
+    voters::{ConfigStep, Seat, next_step},
 };
 use crate::group::{
     network::{
@@ -26,30 +30,51 @@ use crate::group::{
 };
 
 /// A leader hands over if its writes are so many times slower than those of a majority.
-const SLOWER: u32 = 3;
+const HANDOVER_SLOWDOWN: u32 = 3;
 
 /// Why a copy is missing, if no more is known.
 const SILENT: &str = "it does not answer";
 
+/// When the next round should follow.
+#[derive(Clone, Copy)]
+enum NextRound {
+    /// The configuration has just changed or a copy is catching up, so the next step may be possible in a moment.
+    Soon,
+    Later,
+}
+
+impl NextRound {
+    fn pause(self, heartbeat: Duration) -> Duration {
+        match self {
+            Self::Soon => heartbeat / 4,
+            Self::Later => heartbeat * 2,
+        }
+    }
+}
+
 /// Runs for as long as the term lasts.
 pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Infallible {
-    let committed = running.metrics(|now| now.local_committed);
+    let committed = running.metrics(|metrics| metrics.local_committed);
     let mut duties = Duties { engine, running, term, committed, stalls: Stalls::default() };
+
     let opening = async {
-        if open_term(engine, running, term).await.is_none() {
+        let opened = open_term(engine, running, term).await;
+        if opened.is_none() {
             term.ended.cancel();
         }
     };
     let rounds = async {
         loop {
-            let pause = tokio::select! {
+            let next_round = tokio::select! {
                 biased;
-                is_busy = duties.round() => if is_busy { 1 } else { 8 },
+                next_round = duties.round() => next_round,
                 never = report_missing_copies(engine, running) => match never {},
             };
-            engine.timers.sleep(engine.timing.heartbeat / 4 * pause).await;
+            engine.timers.sleep(next_round.pause(engine.timing.heartbeat)).await;
         }
     };
+
+    // The rounds do not wait for the opening, which may need them to bring a founder into the group.
     let ((), never) = tokio::join!(opening, rounds);
     never
 }
@@ -66,18 +91,22 @@ async fn report_missing_copies(engine: &Engine, running: &Running) -> Infallible
 
 /// Publishes the copies. Those that were in step, and have stopped answering or run out of room since, are missing.
 fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
-    let members = running.metrics(|now| now.membership_config.clone());
-    let own = members.get_node(&running.store.member).map(Host::id);
-    let in_step = copies.iter_mut().filter(|copy| copy.state == ReplicaState::InStep);
-    for copy in in_step.filter(|copy| Some(copy.node) != own) {
+    let members = running.members();
+    let own_node = members.get_node(&running.store.member).map(Host::id);
+
+    for copy in &mut copies {
+        if copy.state != ReplicaState::InStep || Some(copy.node) == own_node {
+            continue;
+        }
         let answering =
-            members_on(&members, copy.node).find_map(|it| running.followers.answering(it));
-        copy.state = match answering {
-            None => ReplicaState::Missing(SILENT.into()),
-            Some(follower) if follower.is_full() => without_room(&follower),
-            Some(_) => continue,
-        };
+            members_on(&members, copy.node).find_map(|member| running.followers.answering(member));
+        match answering {
+            None => copy.state = ReplicaState::Missing(SILENT.into()),
+            Some(follower) if follower.is_full() => copy.state = without_room(&follower),
+            Some(_) => {}
+        }
     }
+
     engine.update_status(|status| status.copies = copies);
 }
 
@@ -86,50 +115,82 @@ fn without_room(follower: &Follower) -> ReplicaState {
     ReplicaState::Missing(follower.describe_lack("the node"))
 }
 
-/// Offers the term to the user, once the state has all earlier entries and the group is established.
+/// Offers the term to the user, once the state has all earlier entries and the group is established. Returns `None` if
+/// the term cannot be opened.
 async fn open_term(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Option<()> {
     let mut metrics = running.raft.metrics();
     while !has_applied_own_entry(running, term) {
         metrics.changed().await.ok()?;
     }
     if !running.store.applied.lock().header.is_established {
-        while !have_all_founders_an_entry(engine, running, term).await {
+        // No job may be stored while a founder without any entry could still help to found another group.
+        while !has_each_founder_an_entry(engine, running, term).await {
             metrics.changed().await.ok()?;
         }
         term.write(Data::Established).await.ok()?;
         info!(target: TARGET, group = %running.store.group, "the group of the replicated queues is founded");
     }
+
+    // Before it takes any job, this node stores that the group exists, and announces that with its tag.
     if !engine.status.borrow().is_known {
         engine.order(Order::Learn(running.store.group)).await.ok()?;
     }
+
     engine.offer(term.clone());
     Some(())
 }
 
+/// Returns whether the leader has applied an entry of its own term, and with it all entries of earlier terms.
 fn has_applied_own_entry(running: &Running, term: &Leadership) -> bool {
-    running
-        .metrics(|now| now.last_applied)
-        .is_some_and(|last| last.leader_id.term == term.term())
+    let last_applied = running.metrics(|metrics| metrics.last_applied);
+    last_applied.is_some_and(|last| last.leader_id.term == term.term())
 }
 
-/// Returns whether no founder is blank any more, so that none of them can help to found another group.
-async fn have_all_founders_an_entry(engine: &Engine, running: &Running, term: &Leadership) -> bool {
+/// Returns whether each founder has an entry of a leader, so that none of them can help to found another group.
+async fn has_each_founder_an_entry(engine: &Engine, running: &Running, term: &Leadership) -> bool {
     let founders = engine.node.founders().await.unwrap_or_default();
-    let members = running.metrics(|now| now.membership_config.clone());
+    if founders.is_empty() {
+        // The founders are unknown.
+        return false;
+    }
+
+    let members = running.members();
+    // The entry at index 0 does not count, because the birth has written it and not a leader.
     let has_entry = |member| {
         let matched = running.followers.matched(member, term.term());
         member == term.me() || matched.is_some_and(|last| last.index > 0)
     };
-    !founders.is_empty()
-        && founders.iter().all(|founder| members_on(&members, founder.id).any(has_entry))
+    founders.iter().all(|founder| members_on(&members, founder.id).any(has_entry))
 }
 
-/// Returns the members on a node, voters first.
+/// Returns the members on a node, voters first. A node has two while a new copy replaces a lost one.
 fn members_on(members: &StoredMembership, node: NodeId) -> impl Iterator<Item = MemberId> {
     let all = members.voter_ids().chain(members.membership().non_write_voter_ids());
     all.filter(move |member| members.get_node(member).is_some_and(|host| host.id() == node))
 }
 
+/// What a round has found out about the copy of one founder.
+struct Finding {
+    /// The member on the founder's node. If the node cannot tell, this is from the configuration.
+    member: Option<MemberId>,
+    state: ReplicaState,
+}
+
+impl Finding {
+    fn missing(member: Option<MemberId>, reason: String) -> Self {
+        Self { member, state: ReplicaState::Missing(reason) }
+    }
+
+    fn seat(&self, founder: &Founder) -> Seat {
+        Seat {
+            host: Host::new(founder.id, &founder.addr),
+            member: self.member,
+            is_in_step: self.state == ReplicaState::InStep,
+        }
+    }
+}
+
+/// The state that the rounds of one term share.
 struct Duties<'a> {
     engine: &'a Engine,
     running: &'a Running,
@@ -140,46 +201,67 @@ struct Duties<'a> {
 }
 
 impl Duties<'_> {
-    /// Publishes the state of the copies, and takes one step. Returns whether the next round should follow soon.
-    async fn round(&mut self) -> bool {
+    /// Publishes the state of the copies, and takes one step towards the configuration that the founders call for.
+    async fn round(&mut self) -> NextRound {
         self.hand_over_if_unfit().await;
+
         let founders = match self.engine.node.founders().await {
             Ok(founders) => founders,
             Err(error) => {
                 debug!(target: TARGET, %error, "the founders are unknown");
-                return false;
+                return NextRound::Later;
             }
         };
-        let found = join_all(founders.iter().map(|founder| self.examine(founder))).await;
-        let (seats, mut states): (Vec<_>, Vec<_>) = found.into_iter().unzip();
-        for ((founder, seat), state) in founders.iter().zip(&seats).zip(&mut states) {
-            self.stalls.observe(founder, seat.member, state, &self.running.followers);
+        let mut findings = join_all(founders.iter().map(|founder| self.examine(founder))).await;
+
+        let mut seats = Vec::new();
+        for (founder, finding) in founders.iter().zip(&mut findings) {
+            seats.push(finding.seat(founder));
+            self.stalls.observe(
+                founder,
+                finding.member,
+                &mut finding.state,
+                &self.running.followers,
+            );
         }
-        let stalled = self.stalls.among(&founders);
+        let stalled = self.stalls.stalled_among(&founders);
         self.engine.update_status(|status| status.stalled = stalled);
 
-        let (members, committed) = self.running.metrics(|now| {
-            (now.membership_config.clone(), now.committed_membership_config.clone())
+        // Both configurations are read at once, so that they belong together.
+        let (members, committed_members) = self.running.metrics(|metrics| {
+            (metrics.membership_config.clone(), metrics.committed_membership_config.clone())
         });
-        let copies = self.copies(&seats, states, &members, &committed);
+        let copies = self.describe_copies(&seats, findings, &members, &committed_members);
         let is_catching_up = copies.iter().any(|copy| copy.state == ReplicaState::CatchingUp);
         publish(self.engine, self.running, copies);
-        let may_change = members.log_id() == committed.log_id()
+
+        // Raft allows one change at a time, and only by a leader that has committed an entry of its own term.
+        let may_change = members.log_id() == committed_members.log_id()
             && self.term.has_lease()
             && has_applied_own_entry(self.running, self.term);
-        let is_in_step = |member| self.state_of(member) == Some(ReplicaState::InStep);
-        let step = next_step(self.term.me(), members.membership(), &seats, is_in_step);
-        let has_changed = may_change && self.take(step, &members).await;
-        self.committed = self.running.metrics(|now| now.local_committed);
-        has_changed || is_catching_up
+        let mut next_round = NextRound::Later;
+        if may_change {
+            let is_in_step = |member| self.state_of(member) == Some(ReplicaState::InStep);
+            let step = next_step(self.term.me(), members.membership(), &seats, is_in_step);
+            next_round = self.take_step(step, &members).await;
+        }
+
+        self.committed = self.running.metrics(|metrics| metrics.local_committed);
+        if is_catching_up { NextRound::Soon } else { next_round }
     }
 
     /// Hands over if the node is about to shut down, or if its disk holds the group up and another one would not.
     async fn hand_over_if_unfit(&self) {
         let disk = &self.running.store.disk;
-        let has_to = self.engine.is_leaving() || disk.reads.hanging().is_some();
-        let anyone = has_to.then(|| self.term.successor(|_| true)).flatten();
-        if let Some(successor) = anyone.or_else(|| self.faster_successor()) {
+
+        // A leader that cannot go on takes any successor. One that is merely slow takes only a faster one.
+        let must_hand_over = self.engine.is_leaving() || disk.reads.hanging().is_some();
+        let any_successor = if must_hand_over {
+            self.term.successor(|_| true)
+        } else {
+            None
+        };
+        if let Some(successor) = any_successor.or_else(|| self.faster_successor()) {
             if let Some(reason) = disk.slowness() {
                 warn!(target: TARGET, reason, "the disk of this node is too slow to lead the replicated queues");
             }
@@ -190,29 +272,42 @@ impl Duties<'_> {
         }
     }
 
-    /// Returns a voter of a majority that writes much faster than this leader, whose writes are slow.
+    /// Returns a voter that writes much faster than this leader, if the leader's writes are slow (protocol rule 80).
     fn faster_successor(&self) -> Option<MemberId> {
-        let own = self.running.store.disk.writes.slow()?;
+        let own_time = self.running.store.disk.writes.slow()?;
         let followers = &self.running.followers;
         let is_faster = |voter: MemberId| {
             followers.answering(voter).is_some_and(|follower| !follower.is_full())
-                && followers.appends(voter).worst().is_some_and(|time| time * SLOWER <= own)
+                && followers
+                    .appends(voter)
+                    .worst()
+                    .is_some_and(|time| time * HANDOVER_SLOWDOWN <= own_time)
         };
-        let members = self.running.metrics(|now| now.membership_config.clone());
-        let faster = members.voter_ids().filter(|voter| is_faster(*voter)).count();
-        (faster > members.voter_ids().count() / 2).then(|| self.term.successor(is_faster))?
+
+        // Each commit waits for a majority, so another leader helps only if a majority is faster.
+        let members = self.running.members();
+        let faster_voters = members.voter_ids().filter(|voter| is_faster(*voter)).count();
+        if faster_voters <= members.voter_ids().count() / 2 {
+            return None;
+        }
+        self.term.successor(is_faster)
     }
 
-    /// Returns a voter that could take the payloads which this leader refuses. It must have room to spare, so that the
-    /// leadership does not go round while all disks fill up together.
+    /// Returns a voter that could take the payloads which this leader refuses for lack of room on its own disk.
     fn successor_with_room(&self) -> Option<MemberId> {
         let followers = &self.running.followers;
-        let has_spare = |voter| {
+        let is_only_leader_full =
+            self.term.lack_of_room().is_some() && followers.lack_of_room().is_none();
+        if !is_only_leader_full {
+            return None;
+        }
+
+        // The successor must have one and a half times its reserve, so that the leadership does not go round while all
+        // disks fill up together.
+        self.term.successor(|voter| {
             let condition = followers.answering(voter).map(|follower| follower.condition);
             condition.is_some_and(|condition| condition.free / 3 >= condition.reserve / 2)
-        };
-        let is_alone = self.term.lack_of_room().is_some() && followers.lack_of_room().is_none();
-        is_alone.then(|| self.term.successor(has_spare))?
+        })
     }
 
     /// Returns how far a member is, or `None` if it does not answer.
@@ -221,112 +316,135 @@ impl Duties<'_> {
             return Some(ReplicaState::InStep);
         }
         let follower = self.running.followers.answering(member)?;
+        if follower.is_full() {
+            return Some(without_room(&follower));
+        }
+
         let matched = follower.matched(self.term.term());
-        Some(if follower.is_full() {
-            without_room(&follower)
-        } else if matched.is_some() && matched >= self.committed {
-            ReplicaState::InStep
+        if matched.is_some() && matched >= self.committed {
+            Some(ReplicaState::InStep)
         } else {
-            ReplicaState::CatchingUp
-        })
+            Some(ReplicaState::CatchingUp)
+        }
     }
 
     /// Finds the member of a founder, and invites the founder if it has none.
-    async fn examine(&self, founder: &Founder) -> (Seat, ReplicaState) {
-        let members = self.running.metrics(|now| now.membership_config.clone());
-        let with_state = |member| Some((Some(member), self.state_of(member)?));
-        let answering = members_on(&members, founder.id).find_map(with_state);
-        let (member, state) = match answering {
-            Some(found) => found,
-            None => {
-                let configured = members_on(&members, founder.id).next();
-                self.interpret(self.survey_or_invite(founder.id).await, configured, founder)
+    async fn examine(&self, founder: &Founder) -> Finding {
+        // A member that answers the leader's replication needs no further request.
+        let members = self.running.members();
+        for member in members_on(&members, founder.id) {
+            if let Some(state) = self.state_of(member) {
+                return Finding { member: Some(member), state };
             }
-        };
-        let host = Host::new(founder.id, &founder.addr);
-        (Seat { host, member, is_in_step: state == ReplicaState::InStep }, state)
+        }
+
+        let configured = members_on(&members, founder.id).next();
+        let answer = self.survey_or_invite(founder.id).await;
+        self.interpret(answer, configured, founder)
     }
 
+    /// Turns the answer of a founder into a finding. `configured` is the founder's member in the configuration. The
+    /// finding keeps that member unless the answer shows that its copy is gone.
     fn interpret(
         &self,
-        report: Result<Report, AskError>,
+        answer: Result<Report, AskError>,
         configured: Option<MemberId>,
         founder: &Founder,
-    ) -> (Option<MemberId>, ReplicaState) {
-        let (member, reason) = match report {
-            // Later releases notice that themselves, unless the copy is still empty.
-            Ok(report) if self.is_ours(&report) && self.is_elsewhere(report.member, founder.id) => {
-                (None, "it has the copy of another node: stop it, and move its directory `replicated` away".into())
+    ) -> Finding {
+        let report = match answer {
+            Ok(report) => report,
+            Err(AskError::NoService) if !founder.listed => {
+                return Finding::missing(configured, "it is down".into());
             }
-            Ok(report) if self.is_ours(&report) => {
-                return (Some(report.member), ReplicaState::CatchingUp);
-            }
-            Ok(Report { copy: CopyState::Unavailable, fault, .. }) => {
-                (configured, fault.unwrap_or_else(|| "it is opening its copy".into()))
-            }
-            Ok(report) => (None, report.fault.unwrap_or_else(|| "it has no copy yet".into())),
-            Err(AskError::NoService) if !founder.listed => (configured, "it is down".into()),
             Err(AskError::NoService) if configured.is_none() => {
-                (None, "it has no data directory, or runs an earlier version of dchan".into())
+                let reason = "it has no data directory, or runs an earlier version of dchan";
+                return Finding::missing(None, reason.into());
             }
-            Err(error) => (configured, error.to_string()),
+            Err(error) => return Finding::missing(configured, error.to_string()),
         };
-        (member, ReplicaState::Missing(reason))
+
+        if self.is_ours(&report) {
+            // A node of a recent release notices by itself that it has another node's copy, unless that copy is empty.
+            if self.is_elsewhere(report.member, founder.id) {
+                let reason = "it has the copy of another node: stop it, and move its directory `replicated` away";
+                return Finding::missing(None, reason.into());
+            }
+            return Finding { member: Some(report.member), state: ReplicaState::CatchingUp };
+        }
+
+        if report.copy == CopyState::Unavailable {
+            let reason = report.fault.unwrap_or_else(|| "it is opening its copy".into());
+            return Finding::missing(configured, reason);
+        }
+        let reason = report.fault.unwrap_or_else(|| "it has no copy yet".into());
+        Finding::missing(None, reason)
     }
 
+    /// Returns whether a node runs a copy of this leader's group.
     fn is_ours(&self, report: &Report) -> bool {
         report.copy == CopyState::Running
             && report.standing.group() == Some(self.running.store.group)
     }
 
-    /// Returns whether the configuration has a follower on another node than this one.
+    /// Returns whether `member` is a follower that the configuration has on another node than `node`.
     fn is_elsewhere(&self, member: MemberId, node: NodeId) -> bool {
-        let host = self
-            .running
-            .metrics(|now| now.membership_config.get_node(&member).map(Host::id));
+        let host = self.running.members().get_node(&member).map(Host::id);
         member != self.term.me() && host.is_some_and(|host| host != node)
     }
 
+    /// Asks a founder for its report. If it has no usable copy, invites it and returns its report after that.
     async fn survey_or_invite(&self, node: NodeId) -> Result<Report, AskError> {
-        let report = self.ask(node, Request::Survey).await?;
-        if report.version < self.running.store.applied.lock().state.version_any() {
+        let report = self.ask_for_report(node, Request::Survey).await?;
+        let needed_version = self.running.store.applied.lock().state.version_any();
+        if report.version < needed_version {
             return Err(AskError::Refused(
                 "its dchan is too old for the format of the queues: upgrade it".into(),
             ));
         }
         self.stop_if_diverged(node, &report).await?;
 
-        // A node gives up a damaged copy only for a leader that has a majority without it.
-        let is_needed = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
-        if is_needed && self.term.has_lease() && self.term.confirm().await.is_ok() {
-            return self.ask(node, Request::Invite(self.running.store.group)).await;
+        let needs_copy = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
+        if !needs_copy || !self.term.has_lease() {
+            return Ok(report);
         }
-        Ok(report)
+
+        // The invitation makes the node give up a damaged copy. That is safe only if this leader has a majority without
+        // that copy.
+        let confirmed = self.term.confirm().await;
+        if confirmed.is_err() {
+            return Ok(report);
+        }
+        self.ask_for_report(node, Request::Invite(self.running.store.group)).await
     }
 
     /// Stops the copy that a node has reported, if it has entries which this leader lacks. The node then keeps its files
     /// when it is invited or dismissed. An error means that the copy may have such entries.
     async fn stop_if_diverged(&self, node: NodeId, report: &Report) -> Result<(), AskError> {
-        if !self.is_ours(report) || comparing_process(&self.engine.node, node)?.is_none() {
+        if !self.is_ours(report) {
             return Ok(());
         }
-        let store = &self.running.store;
-        let Response::Summary(theirs) = self.ask_member(node, report.member, Rpc::Summary).await?
-        else {
-            return Err(AskError::UNEXPECTED);
-        };
-        if store.summary().covers(&theirs) {
+        if comparing_process(&self.engine.node, node)?.is_none() {
+            // A node of release 0.5 or earlier cannot describe its log.
             return Ok(());
         }
 
-        // A leader that has been deposed lacks entries for a good reason.
-        if self.term.confirm().await.is_ok() {
+        let response = self.ask_member(node, report.member, Rpc::Summary).await?;
+        let Response::Summary(theirs) = response else {
+            return Err(AskError::UNEXPECTED);
+        };
+        if self.running.store.summary().covers(&theirs) {
+            return Ok(());
+        }
+
+        // Raft allows a deposed leader to lack entries, so only a leader that still has its majority stops the copy.
+        let confirmed = self.term.confirm().await;
+        if confirmed.is_ok() {
             self.ask_member(node, report.member, Rpc::Diverged).await?;
         }
         Err(AskError::Refused("it has confirmed changes that their leader lacks".into()))
     }
 
-    async fn ask(&self, node: NodeId, request: Request) -> Result<Report, AskError> {
+    async fn ask_for_report(&self, node: NodeId, request: Request) -> Result<Report, AskError> {
         match self.send(node, request).await? {
             Response::Report(report) => Ok(report),
             _ => Err(AskError::UNEXPECTED),
@@ -339,8 +457,8 @@ impl Duties<'_> {
         member: MemberId,
         rpc: Rpc,
     ) -> Result<Response, AskError> {
-        self.send(node, Request::Member { group: self.running.store.group, member, rpc })
-            .await
+        let group = self.running.store.group;
+        self.send(node, Request::Member { group, member, rpc }).await
     }
 
     async fn send(&self, node: NodeId, request: Request) -> Result<Response, AskError> {
@@ -349,93 +467,133 @@ impl Duties<'_> {
     }
 
     /// Describes the copies of the founders, and then the other members.
-    fn copies(
+    fn describe_copies(
         &self,
         seats: &[Seat],
-        states: Vec<ReplicaState>,
+        findings: Vec<Finding>,
         members: &StoredMembership,
-        committed: &StoredMembership,
+        committed_members: &StoredMembership,
     ) -> Vec<Replica> {
-        let describe = |host: &Host, member: Option<MemberId>, is_founder, state| Replica {
-            node: host.id(),
-            addr: host.addr.parse().ok(),
-            is_founder,
-            votes: committed.voter_ids().any(|voter| Some(voter) == member),
-            state,
-        };
-        let mut others: BTreeMap<_, _> = committed.nodes().chain(members.nodes()).collect();
-        others.retain(|member, _| seats.iter().all(|seat| seat.member != Some(**member)));
-        let others = others.into_iter().map(|(member, host)| {
-            // A founder that has lost its whole disk returns at its address with a new id.
+        let votes = |member: MemberId| committed_members.voter_ids().any(|voter| voter == member);
+        let mut copies = Vec::new();
+        for (seat, finding) in seats.iter().zip(findings) {
+            copies.push(Replica {
+                node: seat.host.id(),
+                addr: seat.host.addr.parse().ok(),
+                is_founder: true,
+                votes: seat.member.is_some_and(votes),
+                state: finding.state,
+            });
+        }
+
+        // During a change, the members of both configurations are shown.
+        let all_members: BTreeMap<_, _> =
+            committed_members.nodes().chain(members.nodes()).collect();
+        for (&member, host) in all_members {
+            if seats.iter().any(|seat| seat.member == Some(member)) {
+                continue;
+            }
+
+            // A member at a founder that is not the founder's present copy is a lost one. The address is compared too,
+            // because a founder that has lost its whole disk returns with a new id.
             let is_lost = seats
                 .iter()
                 .any(|seat| seat.host.node == host.node || seat.host.addr == host.addr);
-            let state = match self.state_of(*member) {
-                _ if is_lost => ReplicaState::Missing("the node has lost this copy".into()),
-                Some(state) => state,
-                None => ReplicaState::Missing(SILENT.into()),
+            let state = if is_lost {
+                ReplicaState::Missing("the node has lost this copy".into())
+            } else {
+                self.state_of(member).unwrap_or_else(|| ReplicaState::Missing(SILENT.into()))
             };
-            describe(host, Some(*member), false, state)
-        });
-        let founders = seats.iter().zip(states);
-        founders
-            .map(|(seat, state)| describe(&seat.host, seat.member, true, state))
-            .chain(others)
-            .collect()
+            copies.push(Replica {
+                node: host.id(),
+                addr: host.addr.parse().ok(),
+                is_founder: false,
+                votes: votes(member),
+                state,
+            });
+        }
+        copies
     }
 
-    /// Takes a step, and returns whether it has changed the configuration.
-    async fn take(&self, step: Step, members: &StoredMembership) -> bool {
+    /// Takes a step. A step that fails is not repeated here, because the next round decides afresh.
+    async fn take_step(&self, step: ConfigStep, members: &StoredMembership) -> NextRound {
         let change = match step {
-            Step::AddLearner(member, host) => ChangeMembers::AddNodes([(member, host)].into()),
-            Step::RemoveLearners(learners) => ChangeMembers::RemoveNodes(learners),
-            Step::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
-            Step::HandOver(voters) => {
+            ConfigStep::AddLearner(member, host) => {
+                ChangeMembers::AddNodes([(member, host)].into())
+            }
+            ConfigStep::RemoveLearners(learners) => ChangeMembers::RemoveNodes(learners),
+            ConfigStep::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+            ConfigStep::HandOver(voters) => {
                 if let Some(successor) = self.term.successor(|voter| voters.contains(&voter)) {
                     self.term.hand_over(successor).await;
                 }
-                return false;
+                return NextRound::Later;
             }
-            Step::Done => {
+            ConfigStep::Done => {
                 self.dismiss_others(members).await;
-                return false;
+                return NextRound::Later;
             }
-            Step::Wait => return false,
+            ConfigStep::Wait => return NextRound::Later,
         };
-        let changing = self.running.raft.change_membership(change, false);
+
+        let keeps_removed_voters_as_learners = false;
+        let changing =
+            self.running.raft.change_membership(change, keeps_removed_voters_as_learners);
         match timeout(self.engine.timing.request, changing).await {
             Ok(Ok(_)) => {
-                let members = self.running.metrics(|now| now.membership_config.clone());
-                let (voters, all) = (members.voter_ids().count(), members.nodes().count());
-                info!(target: TARGET, voters, learners = all - voters, "the members of the replicated queues have changed");
-                return true;
+                let changed = self.running.members();
+                let voters = changed.voter_ids().count();
+                let learners = changed.nodes().count() - voters;
+                info!(target: TARGET, voters, learners, "the members of the replicated queues have changed");
+                NextRound::Soon
             }
-            Ok(Err(error)) => debug!(target: TARGET, %error, "the members have not changed"),
-            Err(_) => debug!(target: TARGET, "the change of the members is not committed yet"),
+            Ok(Err(error)) => {
+                debug!(target: TARGET, %error, "the members have not changed");
+                NextRound::Later
+            }
+            Err(_) => {
+                debug!(target: TARGET, "the change of the members is not committed yet");
+                NextRound::Later
+            }
         }
-        false
     }
 
-    /// Tells the nodes that still have a copy, and are no members, that it is not needed.
+    /// Tells the nodes that still have a copy, but are no members, that their copies are not needed.
     async fn dismiss_others(&self, members: &StoredMembership) {
-        let (group, mut others) = (self.running.store.group, self.engine.tagged());
-        others.retain(|(node, of)| *of == group && members_on(members, *node).next().is_none());
-        let Some(since) = members.log_id().filter(|_| !others.is_empty()) else {
+        let mut others = self.engine.tagged_nodes();
+        others.retain(|(node, group)| {
+            let is_member = members_on(members, *node).next().is_some();
+            *group == self.running.store.group && !is_member
+        });
+        if others.is_empty() {
+            return;
+        }
+        let Some(since) = *members.log_id() else {
             return;
         };
-        if self.term.confirm().await.is_ok() {
-            let asked = others.iter().map(|(node, _)| self.dismiss(*node, since));
-            for error in join_all(asked).await.into_iter().filter_map(Result::err) {
+
+        // The nodes delete their copies, which a deposed leader with an outdated configuration must not cause.
+        let confirmed = self.term.confirm().await;
+        if confirmed.is_err() {
+            return;
+        }
+
+        let dismissing = others.iter().map(|(node, _)| self.dismiss(*node, since));
+        for answer in join_all(dismissing).await {
+            if let Err(error) = answer {
                 debug!(target: TARGET, %error, "a former member keeps its copy");
             }
         }
     }
 
-    /// A node may have become a founder after the files from which this leader was started, so its copy is compared first.
+    /// Tells one node that the configuration in the entry `since` does not need its copy.
     async fn dismiss(&self, node: NodeId, since: LogId) -> Result<Report, AskError> {
-        let report = self.ask(node, Request::Survey).await?;
+        // If this leader was started from older files, the node may have been a founder after those, and may have jobs
+        // that nobody else has. So its copy is compared first.
+        let report = self.ask_for_report(node, Request::Survey).await?;
         self.stop_if_diverged(node, &report).await?;
-        self.ask(node, Request::Dismiss { group: self.running.store.group, since })
-            .await
+
+        let group = self.running.store.group;
+        self.ask_for_report(node, Request::Dismiss { group, since }).await
     }
 }

@@ -1,4 +1,4 @@
-//! What the tasks of a member and its handles share.
+//! The state that the tasks of a member and its handles share, and the orders with which they ask the supervisor to act.
 
 use std::{
     collections::BTreeMap,
@@ -39,16 +39,18 @@ use crate::{
 /// The number of orders that can wait for the supervisor.
 const MAX_ORDERS: usize = 16;
 
+/// The shared state of one node's member. It outlasts the copies that the supervisor opens and closes.
 pub(crate) struct Engine {
     pub(super) node: Node,
     pub(super) timing: Timing,
     pub(super) timers: Timers,
-    log: QuietLog,
+    quiet_log: QuietLog,
     pub(super) state_type: StateType,
     pub(crate) clock: Arc<Clock>,
     pub(crate) status: watch::Sender<Status>,
     /// What the supervisor has published last.
     pub(super) report: Mutex<Report>,
+    /// The copy, while it runs. Only the supervisor sets this.
     pub(super) running: Mutex<Option<Arc<Running>>>,
     /// The state of the running copy, or of the last one.
     pub(super) applied: Mutex<Arc<Mutex<Applied>>>,
@@ -58,6 +60,7 @@ pub(crate) struct Engine {
     on_offer: Notify,
     /// Held during an attempt to found the group.
     pub(super) founding: Arc<tokio::sync::Mutex<()>>,
+    /// Set when the node is about to shut down, and should not lead any more.
     is_leaving: AtomicBool,
     /// Cancelled when the supervisor has ended.
     pub(crate) closed: CancellationToken,
@@ -66,30 +69,39 @@ pub(crate) struct Engine {
 /// What the supervisor is asked to do. It does one thing at a time, and finishes it even if nobody waits any more.
 #[derive(Debug)]
 pub(crate) enum Order {
+    /// Stores the promise to take part in no birth with a lower ballot.
     Bind(Bind),
     /// Creates the first copy of a group, if this node's promise is still for that group.
-    Begin {
-        group: GroupId,
-        voters: BTreeMap<MemberId, Host>,
-    },
+    Begin { group: GroupId, voters: BTreeMap<MemberId, Host> },
     /// Creates the copy of a first voter, whom another member has addressed.
-    Adopt {
-        group: GroupId,
-        member: MemberId,
-    },
+    Adopt { group: GroupId, member: MemberId },
+    /// Creates an empty copy for the leader to fill, in place of a copy that cannot be used.
     Invite(GroupId),
-    Dismiss {
-        group: GroupId,
-        since: LogId,
-    },
+    /// Gives up the copy, because the committed configuration in the entry `since` does not need it.
+    Dismiss { group: GroupId, since: LogId },
     /// Stores that a group exists.
     Learn(GroupId),
 }
 
-/// The way to the sender of an order. An error is the reason why it was refused.
+impl Order {
+    /// Returns the group that the order is about.
+    pub(super) fn group(&self) -> GroupId {
+        match self {
+            Self::Bind(Bind { group, .. })
+            | Self::Begin { group, .. }
+            | Self::Adopt { group, .. }
+            | Self::Invite(group)
+            | Self::Dismiss { group, .. }
+            | Self::Learn(group) => *group,
+        }
+    }
+}
+
+/// Takes the outcome of an order back to its sender. An error is the reason why the order was not carried out.
 pub(crate) type Reply = oneshot::Sender<Result<(), String>>;
 
 impl Engine {
+    /// Returns the engine, and the receiver of its orders for the supervisor.
     pub(super) fn new(
         node: &Node,
         timing: Timing,
@@ -107,7 +119,7 @@ impl Engine {
             node: node.that_lets_stop(),
             timing,
             timers: Timers::default(),
-            log: QuietLog::new(),
+            quiet_log: QuietLog::new(),
             state_type,
             clock: Arc::new(Clock::new()),
             status: watch::Sender::new(Status::default()),
@@ -124,16 +136,13 @@ impl Engine {
         (Arc::new(engine), received)
     }
 
-    /// Runs a future that calls openraft.
+    /// Runs a future that calls openraft, with the seed, the timers and the log filter that openraft needs.
     pub(super) fn scope<F: Future>(
         &self,
         calls_raft: F,
     ) -> impl Future<Output = F::Output> + use<F> {
-        runtime::scope(
-            environment::unpredictable(),
-            self.timers.clone(),
-            self.log.around(calls_raft),
-        )
+        let seed = environment::unpredictable();
+        runtime::scope(seed, self.timers.clone(), self.quiet_log.around(calls_raft))
     }
 
     pub(super) fn running(&self) -> Option<Arc<Running>> {
@@ -146,6 +155,7 @@ impl Engine {
 
     /// Frees the state of a copy that has stopped.
     pub(super) fn forget_state(&self) {
+        // The old state may be large, so it is dropped only after the lock is released.
         let _previous = std::mem::replace(&mut *self.applied.lock(), empty_state(self.state_type));
     }
 
@@ -166,6 +176,7 @@ impl Engine {
         blobs: Vec<u64>,
         max_bytes: usize,
     ) -> BoxFuture<'static, io::Result<Vec<Option<Bytes>>>> {
+        // The job starts here, and not when the returned future is first polled.
         let reading = self.running().map(|running| {
             let store = running.store.clone();
             running.store.disk.run_reads(move || store.read_blobs(&blobs, max_bytes))
@@ -186,12 +197,16 @@ impl Engine {
         let (reply, outcome) = oneshot::channel();
         let stopped = || "the node has stopped".to_owned();
         self.orders.send((order, reply)).await.map_err(|_| stopped())?;
-        outcome.await.map_err(|_| stopped())??;
+
+        outcome.await.unwrap_or_else(|_| Err(stopped()))?;
         Ok(self.report())
     }
 
+    /// Returns what this node knows of the group, and has of it.
     pub(super) fn report(&self) -> Report {
         let mut report = self.report.lock().clone();
+
+        // A copy gets its first entries without the supervisor, so these two fields come from the copy itself.
         if let Standing::Founding { is_blank, voters, .. } = &mut report.standing
             && let Some(running) = self.running()
         {
@@ -201,8 +216,10 @@ impl Engine {
         report
     }
 
+    /// Returns what this member tells its leader with each answer.
     pub(super) fn condition(&self, disk: &Disk) -> Condition {
         let version = self.state_type.version;
+        // A member whose reads hang is as unfit to lead as one that is about to shut down.
         let is_leaving = self.is_leaving() || disk.reads.hanging().is_some();
         Condition { version, free: disk.free(), reserve: disk.reserve(), is_leaving }
     }
@@ -211,16 +228,21 @@ impl Engine {
         epoch_of(&self.node.view().borrow())
     }
 
-    /// Returns the other nodes whose tags say that they have a copy in the present epoch, with the groups of those.
-    pub(super) fn tagged(&self) -> Vec<(NodeId, GroupId)> {
+    /// Returns the other nodes whose tags say that they have a copy in the present epoch, each with its copy's group.
+    pub(super) fn tagged_nodes(&self) -> Vec<(NodeId, GroupId)> {
         let view = self.node.view().borrow().clone();
-        let tagged = view.nodes.iter().filter_map(|(node, entry)| {
-            Some((*node, GroupId::parse(entry.tags.get(MEMBER_TAG)?)?))
-        });
         let epoch = epoch_of(&view);
+
+        let mut tagged = Vec::new();
+        for (node, entry) in view.nodes.iter() {
+            let Some(group) = entry.tags.get(MEMBER_TAG).and_then(|tag| GroupId::parse(tag)) else {
+                continue;
+            };
+            if *node != self.node.id() && group.epoch == epoch {
+                tagged.push((*node, group));
+            }
+        }
         tagged
-            .filter(|(node, group)| *node != self.node.id() && group.epoch == epoch)
-            .collect()
     }
 
     /// Changes the status, and wakes its readers if that has made a difference.
@@ -232,17 +254,24 @@ impl Engine {
         });
     }
 
+    /// Passes a term that is open for writes to the user's next call of [`lead`](Self::lead).
     pub(super) fn offer(&self, term: Arc<Leadership>) {
         *self.offered.lock() = Some(term);
         self.on_offer.notify_waiters();
     }
 
+    /// Waits for an offered term that has not ended. Returns `None` when the node closes.
     pub(crate) async fn lead(&self) -> Option<Arc<Leadership>> {
         loop {
+            // This future exists before the check, so that it misses no offer that comes in between.
             let on_offer = self.on_offer.notified();
-            if let Some(term) = self.offered.lock().take().filter(|term| !term.has_ended()) {
+            let offered = self.offered.lock().take();
+            if let Some(term) = offered
+                && !term.has_ended()
+            {
                 return Some(term);
             }
+
             tokio::select! {
                 biased;
                 () = self.node.closing() => return None,
@@ -255,6 +284,7 @@ impl Engine {
         self.is_leaving.load(Relaxed)
     }
 
+    /// Stops standing for election. If this member leads, hands over and waits up to `within` for the next leader.
     pub(crate) async fn step_down(&self, within: Duration) {
         self.is_leaving.store(true, Relaxed);
         let Some(running) = self.running() else {
@@ -264,17 +294,22 @@ impl Engine {
         let Some(term) = running.term.lock().clone() else {
             return;
         };
+
         let handing_over = async {
             let Some(successor) = term.successor(|_| true) else {
                 return;
             };
             term.hand_over(successor).await;
-            let is_succeeded = |status: &Status| {
-                status.leader.is_some_and(|leader| leader != self.node.id())
-                    || status.fault.is_some()
+
+            // A member with a fault does not hear of the next leader, so a fault ends the wait too.
+            let is_done = |status: &Status| {
+                let has_other_leader = status.leader.is_some_and(|leader| leader != self.node.id());
+                has_other_leader || status.fault.is_some()
             };
-            let _sender_lives = self.status.subscribe().wait_for(is_succeeded).await.is_ok();
+            // The wait cannot fail, because `self` has the sender.
+            let _sender_lives = self.status.subscribe().wait_for(is_done).await.is_ok();
         };
+        // The node goes on with its shutdown whether or not the handover was in time.
         let _is_late = timeout(within, self.closed.run_until_cancelled(handing_over)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! One term in which this member leads.
+//! One term in which this member leads: its writes, its lease, and its handover to a successor.
 
 use std::{
     any::Any,
@@ -33,7 +33,7 @@ use crate::{
     types::runtime,
 };
 
-/// How often a refused entry is proposed again while the leader has no lease.
+/// The pause before a refused entry is proposed again, while the leader has no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The number of committed entries that a successor may lack. It gets them before it stands for election.
@@ -42,8 +42,14 @@ const MAX_LAG_OF_SUCCESSOR: u64 = 16;
 /// How long a handover waits for the user of the term. It covers two commits on disks that take seconds for each.
 const MAX_NOTICE: Duration = Duration::from_secs(6);
 
+/// The size in bytes above which an entry is a bug of the user. It exceeds [`MAX_ENTRY`], because the encoded lengths of
+/// the payloads count here too, and still fits into one message.
+const MAX_ENCODED_ENTRY: usize = MAX_ENTRY / 2 * 3;
+
+/// One term of this member. The user's `Term` is a handle to it.
 pub(crate) struct Leadership {
     pub(super) raft: Raft,
+    /// The vote with which this member was elected.
     pub(super) vote: Vote,
     pub(super) group: GroupId,
     pub(super) addr: Addr,
@@ -51,13 +57,22 @@ pub(crate) struct Leadership {
     pub(super) timers: Timers,
     pub(super) clock: Arc<Clock>,
     pub(super) followers: Arc<Followers>,
-    /// Held while an entry is on its way.
-    pub(super) turn: tokio::sync::Mutex<()>,
-    /// Set when a handover begins, which then waits until its receivers are dropped.
+    /// Held from when an entry is proposed until it is committed.
+    pub(super) write_lock: tokio::sync::Mutex<()>,
+    /// Set to `true` when a handover begins. The handover then waits until all receivers of this channel are dropped.
     pub(crate) notice: watch::Sender<bool>,
     /// The member that is to lead next. It is set before the term ends.
     pub(super) successor: OnceLock<MemberId>,
+    /// Cancelled when the term is over for this member. Cancelling it also makes the monitor end the term in openraft.
     pub(crate) ended: CancellationToken,
+}
+
+/// How well a voter is suited to lead next. The fields are compared in their order, and the greatest rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_fast: bool,
+    next_index: u64,
+    voter: MemberId,
 }
 
 impl Leadership {
@@ -69,6 +84,7 @@ impl Leadership {
         self.vote.leader_id.voted_for
     }
 
+    /// Returns the fencing token: the epoch in the upper 32 bits, and the term in the lower (protocol rule 69).
     pub(crate) fn fence(&self) -> u64 {
         u64::from(self.group.epoch) << 32 | self.term()
     }
@@ -77,15 +93,17 @@ impl Leadership {
         self.ended.is_cancelled()
     }
 
+    /// Commits a command with its payloads, and returns the state machine's output for it.
     pub(crate) async fn commit(
         &self,
         command: Bytes,
         payloads: Vec<Bytes>,
     ) -> Result<Box<dyn Any + Send>, Deposed> {
         let batch = Batch { time: self.clock.now(), command, payloads: payloads.into() };
-        // The lengths of the payloads count here, and the whole must fit into one message.
-        assert!(batch.size() <= MAX_ENTRY / 2 * 3, "an entry has {} bytes", batch.size());
-        self.write(Data::Batch(batch)).await?.value.into_inner().ok_or(Deposed)
+        assert!(batch.size() <= MAX_ENCODED_ENTRY, "an entry has {} bytes", batch.size());
+
+        let output = self.write(Data::Batch(batch)).await?;
+        output.value.into_inner().ok_or(Deposed)
     }
 
     /// Commits an entry without waiting for the one on its way, nor for this member to apply either. Applying needs the
@@ -106,62 +124,87 @@ impl Leadership {
 
     /// Commits an entry. An error means that the term has ended.
     pub(super) async fn write(&self, data: Data) -> Result<Output, Deposed> {
-        let writing = async {
-            let _turn = self.turn.lock().await;
-            loop {
-                let (responder, outcome) = ProgressResponder::complete_only();
-                let request = self.raft.write(data.clone()).responder(responder);
-                request.with_leader(log_id(self.term(), 0).leader_id).await.ok()?;
-                match outcome.await.ok()? {
-                    Ok(response) => return Some(response.data),
-                    // The entry was not appended: the lease has lapsed, or the term is about to end.
-                    Err(ClientWriteError::ForwardToLeader(_)) => {
-                        self.timers.sleep(RETRY_DELAY).await
-                    }
-                    Err(_) => return None,
-                }
-            }
+        let proposing = self.scope(self.propose(&data));
+        let Some(output) = self.ended.run_until_cancelled(proposing).await.flatten() else {
+            // The error tells the caller that the term has ended, so that must hold even if only this write has failed.
+            self.ended.cancel();
+            return Err(Deposed);
         };
-        let output = self.ended.run_until_cancelled(self.scope(writing)).await.flatten();
-        output.ok_or(Deposed).inspect_err(|_| self.ended.cancel())
+        Ok(output)
     }
 
-    /// A tenth of the lease is left for clocks that run at different rates.
+    /// Proposes an entry until openraft appends it, and waits for its output. Returns `None` if openraft has stopped, or
+    /// has given the entry up.
+    async fn propose(&self, data: &Data) -> Option<Output> {
+        let _writing = self.write_lock.lock().await;
+        loop {
+            // The request names this term, so that openraft does not append the entry in a later term of this member.
+            let leader = log_id(self.term(), 0).leader_id;
+            let (responder, outcome) = ProgressResponder::complete_only();
+            let request = self.raft.write(data.clone()).responder(responder);
+            request.with_leader(leader).await.ok()?;
+
+            match outcome.await.ok()? {
+                Ok(response) => return Some(response.data),
+                // The entry was not appended: the lease has lapsed, or the term is about to end.
+                Err(ClientWriteError::ForwardToLeader(_)) => self.timers.sleep(RETRY_DELAY).await,
+                Err(_) => return None,
+            }
+        }
+    }
+
+    /// Returns whether no other leader can have been elected (protocol rule 67).
     pub(crate) fn has_lease(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        let age = now.last_quorum_acked.as_ref().map(|acked| openraft::Instant::elapsed(&**acked));
-        let is_fresh = age.is_some_and(|age| age < self.timing.election_max * 9 / 10);
-        // Listing the voters allocates, and this runs for each job that is handed out.
-        let is_sole = || now.membership_config.voter_ids().eq([self.me()]);
-        let has_lease = self.is_current(&now) && (is_fresh || is_sole());
+        let watched = self.raft.metrics();
+        let metrics = watched.borrow_watched();
+
+        // A follower grants no vote for `election_max` after it has answered. A tenth of that time is left for clocks
+        // that run at different rates.
+        let lease = self.timing.election_max * 9 / 10;
+        let age = metrics
+            .last_quorum_acked
+            .as_ref()
+            .map(|acked| openraft::Instant::elapsed(&**acked));
+        let is_fresh = age.is_some_and(|age| age < lease);
+
+        // A sole voter needs no answers. That is checked last, because listing the voters allocates, and this function
+        // runs for each job that is handed out.
+        let has_lease = self.is_current(&metrics)
+            && (is_fresh || metrics.membership_config.voter_ids().eq([self.me()]));
         if has_lease {
             observe(|| Step::Leased { group: self.group.random, fence: self.fence() });
         }
         has_lease
     }
 
+    /// Confirms with a majority that this member still leads.
     pub(crate) async fn confirm(&self) -> Result<(), Deposed> {
         let reading = self.scope(self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
-        let read = self
-            .ended
-            .run_until_cancelled(timeout(self.timing.election_max * 2, reading))
-            .await;
+        let reading_in_time = timeout(self.timing.election_max * 2, reading);
+        let read = self.ended.run_until_cancelled(reading_in_time).await;
+        let has_majority = matches!(read, Some(Ok(Ok(_))));
+
+        // The majority may have confirmed a later term of this member.
         let is_current = self.is_current(&self.raft.metrics().borrow_watched());
-        if is_current && matches!(read, Some(Ok(Ok(_)))) {
+        if has_majority && is_current {
             Ok(())
         } else {
             Err(Deposed)
         }
     }
 
-    fn is_current(&self, now: &RaftMetrics<TypeConfig>) -> bool {
-        now.state == ServerState::Leader && now.current_term == self.term() && !self.has_ended()
+    /// Returns whether openraft still leads in this term, and the term has not been ended.
+    fn is_current(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        metrics.state == ServerState::Leader
+            && metrics.current_term == self.term()
+            && !self.has_ended()
     }
 
+    /// Describes the disks that are too full for new payloads: those that a majority needs, or else the leader's own.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
-        let own = || self.followers.own_lack_of_room(self.addr.as_str());
-        self.followers.lack_of_room().or_else(own)
+        self.followers
+            .lack_of_room()
+            .or_else(|| self.followers.own_lack_of_room(self.addr.as_str()))
     }
 
     pub(crate) fn spare_room(&self) -> Option<u64> {
@@ -170,32 +213,44 @@ impl Leadership {
 
     /// Returns the voter that is best suited to lead next, among those that `may_lead`.
     pub(super) fn successor(&self, may_lead: impl Fn(MemberId) -> bool) -> Option<MemberId> {
-        let metrics = self.raft.metrics();
-        let (members, committed) = {
-            let now = metrics.borrow_watched();
-            (now.membership_config.clone(), now.local_committed)
-        };
-        let suited = members.voter_ids().filter(|voter| may_lead(*voter)).filter_map(|voter| {
-            let follower = self.followers.answering(voter)?;
-            let next = follower.matched(self.term())?.index + 1;
-            let is_near = next + MAX_LAG_OF_SUCCESSOR >= committed.next_index();
-            let is_fit = is_near && !follower.is_full() && !follower.condition.is_leaving;
-            is_fit.then(|| (self.followers.appends(voter).slow().is_none(), next, voter))
-        });
-        suited.max().map(|(.., voter)| voter)
+        let watched = self.raft.metrics();
+        let metrics = watched.borrow_watched();
+        let members = metrics.membership_config.clone();
+        let committed_end = metrics.local_committed.next_index();
+        drop(metrics);
+
+        let candidates = members.voter_ids().filter(|voter| may_lead(*voter));
+        let best = candidates.filter_map(|voter| self.rank(voter, committed_end)).max()?;
+        Some(best.voter)
     }
 
-    /// Ends the term in favour of another voter. Its user gets notice first, and then the entry that is on its way gets a
-    /// moment to be committed.
+    /// Ranks a voter as a successor, or returns `None` if it cannot take over. `committed_end` is the index after the
+    /// last committed entry.
+    fn rank(&self, voter: MemberId, committed_end: u64) -> Option<Rank> {
+        let follower = self.followers.answering(voter)?;
+        let next_index = follower.matched(self.term())?.index + 1;
+        let is_far_behind = next_index + MAX_LAG_OF_SUCCESSOR < committed_end;
+        if is_far_behind || follower.is_full() || follower.condition.is_leaving {
+            return None;
+        }
+
+        let is_fast = self.followers.appends(voter).slow().is_none();
+        Some(Rank { is_fast, next_index, voter })
+    }
+
+    /// Ends the term in favour of another voter. The monitor then has openraft transfer the leadership.
     pub(super) async fn hand_over(&self, to: MemberId) {
+        // The user gets notice first, and drops its receiver when it has finished its last commits.
         self.notice.send_replace(true);
         let _is_late = timeout(MAX_NOTICE, self.notice.closed()).await;
 
-        let _turn = timeout(self.timing.heartbeat, self.turn.lock()).await;
+        // An entry that is on its way gets a moment to be committed, so that its caller learns the outcome.
+        let _writing = timeout(self.timing.heartbeat, self.write_lock.lock()).await;
         self.successor.get_or_init(|| to);
         self.ended.cancel();
     }
 
+    /// Runs a future that calls openraft.
     fn scope<F: Future>(&self, calls_raft: F) -> impl Future<Output = F::Output> + use<F> {
         runtime::scope(environment::unpredictable(), self.timers.clone(), calls_raft)
     }

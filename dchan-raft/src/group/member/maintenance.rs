@@ -18,19 +18,27 @@ use crate::group::{
 /// The interval at which the watermark is fsynced, the free space is measured, and a checkpoint is considered.
 const TICK: Duration = Duration::from_millis(500);
 
-/// The least time between two announcements of a leader. It bounds their cost while one commit follows another.
+/// The least time between two heartbeats with which a leader announces a commit. It bounds their cost while one commit
+/// follows another.
 const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(10);
 
-/// The time after a checkpoint from which on a small gain of space justifies another.
+/// When the last checkpoint is this old, a small gain of space justifies another one.
 const CALM_AFTER: Duration = Duration::from_secs(3);
 
 /// The pause between two steps of the verification of all blobs, and between two verifications.
 const SCRUB_PAUSE: Duration = Duration::from_millis(100);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The least time between two warnings about the same problem of the disk.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// After a failed checkpoint, the next one waits for so many times the duration of the failed one.
+const FAILED_CHECKPOINT_BACKOFF: u32 = 4;
+
 /// Runs for as long as the copy does. An error stops the copy.
 pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
-    let mut compactor = Compactor { running, timers, last: Instant::now(), has_failed: false };
+    let mut compactor =
+        Compactor { running, timers, checkpointed_at: Instant::now(), has_failed: false };
     let Err(error) = tokio::select! {
         biased;
         failed = record_commits(running, timers) => failed,
@@ -39,6 +47,8 @@ pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
         failed = scrub(running, timers) => failed,
         never = report_disk(&running.store.disk, timers) => match never {},
     };
+
+    // The monitor sees that the disk has stopped, and drops this future.
     running.store.disk.fail(&error);
     std::future::pending().await
 }
@@ -51,8 +61,9 @@ async fn record_commits(running: &Running, timers: &Timers) -> io::Result<Infall
     let Running { raft, store, .. } = running;
     loop {
         store.log.all_committed.notified().await;
-        let leads = running.term.lock().is_some();
+        let leads = running.leads();
 
+        // Another entry may have been appended since the notification.
         if store.log.is_all_committed() {
             if leads {
                 // Heartbeats travel apart from entries, so the next entry does not wait for this one.
@@ -69,10 +80,12 @@ async fn record_commits(running: &Running, timers: &Timers) -> io::Result<Infall
     }
 }
 
+/// Does the periodic work: drops an abandoned snapshot, measures the free space, and fsyncs the watermark.
 async fn watch_disk(running: &Running, timers: &Timers) -> io::Result<Infallible> {
     loop {
         timers.sleep(TICK).await;
         running.receiver.expire();
+
         let store = running.store.clone();
         let job = move || {
             store.disk.measure();
@@ -84,15 +97,16 @@ async fn watch_disk(running: &Running, timers: &Timers) -> io::Result<Infallible
 
 /// Logs that the disk is slow or full, for as long as it is. It never waits for the disk.
 async fn report_disk(disk: &Disk, timers: &Timers) -> Infallible {
-    let log = LogLimit::new(1, Duration::from_secs(60));
+    let log_limit = LogLimit::new(1, WARNING_INTERVAL);
     loop {
         timers.sleep(TICK).await;
+
         if let Some(reason) = disk.slowness()
-            && log.pass("slow").is_some()
+            && log_limit.pass("slow").is_some()
         {
             warn!(target: TARGET, reason, "the disk under the replicated queues is slow: check it");
         }
-        if disk.lacks_room() && log.pass("full").is_some() {
+        if disk.lacks_room() && log_limit.pass("full").is_some() {
             warn!(target: TARGET, free = disk.free(), needed = disk.reserve(), "the disk under the replicated queues is nearly full: make room on it");
         }
     }
@@ -104,17 +118,34 @@ async fn scrub(running: &Running, timers: &Timers) -> io::Result<Infallible> {
     loop {
         let store = running.store.clone();
         let next = running.store.disk.run(move || store.verify_blobs(first)).await?;
-        timers.sleep(if next.is_some() { SCRUB_PAUSE } else { SCRUB_INTERVAL }).await;
-        first = next.unwrap_or(0);
+
+        if let Some(next) = next {
+            first = next;
+            timers.sleep(SCRUB_PAUSE).await;
+        } else {
+            // All blobs are verified.
+            first = 0;
+            timers.sleep(SCRUB_INTERVAL).await;
+        }
     }
 }
 
+/// Frees disk space: it takes checkpoints, purges the entries that are in them, and deletes the files without a use.
 struct Compactor<'a> {
     running: &'a Running,
     timers: &'a Timers,
     /// When the last checkpoint was finished.
-    last: Instant,
+    checkpointed_at: Instant,
+    /// Whether the last checkpoint has failed. Only the first failure in a row is logged.
     has_failed: bool,
+}
+
+/// What justifies a checkpoint, in bytes. Either is enough.
+struct Thresholds {
+    /// The size of the entries that were applied since the last checkpoint.
+    backlog: u64,
+    /// The space that the checkpoint frees.
+    gain: u64,
 }
 
 impl Compactor<'_> {
@@ -126,15 +157,19 @@ impl Compactor<'_> {
                 () = store.log.segments_changed.notified() => {}
                 () = self.timers.sleep(TICK) => {}
             }
+
+            // The leader works out which entries the members still need. The followers hear it from the leader.
             if let Some(term) = self.running.term.lock().as_ref() {
                 self.running.followers.update_needed_from(term.term());
             }
+
             let pause = self.checkpoint_if_due().await?;
             self.purge().await?;
             if store.disk.has_unused_files() {
                 let disk = store.disk.clone();
                 store.disk.run(move || disk.collect()).await?;
             }
+
             if !pause.is_zero() {
                 self.timers.sleep(pause).await;
             }
@@ -144,36 +179,64 @@ impl Compactor<'_> {
     /// Takes a checkpoint if the log has grown by the checkpoint's size, or if it frees enough space. Returns how long
     /// to pause, so that checkpoints take at most half of the time.
     async fn checkpoint_if_due(&mut self) -> io::Result<Duration> {
-        let (store, segment) = (&self.running.store, self.running.store.disk.segment);
-        let size = store.checkpoint().map_or(0, |checkpoint| checkpoint.size);
-        let (applied, backlog) = {
+        let store = &self.running.store;
+        let checkpoint_size = store.checkpoint().map_or(0, |checkpoint| checkpoint.size);
+        let (last_applied, backlog) = {
             let applied = store.applied.lock();
             (applied.header.applied, applied.backlog.log)
         };
-        let lacks_room = store.disk.lacks_room();
-        let (min_backlog, min_gain) = match segment.max(size) {
-            _ if lacks_room => ((segment / 16).max(size / 8).min(segment), segment / 16),
-            much if self.last.elapsed() > CALM_AFTER => (much, (segment / 16).max(size / 4)),
-            much => (much, much),
-        };
+        let min = self.thresholds(checkpoint_size);
+
+        // A checkpoint frees space in two ways. It moves the live blobs out of sparse files that the log has released,
+        // and it lets the log release the segments whose entries are applied and needed by no other member.
         let compaction = Compaction::plan(store);
-        let released = store.log.segments_before(self.first_kept().min(applied.next_index()));
-        let frees_log = Compaction::gain_of(store, &released) >= min_gain;
-        if frees_log {
+        let purgeable_before = self.first_kept().min(last_applied.next_index());
+        let purgeable = store.log.segments_before(purgeable_before);
+        let is_purge_worthwhile = Compaction::gain_of(store, &purgeable) >= min.gain;
+        if is_purge_worthwhile {
+            // The segment that is being written can be released only once the log continues in another one.
             store.log.roll().await?;
         }
-        if backlog < min_backlog && compaction.gain < min_gain && !(frees_log && backlog > 0) {
+
+        // Only entries that are in a checkpoint can be purged.
+        let purge_needs_checkpoint = is_purge_worthwhile && backlog > 0;
+        let is_due =
+            backlog >= min.backlog || compaction.gain >= min.gain || purge_needs_checkpoint;
+        if !is_due {
             return Ok(Duration::ZERO);
         }
         self.checkpoint(compaction).await
     }
 
+    /// Returns what justifies another checkpoint, if the last one has `checkpoint_size` bytes.
+    fn thresholds(&self, checkpoint_size: u64) -> Thresholds {
+        let disk = &self.running.store.disk;
+        let small_gain = disk.segment / 16;
+        if disk.lacks_room() {
+            // Space matters more than the cost of writing the state again and again.
+            let backlog = small_gain.max(checkpoint_size / 8).min(disk.segment);
+            return Thresholds { backlog, gain: small_gain };
+        }
+
+        // A checkpoint writes the whole state, so it usually has to save at least as much as it writes.
+        let backlog = disk.segment.max(checkpoint_size);
+        let gain = if self.checkpointed_at.elapsed() > CALM_AFTER {
+            small_gain.max(checkpoint_size / 4)
+        } else {
+            backlog
+        };
+        Thresholds { backlog, gain }
+    }
+
+    /// Writes a checkpoint, and returns how long to pause before the next one. An error stops the copy.
     async fn checkpoint(&mut self, compaction: Compaction) -> io::Result<Duration> {
-        let (store, began) = (self.running.store.clone(), Instant::now());
-        let write = move || store.write_checkpoint(&compaction.files).map(|written| written.size);
-        let written = self.running.store.disk.run(write).await;
-        self.last = Instant::now();
-        let time = self.last - began;
+        let store = self.running.store.clone();
+        let began = Instant::now();
+        let job = move || store.write_checkpoint(&compaction.files).map(|written| written.size);
+        let written = self.running.store.disk.run(job).await;
+        self.checkpointed_at = Instant::now();
+        let time = self.checkpointed_at - began;
+
         match written {
             Ok(bytes) => {
                 debug!(target: TARGET, bytes, ?time, "a checkpoint is written");
@@ -183,11 +246,13 @@ impl Compactor<'_> {
             Err(error) if is_damage(&error) || self.running.store.disk.check().is_err() => {
                 Err(error)
             }
+            // After any other error, such as a full disk, the log still has all entries, and the copy goes on.
             Err(error) => {
-                if !std::mem::replace(&mut self.has_failed, true) {
+                if !self.has_failed {
                     warn!(target: TARGET, %error, "cannot write a checkpoint of the replicated queues, so their log grows: make room on the disk");
                 }
-                Ok(TICK + 4 * time)
+                self.has_failed = true;
+                Ok(TICK + FAILED_CHECKPOINT_BACKOFF * time)
             }
         }
     }
@@ -196,40 +261,50 @@ impl Compactor<'_> {
     /// the snapshot that they would need otherwise.
     fn first_kept(&self) -> u64 {
         let Running { store, followers, .. } = self.running;
-        let (segment, snapshot) = (store.disk.segment, store.checkpoint());
-        let snapshot = snapshot.map_or(0, |checkpoint| checkpoint.size + checkpoint.blob_bytes);
-        let bytes = match () {
-            () if store.disk.lacks_room() => segment,
-            () if followers.is_any_catching_up() => (2 * snapshot).max(8 * segment),
-            () => snapshot.clamp(2 * segment, 8 * segment),
+        let segment = store.disk.segment;
+        let checkpoint = store.checkpoint();
+        let snapshot_size =
+            checkpoint.map_or(0, |checkpoint| checkpoint.size + checkpoint.blob_bytes);
+
+        let max_kept_bytes = if store.disk.lacks_room() {
+            segment
+        } else if followers.is_any_catching_up() {
+            // A follower that receives a snapshot needs all entries after it, or it would need the next snapshot too.
+            (2 * snapshot_size).max(8 * segment)
+        } else {
+            snapshot_size.clamp(2 * segment, 8 * segment)
         };
-        followers.needed_from().max(store.log.index_of_last_bytes(bytes))
+        followers.needed_from().max(store.log.index_of_last_bytes(max_kept_bytes))
     }
 
     /// Tells openraft of the latest checkpoint, and has it purge the entries in it that nobody needs.
     async fn purge(&self) -> io::Result<()> {
         let Running { raft, store, followers, .. } = self.running;
-        let stored = store.checkpoint().and_then(|checkpoint| checkpoint.header.applied);
+
+        // openraft purges only entries of a snapshot that it has asked for. It gets the checkpoint when it asks.
+        let checkpointed = store.checkpoint().and_then(|checkpoint| checkpoint.header.applied);
         let mut metrics = raft.metrics();
-        if metrics.borrow_watched().snapshot < stored {
+        if metrics.borrow_watched().snapshot < checkpointed {
             raft.trigger().snapshot().await.map_err(io::Error::other)?;
-            let learned = async {
-                while metrics.borrow_watched().snapshot < stored && metrics.changed().await.is_ok()
-                {
+            let learning = async {
+                while metrics.borrow_watched().snapshot < checkpointed {
+                    if metrics.changed().await.is_err() {
+                        break;
+                    }
                 }
             };
-            let _is_late = timeout(TICK, learned).await;
+            // If openraft is late, the entries of this checkpoint are purged in a later call.
+            let _is_late = timeout(TICK, learning).await;
         }
-        let before = metrics.borrow_watched().snapshot.next_index();
-        let before = before.min(self.first_kept());
-        // A purge costs a write, which only a segment is worth.
-        let tail = store.log.segments().last().map(|file| file.number);
-        let frees = store
-            .log
-            .segments_before(before)
-            .first()
-            .is_some_and(|file| Some(file.number) != tail);
-        if frees && before > store.log.purged().next_index() {
+
+        let snapshot_end = metrics.borrow_watched().snapshot.next_index();
+        let before = snapshot_end.min(self.first_kept());
+
+        // A purge costs a write, so it must release a segment. The last segment stays, as the log is written to it.
+        let last_segment = store.log.segments().last().map(|file| file.number);
+        let first_released = store.log.segments_before(before).first().map(|file| file.number);
+        let releases_segment = first_released.is_some() && first_released != last_segment;
+        if releases_segment && before > store.log.purged().next_index() {
             raft.trigger().purge_log(before - 1).await.map_err(io::Error::other)?;
             followers.set_purged_before(before);
         }

@@ -22,10 +22,16 @@ use crate::{
 /// For how many election timeouts a follower names a leader that is silent.
 const MAX_SILENT_ELECTIONS: u32 = 3;
 
-/// Runs until the copy fails or is told to stop, and then closes it. Call this in a [scope](Engine::scope).
+/// For how many election timeouts a member that has ended its term waits for another one to take over.
+const MAX_HANDOVER_ELECTIONS: u32 = 8;
+
+/// Runs until the copy fails or is told to stop, and then closes it. Returns the failure, if there is one. Call this in
+/// a [scope](Engine::scope).
 pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Failure> {
-    let (leading, disk) = (watch::Sender::new(None), &running.store.disk);
-    let reason = tokio::select! {
+    let disk = &running.store.disk;
+    // The vote with which this member leads, while it does.
+    let leading = watch::Sender::new(None);
+    let stop_reason = tokio::select! {
         biased;
         () = running.stop.cancelled() => None,
         () = disk.stopped.cancelled() => None,
@@ -34,6 +40,8 @@ pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Fa
         never = allow_elections(&engine, &running) => match never {},
         never = maintenance::run(&running, &engine.timers) => match never {},
     };
+
+    // The user learns first that this member does not lead, because closing the files can take long.
     if let Some(term) = running.term.lock().take() {
         term.ended.cancel();
     }
@@ -41,13 +49,18 @@ pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Fa
         status.leader = None;
         status.forget_copies();
     });
-    let ended = running.raft.shutdown().await.err().map(|error| error.to_string());
+
+    let shutdown_error = running.raft.shutdown().await.err().map(|error| error.to_string());
     let log = running.store.log.clone();
-    if let Err(error) = disk.run(move || log.sync_mark()).await {
+    let synced = disk.run(move || log.sync_mark()).await;
+    if let Err(error) = synced {
         disk.fail(&error);
     }
     disk.close().await;
-    disk.failure().or(reason.or(ended).map(Failure::Transient))
+
+    // A failure of the disk comes first, because only that tells whether the copy can be opened again.
+    let other_failure = stop_reason.or(shutdown_error).map(Failure::Transient);
+    disk.failure().or(other_failure)
 }
 
 /// Publishes the leader, and tells `leading` the vote with which this member leads. Returns why openraft has ended.
@@ -56,29 +69,42 @@ async fn follow_raft(
     running: &Running,
     leading: &watch::Sender<Option<Vote>>,
 ) -> String {
-    let mut metrics = running.raft.server_metrics();
+    let mut watched = running.raft.server_metrics();
     loop {
-        let now = metrics.borrow_watched().clone();
-        if let Some(owner) = other_owner(engine, running, &now.membership_config) {
+        let server = watched.borrow_watched().clone();
+        let members = &server.membership_config;
+        if let Some(owner) = other_owner(engine, running, members) {
             running.store.disk.stop(Failure::Foreign(owner.addr.clone()));
         }
-        running.followers.set_members(now.membership_config.clone());
-        let is_mine = now.vote.committed && now.vote.leader_id.voted_for == running.store.member;
-        let vote = (now.state == ServerState::Leader && is_mine).then_some(now.vote);
-        leading.send_if_modified(|leading| std::mem::replace(leading, vote) != vote);
-        // openraft names the last leader until another one is elected, however long ago that one has failed.
-        let is_heard =
-            running.led_at.lock().elapsed() < engine.timing.election_max * MAX_SILENT_ELECTIONS;
-        let leader = now.current_leader.filter(|_| is_mine || is_heard);
-        let leader = leader.and_then(|leader| now.membership_config.get_node(&leader));
-        engine.update_status(|status| status.leader = leader.map(|host| host.id()));
+        running.followers.set_members(members.clone());
+
+        let is_elected =
+            server.vote.committed && server.vote.leader_id.voted_for == running.store.member;
+        let leads = is_elected && server.state == ServerState::Leader;
+        let leading_vote = if leads { Some(server.vote) } else { None };
+        leading.send_if_modified(|published| {
+            let previous = std::mem::replace(published, leading_vote);
+            previous != leading_vote
+        });
+
+        // openraft names the last leader until another one is elected, however long ago the last one has failed.
+        let silence = running.leader_heard_at.lock().elapsed();
+        let is_leader_alive =
+            is_elected || silence < engine.timing.election_max * MAX_SILENT_ELECTIONS;
+        let leader = match server.current_leader {
+            Some(leader) if is_leader_alive => members.get_node(&leader).map(Host::id),
+            _ => None,
+        };
+        engine.update_status(|status| status.leader = leader);
+
+        // A silent leader changes no metrics, so a timer wakes this loop too.
         let has_ended = tokio::select! {
             biased;
-            changed = metrics.changed() => changed.is_err(),
+            changed = watched.changed() => changed.is_err(),
             () = engine.timers.sleep(engine.timing.election_max) => false,
         };
         if has_ended {
-            return match running.metrics(|now| now.running_state.clone()) {
+            return match running.metrics(|metrics| metrics.running_state.clone()) {
                 Err(error) => format!("Raft has failed: {error}"),
                 Ok(()) => "Raft has panicked".into(),
             };
@@ -86,8 +112,8 @@ async fn follow_raft(
     }
 }
 
-/// Returns the node that the copy belongs to, if that is another one. Two processes must not use one member's vote, and
-/// the others never address the member here. A sole voter may move with its files.
+/// Returns the node on which the configuration has this copy, if that is another node. The copy must not run here then:
+/// two processes must not use one member's vote, and the other members would never address it on this node.
 fn other_owner<'a>(
     engine: &Engine,
     running: &Running,
@@ -95,18 +121,27 @@ fn other_owner<'a>(
 ) -> Option<&'a Host> {
     let me = running.store.member;
     let owner = members.get_node(&me)?;
-    (owner.id() != engine.node.id() && !members.voter_ids().eq([me])).then_some(owner)
+    if owner.id() == engine.node.id() {
+        return None;
+    }
+
+    // A sole voter may move to another node with its files.
+    let is_sole_voter = members.voter_ids().eq([me]);
+    if is_sole_voter { None } else { Some(owner) }
 }
 
+/// Lets the member stand for election, once any lease that it has granted before its restart has run out.
 async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
     engine.timers.sleep_until(running.quiet_until).await;
     running.allow_elections(!engine.is_leaving());
+
     let store = &running.store;
     comeback::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
     std::future::pending().await
 }
 
-/// Does the leader's duties during each of this member's terms. Returns if the copy must be opened again.
+/// Does the leader's duties during each of this member's terms. Returns only if the copy must be opened again, with the
+/// reason.
 async fn lead_each_term(
     engine: &Engine,
     running: &Running,
@@ -117,8 +152,10 @@ async fn lead_each_term(
         let Ok(Some(vote)) = elected else {
             return "Raft has stopped".into();
         };
+
+        // A term ends in one of two ways: openraft stops leading, or this member ends the term by itself.
         let term = begin_term(engine, running, vote);
-        let deposed = async { leading.wait_for(|now| *now != Some(vote)).await.is_ok() };
+        let deposed = async { leading.wait_for(|current| *current != Some(vote)).await.is_ok() };
         tokio::pin!(deposed);
         let is_deposed = tokio::select! {
             biased;
@@ -126,17 +163,23 @@ async fn lead_each_term(
             () = term.ended.cancelled() => false,
             never = duties::run(engine, running, &term) => match never {},
         };
-        term.ended.cancel();
-        running.term.lock().take();
-        engine.update_status(Status::forget_copies);
-        info!(target: TARGET, term = term.term(), "this node no longer leads the replicated queues");
-        if let Some(successor) = term.successor.get().filter(|_| !is_deposed)
-            && let Err(error) = running.raft.trigger().transfer_leader(*successor).await
-        {
-            return format!("Raft has failed: {error}");
+        end_term(engine, running, &term);
+        if is_deposed {
+            continue;
         }
-        // openraft has no other way to end a term that no successor ends.
-        if !is_deposed && timeout(engine.timing.election_max * 8, deposed).await.is_err() {
+
+        // openraft still leads.
+        if let Some(successor) = term.successor.get() {
+            let triggered = running.raft.trigger().transfer_leader(*successor).await;
+            if let Err(error) = triggered {
+                return format!("Raft has failed: {error}");
+            }
+        }
+
+        // If no other member takes over, the only way to end openraft's term is to open the copy again.
+        let taken_over =
+            timeout(engine.timing.election_max * MAX_HANDOVER_ELECTIONS, deposed).await;
+        if taken_over.is_err() {
             return "no other member has taken over the leadership".into();
         }
     }
@@ -153,12 +196,21 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
         timers: engine.timers.clone(),
         clock: engine.clock.clone(),
         followers: running.followers.clone(),
-        turn: tokio::sync::Mutex::new(()),
+        write_lock: tokio::sync::Mutex::new(()),
         notice: watch::Sender::new(false),
         successor: OnceLock::new(),
+        // A failure of the copy ends the term at once.
         ended: running.store.disk.stopped.child_token(),
     });
+
     *running.term.lock() = Some(term.clone());
     info!(target: TARGET, term = term.term(), "this node leads the replicated queues");
     term
+}
+
+fn end_term(engine: &Engine, running: &Running, term: &Leadership) {
+    term.ended.cancel();
+    *running.term.lock() = None;
+    engine.update_status(Status::forget_copies);
+    info!(target: TARGET, term = term.term(), "this node no longer leads the replicated queues");
 }

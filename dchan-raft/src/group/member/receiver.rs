@@ -1,4 +1,7 @@
-//! Receives one snapshot at a time. A new offer replaces the transfer before it.
+//! Receives one snapshot at a time.
+//!
+//! The leader *offers* a snapshot, sends its numbered parts in order, and then asks for it to be installed. All of that
+//! is one *transfer*. A new offer replaces the transfer before it.
 
 use std::{
     io,
@@ -25,9 +28,9 @@ use crate::group::{
 /// How long an incomplete snapshot is kept after its last part.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct Receiver {
+pub(super) struct SnapshotReceiver {
     store: Arc<Store>,
-    /// Only blocking jobs wait for this lock.
+    /// Held while the disk is used, so only blocking jobs may wait for this lock.
     transfer: Arc<Mutex<Option<Transfer>>>,
     /// Whether a snapshot that cannot be loaded has been logged. The leader sends it again and again.
     has_warned: AtomicBool,
@@ -35,86 +38,111 @@ pub(super) struct Receiver {
     is_full: AtomicBool,
 }
 
+/// The answer to an offer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OfferOutcome {
+    Accepted,
+    NoRoom,
+}
+
 struct Transfer {
     id: u64,
+    /// The vote of the leader that sends the snapshot.
     vote: Vote,
+    /// The number of parts that have arrived, which is also the number of the next one.
     parts: u64,
     incoming: Incoming,
+    /// When the offer or the last part has arrived.
     updated: Instant,
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     pub(super) fn new(store: Arc<Store>) -> Self {
         Self { store, transfer: Arc::default(), has_warned: false.into(), is_full: false.into() }
     }
 
-    /// Begins a transfer of `size` bytes. Returns `false` if the disk has no room for it.
+    /// Begins a transfer of `size` bytes, if the disk has room for it.
     pub(super) async fn begin(
         &self,
         id: u64,
         vote: Vote,
         header: Header,
         size: u64,
-    ) -> io::Result<bool> {
-        let (disk, transfer) = (self.store.disk.clone(), self.transfer.clone());
-        let begin = move || {
-            let mut transfer = transfer.lock();
-            *transfer = None;
+    ) -> io::Result<OfferOutcome> {
+        let disk = self.store.disk.clone();
+        let slot = self.transfer.clone();
+        let job = move || {
+            // The files of an earlier transfer are deleted first, so that their space counts as free.
+            let mut slot = slot.lock();
+            *slot = None;
             disk.collect()?;
             if disk.free() < size.saturating_add(2 * disk.last_reserve()) {
-                return Ok(false);
+                return Ok(OfferOutcome::NoRoom);
             }
+
             let incoming = Incoming::new(&disk, header, size)?;
-            *transfer = Some(Transfer { id, vote, parts: 0, incoming, updated: Instant::now() });
-            Ok(true)
+            *slot = Some(Transfer { id, vote, parts: 0, incoming, updated: Instant::now() });
+            Ok(OfferOutcome::Accepted)
         };
-        let has_room = self.store.disk.run(begin).await?;
-        let was_full = self.is_full.swap(!has_room, Relaxed);
-        if !has_room && !was_full {
+        let outcome = self.store.disk.run(job).await?;
+
+        let is_full = outcome == OfferOutcome::NoRoom;
+        let was_full = self.is_full.swap(is_full, Relaxed);
+        if is_full && !was_full {
             warn!(target: TARGET, "this node has no room for a snapshot of the replicated queues: `dchan founders` shows how much it needs");
         }
-        Ok(has_room)
+        Ok(outcome)
     }
 
-    /// Stores a part. An error ends the transfer.
+    /// Stores the next part. If that fails, the transfer ends. A part that is not the next one is only refused.
     pub(super) async fn add(&self, id: u64, number: u64, part: Part) -> io::Result<()> {
         let slot = self.transfer.clone();
-        let add = move || {
+        let job = move || {
             let mut slot = slot.lock();
-            let mut transfer = take(&mut slot, id, number)?;
+            let mut transfer = take_transfer(&mut slot, id, number)?;
             transfer.incoming.add(&part)?;
             *slot = Some(Transfer { parts: number + 1, updated: Instant::now(), ..transfer });
             Ok(())
         };
-        self.store.disk.run(add).await
+        self.store.disk.run(job).await
     }
 
     /// Checks a snapshot that has this number of parts, and returns it with the vote of its sender.
     pub(super) async fn finish(&self, id: u64, parts: u64) -> io::Result<(Vote, Box<Received>)> {
-        let (slot, state_type) = (self.transfer.clone(), self.store.state_type);
-        let finish = move || {
-            let transfer = take(&mut slot.lock(), id, parts)?;
-            Ok((transfer.vote, Box::new(transfer.incoming.finish(state_type)?)))
+        let slot = self.transfer.clone();
+        let state_type = self.store.state_type;
+        let job = move || {
+            let transfer = take_transfer(&mut slot.lock(), id, parts)?;
+            let received = transfer.incoming.finish(state_type)?;
+            Ok((transfer.vote, Box::new(received)))
         };
-        let loaded = self.store.disk.run(finish).await;
+        let loaded = self.store.disk.run(job).await;
+
         if let Err(error) = &loaded
             && error.kind() == io::ErrorKind::Unsupported
-            && !self.has_warned.swap(true, Relaxed)
         {
-            warn!(target: TARGET, %error, "this node cannot catch up with the replicated queues: start the version of dchan that their leader runs");
+            let has_warned = self.has_warned.swap(true, Relaxed);
+            if !has_warned {
+                warn!(target: TARGET, %error, "this node cannot catch up with the replicated queues: start the version of dchan that their leader runs");
+            }
         }
         loaded
     }
 
     /// Gives up a transfer whose sender has gone silent.
     pub(super) fn expire(&self) {
-        if let Some(mut transfer) = self.transfer.try_lock() {
-            transfer.take_if(|transfer| transfer.updated.elapsed() > TIMEOUT);
+        // This runs on the runtime, and must not wait for a job. A transfer that a job works on is not silent anyway.
+        let Some(mut slot) = self.transfer.try_lock() else {
+            return;
+        };
+        if slot.as_ref().is_some_and(|transfer| transfer.updated.elapsed() > TIMEOUT) {
+            *slot = None;
         }
     }
 }
 
-fn take(slot: &mut Option<Transfer>, id: u64, parts: u64) -> io::Result<Transfer> {
+/// Takes the transfer out of `slot` if it has this id, and has got this number of parts.
+fn take_transfer(slot: &mut Option<Transfer>, id: u64, parts: u64) -> io::Result<Transfer> {
     let transfer = slot.take_if(|transfer| transfer.id == id && transfer.parts == parts);
     transfer.ok_or_else(|| io::Error::other("the part does not belong to the present snapshot"))
 }

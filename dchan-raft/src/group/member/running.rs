@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{leadership::Leadership, receiver::Receiver};
+use super::{leadership::Leadership, receiver::SnapshotReceiver};
 use crate::group::{
     clock::Clock,
     config::Timing,
@@ -20,18 +20,22 @@ use crate::group::{
         Store,
         raft_storage::{Raft, RaftStorage},
     },
-    types::{MemberId, TypeConfig},
+    types::{MemberId, StoredMembership, TypeConfig},
 };
 
+/// For how many election timeouts a follower may be silent before its leader counts it as missing.
+const FOLLOWER_TIMEOUT_ELECTIONS: u32 = 2;
+
+/// A copy from when it is opened until it stops. A copy that is opened again gets a new value.
 pub(crate) struct Running {
     pub(super) raft: Raft,
     pub(super) store: Arc<Store>,
     pub(super) followers: Arc<Followers>,
-    pub(super) receiver: Receiver,
+    pub(super) receiver: SnapshotReceiver,
     /// Until then the member takes part in no election: before its restart, it may have granted a lease to a leader.
     pub(super) quiet_until: Instant,
     /// When the last request of a leader has arrived.
-    pub(super) led_at: Mutex<Instant>,
+    pub(super) leader_heard_at: Mutex<Instant>,
     /// The voters in the first entry, if the copy had that entry when it was opened.
     pub(super) first_voters: Vec<MemberId>,
     /// The term in which this member leads.
@@ -51,53 +55,78 @@ impl Running {
         silent_since: Instant,
     ) -> io::Result<Arc<Self>> {
         let me = store.member;
-        let followers = Arc::new(Followers::new(me, store.disk.clone(), timing.election_max * 2));
+        let follower_timeout = timing.election_max * FOLLOWER_TIMEOUT_ELECTIONS;
+        let followers = Arc::new(Followers::new(me, store.disk.clone(), follower_timeout));
         let network =
             Network { node, store: store.clone(), timing, clock, followers: followers.clone() };
         let config = Arc::new(timing.for_openraft().map_err(io::Error::other)?);
-        let first_voters = match store.log.read(0..1, 0).await?.pop().map(|entry| entry.payload) {
+
+        let first_entry = store.log.read(0..1, 0).await?.pop();
+        let first_voters = match first_entry.map(|entry| entry.payload) {
             Some(EntryPayload::Membership(members)) => members.voter_ids().collect(),
             _ => Vec::new(),
         };
-        // The disk may not know that the candidate has won.
-        let followed = store.log.vote().filter(|vote| vote.leader_id.voted_for != me);
-        let quiet_until = silent_since + timing.election_max * u32::from(followed.is_some());
-        if followed.is_some() {
-            // Otherwise openraft would wait for a whole lease from now, however long the copy took to load.
+
+        // A member that has voted for another one may have granted it a lease. That holds even if the stored vote does
+        // not say that the candidate has won, because that fact is not fsynced at once.
+        let may_have_followed = store.log.vote().is_some_and(|vote| vote.leader_id.voted_for != me);
+        let mut quiet_until = silent_since;
+        if may_have_followed {
+            quiet_until += timing.election_max;
+            // With a confirmed vote, openraft would wait for a whole lease from now, however long the copy took to load.
             store.log.unconfirm_vote();
         }
+
         let storage = RaftStorage(store.clone());
         store.is_starting.store(true, Relaxed);
         let raft = Raft::new(me, config, network, storage.clone(), storage).await;
         store.is_starting.store(false, Relaxed);
+
         Ok(Arc::new(Self {
             raft: raft.map_err(io::Error::other)?,
-            receiver: Receiver::new(store.clone()),
+            receiver: SnapshotReceiver::new(store.clone()),
             store,
             followers,
             quiet_until,
-            led_at: Mutex::new(Instant::now()),
+            leader_heard_at: Mutex::new(Instant::now()),
             first_voters,
             term: Mutex::new(None),
             stop: CancellationToken::new(),
         }))
     }
 
+    /// Reads openraft's metrics. They are locked while `read` runs.
     pub(super) fn metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> T {
         read(&self.raft.metrics().borrow_watched())
     }
 
+    /// Returns the latest configuration, which may not be committed yet.
+    pub(super) fn members(&self) -> Arc<StoredMembership> {
+        self.metrics(|metrics| metrics.membership_config.clone())
+    }
+
+    /// Returns whether this member is in a term as the leader.
+    pub(super) fn leads(&self) -> bool {
+        self.term.lock().is_some()
+    }
+
     /// Returns what the messages of other members are checked against.
     pub(super) fn own(&self) -> Own {
-        let (term, committed) = self.metrics(|now| (now.current_term, now.local_committed));
-        let stored = self.store.log.vote().map_or(0, |vote| vote.leader_id.term);
-        let committed = committed.max(self.store.committed);
-        Own { member: self.store.member, term: term.max(stored), committed }
+        let (term, committed) =
+            self.metrics(|metrics| (metrics.current_term, metrics.local_committed));
+
+        // The metrics may lag behind the stored vote, and know no commit after a restart until a leader tells of one.
+        let stored_term = self.store.log.vote().map_or(0, |vote| vote.leader_id.term);
+        Own {
+            member: self.store.member,
+            term: term.max(stored_term),
+            committed: committed.max(self.store.committed),
+        }
     }
 
     /// Lets the member stand for election, or not. A sole voter always may.
     pub(super) fn allow_elections(&self, allow: bool) {
-        let is_sole = self.metrics(|now| now.membership_config.voter_ids().eq([self.store.member]));
-        self.raft.runtime_config().elect(allow || is_sole);
+        let is_sole_voter = self.members().voter_ids().eq([self.store.member]);
+        self.raft.runtime_config().elect(allow || is_sole_voter);
     }
 }

@@ -1,4 +1,5 @@
-//! Answers the requests of other members.
+//! Answers the requests of other members. Requests to the node become orders for the supervisor. Requests to one member
+//! are validated, and passed to its running copy.
 
 use std::sync::{Arc, Weak};
 
@@ -9,6 +10,7 @@ use tracing::debug;
 
 use super::{
     engine::{Engine, Order},
+    receiver::OfferOutcome,
     running::Running,
 };
 use crate::{
@@ -30,66 +32,87 @@ type Answer = Result<Response, String>;
 /// Offers the group's services until the node closes.
 pub(crate) fn serve(engine: &Arc<Engine>) {
     for service in SERVICES {
-        let member = Arc::downgrade(engine);
-        let handler = move |bytes: Bytes| Box::pin(answer_bytes(member.clone(), bytes));
+        // The node owns the handler, and the engine has a handle to the node, so a strong reference would be a cycle.
+        let weak_engine = Arc::downgrade(engine);
+        let handler = move |bytes: Bytes| Box::pin(answer_bytes(weak_engine.clone(), bytes));
         if let Err(error) = engine.node.serve_nodes_to_the_end(service, handler) {
             debug!(target: TARGET, %error, service, "a service is not offered");
         }
     }
 }
 
+/// Decodes a request, and encodes the response to it.
 async fn answer_bytes(engine: Weak<Engine>, bytes: Bytes) -> Bytes {
     let answer = match (engine.upgrade(), messages::decode(&bytes)) {
         (Some(engine), Some(request)) => answer(&engine, request).await,
         (Some(_), None) => Err("it does not know the format of the request".into()),
         (None, _) => Err("the node has stopped".into()),
     };
-    // The caller reports an empty answer as one that is not valid.
-    messages::encode(&answer.unwrap_or_else(Response::Refused)).unwrap_or_default()
+
+    let response = answer.unwrap_or_else(Response::Refused);
+    // A response that cannot be encoded is sent as no bytes, which the caller reports as an answer that is not valid.
+    messages::encode(&response).unwrap_or_default()
 }
 
+/// Answers a request of another node, or of this node during a birth.
 pub(super) async fn answer(engine: &Engine, request: Request) -> Answer {
     let order = match request {
         Request::Survey => return Ok(Response::Report(engine.report())),
+        Request::Member { group, member, rpc } => {
+            let running = find_copy(engine, group, member).await?;
+            validate(&running, &rpc)?;
+            return engine.scope(answer_rpc(engine, &running, rpc)).await;
+        }
         Request::Bind(bind) => Order::Bind(bind),
         Request::Invite(group) => Order::Invite(group),
         Request::Dismiss { group, since } => Order::Dismiss { group, since },
-        Request::Member { group, member, rpc } => {
-            let running = find(engine, group, member).await?;
-            if let Err(violation) = running.own().check(&rpc) {
-                if violation == CONTRADICTION {
-                    running.store.disk.stop(Failure::Diverged);
-                }
-                return Err(format!("the request has {violation}"));
-            }
-            return engine.scope(answer_rpc(engine, &running, rpc)).await;
-        }
     };
     engine.order(order).await.map(Response::Report)
 }
 
-/// Returns the copy that a request is for. A first voter creates its copy when it is first addressed.
-async fn find(engine: &Engine, group: GroupId, member: MemberId) -> Result<Arc<Running>, String> {
+/// Returns the copy that a request is for.
+async fn find_copy(
+    engine: &Engine,
+    group: GroupId,
+    member: MemberId,
+) -> Result<Arc<Running>, String> {
+    // A first voter creates its copy when it is first addressed. Until then, its report has the id of that copy.
     if engine.running().is_none() && engine.report.lock().member == member {
         engine.order(Order::Adopt { group, member }).await?;
     }
-    let is_it =
-        |running: &Arc<Running>| (running.store.group, running.store.member) == (group, member);
-    engine
-        .running()
-        .filter(is_it)
-        .ok_or_else(|| "this member does not run there".into())
+
+    match engine.running() {
+        Some(running) if running.store.group == group && running.store.member == member => {
+            Ok(running)
+        }
+        _ => Err("this member does not run there".into()),
+    }
 }
 
+/// Refuses a request that openraft must not get. Also stops the copy if the request shows that it has diverged.
+fn validate(running: &Running, rpc: &Rpc) -> Result<(), String> {
+    let Err(violation) = running.own().check(rpc) else {
+        return Ok(());
+    };
+    if violation == CONTRADICTION {
+        running.store.disk.stop(Failure::Diverged);
+    }
+    Err(format!("the request has {violation}"))
+}
+
+/// Answers a valid request for the running copy. Call this in a [scope](Engine::scope).
 async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
     let Running { raft, receiver, store, .. } = running;
     if matches!(rpc, Rpc::Append(_) | Rpc::Offer { .. } | Rpc::Part { .. }) {
-        *running.led_at.lock() = Instant::now();
+        *running.leader_heard_at.lock() = Instant::now();
     }
-    let own_vote = || running.metrics(|now| now.vote);
+
+    let own_vote = || running.metrics(|metrics| metrics.vote);
     match rpc {
+        // The copy exists by now, which is all that this request is for.
         Rpc::Begin => Ok(Response::Done),
         Rpc::Append(request) => append(engine, running, request).await,
+        // A lease from before the restart may still run. It does not prevent an election that the leader has asked for.
         Rpc::Vote(request) | Rpc::PreVote(request)
             if !request.leadership_transfer && Instant::now() < running.quiet_until =>
         {
@@ -99,7 +122,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             Err("it has only just voted".into())
         }
         Rpc::Vote(request) => {
-            let response = raft.vote(request.for_openraft(own_vote())).await.map_err(text)?;
+            let response = raft.vote(request.for_openraft(own_vote())).await.map_err(refusal)?;
             if response.vote_granted {
                 observe(|| Step::Voted {
                     member: store.member,
@@ -108,20 +131,18 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             }
             Ok(Response::Voted(response))
         }
-        Rpc::PreVote(request) => raft
-            .pre_vote(request.for_openraft(own_vote()))
-            .await
-            .map(Response::Voted)
-            .map_err(text),
-        Rpc::Transfer(request) => raft
-            .handle_transfer_leader(request)
-            .await
-            .map(Response::Transferred)
-            .map_err(text),
+        Rpc::PreVote(request) => {
+            let response =
+                raft.pre_vote(request.for_openraft(own_vote())).await.map_err(refusal)?;
+            Ok(Response::Voted(response))
+        }
+        Rpc::Transfer(request) => {
+            let response = raft.handle_transfer_leader(request).await.map_err(refusal)?;
+            Ok(Response::Transferred(response))
+        }
         Rpc::Reverted => {
-            store
-                .disk
-                .fail(&damaged("the log lacks entries that it has had, as an older copy would"));
+            let error = damaged("the log lacks entries that it has had, as an older copy would");
+            store.disk.fail(&error);
             Ok(Response::Done)
         }
         Rpc::Summary => Ok(Response::Summary(store.summary())),
@@ -129,27 +150,34 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             store.disk.stop(Failure::Diverged);
             Ok(Response::Done)
         }
-        Rpc::Offer { transfer, vote, header, size } => match store.log.vote() {
-            Some(own) if own > vote => Ok(Response::Installed(own)),
-            _ => Ok(match receiver.begin(transfer, vote, header, size).await.map_err(text)? {
-                true => Response::Done,
-                false => Response::Full(engine.condition(&store.disk)),
-            }),
-        },
-        Rpc::Part { transfer, number, part } => receiver
-            .add(transfer, number, part)
-            .await
-            .map(|()| Response::Done)
-            .map_err(text),
+        Rpc::Offer { transfer, vote, header, size } => {
+            // A deposed leader learns of the later vote before it sends any part.
+            if let Some(stored) = store.log.vote()
+                && stored > vote
+            {
+                return Ok(Response::Installed(stored));
+            }
+            match receiver.begin(transfer, vote, header, size).await.map_err(refusal)? {
+                OfferOutcome::Accepted => Ok(Response::Done),
+                OfferOutcome::NoRoom => Ok(Response::Full(engine.condition(&store.disk))),
+            }
+        }
+        Rpc::Part { transfer, number, part } => {
+            receiver.add(transfer, number, part).await.map_err(refusal)?;
+            Ok(Response::Done)
+        }
         Rpc::Install { transfer, parts } => install(running, transfer, parts).await,
     }
 }
 
+/// Passes entries or a heartbeat to openraft, and takes over what the leader sends along with them.
 async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
     let disk = &running.store.disk;
     if !has_room_for(running, &append) {
         return Ok(Response::Full(engine.condition(disk)));
     }
+
+    // Only founders that were started from older files can elect a second leader for one term.
     let Append { time, needed_from, request, .. } = append;
     let stored = running.store.log.vote();
     if let Some(higher) =
@@ -161,11 +189,16 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
 
     let arrived = Instant::now();
     let last = request.entries.last().map(|entry| entry.log_id);
-    let response = running.raft.append_entries(request).await.map_err(text)?.into();
-    if !matches!(response, AppendEntriesResponse::HigherVote(_)) && running.term.lock().is_none() {
+    let response: AppendEntriesResponse<_> =
+        running.raft.append_entries(request).await.map_err(refusal)?.into();
+
+    let is_leader_accepted = !matches!(response, AppendEntriesResponse::HigherVote(_));
+    if is_leader_accepted && !running.leads() {
+        // The leader's clock has gone on while the entries were stored.
         engine.clock.follow(time + arrived.elapsed().as_micros() as u64);
         running.followers.set_needed_from(needed_from);
     }
+
     if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
         observe(|| Step::Stored {
             member: running.store.member,
@@ -175,32 +208,44 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
     Ok(Response::Appended(response, engine.condition(disk)))
 }
 
-/// Returns whether entries leave room for votes. If the others can commit them alone, payloads must also leave room
-/// for a checkpoint and a compaction, or the member could never free any space.
+/// Returns whether the disk has room for the entries of a request.
 fn has_room_for(running: &Running, append: &Append) -> bool {
-    let (disk, entries) = (&running.store.disk, &append.request.entries);
+    let entries = &append.request.entries;
+    if entries.is_empty() {
+        return true;
+    }
+
+    let disk = &running.store.disk;
     let size = entries.iter().map(size_of_entry).sum::<usize>() as u64;
     let has_payloads = entries.iter().filter_map(batch_of).any(|batch| !batch.payloads.is_empty());
-    let kept = match append.may_refuse && has_payloads {
-        true => disk.checkpoint_size() + disk.segment,
-        false => disk.last_reserve() / 2,
+    let must_stay_free = if append.may_refuse && has_payloads {
+        // The others can commit these entries alone. So the payloads must leave room for a checkpoint and a compaction,
+        // without which this member could never free any space.
+        disk.checkpoint_size() + disk.segment
+    } else {
+        // Any other entries only have to leave room for votes.
+        disk.last_reserve() / 2
     };
-    entries.is_empty() || disk.free() >= size + kept
+    disk.free() >= size + must_stay_free
 }
 
+/// Has openraft install a snapshot whose parts have all arrived.
 async fn install(running: &Running, transfer: u64, parts: u64) -> Answer {
-    let (vote, received) = running.receiver.finish(transfer, parts).await.map_err(text)?;
+    let (vote, received) = running.receiver.finish(transfer, parts).await.map_err(refusal)?;
+
+    // The offer was checked too, but this member's term and its last commit may have changed since.
     let header = &received.checkpoint.header;
-    running
-        .own()
-        .check_snapshot(&vote, header)
-        .map_err(|what| format!("the snapshot has {what}"))?;
+    if let Err(violation) = running.own().check_snapshot(&vote, header) {
+        return Err(format!("the snapshot has {violation}"));
+    }
+
     let snapshot =
         Snapshot { meta: header.snapshot_meta(), snapshot: SnapshotData::Received(received) };
-    let response = running.raft.install_full_snapshot(vote, snapshot).await.map_err(text)?;
+    let response = running.raft.install_full_snapshot(vote, snapshot).await.map_err(refusal)?;
     Ok(Response::Installed(response.vote))
 }
 
-fn text(error: impl ToString) -> String {
+/// Turns an error into the reason why a request is refused.
+fn refusal(error: impl ToString) -> String {
     error.to_string()
 }

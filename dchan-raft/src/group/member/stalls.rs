@@ -1,4 +1,5 @@
-//! Finds the founders that run, but whose copies are neither in step nor getting closer to that, for whatever reason.
+//! Finds the *stalled* founders: those that run, but whose copies are neither in step nor getting closer to that, for
+//! whatever reason.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,13 +21,13 @@ const MAX_STALL: Duration = Duration::from_secs(20);
 pub(super) struct Stalls(BTreeMap<NodeId, Behind>);
 
 struct Behind {
-    /// When it has fallen behind, or has last made progress.
+    /// When the founder's copy has fallen behind, or has last made progress.
     since: Instant,
     is_stalled: bool,
 }
 
 impl Stalls {
-    /// Notes the state of a founder's copy. One that catches up without getting anywhere becomes missing.
+    /// Notes the state of a founder's copy. If the copy is stalled while it is catching up, `state` becomes missing.
     pub(super) fn observe(
         &mut self,
         founder: &Founder,
@@ -40,10 +41,14 @@ impl Stalls {
             return;
         }
 
-        let new = Behind { since: Instant::now(), is_stalled: false };
-        let behind = self.0.entry(founder.id).or_insert(new);
-        let (progressed_at, error) = member.map(|it| followers.progress(it)).unwrap_or_default();
-        behind.since = progressed_at.map_or(behind.since, |at| at.max(behind.since));
+        let newly_behind = Behind { since: Instant::now(), is_stalled: false };
+        let behind = self.0.entry(founder.id).or_insert(newly_behind);
+        let (progressed_at, error) =
+            member.map(|member| followers.progress(member)).unwrap_or_default();
+        if let Some(progressed_at) = progressed_at {
+            behind.since = behind.since.max(progressed_at);
+        }
+
         let was_stalled = behind.is_stalled;
         behind.is_stalled = behind.since.elapsed() >= MAX_STALL;
         if !behind.is_stalled {
@@ -62,12 +67,10 @@ impl Stalls {
     }
 
     /// Returns those of these founders that are stalled, and forgets all other nodes.
-    pub(super) fn among(&mut self, founders: &[Founder]) -> Vec<NodeId> {
+    pub(super) fn stalled_among(&mut self, founders: &[Founder]) -> Vec<NodeId> {
         self.0.retain(|node, _| founders.iter().any(|founder| founder.id == *node));
-        self.0
-            .iter()
-            .filter(|(_, behind)| behind.is_stalled)
-            .map(|(node, _)| *node)
-            .collect()
+
+        let stalled = self.0.iter().filter(|(_, behind)| behind.is_stalled);
+        stalled.map(|(node, _)| *node).collect()
     }
 }

@@ -27,6 +27,7 @@ use crate::group::{
     clock::Reading,
     config::{GroupConfig, Timing},
     disk::{
+        Disk,
         failure::Failure,
         home::{Aside, COPY, Home, Knowledge},
         writer::LogWriter,
@@ -47,59 +48,93 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// For how long a founder waits for its copy before that is a fault.
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// So many failed reads in a row are damage.
+/// The number of failed reads in a row from which on the copy counts as damaged.
 const MAX_FAILED_READS: u32 = 3;
-/// Failed reads are in a row within this time. After a start, the verification of a large copy takes minutes.
-const UNREADABLE_MEMORY: Duration = Duration::from_secs(3600);
-/// The pause before such a copy is tried again. The whole disk may have been away.
+/// A failed read is in a row with the failure before it if it follows within this time. The time is long, because the
+/// verification of a large copy takes minutes after each start to get to the same blob again.
+const FAILED_READ_WINDOW: Duration = Duration::from_secs(3600);
+/// The pause before a copy that is damaged by failed reads is tried again. The whole disk may only have been away.
 const UNREADABLE_RETRY: Duration = Duration::from_secs(30);
 /// How often the supervisor looks whether an operator has removed a copy that has diverged.
 const DIVERGED_CHECK: Duration = Duration::from_secs(5);
 
-/// Whether an order was carried out, or why it was refused. An I/O error stops the copy.
-type Outcome = io::Result<Result<(), &'static str>>;
-
-enum State {
-    /// The directory is to be read at this time. Nothing is known of it until then.
-    Unread(Instant),
-    /// There is no copy. If this node is a founder that has had one or knows the group, it has been waiting since then.
-    Absent(Option<Instant>),
-    /// The copy is not open yet, or belongs to a later epoch than the view.
-    Closed,
-    Running(Arc<Running>, JoinHandle<Option<Failure>>),
-    /// It may be tried again at a time.
-    Damaged(String, Option<Instant>),
-    /// It has committed entries that the leader lacks.
-    Diverged,
-    /// It belongs to the node with this address.
-    Foreign(String),
-    Unsupported(String),
+/// Why an order was not carried out.
+#[derive(Debug, thiserror::Error)]
+enum OrderError {
+    #[error("{0}")]
+    Refused(&'static str),
+    /// The directory cannot be used. This also stops the copy.
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
+/// The state of the node's copy.
+enum State {
+    /// Nothing is known of the directory until it is read.
+    Unread { read_at: Instant },
+    /// There is no copy. A founder that has had one, or knows the group, waits for a leader's invitation.
+    Absent { waiting_since: Option<Instant> },
+    /// The copy is not open yet, or belongs to a later epoch than the view.
+    Closed,
+    /// The copy runs. The task is its monitor.
+    Running(Arc<Running>, JoinHandle<Option<Failure>>),
+    /// The copy is damaged. It is tried again only if failed reads were the cause.
+    Damaged { reason: String, retry_at: Option<Instant> },
+    /// The copy has committed entries that the leader lacks.
+    Diverged,
+    /// The copy belongs to the node with the address `owner`.
+    Foreign { owner: String },
+    /// This version of the program does not understand the files.
+    Unsupported { reason: String },
+}
+
+/// What becomes of a copy that the node gives up.
+#[derive(Clone, Copy)]
+enum Disposal {
+    Delete,
+    SetAside(Aside),
+}
+
+/// What wakes the supervisor.
 enum Event {
     Closing,
+    /// The running copy has ended by itself.
     Ended(Option<Failure>),
     Order(Order, Reply),
     /// The view has changed, or a timer is due.
     Other,
 }
 
+/// A copy that was set aside because it has diverged. The node reports it until an operator has removed it.
+struct DivergedCopy {
+    path: PathBuf,
+    /// When to look whether it is still there.
+    check_at: Instant,
+}
+
+/// The recent failures of the copy. They decide when it is opened again, and whether it counts as damaged.
+struct Failures {
+    last_at: Option<Instant>,
+    /// The number of failed reads in a row.
+    failed_reads: u32,
+    backoff: Backoff,
+}
+
 struct Supervisor {
     engine: Arc<Engine>,
     home: Arc<Home>,
     state: State,
+    /// What the directory says of the group.
     knowledge: Option<Knowledge>,
     /// The id of the next copy.
     next_member: MemberId,
     /// The error because of which the directory is read again.
     error: Option<String>,
-    failed_at: Option<Instant>,
-    failed_reads: u32,
-    /// A copy that was set aside because it has diverged, and when to look for it again.
-    diverged: Option<(PathBuf, Instant)>,
-    backoff: Backoff,
+    failures: Failures,
+    diverged: Option<DivergedCopy>,
     /// The last view in which tags were looked for.
-    searched: Option<Arc<View>>,
+    searched_view: Option<Arc<View>>,
+    /// The value that this node has given its [`MEMBER_TAG`].
     tag: Option<String>,
 }
 
@@ -109,52 +144,58 @@ pub(crate) fn start(node: &Node, config: &GroupConfig, state_type: StateType) ->
     let supervisor = Supervisor {
         engine: engine.clone(),
         home: Arc::new(Home::new(config)),
-        state: State::Unread(Instant::now()),
+        state: State::Unread { read_at: Instant::now() },
         knowledge: None,
         next_member: environment::unpredictable(),
         error: None,
-        failed_at: None,
-        failed_reads: 0,
+        failures: Failures::new(),
         diverged: None,
-        backoff: new_backoff(),
-        searched: None,
+        searched_view: None,
         tag: None,
     };
-    let closed = engine.closed.clone().drop_guard();
-    tokio::spawn(environment::task(supervisor.run(orders).map(|()| drop(closed)).boxed()));
-    engine
-}
 
-fn new_backoff() -> Backoff {
-    Backoff::new(FIRST_RETRY, LAST_RETRY, fastrand::Rng::with_seed(environment::unpredictable()))
+    // The guard cancels `closed` however the task ends, also by a panic or together with its runtime.
+    let closed = engine.closed.clone().drop_guard();
+    let supervising = supervisor.run(orders).map(|()| drop(closed));
+    tokio::spawn(environment::task(supervising.boxed()));
+    engine
 }
 
 impl Supervisor {
     async fn run(mut self, mut orders: mpsc::Receiver<(Order, Reply)>) {
-        let (node, mut view) = (self.engine.node.clone(), self.engine.node.view());
+        let node = self.engine.node.clone();
+        let mut view = self.engine.node.view();
         loop {
             view.mark_unchanged();
-            let settled = self.settle().await;
-            if node.closing().now_or_never().is_some() {
+            let reconciled = self.reconcile().await;
+            // A node that closes interrupts the opening of its copy, which must not be published as a fault.
+            let is_closing = node.closing().now_or_never().is_some();
+            if is_closing {
                 break;
             }
-            if let Err(error) = settled {
+            if let Err(error) = reconciled {
                 self.on_error(&error).await;
             }
             self.publish();
-            let due = self.next_deadline();
+
+            let deadline = self.next_deadline();
             let event = tokio::select! {
                 biased;
                 () = node.closing() => Event::Closing,
                 failure = self.state.ended() => Event::Ended(failure),
                 Some((order, reply)) = orders.recv() => Event::Order(order, reply),
                 Ok(()) = view.changed() => Event::Other,
-                () = async { if let Some(due) = due { sleep_until(due).await } else { pending().await } } => Event::Other,
+                () = sleep_until_some(deadline) => Event::Other,
             };
+
             match event {
                 Event::Closing => break,
                 Event::Ended(failure) => self.on_ended(failure),
-                Event::Order(order, reply) => _ = reply.send(self.carry_out(order).await),
+                Event::Order(order, reply) => {
+                    let outcome = self.on_order(order).await;
+                    // An error means that the sender has stopped waiting.
+                    _ = reply.send(outcome);
+                }
                 Event::Other => {}
             }
         }
@@ -162,53 +203,82 @@ impl Supervisor {
     }
 
     /// Brings the directory and the copy into line with the view.
-    async fn settle(&mut self) -> io::Result<()> {
+    async fn reconcile(&mut self) -> io::Result<()> {
         let epoch = self.engine.epoch();
         match self.state {
-            State::Unread(due) if due > Instant::now() => return Ok(()),
-            State::Unread(_) => self.read_directory(epoch).await?,
-            State::Damaged(_, Some(due)) if due <= Instant::now() => {
+            State::Unread { read_at } if read_at > Instant::now() => return Ok(()),
+            State::Unread { .. } => self.read_directory(epoch).await?,
+            State::Damaged { retry_at: Some(retry_at), .. } if retry_at <= Instant::now() => {
                 self.read_directory(epoch).await?
             }
-            State::Unsupported(_) if self.knowledge.is_none() => return Ok(()),
+            // Not even the file that names the group is understood, so nothing may be stored in its place.
+            State::Unsupported { .. } if self.knowledge.is_none() => return Ok(()),
             _ => {}
         }
+
+        // The cluster was recovered from another node, so all that this node has of the group is void. A promise may
+        // have named the next id, so that is replaced too.
         if self.group().is_some_and(|group| group.epoch < epoch) {
-            self.give_up_copy(Some(Aside::Superseded)).await?;
-            (self.knowledge, self.next_member) = (None, environment::unpredictable());
+            self.give_up_copy(Disposal::SetAside(Aside::Superseded)).await?;
+            self.knowledge = None;
+            self.next_member = environment::unpredictable();
         }
-        if matches!(self.state, State::Closed)
-            && self.group().is_some_and(|group| group.epoch == epoch)
-        {
+
+        let is_current = self.group().is_some_and(|group| group.epoch == epoch);
+        if is_current && matches!(self.state, State::Closed) {
             self.open_copy().await?;
         }
+
         self.learn_from_tags().await?;
-        if self.diverged.as_ref().is_some_and(|(_, due)| *due <= Instant::now()) {
+        if self.diverged.as_ref().is_some_and(|copy| copy.check_at <= Instant::now()) {
             self.find_diverged().await?;
         }
-        if let State::Absent(since) = self.state {
-            let has_group =
-                matches!(self.knowledge, Some(Knowledge::Founding(_) | Knowledge::Known(_)));
-            let waits = has_group && self.is_founder().await;
-            self.state = State::Absent(waits.then(|| since.unwrap_or_else(Instant::now)));
-        }
+        self.note_wait_for_copy().await;
         Ok(())
     }
 
+    /// Notes since when this node has been a founder without a copy. That becomes a fault after a while.
+    async fn note_wait_for_copy(&mut self) {
+        let State::Absent { waiting_since } = self.state else {
+            return;
+        };
+
+        let has_group =
+            matches!(self.knowledge, Some(Knowledge::Founding(_) | Knowledge::Known(_)));
+        let needs_copy = has_group && self.is_founder().await;
+        let waiting_since = if needs_copy {
+            Some(waiting_since.unwrap_or_else(Instant::now))
+        } else {
+            None
+        };
+        self.state = State::Absent { waiting_since };
+    }
+
+    /// Replaces all that the supervisor knows with what the directory contains.
     async fn read_directory(&mut self, epoch: u32) -> io::Result<()> {
         let open = move |home: &Home| Ok((home.open(epoch)?, home.find_diverged()?));
         let ((knowledge, has_copy), diverged) = self.with_home(open).await?;
         self.set_diverged(diverged);
+
+        // A promise has named the id of the next copy, and the group may count on a first voter with that id.
         self.next_member = match knowledge {
             Some(Knowledge::Promised { member, .. }) => member,
             _ => environment::unpredictable(),
         };
-        (self.knowledge, self.searched) = (knowledge, None);
-        self.state = if has_copy { State::Closed } else { State::Absent(None) };
-        self.error.take_if(|_| !has_copy);
+        self.knowledge = knowledge;
+        self.searched_view = None;
+
+        if has_copy {
+            // An earlier error remains a fault until the copy runs again.
+            self.state = State::Closed;
+        } else {
+            self.state = State::Absent { waiting_since: None };
+            self.error = None;
+        }
         Ok(())
     }
 
+    /// Looks whether a diverged copy is still there.
     async fn find_diverged(&mut self) -> io::Result<()> {
         self.diverged = None;
         let found = self.with_home(Home::find_diverged).await?;
@@ -217,42 +287,38 @@ impl Supervisor {
     }
 
     fn set_diverged(&mut self, path: Option<PathBuf>) {
-        // Operators read it on other nodes, where they do not know the working directory.
-        let path = path.map(|path| std::path::absolute(&path).unwrap_or(path));
-        self.diverged = path.map(|path| (path, Instant::now() + DIVERGED_CHECK));
+        self.diverged = path.map(|path| DivergedCopy {
+            // Operators read the path on other nodes, where they do not know the working directory.
+            path: std::path::absolute(&path).unwrap_or(path),
+            check_at: Instant::now() + DIVERGED_CHECK,
+        });
     }
 
+    /// Opens the copy and starts its monitor. If that fails, the state says why.
     async fn open_copy(&mut self) -> io::Result<()> {
+        // Loading a large copy takes long, and other nodes get the report meanwhile.
         self.publish();
+        // The old state is freed first, so that the node never holds two.
         self.engine.forget_state();
-        let (engine, disk) = (self.engine.clone(), self.home.disk());
-        let opening = async {
-            let (of, state_type, clock) = (disk.clone(), engine.state_type, engine.clock.clone());
-            let silent_since = Instant::now();
-            let store = disk.run(move || Store::open(&of, state_type, clock)).await?;
-            Running::start(
-                engine.node.clone(),
-                engine.timing,
-                engine.clock.clone(),
-                store,
-                silent_since,
-            )
-            .await
-        };
+
+        let engine = self.engine.clone();
+        let disk = self.home.disk();
         let opened = tokio::select! {
             biased;
             () = engine.node.closing() => Err(io::Error::other("the node has stopped")),
-            opened = engine.scope(opening.boxed()) => opened,
+            opened = engine.scope(load_copy(&engine, &disk).boxed()) => opened,
         };
         let running = match opened {
             Ok(running) => running,
             Err(error) => {
+                // The disk keeps its first failure, which may tell more than the error that openraft has passed on.
                 disk.fail(&error);
                 disk.close().await;
                 self.on_ended(disk.failure());
                 return Ok(());
             }
         };
+
         *engine.applied.lock() = running.store.applied.clone();
         *engine.running.lock() = Some(running.clone());
         let monitoring = engine.scope(monitor::run(engine.clone(), running.clone()).boxed());
@@ -261,216 +327,271 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Stores that a group exists if another node has its tag, so that this node never helps to found a second one.
     async fn learn_from_tags(&mut self) -> io::Result<()> {
-        let is_open = !matches!(self.state, State::Unread(_));
-        if !is_open || matches!(self.knowledge, Some(Knowledge::Known(_))) {
-            self.searched = None;
+        let is_unread = matches!(self.state, State::Unread { .. });
+        if is_unread || matches!(self.knowledge, Some(Knowledge::Known(_))) {
+            self.searched_view = None;
             return Ok(());
         }
+
+        // A change of the view that concerns only receivers leaves the nodes as they are, and needs no new search.
         let view = self.engine.node.view().borrow().clone();
-        if self
-            .searched
-            .replace(view.clone())
-            .is_some_and(|last| last.nodes.ptr_eq(&view.nodes))
-        {
+        let previous = self.searched_view.replace(view.clone());
+        if previous.is_some_and(|previous| previous.nodes.ptr_eq(&view.nodes)) {
             return Ok(());
         }
-        for (_, group) in self.engine.tagged() {
+
+        for (_, group) in self.engine.tagged_nodes() {
             self.learn(group).await?;
         }
         Ok(())
     }
 
-    async fn carry_out(&mut self, order: Order) -> Result<(), String> {
-        let outcome = match order {
-            _ if matches!(self.state, State::Unread(_) | State::Unsupported(_)) => {
-                return Err(self.fault().unwrap_or_else(|| "it is not ready".into()));
-            }
-            Order::Bind(Bind { group, .. })
-            | Order::Begin { group, .. }
-            | Order::Adopt { group, .. }
-            | Order::Invite(group)
-            | Order::Dismiss { group, .. }
-            | Order::Learn(group)
-                if group.epoch != self.engine.epoch() =>
-            {
-                Ok(Err("it is in another epoch"))
-            }
-            Order::Bind(bind) => self.bind(bind).await,
-            Order::Begin { group, voters } => self.begin(group, voters).await,
-            Order::Adopt { group, member } => self.adopt(group, member).await,
-            Order::Invite(group) => self.join(group).await,
-            Order::Dismiss { group, since } => self.dismiss(group, since).await,
-            Order::Learn(group) => self.learn(group).await.map(Ok),
-        };
-        if let Err(error) = &outcome {
+    /// Handles an order, and returns the reply to its sender.
+    async fn on_order(&mut self, order: Order) -> Result<(), String> {
+        if !self.state.is_understood() {
+            return Err(self.fault().unwrap_or_else(|| "it is not ready".into()));
+        }
+
+        let outcome = self.carry_out(order).await;
+        if let Err(OrderError::Io(error)) = &outcome {
             self.on_error(error).await;
         }
+
+        // The sender reads the report as soon as it has the reply.
         self.publish();
-        outcome.map_err(|error| error.to_string())?.map_err(String::from)
+        outcome.map_err(|error| error.to_string())
     }
 
-    async fn bind(&mut self, bind: Bind) -> Outcome {
+    async fn carry_out(&mut self, order: Order) -> Result<(), OrderError> {
+        if order.group().epoch != self.engine.epoch() {
+            return Err(OrderError::Refused("it is in another epoch"));
+        }
+
+        match order {
+            Order::Bind(bind) => self.bind(bind).await?,
+            Order::Begin { group, voters } => self.begin(group, voters).await?,
+            Order::Adopt { group, member } => self.adopt(group, member).await?,
+            Order::Invite(group) => self.join(group).await?,
+            Order::Dismiss { group, since } => self.dismiss(group, since).await?,
+            Order::Learn(group) => self.learn(group).await?,
+        }
+        Ok(())
+    }
+
+    /// Promises to take part in no birth with a lower ballot. Gives up the copy of a birth that the new one replaces.
+    async fn bind(&mut self, bind: Bind) -> Result<(), OrderError> {
         let Bind { ballot, group, votes, replaces } = bind;
-        let knowledge = self.knowledge;
-        let is_damaged = matches!(self.state, State::Damaged(..));
-        let is_lost = is_damaged || matches!(self.state, State::Absent(_));
-        let is_replaced = match knowledge {
-            None if !votes => return Ok(Ok(())),
+        let is_damaged = matches!(self.state, State::Damaged { .. });
+        let is_lost = is_damaged || matches!(self.state, State::Absent { .. });
+
+        let replaces_birth = match self.knowledge {
+            // A node that knows no birth, and is not to vote in this one, has nothing to store.
+            None if !votes => return Ok(()),
             None => false,
-            Some(Knowledge::Promised { ballot: promised, group: of, .. }) => {
-                if (promised, of.random) > (ballot, group.random) || of.epoch > group.epoch {
-                    return Ok(Err("it has promised a later ballot"));
+            Some(Knowledge::Promised {
+                ballot: promised_ballot, group: promised_group, ..
+            }) => {
+                // Two founders can choose the same ballot. The random parts of their groups' ids then decide.
+                let is_outbid = (promised_ballot, promised_group.random) > (ballot, group.random);
+                if is_outbid || promised_group.epoch > group.epoch {
+                    return Err(OrderError::Refused("it has promised a later ballot"));
                 }
                 false
             }
-            Some(Knowledge::Founding(of))
-                if replaces == Some(of) && (is_lost || self.stop_if_blank().await) =>
-            {
+            Some(Knowledge::Founding(unfinished)) if replaces == Some(unfinished) => {
+                if !is_lost {
+                    // The earlier birth may have elected a leader since the survey.
+                    let is_blank = self.stop_if_blank().await;
+                    if !is_blank {
+                        return Err(OrderError::Refused("it knows another group"));
+                    }
+                }
                 true
             }
-            Some(_) => return Ok(Err("it knows another group")),
+            Some(_) => return Err(OrderError::Refused("it knows another group")),
         };
-        // A crash between these two steps leaves the old birth in place, and no promise has been given.
-        self.store(Knowledge::Promised { ballot, group, member: self.next_member })
-            .await?;
-        if is_replaced {
-            self.give_up_copy(is_damaged.then_some(Aside::Damaged)).await?;
+
+        // The promise is stored before the old copy goes. After a crash in between, the node finds that copy and is back
+        // in the old birth. That is safe, because it has not answered yet.
+        let promise = Knowledge::Promised { ballot, group, member: self.next_member };
+        self.store(promise).await?;
+        if replaces_birth {
+            let disposal = if is_damaged {
+                Disposal::SetAside(Aside::Damaged)
+            } else {
+                Disposal::Delete
+            };
+            self.give_up_copy(disposal).await?;
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
-    async fn begin(&mut self, group: GroupId, voters: BTreeMap<MemberId, Host>) -> Outcome {
-        let is_promised =
-            matches!(self.knowledge, Some(Knowledge::Promised { group: of, .. }) if of == group);
+    /// Creates the first copy of a group, with the first voters in its first entry. That decides the birth.
+    async fn begin(
+        &mut self,
+        group: GroupId,
+        voters: BTreeMap<MemberId, Host>,
+    ) -> Result<(), OrderError> {
+        let is_promised = match self.knowledge {
+            Some(Knowledge::Promised { group: promised_group, .. }) => promised_group == group,
+            _ => false,
+        };
         if !is_promised || !voters.contains_key(&self.next_member) {
-            return Ok(Err("another founder has a later ballot"));
+            return Err(OrderError::Refused("another founder has a later ballot"));
         }
+
         let first = Entry {
             log_id: log_id(0, 0),
             payload: EntryPayload::Membership(Membership::from(voters)),
         };
-        self.create_copy(Knowledge::Founding(group), Some(first)).await
+        self.create_copy(Knowledge::Founding(group), Some(first)).await?;
+        Ok(())
     }
 
-    /// Only a group that has begun addresses its members, so this overrides a promise to another birth.
-    async fn adopt(&mut self, group: GroupId, member: MemberId) -> Outcome {
-        match self.knowledge {
-            Some(Knowledge::Promised { .. }) if member == self.next_member => {
-                self.create_copy(Knowledge::Founding(group), None).await
-            }
-            _ => Ok(Ok(())),
+    /// Creates the empty copy of a first voter, if `member` is the id that this node has promised. Only a group that has
+    /// begun addresses its members, so this overrides a promise to another birth.
+    async fn adopt(&mut self, group: GroupId, member: MemberId) -> io::Result<()> {
+        let has_promised = matches!(self.knowledge, Some(Knowledge::Promised { .. }));
+        if has_promised && member == self.next_member {
+            self.create_copy(Knowledge::Founding(group), None).await?;
         }
+        Ok(())
     }
 
-    async fn join(&mut self, group: GroupId) -> Outcome {
-        let aside = match self.state {
-            State::Running(..) if self.group() == Some(group) => return Ok(Ok(())),
-            State::Running(..) => match self.stop_if_blank().await {
-                true => None,
-                false => {
-                    return Ok(Err(
+    /// Follows the invitation of a leader: replaces any copy that is of no use to the group with an empty one.
+    async fn join(&mut self, group: GroupId) -> Result<(), OrderError> {
+        let disposal = match self.state {
+            State::Running(..) if self.group() == Some(group) => return Ok(()),
+            State::Running(..) => {
+                // The copy of another group may go only if it cannot have any jobs.
+                let is_blank = self.stop_if_blank().await;
+                if !is_blank {
+                    return Err(OrderError::Refused(
                         "it has a copy of another group: stop it, and move its directory `replicated` away",
                     ));
                 }
-            },
-            State::Damaged(..) => Some(Aside::Damaged),
-            State::Diverged => Some(Aside::Diverged),
-            State::Foreign(_) => Some(Aside::Foreign),
+                Disposal::Delete
+            }
+            State::Damaged { .. } => Disposal::SetAside(Aside::Damaged),
+            State::Diverged => Disposal::SetAside(Aside::Diverged),
+            State::Foreign { .. } => Disposal::SetAside(Aside::Foreign),
             // The view has reached the epoch of the copy only just now.
-            State::Closed if !self.is_ahead() => return Ok(Err("it is opening its copy")),
-            _ => Some(Aside::Superseded),
+            State::Closed if !self.is_ahead() => {
+                return Err(OrderError::Refused("it is opening its copy"));
+            }
+            // The copy stems from a recovery that was not finished, or there is none to give up.
+            _ => Disposal::SetAside(Aside::Superseded),
         };
-        self.give_up_copy(aside).await?;
+        self.give_up_copy(disposal).await?;
+
         self.store(Knowledge::Known(group)).await?;
         info!(target: TARGET, %group, "this node gets a copy of the replicated queues");
-        self.create_copy(Knowledge::Known(group), None).await
+        self.create_copy(Knowledge::Known(group), None).await?;
+        Ok(())
     }
 
-    async fn dismiss(&mut self, group: GroupId, since: LogId) -> Outcome {
+    /// Gives up the copy, because the committed configuration in the entry `since` does not need it.
+    async fn dismiss(&mut self, group: GroupId, since: LogId) -> Result<(), OrderError> {
         let is_known = self.knowledge == Some(Knowledge::Known(group));
         if !is_known || self.is_founder().await {
-            return Ok(Err("it is a founder, or knows another group"));
+            return Err(OrderError::Refused("it is a founder, or knows another group"));
         }
+
         match &self.state {
             State::Running(running, _) => {
-                let members = running.metrics(|now| now.membership_config.clone());
-                if *members.log_id() > Some(since)
-                    && members.get_node(&running.store.member).is_some()
-                {
-                    return Ok(Err("it has become a member again"));
+                // The request may have been overtaken by a later configuration that has this member.
+                let members = running.members();
+                let is_later = *members.log_id() > Some(since);
+                if is_later && members.get_node(&running.store.member).is_some() {
+                    return Err(OrderError::Refused("it has become a member again"));
                 }
-                self.give_up_copy(None).await?;
+
+                self.give_up_copy(Disposal::Delete).await?;
                 info!(target: TARGET, "this node is no founder, so its copy of the replicated queues is deleted");
             }
-            State::Damaged(..) => self.give_up_copy(Some(Aside::Damaged)).await?,
-            State::Diverged => self.give_up_copy(Some(Aside::Diverged)).await?,
-            State::Foreign(_) => self.give_up_copy(Some(Aside::Foreign)).await?,
+            State::Damaged { .. } => self.give_up_copy(Disposal::SetAside(Aside::Damaged)).await?,
+            State::Diverged => self.give_up_copy(Disposal::SetAside(Aside::Diverged)).await?,
+            State::Foreign { .. } => self.give_up_copy(Disposal::SetAside(Aside::Foreign)).await?,
             _ => {}
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Stores that a group exists, unless the node has a copy of another one.
     async fn learn(&mut self, group: GroupId) -> io::Result<()> {
-        let has_copy = !matches!(self.state, State::Absent(_));
+        let has_copy = !matches!(self.state, State::Absent { .. });
         match self.knowledge {
             Some(Knowledge::Known(_)) => Ok(()),
-            Some(Knowledge::Founding(of)) if has_copy && !of.may_be(group) => Ok(()),
+            Some(Knowledge::Founding(own)) if has_copy && !own.may_be(group) => Ok(()),
             // The group may need this first voter for a majority, even if it has promised a later ballot since.
             Some(Knowledge::Promised { .. }) if !has_copy => {
-                self.create_copy(Knowledge::Known(group), None).await.map(drop)
+                self.create_copy(Knowledge::Known(group), None).await
             }
             _ => self.store(Knowledge::Known(group)).await,
         }
     }
 
-    /// Creates a copy and starts it. Its id is not stored anywhere else by then, so it is never used again.
-    async fn create_copy(&mut self, knowledge: Knowledge, first: Option<Entry>) -> Outcome {
+    /// Creates a copy whose log is empty or has the entry `first`, and starts it.
+    async fn create_copy(&mut self, knowledge: Knowledge, first: Option<Entry>) -> io::Result<()> {
+        // No id serves for two copies, because the second one could vote again in a term of the first.
         let member = std::mem::replace(&mut self.next_member, environment::unpredictable());
         let create = move |home: &Home| {
             home.create_copy(|disk| {
                 let mut log = LogWriter::create(disk, knowledge.group(), member, Reading::at(0))?;
-                first.iter().try_for_each(|entry| log.append(entry).map(drop))?;
+                if let Some(entry) = &first {
+                    log.append(entry)?;
+                }
                 log.flush(Reading::at(0))
             })
         };
         self.with_home(create).await?;
+
+        // This replaces a promise with the id before the copy starts, so only the copy has its id by then.
         self.store(knowledge).await?;
         self.state = State::Closed;
-        self.open_copy().await.map(Ok)
+        self.open_copy().await
     }
 
-    /// Stops the copy if there is one, and sets it aside for a reason or deletes it.
-    async fn give_up_copy(&mut self, aside: Option<Aside>) -> io::Result<()> {
-        if matches!(self.state, State::Absent(_)) {
+    /// Stops the copy if there is one, and deletes it or sets it aside.
+    async fn give_up_copy(&mut self, disposal: Disposal) -> io::Result<()> {
+        if matches!(self.state, State::Absent { .. }) {
             return Ok(());
         }
+
         self.stop().await;
-        match aside {
-            None => self.with_home(Home::remove_copy).await?,
-            Some(reason) => {
-                let path = self.with_home(move |home| home.set_aside(reason)).await?;
-                if matches!(reason, Aside::Diverged) {
-                    self.set_diverged(Some(path.clone()));
-                }
-                let reason = match reason {
-                    Aside::Damaged => "it is damaged",
-                    Aside::Diverged => "it has confirmed changes that the other founders have lost",
-                    Aside::Foreign => "it belongs to another node",
-                    Aside::Superseded => "the cluster was recovered from another node",
-                };
-                warn!(target: TARGET, path = %path.display(), "this node's copy of the replicated queues is set aside, because {reason}");
-            }
+        match disposal {
+            Disposal::Delete => self.with_home(Home::remove_copy).await?,
+            Disposal::SetAside(aside) => self.set_aside(aside).await?,
         }
-        self.failed_reads = 0;
-        self.state = State::Absent(None);
+
+        self.failures.failed_reads = 0;
+        self.state = State::Absent { waiting_since: None };
         self.engine.forget_state();
         self.engine.clock.reset();
         Ok(())
     }
 
-    /// Stops the copy if it has never had an entry of a leader, and returns whether that is so.
+    /// Moves the stopped copy out of the way, and tells the operator where it is.
+    async fn set_aside(&mut self, aside: Aside) -> io::Result<()> {
+        let path = self.with_home(move |home| home.set_aside(aside)).await?;
+        if matches!(aside, Aside::Diverged) {
+            self.set_diverged(Some(path.clone()));
+        }
+
+        let reason = match aside {
+            Aside::Damaged => "it is damaged",
+            Aside::Diverged => "it has confirmed changes that the other founders have lost",
+            Aside::Foreign => "it belongs to another node",
+            Aside::Superseded => "the cluster was recovered from another node",
+        };
+        warn!(target: TARGET, path = %path.display(), "this node's copy of the replicated queues is set aside, because {reason}");
+        Ok(())
+    }
+
+    /// Stops the running copy if it is *blank*: it has never had an entry of a leader. Returns whether the copy has
+    /// stopped and is blank.
     async fn stop_if_blank(&mut self) -> bool {
         let State::Running(running, _) = &self.state else {
             return false;
@@ -479,74 +600,86 @@ impl Supervisor {
         if store.is_blank() {
             self.stop().await;
         }
+
+        // An entry may have arrived while the copy was stopping.
         store.is_blank()
     }
 
     /// Stops the copy if it runs. It is opened again unless the caller changes the state.
     async fn stop(&mut self) {
-        if let State::Running(running, _) = &self.state {
-            running.stop.cancel();
-            if let Some(failure) = self.state.ended().await {
-                warn!(target: TARGET, ?failure, "the copy of the replicated queues has failed while it was closed");
-            }
-            self.engine.running.lock().take();
-            self.state = State::Closed;
+        let State::Running(running, _) = &self.state else {
+            return;
+        };
+
+        running.stop.cancel();
+        if let Some(failure) = self.state.ended().await {
+            warn!(target: TARGET, ?failure, "the copy of the replicated queues has failed while it was closed");
         }
+        *self.engine.running.lock() = None;
+        self.state = State::Closed;
     }
 
+    /// Chooses the next state after the copy has ended, or has failed to open.
     fn on_ended(&mut self, failure: Option<Failure>) {
-        self.engine.running.lock().take();
+        *self.engine.running.lock() = None;
         match failure {
             None => self.state = State::Closed,
-            Some(Failure::Damaged(reason)) => self.state = State::Damaged(reason, None),
+            Some(Failure::Damaged(reason)) => {
+                self.state = State::Damaged { reason, retry_at: None }
+            }
             Some(Failure::Diverged) => self.state = State::Diverged,
-            Some(Failure::Foreign(owner)) => self.state = State::Foreign(owner),
+            Some(Failure::Foreign(owner)) => self.state = State::Foreign { owner },
             Some(Failure::Unreadable(reason)) => self.on_unreadable(reason),
-            Some(Failure::Unsupported(reason)) => self.state = State::Unsupported(reason),
+            Some(Failure::Unsupported(reason)) => self.state = State::Unsupported { reason },
             Some(Failure::Transient(reason)) => self.retry_later(reason),
         }
     }
 
+    /// Handles an error of the supervisor's own work on the directory, whose content is unknown afterwards.
     async fn on_error(&mut self, error: &io::Error) {
         self.stop().await;
         match Failure::from(error) {
-            Failure::Unsupported(reason) => self.state = State::Unsupported(reason),
+            Failure::Unsupported(reason) => self.state = State::Unsupported { reason },
             _ => self.retry_later(error.to_string()),
         }
     }
 
+    /// Handles a read that the disk has failed. Some file systems report wrong checksums in that way, so a failure that
+    /// keeps coming back is damage.
     fn on_unreadable(&mut self, reason: String) {
-        if self.failed_at.is_some_and(|last| last.elapsed() > UNREADABLE_MEMORY) {
-            self.failed_reads = 0;
-        }
-        self.failed_reads = self.failed_reads.saturating_add(1);
+        self.failures.count_failed_read();
         self.retry_later(reason.clone());
-        if self.failed_reads >= MAX_FAILED_READS {
-            self.state = State::Damaged(reason, Some(Instant::now() + UNREADABLE_RETRY));
+
+        if self.failures.failed_reads >= MAX_FAILED_READS {
+            self.state =
+                State::Damaged { reason, retry_at: Some(Instant::now() + UNREADABLE_RETRY) };
         }
     }
 
+    /// Has the directory read again after a backoff.
     fn retry_later(&mut self, reason: String) {
-        let now = Instant::now();
-        if self.failed_at.replace(now).is_some_and(|last| now - last > STABLE_AFTER) {
-            self.backoff = new_backoff();
-        }
-        (self.state, self.error) = (State::Unread(now + self.backoff.next_wait()), Some(reason));
+        let read_at = self.failures.schedule_retry();
+        self.state = State::Unread { read_at };
+        self.error = Some(reason);
     }
 
+    /// Returns when the supervisor must wake up, even if nothing else happens.
     fn next_deadline(&self) -> Option<Instant> {
         let of_state = match self.state {
-            // Nothing else is done until then.
-            State::Unread(due) => return Some(due),
-            State::Damaged(_, due) => due,
-            State::Absent(since) => since
-                .map(|since| since + INVITATION_TIMEOUT)
-                .filter(|due| *due > Instant::now()),
+            // Nothing else is done until the directory is read.
+            State::Unread { read_at } => return Some(read_at),
+            State::Damaged { retry_at, .. } => retry_at,
+            // At this time, the wait becomes a fault that must be published. After it, nothing is left to do.
+            State::Absent { waiting_since: Some(since) } => {
+                Some(since + INVITATION_TIMEOUT).filter(|deadline| *deadline > Instant::now())
+            }
             _ => None,
         };
-        of_state.into_iter().chain(self.diverged.as_ref().map(|(_, due)| *due)).min()
+        let of_diverged = self.diverged.as_ref().map(|copy| copy.check_at);
+        [of_state, of_diverged].into_iter().flatten().min()
     }
 
+    /// Writes what the node knows of the group to its directory, unless that is unchanged.
     async fn store(&mut self, knowledge: Knowledge) -> io::Result<()> {
         if self.knowledge != Some(knowledge) {
             self.with_home(move |home| home.store(knowledge)).await?;
@@ -555,6 +688,7 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Runs a job on the directory, on a thread that may block.
     async fn with_home<T: Send + 'static>(
         &mut self,
         job: impl FnOnce(&Home) -> io::Result<T> + Send + 'static,
@@ -563,6 +697,7 @@ impl Supervisor {
         environment::spawn_blocking(move || job(&home)).await?
     }
 
+    /// Returns whether this node is known to be a founder.
     async fn is_founder(&self) -> bool {
         let founders = self.engine.node.founders().await.unwrap_or_default();
         founders.iter().any(|founder| founder.id == self.engine.node.id())
@@ -574,82 +709,104 @@ impl Supervisor {
 
     /// Publishes the state to other nodes, in the view, and to the user.
     fn publish(&mut self) {
-        let (fault, engine) = (self.fault(), &self.engine);
-        *engine.report.lock() = self.report(fault.clone());
-        let known = match self.knowledge {
+        let fault = self.fault();
+        *self.engine.report.lock() = self.report(fault.clone());
+
+        let known_group = match self.knowledge {
             Some(Knowledge::Known(group)) => Some(group),
             _ => None,
         };
-        let has_copy = match self.state {
-            State::Unread(_) => self.tag.is_some(),
-            State::Absent(_) => false,
-            _ => true,
-        };
-        let tag = known.filter(|_| has_copy).map(|group| group.to_string());
-        if tag != self.tag {
-            engine.node.set_reserved_tag(MEMBER_TAG, tag.clone());
-            self.tag = tag;
-        }
-        if let Some(fault) = fault.as_ref().filter(|_| engine.status.borrow().fault != fault) {
+        self.update_tag(known_group);
+
+        let is_new_fault = self.engine.status.borrow().fault != fault;
+        if is_new_fault && let Some(fault) = &fault {
             warn!(target: TARGET, "{fault}");
         }
-        engine.update_status(|status| {
-            status.has_read |= !matches!(self.state, State::Unread(_));
-            status.is_known = known.is_some();
+        self.engine.update_status(|status| {
+            status.has_read |= !matches!(self.state, State::Unread { .. });
+            status.is_known = known_group.is_some();
             status.fault = fault;
-            status.diverged = self.diverged.as_ref().map(|(path, _)| path.display().to_string());
+            status.diverged = self.diverged.as_ref().map(|copy| copy.path.display().to_string());
         });
     }
 
+    /// Tags this node in the view while it has a copy of a group that is known to exist.
+    fn update_tag(&mut self, known_group: Option<GroupId>) {
+        let has_copy = match self.state {
+            // The tag stays as it is until the directory is read again.
+            State::Unread { .. } => self.tag.is_some(),
+            State::Absent { .. } => false,
+            _ => true,
+        };
+        let tag = match known_group {
+            Some(group) if has_copy => Some(group.to_string()),
+            _ => None,
+        };
+
+        if tag != self.tag {
+            self.engine.node.set_reserved_tag(MEMBER_TAG, tag.clone());
+            self.tag = tag;
+        }
+    }
+
+    /// Describes this node for the surveys of other nodes.
     fn report(&self, fault: Option<String>) -> Report {
         let epoch = self.engine.epoch();
         let standing = match self.knowledge {
+            // A group that exists stays known, whatever has happened to the directory since.
             Some(Knowledge::Known(group)) => Standing::Known(group),
-            _ if matches!(self.state, State::Unread(_) | State::Unsupported(_)) => Standing::Unread,
+            _ if !self.state.is_understood() => Standing::Unread,
+            // `Engine::report` replaces the last two fields if the copy runs. Any other copy may have entries.
             Some(Knowledge::Founding(group)) => {
                 Standing::Founding { group, is_blank: false, voters: Vec::new() }
             }
             Some(Knowledge::Promised { ballot, .. }) => Standing::Free { epoch, ballot },
             None => Standing::Free { epoch, ballot: 0 },
         };
-        let (copy, member) = match &self.state {
-            State::Running(running, _) => (CopyState::Running, running.store.member),
-            State::Absent(_) => (CopyState::Absent, self.next_member),
-            State::Damaged(..) | State::Diverged | State::Foreign(_) => {
-                (CopyState::Unusable, self.next_member)
+
+        let copy = match self.state {
+            State::Running(..) => CopyState::Running,
+            State::Absent { .. } => CopyState::Absent,
+            State::Damaged { .. } | State::Diverged | State::Foreign { .. } => CopyState::Unusable,
+            State::Closed if self.is_ahead() => CopyState::Unusable,
+            State::Closed | State::Unread { .. } | State::Unsupported { .. } => {
+                CopyState::Unavailable
             }
-            State::Closed if self.is_ahead() => (CopyState::Unusable, self.next_member),
-            _ => (CopyState::Unavailable, self.next_member),
+        };
+        let member = match &self.state {
+            State::Running(running, _) => running.store.member,
+            _ => self.next_member,
         };
         Report { version: self.engine.state_type.version, standing, copy, member, fault }
     }
 
-    /// Returns whether the copy was recovered, and the membership was not.
+    /// Returns whether the copy is of a later epoch than the view: it was recovered, and the membership was not.
     fn is_ahead(&self) -> bool {
         self.group().is_some_and(|group| group.epoch > self.engine.epoch())
     }
 
+    /// Tells the operator why this node takes no part in the group, and what to do. `None` if nothing is wrong.
     fn fault(&self) -> Option<String> {
-        let path = self.home.path.join(COPY);
-        let path = path.display();
-        Some(match &self.state {
+        let copy_dir = self.home.path.join(COPY);
+        let path = copy_dir.display();
+        let fault = match &self.state {
             State::Diverged => format!(
                 "the copy of the replicated queues in {path} has confirmed changes that their leader lacks, because \
                  other founders were started from older files. It is set aside as soon as a majority of the founders \
                  without this one has a leader. If there can be no such majority, run `dchan recover` on one founder"
             ),
-            State::Foreign(owner) => format!(
+            State::Foreign { owner } => format!(
                 "the copy of the replicated queues in {path} belongs to another node, which ran at {owner}. It is set \
                  aside and replaced as soon as a majority of the founders without this one has a leader. If there can \
                  be no such majority, run `dchan recover` on one founder"
             ),
-            State::Damaged(reason, _) => format!(
+            State::Damaged { reason, .. } => format!(
                 "the copy of the replicated queues in {path} is damaged ({reason}). It stays as it is until a \
                  majority of the founders without this one has a leader, and is then replaced. If there can be no \
                  such majority, run `dchan recover` on a founder with an intact copy. If this is the only copy, \
                  stop the node and run `dchan salvage` on its data directory"
             ),
-            State::Unsupported(reason) => format!(
+            State::Unsupported { reason } => format!(
                 "this version of dchan cannot use the copy of the replicated queues in {path} ({reason}): start \
                  the version that the other founders run, or a later one"
             ),
@@ -657,33 +814,94 @@ impl Supervisor {
                 "the copy of the replicated queues in {path} belongs to a recovery that was not finished: stop the \
                  node, and repeat `dchan recover`"
             ),
-            State::Absent(Some(since)) if since.elapsed() >= INVITATION_TIMEOUT => {
+            State::Absent { waiting_since: Some(since) } if since.elapsed() >= INVITATION_TIMEOUT => {
                 "this founder has no copy of the replicated queues, and gets one as soon as a majority of their \
                  copies has a leader. `dchan top` shows whether they have one, and why it sends none"
                     .into()
             }
-            State::Absent(_) | State::Running(..) => return None,
-            State::Unread(_) | State::Closed => format!(
-                "the copy of the replicated queues in {path} has stopped, and is opened again shortly. Check the \
-                 disk and its free space: {}",
-                self.error.as_ref()?
-            ),
-        })
+            State::Absent { .. } | State::Running(..) => return None,
+            State::Unread { .. } | State::Closed => {
+                // Without an error, the copy is merely about to be opened.
+                let error = self.error.as_ref()?;
+                format!(
+                    "the copy of the replicated queues in {path} has stopped, and is opened again shortly. Check the \
+                     disk and its free space: {error}"
+                )
+            }
+        };
+        Some(fault)
     }
 }
 
 impl State {
-    /// Waits until a running copy has ended. The caller must then change the state.
+    /// Returns whether the directory has been read, and this program understands its files.
+    fn is_understood(&self) -> bool {
+        !matches!(self, Self::Unread { .. } | Self::Unsupported { .. })
+    }
+
+    /// Waits until a running copy has ended, and for ever in any other state. The caller must then change the state,
+    /// because the task must not be awaited again.
     async fn ended(&mut self) -> Option<Failure> {
         let Self::Running(running, task) = self else {
             return pending().await;
         };
         match task.await {
             Ok(failure) => failure,
+            // The monitor has panicked or was cancelled, so it has not stopped the disk.
             Err(error) => {
                 running.store.disk.fail(&error.into());
                 running.store.disk.failure()
             }
         }
+    }
+}
+
+impl Failures {
+    fn new() -> Self {
+        Self { last_at: None, failed_reads: 0, backoff: new_backoff() }
+    }
+
+    /// Counts a failed read. Call this before [`schedule_retry`](Self::schedule_retry) notes the same failure.
+    fn count_failed_read(&mut self) {
+        if self.last_at.is_some_and(|last| last.elapsed() > FAILED_READ_WINDOW) {
+            self.failed_reads = 0;
+        }
+        self.failed_reads = self.failed_reads.saturating_add(1);
+    }
+
+    /// Notes a failure, and returns when to try again.
+    fn schedule_retry(&mut self) -> Instant {
+        let now = Instant::now();
+        if self.last_at.is_some_and(|last| now - last > STABLE_AFTER) {
+            self.backoff = new_backoff();
+        }
+        self.last_at = Some(now);
+        now + self.backoff.next_wait()
+    }
+}
+
+fn new_backoff() -> Backoff {
+    Backoff::new(FIRST_RETRY, LAST_RETRY, fastrand::Rng::with_seed(environment::unpredictable()))
+}
+
+/// Reads the files of a copy, and starts openraft on them. Call this in a [scope](Engine::scope).
+async fn load_copy(engine: &Engine, disk: &Arc<Disk>) -> io::Result<Arc<Running>> {
+    // The copy answers no leader while it loads, so a lease that it has granted runs out meanwhile.
+    let silent_since = Instant::now();
+
+    let job_disk = disk.clone();
+    let state_type = engine.state_type;
+    let clock = engine.clock.clone();
+    let store = disk.run(move || Store::open(&job_disk, state_type, clock)).await?;
+
+    Running::start(engine.node.clone(), engine.timing, engine.clock.clone(), store, silent_since)
+        .await
+}
+
+/// Sleeps until the deadline, or for ever if there is none.
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
     }
 }

@@ -14,10 +14,12 @@ use crate::group::{
     status::VersionError,
 };
 
-/// Asks each member and each founder. An earlier answer would not do, as a node can go back to an older program.
+/// Confirms that each member and each founder understands `version`. It asks all of them afresh, because a node can go
+/// back to an older program after an earlier answer.
 pub(crate) async fn confirm(engine: &Engine, version: u32) -> Result<(), VersionError> {
     let nodes = nodes(engine).await.map_err(VersionError::Unknown)?;
     let answers = join_all(nodes.keys().map(|node| version_of(engine, *node))).await;
+
     let mut older = Vec::new();
     let mut silent = Vec::new();
     for (addr, answer) in nodes.into_values().zip(answers) {
@@ -27,6 +29,8 @@ pub(crate) async fn confirm(engine: &Engine, version: u32) -> Result<(), Version
             Err(error) => silent.push(format!("{addr}: {error}")),
         }
     }
+
+    // An older node is reported before a silent one, because it is known to need an upgrade.
     if !older.is_empty() {
         Err(VersionError::Older(older.join(", ")))
     } else if !silent.is_empty() {
@@ -36,7 +40,7 @@ pub(crate) async fn confirm(engine: &Engine, version: u32) -> Result<(), Version
     }
 }
 
-/// Asks one node, which need not be a founder yet.
+/// Returns whether one node understands `version`. The node need not be a founder yet.
 pub(crate) async fn is_understood_by(
     engine: &Engine,
     node: NodeId,
@@ -50,17 +54,25 @@ pub(crate) async fn is_understood_by(
 async fn nodes(engine: &Engine) -> Result<BTreeMap<NodeId, String>, String> {
     let founders = engine.node.founders().await.map_err(|error| error.to_string())?;
     let running = engine.running().ok_or("the replica of the leader has stopped")?;
-    let members = running.metrics(|now| now.membership_config.clone());
-    let members = members.nodes().map(|(_, host)| (host.id(), host.addr.to_string()));
-    Ok(members
-        .chain(founders.iter().map(|founder| (founder.id, founder.addr.to_string())))
-        .collect())
+    let members = running.members();
+
+    let mut addrs = BTreeMap::new();
+    for (_, host) in members.nodes() {
+        addrs.insert(host.id(), host.addr.clone());
+    }
+    // A founder's present address replaces the one that it had when it became a member.
+    for founder in &founders {
+        addrs.insert(founder.id, founder.addr.to_string());
+    }
+    Ok(addrs)
 }
 
+/// Returns the highest version of the state that a node understands.
 async fn version_of(engine: &Engine, node: NodeId) -> Result<u32, AskError> {
     if node == engine.node.id() {
         return Ok(engine.state_type.version);
     }
+
     let timing = engine.timing;
     match ask(&engine.node, node, &Request::Survey, timing.election_max, timing.request).await? {
         Response::Report(report) => Ok(report.version),

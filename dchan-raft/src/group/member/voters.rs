@@ -13,8 +13,9 @@ pub(super) struct Seat {
     pub(super) is_in_step: bool,
 }
 
+/// What the leader does next about the configuration.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ConfigStep {
     AddLearner(MemberId, Host),
     RemoveLearners(BTreeSet<MemberId>),
     SetVoters(BTreeSet<MemberId>),
@@ -33,49 +34,83 @@ pub(super) fn next_step(
     members: &Membership,
     seats: &[Seat],
     is_in_step: impl Fn(MemberId) -> bool,
-) -> Step {
-    if let [_, after] = &members.get_joint_config()[..] {
-        let step = if after.contains(&me) {
-            Step::SetVoters
+) -> ConfigStep {
+    // A joint configuration is a change of the voters that is half done. It is finished before anything else.
+    if let [_, new_voters] = &members.get_joint_config()[..] {
+        return if new_voters.contains(&me) {
+            ConfigStep::SetVoters(new_voters.clone())
         } else {
-            Step::HandOver
+            ConfigStep::HandOver(new_voters.clone())
         };
-        return step(after.clone());
     }
-    let seated = || seats.iter().filter_map(|seat| Some((seat.member?, seat)));
-    let surplus = members
+
+    let surplus_learners: BTreeSet<_> = members
         .non_write_voter_ids()
-        .filter(|learner| seated().all(|(id, _)| id != *learner));
-    let surplus: BTreeSet<_> = surplus.collect();
-    if !surplus.is_empty() {
-        return Step::RemoveLearners(surplus);
+        .filter(|learner| seats.iter().all(|seat| seat.member != Some(*learner)))
+        .collect();
+    if !surplus_learners.is_empty() {
+        return ConfigStep::RemoveLearners(surplus_learners);
     }
-    if let Some((member, seat)) = seated().find(|(member, _)| members.get_node(member).is_none()) {
-        return Step::AddLearner(member, seat.host.clone());
+
+    // A new copy joins as a learner, so that no majority depends on it while it catches up.
+    for seat in seats {
+        if let Some(member) = seat.member
+            && members.get_node(&member).is_none()
+        {
+            return ConfigStep::AddLearner(member, seat.host.clone());
+        }
     }
+
+    // A founder's copy is ready to vote if it has caught up, or votes already.
     let voters: BTreeSet<_> = members.voter_ids().collect();
-    let ready = seated().filter(|(member, seat)| seat.is_in_step || voters.contains(member));
-    let (mut wanted, nodes): (BTreeSet<_>, BTreeSet<_>) =
-        ready.map(|(member, seat)| (member, seat.host.node)).unzip();
-    let is_complete = !seats.is_empty() && wanted.len() == seats.len();
-    if !is_complete {
-        // Until each founder is ready, only a copy that its own node has replaced loses its vote.
-        let is_replaced =
-            |voter| members.get_node(voter).is_some_and(|host| nodes.contains(&host.node));
-        wanted.extend(voters.iter().filter(|voter| !is_replaced(voter)));
+    let mut wanted = BTreeSet::new();
+    let mut ready_nodes = BTreeSet::new();
+    for seat in seats {
+        if let Some(member) = seat.member
+            && (seat.is_in_step || voters.contains(&member))
+        {
+            wanted.insert(member);
+            ready_nodes.insert(seat.host.node);
+        }
     }
+
+    // Until each founder is ready, only a copy that its own node has replaced loses its vote.
+    let is_each_founder_ready = !seats.is_empty() && wanted.len() == seats.len();
+    if !is_each_founder_ready {
+        for voter in &voters {
+            let is_replaced =
+                members.get_node(voter).is_some_and(|host| ready_nodes.contains(&host.node));
+            if !is_replaced {
+                wanted.insert(*voter);
+            }
+        }
+    }
+
+    // A leader that is to go hands over first. If no voter can take over yet, it keeps its vote for this step.
     if !wanted.contains(&me) {
-        if wanted.iter().any(|member| voters.contains(member) && is_in_step(*member)) {
-            return Step::HandOver(wanted);
+        let has_successor =
+            wanted.iter().any(|member| voters.contains(member) && is_in_step(*member));
+        if has_successor {
+            return ConfigStep::HandOver(wanted);
         }
         wanted.insert(me);
     }
-    let has_majority =
-        wanted.iter().filter(|member| is_in_step(**member)).count() > wanted.len() / 2;
-    match wanted == voters {
-        true if is_complete && wanted.len() == seats.len() => Step::Done,
-        false if has_majority => Step::SetVoters(wanted),
-        _ => Step::Wait,
+
+    if wanted == voters {
+        let has_only_founders = is_each_founder_ready && wanted.len() == seats.len();
+        return if has_only_founders {
+            ConfigStep::Done
+        } else {
+            ConfigStep::Wait
+        };
+    }
+
+    // A change whose new voters have no working majority would stop all commits.
+    let in_step = wanted.iter().filter(|member| is_in_step(**member)).count();
+    if in_step > wanted.len() / 2 {
+        ConfigStep::SetVoters(wanted)
+    } else {
+        ConfigStep::Wait
     }
 }
 
@@ -86,7 +121,12 @@ mod tests {
     use super::*;
 
     /// A member's node is the last digit of its id. The leader is 1.
-    fn step(voters: &[u64], learners: &[u64], seats: &[(u64, Option<u64>)], down: &[u64]) -> Step {
+    fn step(
+        voters: &[u64],
+        learners: &[u64],
+        seats: &[(u64, Option<u64>)],
+        down: &[u64],
+    ) -> ConfigStep {
         let host = |member: u64| Host { node: member % 10, addr: String::new() };
         let nodes: BTreeMap<_, _> =
             voters.iter().chain(learners).map(|id| (*id, host(*id))).collect();
@@ -103,31 +143,31 @@ mod tests {
     #[test]
     fn a_new_founder_learns_before_anybody_loses_a_vote() {
         let seats = [(1, Some(1)), (2, Some(2)), (4, Some(4))];
-        assert!(matches!(step(&[1, 2, 3], &[], &seats, &[]), Step::AddLearner(4, _)));
-        assert_eq!(step(&[1, 2, 3], &[4], &seats, &[4]), Step::Wait);
-        assert_eq!(step(&[1, 2, 3], &[4], &seats, &[]), Step::SetVoters([1, 2, 4].into()));
-        assert_eq!(step(&[1, 2, 4], &[], &seats, &[2]), Step::Done);
+        assert!(matches!(step(&[1, 2, 3], &[], &seats, &[]), ConfigStep::AddLearner(4, _)));
+        assert_eq!(step(&[1, 2, 3], &[4], &seats, &[4]), ConfigStep::Wait);
+        assert_eq!(step(&[1, 2, 3], &[4], &seats, &[]), ConfigStep::SetVoters([1, 2, 4].into()));
+        assert_eq!(step(&[1, 2, 4], &[], &seats, &[2]), ConfigStep::Done);
         let without_copy = [(1, Some(1)), (2, Some(2)), (4, None)];
-        assert_eq!(step(&[1, 2, 3], &[], &without_copy, &[]), Step::Wait);
+        assert_eq!(step(&[1, 2, 3], &[], &without_copy, &[]), ConfigStep::Wait);
     }
 
     #[test]
     fn a_lost_copy_is_replaced_although_another_founder_has_none() {
         let seats = [(1, Some(1)), (2, Some(2)), (3, Some(13)), (4, None)];
-        assert_eq!(step(&[1, 2, 3], &[13], &seats, &[3]), Step::SetVoters([1, 2, 13].into()));
+        assert_eq!(step(&[1, 2, 3], &[13], &seats, &[3]), ConfigStep::SetVoters([1, 2, 13].into()));
     }
 
     #[test]
     fn no_change_leaves_the_group_without_a_majority() {
         let seats = [(1, Some(1)), (2, Some(2))];
-        assert_eq!(step(&[1, 2, 3], &[], &seats, &[2]), Step::Wait);
-        assert_eq!(step(&[1, 2, 3], &[], &[], &[]), Step::Wait);
+        assert_eq!(step(&[1, 2, 3], &[], &seats, &[2]), ConfigStep::Wait);
+        assert_eq!(step(&[1, 2, 3], &[], &[], &[]), ConfigStep::Wait);
     }
 
     #[test]
     fn a_leader_that_is_to_go_hands_over_to_a_voter() {
-        assert_eq!(step(&[1], &[2], &[(2, Some(2))], &[]), Step::SetVoters([1, 2].into()));
-        assert_eq!(step(&[1, 2], &[], &[(2, Some(2))], &[]), Step::HandOver([2].into()));
-        assert_eq!(step(&[1, 2], &[], &[(2, Some(2))], &[2]), Step::Wait);
+        assert_eq!(step(&[1], &[2], &[(2, Some(2))], &[]), ConfigStep::SetVoters([1, 2].into()));
+        assert_eq!(step(&[1, 2], &[], &[(2, Some(2))], &[]), ConfigStep::HandOver([2].into()));
+        assert_eq!(step(&[1, 2], &[], &[(2, Some(2))], &[2]), ConfigStep::Wait);
     }
 }
