@@ -1,5 +1,9 @@
 //! The entries of the replicated log. They hold the leader's decisions, so applying one involves no choice.
 //!
+//! An [`Entry`] is a list of operations ([`Op`]). One kind of operation is a *bundle*: the commands that a client's
+//! session has sent together, each as a [`Step`]. The contents of jobs travel beside the entry as its *payloads*, to
+//! which operations refer by index. A job is *lent* while a worker may have it.
+//!
 //! Entries and checkpoints are encoded by position. No type here may change, and a new variant belongs to a new
 //! format. The queues begin in format 1. The leader commits the first entry of a later one when a request needs it.
 
@@ -39,13 +43,13 @@ const DEFAULT_KEEP_OUTCOMES: Duration = Duration::from_secs(3600);
 /// Stands for the payload of a push or a tick that must add no job. The step can still find a duplicate.
 pub(crate) const NO_PAYLOAD: u32 = u32::MAX;
 
-/// Identifies a job within the group, in push order. It is also the number of the blob with the job's content.
+/// Identifies a job among those of all queues, in push order. It is also the number of the blob with the job's content.
 pub(crate) type JobNumber = u64;
 
 /// All that the leader has decided since its last entry.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// Its number precedes the other fields.
+    /// The format is encoded before the entry, so that an unknown one is recognised without decoding the rest.
     #[serde(skip)]
     pub(crate) format: Format,
     /// The leader's wall clock, in seconds since 1970. It is only shown, and decides nothing.
@@ -55,7 +59,7 @@ pub(crate) struct Entry {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Op {
-    /// The commands of a client, which take effect once.
+    /// A bundle of a client's commands, which takes effect once.
     Batch(BatchId, Vec<Step>),
     /// One part of a large job, whose push follows.
     Part { upload: u64, index: u32, payload: u32 },
@@ -87,6 +91,7 @@ pub(crate) struct Holder {
     pub(crate) offer: u64,
     /// The address of that node.
     pub(crate) node: Box<str>,
+    /// The fencing token of the lease, which exceeds that of every earlier lease.
     pub(crate) token: i64,
 }
 
@@ -97,6 +102,7 @@ pub(crate) struct Tick {
     pub(crate) name: Box<str>,
     /// The tick is ignored unless this is the last tick of the schedule.
     pub(crate) after: LastTick,
+    /// The last tick of the schedule once this one is applied.
     pub(crate) last: LastTick,
     pub(crate) id: JobId,
     pub(crate) payload: u32,
@@ -105,7 +111,7 @@ pub(crate) struct Tick {
 /// The time up to which a schedule has ticked, or else that of its first declaration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastTick {
-    /// By the clock of the group.
+    /// By the clock of the Raft group.
     pub(crate) time: Millis,
     /// In milliseconds since 1970, if the tick was that of a cron expression.
     pub(crate) wall: Option<Millis>,
@@ -128,14 +134,14 @@ pub(crate) enum Return {
     Snoozed { delay: Millis },
 }
 
-/// Identifies a batch of commands, so that a repeat is recognised.
+/// Identifies a bundle of commands, so that a repeat is recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BatchId {
     /// The random id of the client's session.
     pub(crate) session: u64,
-    /// Counts the batches of the session.
+    /// Counts the bundles of the session.
     pub(crate) sequence: u64,
-    /// A number of entries that had been applied before the batch was first sent.
+    /// A number of entries that had been applied before the bundle was first sent.
     pub(crate) seen: u64,
 }
 
@@ -158,7 +164,7 @@ pub(crate) enum Step {
     Discard(Vec<JobNumber>, Option<Cursor>),
     /// Removes a queue, unless it has jobs.
     Delete(Namespace),
-    /// Changes nothing. The outcome is logged so that a repeat of the batch gets the same one.
+    /// Changes nothing. The outcome is logged so that a repeat of the bundle gets the same one.
     Answer(Outcome),
     /// Creates a queue unless it exists, and changes the settings that it lacks. Pauses it, unless the pause has a receipt.
     Adopt(Namespace, Settings, Option<Origin>),
@@ -235,10 +241,12 @@ pub(crate) enum Step {
     RunNow(Namespace, JobId),
 }
 
-/// A place among the records that a backup has for one queue.
+/// A position among the records that a backup has for one queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestorePosition {
+    /// The [id](backup::Head::id) of the backup.
     pub(crate) backup: u64,
+    /// The number of the queue's records before this position.
     pub(crate) record: u64,
 }
 
@@ -302,7 +310,7 @@ pub struct Past {
     pub is_failed: bool,
 }
 
-/// How a job comes from a node that may send it again, or may share it with other nodes. The group keeps a *receipt*
+/// How a job comes from a node that may send it again, or may share it with other nodes. The state keeps a *receipt*
 /// for such a job, so that it is not added again after it is done.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Arrival {
@@ -331,7 +339,7 @@ impl Origin {
     /// The id of a cluster-wide pause. All nodes share it, so that a late one does not undo a resume.
     pub const PAUSE_EVERYWHERE: u64 = 0;
 
-    /// Returns the origin under which the group remembers a pause. The inverted checksum keeps it apart from the jobs.
+    /// Returns the origin under which the state remembers a pause. The inverted checksum keeps it apart from the jobs.
     pub fn of_pause(queue: &Namespace, pause: u64) -> Self {
         let queue = !crc32fast::hash(queue.as_str().as_bytes());
         Self { queue, id: JobId(pause.into()), content: 0, number: None, pushed_at: None }
@@ -360,7 +368,7 @@ pub struct Cursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Added,
-    /// The queue has a job with this id or key. Its state is `None` if it is over, and its id is remembered.
+    /// The queue has a job with this id or key. Its state is `None` if the job is over and its id is still taken.
     Known {
         id: JobId,
         state: Option<JobState>,
@@ -405,11 +413,16 @@ impl Entry {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let (format, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
-        let format = Format::from_number(format)?;
-        let entry = dchan_core::decode::<Self>(rest)
-            .filter(|entry| entry.ops.iter().all(|op| op.format() <= format));
-        Ok(Self { format, ..entry.ok_or_else(|| io::Error::other("an entry is malformed"))? })
+        let (number, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
+        let format = Format::from_number(number)?;
+
+        // An entry must not have an operation of a later format than its own.
+        match dchan_core::decode::<Self>(rest) {
+            Some(entry) if entry.ops.iter().all(|op| op.format() <= format) => {
+                Ok(Self { format, ..entry })
+            }
+            _ => Err(io::Error::other("an entry is malformed")),
+        }
     }
 }
 
@@ -448,10 +461,10 @@ impl NewJob {
         Self { id, delay: 0, unique: None, remember: 0, upload: None, past: None, arrival: None }
     }
 
-    /// Returns the length of its texts, in bytes.
+    /// Returns the length of its unique key and its reason together, in bytes.
     pub(crate) fn text_len(&self) -> usize {
         let reason = self.past.as_ref().and_then(|past| past.reason.as_deref());
-        self.unique.as_deref().into_iter().chain(reason).map(str::len).sum()
+        self.unique.as_deref().map_or(0, str::len) + reason.map_or(0, str::len)
     }
 }
 
@@ -465,7 +478,7 @@ impl Settings {
 
     /// Returns the first format whose leaders follow these settings.
     pub(crate) fn format(&self) -> Format {
-        if self.attempts > Some(RetryPolicy::MAX_ATTEMPTS) {
+        if self.attempts.is_some_and(|attempts| attempts > RetryPolicy::MAX_ATTEMPTS) {
             Format::Two
         } else {
             Format::One

@@ -1,5 +1,8 @@
 //! The requests of clients to the leader of the replicated queues. Fields and variants may be added.
 //!
+//! A *bundle* is the commands that a client's session sends together. The *weight* of a request or a command is an upper
+//! bound for the bytes that it adds to an entry of the log.
+//!
 //! A leader ignores a field that it does not know, and fails on such a variant. So what needs a later format
 //! travels in variants that the releases before that format lack.
 
@@ -30,21 +33,29 @@ use crate::{
     },
 };
 
-/// The service for batches of commands, and for the last outcomes of workers.
+/// The service for bundles of commands, and for the last outcomes of workers.
 const COMMANDS: u8 = 40;
-/// The service for the parts of large jobs, which must not hold up other commands.
+/// The service for the parts of large jobs and for backups, which must not hold up commands.
 const PARTS: u8 = 41;
+/// The service for queries, and for the leases of singletons.
 const QUERIES: u8 = 42;
-/// The service at which each node with a data directory tells what it knows of the group, without asking the leader.
+/// The service at which each node with a data directory tells what it knows of the Raft group, without asking the leader.
 pub(crate) const STATUS: u8 = 47;
 /// The service at which each such node tells the time on its wall clock, in milliseconds since 1970.
 pub(crate) const WALL_CLOCK: u8 = 48;
+/// The services at which the leader takes a [`Request`].
 pub(crate) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
 
-/// The maximum number of commands in a batch.
+/// The maximum number of commands in a bundle.
 pub(crate) const MAX_BATCH_COMMANDS: usize = 1024;
-/// The limit for the [weights](Command::weight) of the commands in a batch.
+/// The limit for the [weights](Command::weight) of the commands in a bundle.
 pub(crate) const MAX_BATCH_WEIGHT: usize = 512 << 10;
+/// The weight of a request, without its commands or its content.
+const REQUEST_WEIGHT: usize = 64;
+/// The weight of a command, without the name of its queue and its fields of variable length.
+const COMMAND_WEIGHT: usize = 160;
+/// The weight of the [`PushExtras`] of a push.
+const EXTRAS_WEIGHT: usize = 64;
 /// Exceeds the encoded length of an [`Origin`].
 const ORIGIN_WEIGHT: usize = 64;
 /// The maximum length of a unique key, in bytes. Earlier releases have stored reasons of this length, too.
@@ -53,6 +64,10 @@ pub const MAX_TEXT_LEN: usize = 4096;
 pub(crate) const MAX_REASON_LEN: usize = 1000;
 /// The maximum length of the name of a group or a schedule, in bytes.
 const MAX_NAME_LEN: usize = 256;
+/// The maximum length of the address of a node that asks for a lease, in bytes.
+const MAX_ADDRESS_LEN: usize = 2 * MAX_NAME_LEN;
+/// The maximum length of a schedule's timing as text, in bytes.
+const MAX_TIMING_LEN: usize = 2 * MAX_NAME_LEN;
 /// The maximum size of the job of a schedule, in bytes. Each founder keeps it in memory.
 const MAX_SCHEDULED_LEN: usize = 32 << 10;
 /// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
@@ -60,7 +75,9 @@ pub(crate) const MAX_ENDS: usize = 500;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
+    /// A bundle of commands that format 1 has.
     Batch(BatchId, Vec<Command>),
+    /// One of the first parts of a large job. The push has the rest of its content.
     Part {
         upload: u64,
         index: u32,
@@ -69,7 +86,7 @@ pub(crate) enum Request {
     /// The last outcomes of the workers of a process that is about to exit. The answer follows their commit.
     Outcomes(Vec<FencedOutcome>),
     Query(Query),
-    /// A batch with a command that needs format 2 or a later one.
+    /// A bundle with a command that needs format 2 or a later one.
     Batch2(BatchId, Vec<Command>),
     Lease(LeaseRequest),
     Backup(BackupRequest),
@@ -247,7 +264,7 @@ pub(crate) enum Answer {
         #[serde(default)]
         refusals: Vec<Refusal>,
     },
-    /// Nothing was applied now, but the group cannot tell whether an earlier copy of the batch was.
+    /// Nothing was applied now, but the state cannot tell whether an earlier copy of the bundle was.
     Forgotten {
         seen: u64,
     },
@@ -292,10 +309,10 @@ pub(crate) enum Answer {
     BackupBegun2(Head, Additions),
 }
 
-/// Why some commands of a batch have the outcome [`Outcome::Full`].
+/// Why some commands of a bundle have the outcome [`Outcome::Full`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Refusal {
-    /// The positions of the commands in their batch.
+    /// The positions of the commands in their bundle.
     pub(crate) commands: Vec<usize>,
     pub(crate) reason: String,
     pub(crate) cause: Cause,
@@ -342,6 +359,7 @@ pub(crate) struct ContentPart {
 }
 
 impl Request {
+    /// Returns the request for a bundle, in a variant that release 0.4 can decode only if it knows all the commands.
     pub(crate) fn batch(id: BatchId, commands: Vec<Command>) -> Self {
         match format_of(&commands) {
             Format::One => Self::Batch(id, commands),
@@ -349,6 +367,7 @@ impl Request {
         }
     }
 
+    /// Returns the commands of a bundle, and none for any other request.
     pub(crate) fn commands(&self) -> &[Command] {
         match self {
             Self::Batch(_, commands) | Self::Batch2(_, commands) => commands,
@@ -366,6 +385,7 @@ impl Request {
         }
     }
 
+    /// Returns the service to which the request is sent.
     pub(crate) fn service(&self) -> u8 {
         match self {
             Self::Batch(..) | Self::Batch2(..) | Self::Outcomes(_) | Self::RestoreToken(_) => {
@@ -379,62 +399,63 @@ impl Request {
     /// Checks the limits that keep entries and the state small. Clients of this version stay within them. `limit` is
     /// the maximum size of a job, in bytes.
     pub(crate) fn check(&self, limit: u64) -> Result<(), String> {
-        let is_valid = match self {
+        let is_within_limits = match self {
             Self::Batch(_, commands) | Self::Batch2(_, commands) => {
-                commands.iter().try_for_each(|command| command.action.check())?;
+                for command in commands {
+                    command.action.check()?;
+                }
+
                 let weight: usize = commands.iter().map(Command::weight).sum();
                 commands.len() <= MAX_BATCH_COMMANDS
                     && weight <= MAX_BATCH_WEIGHT
                     && commands.iter().all(Command::has_short_texts)
             }
-            // Headers do not count towards the limit, and may need one more part.
-            Self::Part { index, .. } if u64::from(*index) > limit / PART_LEN as u64 => {
-                return Err(format!(
-                    "the job exceeds `limits.message` of the leader, which is {limit} bytes"
-                ));
+            Self::Part { index, content, .. } => {
+                // Headers do not count towards the limit, and may need one more part.
+                let max_index = limit / PART_LEN as u64;
+                if u64::from(*index) > max_index {
+                    return Err(format!(
+                        "the job exceeds `limits.message` of the leader, which is {limit} bytes"
+                    ));
+                }
+                content.len() == PART_LEN
             }
-            Self::Part { content, .. } => content.len() == PART_LEN,
             Self::Query(Query::Ends(jobs) | Query::NextEnds(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Lease(LeaseRequest { name, action, .. }) => {
                 check_name("singleton", name)?;
-                !matches!(action, LeaseAction::Acquire(node) if node.len() > 2 * MAX_NAME_LEN)
+                match action {
+                    LeaseAction::Acquire(address) => address.len() <= MAX_ADDRESS_LEN,
+                    LeaseAction::Renew | LeaseAction::Release => true,
+                }
             }
             Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) | Self::RestoreToken(_) => true,
         };
-        is_valid
-            .then_some(())
-            .ok_or_else(|| "the request exceeds the limits of the protocol".into())
+
+        if !is_within_limits {
+            return Err("the request exceeds the limits of the protocol".into());
+        }
+        Ok(())
     }
 
     /// Returns an upper bound for the bytes that the request adds to an entry.
     pub(crate) fn weight(&self) -> usize {
         match self {
             Self::Batch(_, commands) | Self::Batch2(_, commands) => {
-                64 + commands.iter().map(Command::weight).sum::<usize>()
+                REQUEST_WEIGHT + commands.iter().map(Command::weight).sum::<usize>()
             }
-            Self::Part { content, .. } => 64 + content.len(),
+            Self::Part { content, .. } => REQUEST_WEIGHT + content.len(),
             Self::Lease(_) | Self::RestoreToken(_) => 4 * MAX_NAME_LEN,
             Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => 0,
         }
     }
 
-    /// Returns whether the request is a reason to found the group if the cluster has none.
+    /// Returns whether the request is a reason to found the Raft group if the cluster has none.
     pub(crate) fn needs_group(&self) -> bool {
-        let creates = |command: &Command| {
-            matches!(
-                command.action,
-                Action::Open(_)
-                    | Action::Adopt(_, Some(_))
-                    | Action::Push { .. }
-                    | Action::Limit(..)
-                    | Action::LimitWithGroupRate(..)
-                    | Action::Schedule(..)
-                    | Action::SetBound(_)
-            )
-        };
         match self {
-            Self::Batch(_, commands) | Self::Batch2(_, commands) => commands.iter().any(creates),
+            Self::Batch(_, commands) | Self::Batch2(_, commands) => {
+                commands.iter().any(|command| command.action.needs_group())
+            }
             Self::Part { .. } | Self::RestoreToken(_) => true,
             Self::Lease(lease) => matches!(lease.action, LeaseAction::Acquire(_)),
             Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => false,
@@ -443,6 +464,21 @@ impl Request {
 }
 
 impl Action {
+    /// Returns whether the action is a reason to found the Raft group if the cluster has none.
+    fn needs_group(&self) -> bool {
+        matches!(
+            self,
+            Self::Open(_)
+                | Self::Adopt(_, Some(_))
+                | Self::Push { .. }
+                | Self::Limit(..)
+                | Self::LimitWithGroupRate(..)
+                | Self::Schedule(..)
+                | Self::SetBound(_)
+        )
+    }
+
+    /// Returns the format that the queues need for this action.
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Open(settings) => settings.format(),
@@ -460,15 +496,19 @@ impl Action {
         }
     }
 
-    /// Returns why the action is invalid. A client checks this first, because the leader refuses the whole batch.
+    /// Returns why the action is invalid. A client checks this first, because the leader refuses the whole bundle.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
             Self::Push { job, options, extras, .. } => {
                 options.check(job)?;
-                extras.iter().try_for_each(|extras| extras.retries.check())
+                match extras {
+                    Some(extras) => extras.retries.check(),
+                    None => Ok(()),
+                }
             }
             Self::LimitWithGroupRate(limits, _, rate) => {
-                limits.check().and(rate.check("rate_per_group"))
+                limits.check()?;
+                rate.check("rate_per_group")
             }
             Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
             Self::Limit(limits, _) => limits.check(),
@@ -477,11 +517,14 @@ impl Action {
             | Self::SetSchedulePaused(name, _)
             | Self::RunSchedule(name, _) => check_name("schedule", name),
             Self::Schedule(name, recurring) => recurring.check(name),
-            Self::Restore(_, records) => {
-                let records = Some(records)
-                    .filter(|it| it.len() <= MAX_BATCH_WEIGHT)
-                    .and_then(|it| dchan_core::decode::<Vec<Record>>(it));
-                check_records(&records.ok_or("the records of the backup are malformed")?)
+            Self::Restore(_, encoded) => {
+                if encoded.len() <= MAX_BATCH_WEIGHT
+                    && let Some(records) = dchan_core::decode::<Vec<Record>>(encoded)
+                {
+                    check_records(&records)
+                } else {
+                    Err("the records of the backup are malformed".into())
+                }
             }
             _ => Ok(()),
         }
@@ -491,42 +534,53 @@ impl Action {
 impl Recurring {
     fn check(&self, name: &str) -> Result<(), String> {
         check_name("schedule", name)?;
-        self.group.iter().try_for_each(|group| check_name("group", group))?;
-        match (self.content.len(), self.timing.to_string().len()) {
-            (len, _) if len > MAX_SCHEDULED_LEN => Err(format!(
+        check_group(self.group.as_deref())?;
+
+        let len = self.content.len();
+        if len > MAX_SCHEDULED_LEN {
+            return Err(format!(
                 "the job of the schedule has {len} bytes: expected at most {MAX_SCHEDULED_LEN}"
-            )),
-            (_, len) if len > 2 * MAX_NAME_LEN => {
-                Err("the timing of the schedule is too long".into())
-            }
-            _ => Ok(()),
+            ));
         }
+        if self.timing.to_string().len() > MAX_TIMING_LEN {
+            return Err("the timing of the schedule is too long".into());
+        }
+        Ok(())
     }
 }
 
-/// Holds the records of one section to the limits of the commands that they stand for.
+/// Checks the records of one section of a backup against the limits of the commands that they stand for.
 pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
-    if records.iter().map(Record::weight).sum::<usize>() > MAX_BATCH_WEIGHT {
+    let weight: usize = records.iter().map(Record::weight).sum();
+    if weight > MAX_BATCH_WEIGHT {
         return Err("a section of the backup is too large".into());
     }
-    records.iter().try_for_each(|record| match record {
-        Record::Queue(queue) => {
-            queue.limits.check()?;
-            queue.group_rate.map_or(Ok(()), |rate| rate.check("rate_per_group"))
-        }
-        Record::Schedule(schedule) => schedule.recurring.check(&schedule.name),
-        Record::Job(job, _) => {
-            if job.unique.iter().chain(&job.reason).any(|text| text.len() > 2 * MAX_TEXT_LEN) {
-                return Err("the key or the reason of a job is too long".into());
+
+    for record in records {
+        match record {
+            Record::Queue(queue) => {
+                queue.limits.check()?;
+                if let Some(rate) = queue.group_rate {
+                    rate.check("rate_per_group")?;
+                }
             }
-            job.retries.check()?;
-            job.group.iter().try_for_each(|group| check_name("group", group))
+            Record::Schedule(schedule) => schedule.recurring.check(&schedule.name)?,
+            Record::Job(job, _) => {
+                let mut texts = job.unique.iter().chain(&job.reason);
+                if texts.any(|text| text.len() > 2 * MAX_TEXT_LEN) {
+                    return Err("the key or the reason of a job is too long".into());
+                }
+                job.retries.check()?;
+                check_group(job.group.as_deref())?;
+            }
+            Record::Part(_) | Record::Remembered(..) => {}
         }
-        Record::Part(_) | Record::Remembered(..) => Ok(()),
-    })
+    }
+    Ok(())
 }
 
 impl PushExtras {
+    /// Sets when the job is due. A time before 1970 counts as the start of that year.
     pub(crate) fn set_at(&mut self, time: SystemTime) {
         self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
     }
@@ -537,10 +591,11 @@ impl PushOptions {
         if self.replaces && job.unique.is_none() {
             return Err("`replace` needs a unique key".into());
         }
-        self.group.iter().try_for_each(|group| check_name("group", group))
+        check_group(self.group.as_deref())
     }
 }
 
+/// Returns the first format that has all of these commands.
 fn format_of(commands: &[Command]) -> Format {
     commands.iter().map(|command| command.action.format()).max().unwrap_or_default()
 }
@@ -550,6 +605,14 @@ pub(crate) fn needs_upgrade(format: Format, founders: &str) -> String {
     format!("this needs dchan {} or later on all founders: upgrade {founders}", format.release())
 }
 
+fn check_group(group: Option<&str>) -> Result<(), String> {
+    match group {
+        Some(name) => check_name("group", name),
+        None => Ok(()),
+    }
+}
+
+/// Checks the length of a name. `kind` says in the error what it is the name of.
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
     match name.len() {
         1..=MAX_NAME_LEN => Ok(()),
@@ -571,12 +634,11 @@ impl Command {
             | Action::CancelGroup(name)
             | Action::RetryGroup(name, _) => name.len(),
             Action::Push { job, content, options, extras, .. } => {
-                let arrival = job.arrival.as_ref().map_or(0, |_| 2 * ORIGIN_WEIGHT);
-                job.text_len()
-                    + content.len()
-                    + arrival
-                    + extras.as_ref().map_or(0, |_| 64)
-                    + options.group.as_deref().map_or(0, str::len)
+                // An arrival has up to two origins: that of the job, and that of its predecessor.
+                let of_arrival = if job.arrival.is_some() { 2 * ORIGIN_WEIGHT } else { 0 };
+                let of_extras = if extras.is_some() { EXTRAS_WEIGHT } else { 0 };
+                let of_group = options.group.as_deref().map_or(0, str::len);
+                job.text_len() + content.len() + of_arrival + of_extras + of_group
             }
             Action::Adopt(..) => ORIGIN_WEIGHT,
             Action::Release(jobs, _) => jobs.len() * ORIGIN_WEIGHT,
@@ -595,7 +657,7 @@ impl Command {
             | Action::Restored(_)
             | Action::ResumeRestored => 0,
         };
-        160 + self.queue.as_str().len() + variable
+        COMMAND_WEIGHT + self.queue.as_str().len() + variable
     }
 
     /// Returns whether the command pushes a large job, whose first parts were sent before it.
@@ -603,7 +665,11 @@ impl Command {
         matches!(&self.action, Action::Push { job, .. } if job.upload.is_some())
     }
 
+    /// Returns whether the key and the reason of a pushed job are together within the sum of their limits.
     fn has_short_texts(&self) -> bool {
-        !matches!(&self.action, Action::Push { job, .. } if job.text_len() > 2 * MAX_TEXT_LEN)
+        match &self.action {
+            Action::Push { job, .. } => job.text_len() <= 2 * MAX_TEXT_LEN,
+            _ => true,
+        }
     }
 }

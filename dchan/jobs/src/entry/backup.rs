@@ -16,10 +16,15 @@ use crate::{
     },
 };
 
+/// The weight of any record, without its texts and its content.
+const RECORD_WEIGHT: usize = 160;
+/// What a schedule weighs besides, for its name, its group and its timing.
+const SCHEDULE_WEIGHT: usize = 2048;
+
 /// The first frame of a backup. Each further one is a list of [`Section`]s, and the last is empty.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// A random number.
+    /// A random number that identifies the backup.
     pub(crate) id: u64,
     pub(crate) taken_at: Millis,
     pub(crate) jobs: u64,
@@ -27,7 +32,7 @@ pub(crate) struct Head {
     pub(crate) last_token: i64,
 }
 
-/// What version 2 adds, in a frame after the head. A backup that has none of it keeps version 1.
+/// What version 2 adds, in a frame after the head. A backup that needs none of this is written in version 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Additions {
     pub(crate) bounds: Vec<(Namespace, u64)>,
@@ -74,11 +79,11 @@ pub(crate) struct SavedSchedule {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SavedJob {
     pub(crate) id: JobId,
-    /// It is never running.
+    /// Never `Running`: such a job is saved as waiting, or as failed if that was its last attempt.
     pub(crate) state: JobState,
     /// When the job is due, has become ready or has failed.
     pub(crate) time: Millis,
-    /// In seconds.
+    /// The time of its push, in seconds since 1970.
     pub(crate) pushed_at: u32,
     /// The number of attempts that have ended.
     pub(crate) attempts: u32,
@@ -89,7 +94,7 @@ pub(crate) struct SavedJob {
     pub(crate) remember: Millis,
     pub(crate) priority: Priority,
     pub(crate) group: Option<Box<str>>,
-    /// It may have begun, and so goes first in a group that runs one job at a time.
+    /// The job may have begun, and so goes first in a group that runs one job at a time.
     pub(crate) is_started: bool,
     pub(crate) expires: Option<Millis>,
 }
@@ -97,15 +102,16 @@ pub(crate) struct SavedJob {
 impl Record {
     /// Returns an upper bound for its encoded length.
     pub(crate) fn weight(&self) -> usize {
-        let text = |text: &Option<Box<str>>| text.as_deref().map_or(0, str::len);
-        160 + match self {
+        let len = |text: &Option<Box<str>>| text.as_deref().map_or(0, str::len);
+        let variable = match self {
             Self::Queue(_) | Self::Remembered(..) => 0,
-            Self::Schedule(schedule) => 2048 + schedule.recurring.content.len(),
+            Self::Schedule(schedule) => SCHEDULE_WEIGHT + schedule.recurring.content.len(),
             Self::Part(content) => content.len(),
             Self::Job(job, content) => {
-                content.len() + text(&job.reason) + text(&job.unique) + text(&job.group)
+                content.len() + len(&job.reason) + len(&job.unique) + len(&job.group)
             }
-        }
+        };
+        RECORD_WEIGHT + variable
     }
 
     /// Returns the content that becomes a blob.
