@@ -1,4 +1,10 @@
 //! Applies one entry to the state.
+//!
+//! The operations of the entry are applied in their order. Then each entry, even an empty one, does a bounded amount of
+//! the work that is due: it *sweeps* (removes) [dead](super::tombstones) jobs, and handles what has expired.
+//!
+//! The leader builds an entry from the state before that entry, so an earlier operation can remove what a later one
+//! names. Each operation therefore checks that its queue, job or schedule is still there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +27,7 @@ use crate::{
 pub(crate) const MAX_QUEUES: usize = 10_000;
 /// The number of outcomes that all queues together keep.
 pub(super) const MAX_OUTCOMES: usize = 1 << 17;
-/// The same for the jobs that were cancelled with their groups.
+/// The number of outcomes that all queues together keep of jobs that were cancelled with their groups.
 const MAX_SWEPT_OUTCOMES: usize = 1 << 15;
 
 /// The number of dead jobs that one entry removes.
@@ -29,7 +35,7 @@ pub(super) const MAX_SWEPT: usize = 4096;
 
 /// The number of delays and outcomes that can expire in one entry, so that none holds the state's lock for long.
 const MAX_EXPIRIES: usize = 10_000;
-/// How long the receipt of a push stays that a keeper has passed on. The pusher has given up its retries by then.
+/// How long the receipt is kept of a push that a keeper has passed on. The pusher has given up its retries by then.
 const KEEP_PASSED_ON: Millis = 60_000;
 /// The reason of a job that was offered to workers in vain.
 const UNREADABLE: &str = "no free worker can read it, or takes one so large";
@@ -39,8 +45,9 @@ const UNREADABLE: &str = "no free worker can read it, or takes one so large";
 pub(crate) struct Applied {
     /// The number of entries so far.
     pub(crate) entries: u64,
-    /// One for each batch in the entry.
+    /// The verdict on each bundle in the entry, in their order.
     pub(crate) verdicts: Vec<Verdict>,
+    /// The jobs that the entry has lent. A later operation of the entry may have removed some.
     pub(crate) lent: Vec<(QueueNumber, JobNumber)>,
     /// The jobs that are over, or have failed for good.
     pub(crate) ended: Vec<JobNumber>,
@@ -69,10 +76,12 @@ pub(crate) struct Tally {
 pub(super) struct Applier<'a> {
     pub(super) state: &'a mut State,
     pub(super) blobs: &'a mut dyn Blobs,
+    /// The [time on the leader's wall clock](Entry::wall), which new jobs get as the time of their push.
     wall: u32,
     pub(super) applied: Applied,
 }
 
+/// Applies an entry. `now` is the time of the Raft group at which it was made.
 pub(super) fn apply(
     state: &mut State,
     entry: Entry,
@@ -82,15 +91,24 @@ pub(super) fn apply(
     state.format = state.format.max(entry.format);
     state.now = state.now.max(now);
     state.entries = state.entries.saturating_add(1);
+
     let applied = Applied { entries: state.entries, ..Applied::default() };
     let mut applier = Applier { state, blobs, wall: entry.wall, applied };
-    // An entry begins with its outcomes, most of which are of this kind.
-    let as_done = |op: &Op| if let Op::Done(job) = op { Some(*job) } else { None };
-    let done: Vec<_> = entry.ops.iter().map_while(as_done).collect();
+
+    // An entry begins with the outcomes of workers, most of which are `Done`. Finishing those together is quicker.
+    let done: Vec<_> = entry
+        .ops
+        .iter()
+        .map_while(|op| match op {
+            Op::Done(job) => Some(*job),
+            _ => None,
+        })
+        .collect();
     applier.finish_all(&done, End::Done);
     for op in entry.ops.into_iter().skip(done.len()) {
         applier.apply(op);
     }
+
     applier.sweep();
     applier.expire();
     applier.applied
@@ -99,7 +117,7 @@ pub(super) fn apply(
 impl Applier<'_> {
     fn apply(&mut self, op: Op) {
         match op {
-            Op::Batch(batch, steps) => self.batch(batch, steps),
+            Op::Batch(bundle, steps) => self.apply_bundle(bundle, steps),
             Op::Part { upload, index, payload } => {
                 let keep = || self.blobs.keep(payload as usize);
                 self.state.uploads.add(upload, index, self.state.now, keep);
@@ -110,7 +128,8 @@ impl Applier<'_> {
             Op::Back(job, how) => self.take_back(job, how),
             Op::Tick(tick) => self.tick(tick),
             Op::Grant { name, holder, epoch } => {
-                if self.state.singletons.grant(name.clone(), holder, epoch) {
+                let is_granted = self.state.singletons.grant(name.clone(), holder, epoch);
+                if is_granted {
                     self.applied.granted.push(name);
                 }
             }
@@ -119,16 +138,23 @@ impl Applier<'_> {
         }
     }
 
-    fn batch(&mut self, batch: BatchId, steps: Vec<Step>) {
-        let verdict = self.state.sessions.check(batch).unwrap_or_else(|| {
-            let outcomes: Vec<_> = steps.into_iter().map(|step| self.step(step)).collect();
-            self.state.sessions.record(batch, self.state.entries, outcomes.clone());
-            Verdict::Applied(outcomes)
-        });
-        self.applied.verdicts.push(verdict);
+    /// Applies the steps of a bundle, unless it is or may be a repeat.
+    fn apply_bundle(&mut self, bundle: BatchId, steps: Vec<Step>) {
+        if let Some(verdict) = self.state.sessions.check(bundle) {
+            self.applied.verdicts.push(verdict);
+            return;
+        }
+
+        let mut outcomes = Vec::with_capacity(steps.len());
+        for step in steps {
+            outcomes.push(self.apply_step(step));
+        }
+
+        self.state.sessions.record(bundle, self.state.entries, outcomes.clone());
+        self.applied.verdicts.push(Verdict::Applied(outcomes));
     }
 
-    fn step(&mut self, step: Step) -> Outcome {
+    fn apply_step(&mut self, step: Step) -> Outcome {
         match step {
             Step::Open(name, settings) => match self.open(name) {
                 Some(number) => self.change_queue(number, |queue| queue.settings.set(&settings)),
@@ -136,11 +162,13 @@ impl Applier<'_> {
             },
             Step::Push { queue, job, payload, lend } => {
                 let options = PushOptions::default();
-                self.step(Step::PushWith { queue, job, options, payload, lend, held: None })
+                self.apply_step(Step::PushWith { queue, job, options, payload, lend, held: None })
             }
             Step::PushWith { queue, job, options, payload, lend, held } => {
                 let upload = job.upload;
                 let outcome = self.push(queue, job, options, payload, lend, held);
+
+                // A push that adds its job takes the parts. After any other outcome, nothing needs them.
                 if let Some(upload) = upload {
                     self.state.uploads.abandon(upload.id, self.blobs);
                 }
@@ -148,10 +176,11 @@ impl Applier<'_> {
             }
             Step::PushWithRetries { queue, job, options, retries, payload, lend, held } => {
                 let outcome =
-                    self.step(Step::PushWith { queue, job, options, payload, lend, held });
+                    self.apply_step(Step::PushWith { queue, job, options, payload, lend, held });
                 if outcome == Outcome::Added {
+                    // The numbers of jobs ascend, so the job that was just added has the highest.
                     let newest = self.state.jobs.end() - 1;
-                    self.state.jobs.update_retries(newest, |it| *it = *retries);
+                    self.state.jobs.update_retries(newest, |stored| *stored = *retries);
                 }
                 outcome
             }
@@ -159,11 +188,16 @@ impl Applier<'_> {
             Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
             Step::Resume(name) => self.resume(&name),
             Step::Retry(jobs, rest) => {
-                let jobs = jobs.into_iter().map(|job| u32::from(self.retry(job))).sum();
-                Outcome::Changed { jobs, rest }
+                let mut retried = 0;
+                for job in jobs {
+                    let is_retried = self.retry(job);
+                    retried += u32::from(is_retried);
+                }
+                Outcome::Changed { jobs: retried, rest }
             }
             Step::Discard(jobs, rest) => {
-                Outcome::Changed { jobs: self.finish_all(&jobs, End::Cancelled), rest }
+                let discarded = self.finish_all(&jobs, End::Cancelled);
+                Outcome::Changed { jobs: discarded, rest }
             }
             Step::RunNow(queue, id) => self.run_now(&queue, id),
             Step::Delete(name) => self.delete(&name),
@@ -176,13 +210,14 @@ impl Applier<'_> {
                 Outcome::OK
             }
             Step::Cancel { queue, id, running } => {
-                Outcome::Status(self.cancel(&queue, id, running))
+                let status = self.cancel(&queue, id, running);
+                Outcome::Status(status)
             }
-            Step::Limit(name, limits, clears) => self.limit(name, limits, clears, None),
+            Step::Limit(name, limits, clears) => self.set_limits(name, limits, clears, None),
             Step::LimitWithGroupRate(name, limits, clears, rate) => {
-                self.limit(name, limits, clears, Some(rate))
+                self.set_limits(name, limits, clears, Some(rate))
             }
-            Step::Schedule(queue, name, recurring) => self.declare(queue, name, recurring),
+            Step::Schedule(queue, name, recurring) => self.declare_schedule(queue, name, recurring),
             Step::SetSchedulePaused(queue, name, is_paused) => {
                 self.pause_schedule(&queue, name, is_paused)
             }
@@ -213,29 +248,38 @@ impl Applier<'_> {
         if let Some(number) = state.number_of(&name) {
             return Some(number);
         }
+        if state.queues.len() >= MAX_QUEUES {
+            return None;
+        }
+
         let number = state.next_queue;
-        state.next_queue = number.checked_add(1).filter(|_| state.queues.len() < MAX_QUEUES)?;
+        state.next_queue = number.checked_add(1)?;
+
         state.names.insert(name.clone(), number);
-        state
-            .queues
-            .insert(number, Queue { name, settings: Settings::default(), is_paused: false });
+        let queue = Queue { name, settings: Settings::default(), is_paused: false };
+        state.queues.insert(number, queue);
         self.mark_changed(number);
         Some(number)
     }
 
+    /// Prepares a queue for the jobs of a local queue, with the settings and the pause that they had there.
     fn adopt(&mut self, name: Namespace, mut settings: Settings, pause: Option<Origin>) -> Outcome {
         let Some(number) = self.open(name) else {
             return Outcome::TooManyQueues;
         };
+
+        // A pause moves only once, so that a repeat does not undo a resume. Its receipt therefore never expires.
         let State { receipts, now, .. } = &mut *self.state;
-        let pause = pause.filter(|pause| !receipts.has(*pause));
-        if let Some(pause) = pause {
+        let new_pause = pause.filter(|pause| !receipts.has(*pause));
+        if let Some(pause) = new_pause {
             receipts.add(pause, *now, Millis::MAX);
         }
+
         self.change_queue(number, |queue| {
+            // The queue's own settings take precedence over the adopted ones.
             settings.set(&queue.settings);
             queue.settings = settings;
-            queue.is_paused |= pause.is_some();
+            queue.is_paused |= new_pause.is_some();
         })
     }
 
@@ -243,21 +287,29 @@ impl Applier<'_> {
         let Some(number) = self.state.number_of(name) else {
             return Outcome::NoQueue;
         };
+
+        // The end of a restore sets the pause to `was_paused`, which must not undo this command. Once jobs can run,
+        // the mark does not tell what the queue has.
         if let Some(mark) = self.state.restores.get_mut(&number) {
             mark.was_paused = is_paused;
             mark.is_changed |= !is_paused;
         }
+
         self.change_queue(number, |queue| queue.is_paused = is_paused)
     }
 
     fn resume(&mut self, name: &Namespace) -> Outcome {
-        if self.state.number_of(name).is_some_and(|queue| self.state.is_restoring(queue)) {
+        let Some(number) = self.state.number_of(name) else {
+            return Outcome::NoQueue;
+        };
+        if self.state.is_restoring(number) {
             return Outcome::Restoring;
         }
-        if self.state.number_of(name).is_some() {
-            let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
-            self.state.receipts.add(pause, self.state.now, Millis::MAX);
-        }
+
+        // With this receipt, a node that moves its jobs later does not bring the cluster-wide pause back.
+        let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
+        self.state.receipts.add(pause, self.state.now, Millis::MAX);
+
         self.set_paused(name, false)
     }
 
@@ -273,7 +325,9 @@ impl Applier<'_> {
         Outcome::OK
     }
 
-    pub(super) fn limit(
+    /// Creates a queue unless it exists, and changes the limits that are set. With `clears`, the others are removed.
+    /// Invalid limits are ignored.
+    pub(super) fn set_limits(
         &mut self,
         name: Namespace,
         limits: Limits,
@@ -283,6 +337,7 @@ impl Applier<'_> {
         let Some(queue) = self.open(name) else {
             return Outcome::TooManyQueues;
         };
+
         let mut throttle = self.state.throttles.remove(&queue).unwrap_or_default();
         if clears {
             throttle.limits = Limits::default();
@@ -291,7 +346,11 @@ impl Applier<'_> {
         if let Some(rate) = group_rate.filter(|rate| rate.check("rate_per_group").is_ok()) {
             self.state.group_rates.rates.insert(queue, rate);
         }
-        throttle.limits.set(limits.check().map(|()| limits).unwrap_or_default());
+        if limits.check().is_ok() {
+            throttle.limits.set(limits);
+        }
+
+        // Only a queue with limits has a throttle.
         if throttle.limits != Limits::default() {
             self.state.throttles.insert(queue, throttle);
         }
@@ -304,6 +363,7 @@ impl Applier<'_> {
         let Some(queue) = self.open(name) else {
             return Outcome::TooManyQueues;
         };
+
         match bound {
             Some(jobs) => self.state.bounds.insert(queue, jobs),
             None => self.state.bounds.remove(&queue),
@@ -316,12 +376,16 @@ impl Applier<'_> {
         let Some(number) = self.state.number_of(name) else {
             return Outcome::NoQueue;
         };
+
+        // The total leaves out dead jobs, which need their queue until they are swept.
         if self.state.jobs.total(number) > 0 || self.state.jobs.tombstones().has_queue(number) {
             return Outcome::HasJobs;
         }
+
         // A later queue of this name can inherit a pause again.
         let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
         self.state.receipts.release(pause, self.state.now, 0);
+
         self.state.names.remove(name);
         self.state.queues.remove(&number);
         self.state.jobs.forget_queue(number);
@@ -332,18 +396,21 @@ impl Applier<'_> {
             .begin_if_due(&self.state.remembered, &self.state.queues);
         restore::remove_mark(self, number);
         self.state.group_rates.rates.remove(&number);
+
         let schedules: Vec<_> =
             self.state.schedules_of(number).map(|(key, _)| key.clone()).collect();
         for key in schedules {
             self.unschedule(key);
         }
+
         self.mark_changed(number);
         Outcome::OK
     }
 
     // ---- schedules ----
 
-    pub(super) fn declare(
+    /// Adds a schedule, or replaces its timing and its job. A known schedule keeps its last tick and its pause.
+    pub(super) fn declare_schedule(
         &mut self,
         queue: Namespace,
         name: Box<str>,
@@ -354,21 +421,24 @@ impl Applier<'_> {
         };
         let key = ScheduleKey { queue, name };
         let memory = usage::of_schedule(&key.name, &recurring);
+
         let State { schedules, jobs, now, .. } = &mut *self.state;
-        if let Some(known) = schedules.get_mut(&key) {
-            let freed = usage::of_schedule(&key.name, &known.recurring);
+        if let Some(schedule) = schedules.get_mut(&key) {
+            let freed = usage::of_schedule(&key.name, &schedule.recurring);
             jobs.usages.subtract(queue, Usage::memory(freed));
-            known.recurring = recurring;
+            schedule.recurring = recurring;
         } else if schedules.len() < MAX_SCHEDULES {
             schedules.insert(key.clone(), Schedule::new(recurring, *now));
         } else {
             return Outcome::TooManySchedules;
         }
+
         jobs.usages.add(queue, Usage::memory(memory));
         self.applied.schedules.push(key);
         Outcome::OK
     }
 
+    /// Removes a schedule, and returns whether it was there.
     fn unschedule(&mut self, key: ScheduleKey) -> bool {
         self.set_last_job(&key, None);
         let removed = self.state.schedules.remove(&key);
@@ -391,6 +461,8 @@ impl Applier<'_> {
         if !is_paused && self.state.restores.contains_key(&queue) {
             return Outcome::Restoring;
         }
+
+        // The ticks that fell into the pause are not made up.
         if schedule.is_paused && !is_paused {
             schedule.skip_missed(self.state.now);
         }
@@ -399,6 +471,7 @@ impl Applier<'_> {
         Outcome::Changed { jobs: 1, rest: None }
     }
 
+    /// Adds the job of a schedule outside its timing.
     fn run_schedule(
         &mut self,
         queue: &Namespace,
@@ -406,50 +479,61 @@ impl Applier<'_> {
         id: JobId,
         payload: u32,
     ) -> Outcome {
-        match self.state.number_of(queue) {
-            None => Outcome::NoQueue,
-            Some(queue) if self.state.is_restoring(queue) => Outcome::Restoring,
-            Some(queue) => {
-                self.sweep_ahead(queue, id, None);
-                self.add_scheduled(&ScheduleKey { queue, name }, id, payload)
-            }
+        let Some(queue) = self.state.number_of(queue) else {
+            return Outcome::NoQueue;
+        };
+        if self.state.is_restoring(queue) {
+            return Outcome::Restoring;
         }
+
+        self.sweep_ahead(queue, id, None);
+        self.add_scheduled(&ScheduleKey { queue, name }, id, payload)
     }
 
-    fn tick(&mut self, Tick { queue, name, after, last, id, payload }: Tick) {
+    fn tick(&mut self, tick: Tick) {
+        let Tick { queue, name, after, last, id, payload } = tick;
         let key = ScheduleKey { queue, name };
         self.sweep_ahead(queue, id, None);
         self.applied.schedules.push(key.clone());
+
         if self.state.is_schedule_paused(&key) {
             return;
         }
-        let schedules = &mut self.state.schedules;
-        let Some(schedule) = schedules.get_mut(&key).filter(|it| it.last == after) else {
+        let Some(schedule) = self.state.schedules.get_mut(&key) else {
             return;
         };
+        // Each tick names the one before it, so that none is applied twice.
+        if schedule.last != after {
+            return;
+        }
+
         schedule.last = last;
         schedule.elapsed = 0;
-        // A job that is added resets this.
+        // The tick counts as skipped, unless `add_scheduled` gets to its job and resets the count.
         schedule.skipped = schedule.skipped.saturating_add(1);
-        match self.add_scheduled(&key, id, payload) {
+
+        let outcome = self.add_scheduled(&key, id, payload);
+        match outcome {
             Outcome::Added => self.tally(queue).ticks += 1,
             Outcome::Known { .. } | Outcome::AtBound => self.tally(queue).ticks_skipped += 1,
             _ => {}
         }
     }
 
-    /// Adds the job of a schedule, unless an earlier one is in its way. A failed job is in nobody's way.
+    /// Adds the job of a schedule, unless its previous job is in the way, its id is taken or the queue is at its bound.
+    /// A previous job that has failed is not in the way.
     fn add_scheduled(&mut self, key: &ScheduleKey, id: JobId, payload: u32) -> Outcome {
         let is_at_bound = self.state.is_at_bound(key.queue);
         let State { schedules, jobs, .. } = &mut *self.state;
         let Some(schedule) = schedules.get_mut(key) else {
             return Outcome::OK;
         };
+
         let Recurring { priority, ref group, may_overlap, .. } = *schedule.recurring;
         let previous = schedule.job.and_then(|id| jobs.by_id(key.queue, id));
         let busy = previous.filter(|(_, job)| job.phase != Phase::Failed && !may_overlap);
         if let Some((_, job)) = busy.or_else(|| jobs.by_id(key.queue, id)) {
-            return Outcome::Known { id: job.id(), state: Some(job.phase.idle_state()) };
+            return known(job);
         }
         if is_at_bound {
             return Outcome::AtBound;
@@ -458,24 +542,34 @@ impl Applier<'_> {
         schedule.skipped = 0;
         let options = PushOptions { priority, group: group.clone(), ..PushOptions::default() };
         self.set_last_job(key, Some(id));
-        match self.add(key.queue, NewJob::new(id), options, payload, None) {
+
+        match self.add_job(key.queue, NewJob::new(id), options, payload, None) {
             Some(_) => Outcome::Added,
             None => Outcome::PartsMissing,
         }
     }
 
+    /// Sets the last job of a schedule. `State::last_jobs` then waits for the end of this job, instead of the earlier one.
     pub(super) fn set_last_job(&mut self, key: &ScheduleKey, job: Option<JobId>) {
-        let Some(schedule) = self.state.schedules.get_mut(key).filter(|it| it.job != job) else {
+        let Some(schedule) = self.state.schedules.get_mut(key) else {
             return;
         };
-        if let Some(earlier) = std::mem::replace(&mut schedule.job, job) {
+        if schedule.job == job {
+            return;
+        }
+
+        if let Some(earlier) = schedule.job {
             self.state.last_jobs.remove(&(key.queue, earlier));
         }
-        self.state.last_jobs.extend(job.map(|job| ((key.queue, job), None)));
+        schedule.job = job;
+        if let Some(job) = job {
+            self.state.last_jobs.insert((key.queue, job), None);
+        }
     }
 
     // ---- jobs ----
 
+    /// Adds a job unless it is a duplicate or is refused. [`Step::PushWith`] explains the parameters.
     fn push(
         &mut self,
         queue: Namespace,
@@ -491,24 +585,31 @@ impl Applier<'_> {
         if self.state.is_restoring(queue) {
             return Outcome::Restoring;
         }
+
         self.sweep_ahead(queue, new.id, new.unique.as_deref());
+
         let arrival = new.arrival.take();
-        let refusal = arrival.as_deref().and_then(|arrival| self.check_arrival(queue, arrival));
-        if let Some(outcome) =
-            refusal.or_else(|| self.find_duplicate(queue, &new, options.replaces))
+        if let Some(arrival) = arrival.as_deref()
+            && let Some(outcome) = self.check_arrival(queue, arrival)
         {
             return outcome;
         }
+        if let Some(outcome) = self.find_duplicate(queue, &new, options.replaces) {
+            return outcome;
+        }
+        // A replacement leaves the number of jobs as it is, so the bound allows it.
         if self.state.is_at_bound(queue) && !self.would_replace(queue, &new, held) {
             return Outcome::AtBound;
         }
 
-        let Some(number) = self.add(queue, new, options, payload, held) else {
+        let Some(number) = self.add_job(queue, new, options, payload, held) else {
             return Outcome::PartsMissing;
         };
         if lend {
             self.lend(number, false);
         }
+
+        // The receipt keeps a job from another node from being added again, even after it is done.
         let State { receipts, now, .. } = &mut *self.state;
         match arrival.as_deref() {
             Some(Arrival::Moved { origin, keep, .. }) => receipts.add(*origin, *now, *keep),
@@ -518,7 +619,8 @@ impl Applier<'_> {
         Outcome::Added
     }
 
-    /// Returns the outcome for a job that has arrived before, or that must not move yet.
+    /// Returns the outcome for a job that has arrived before, or that must not move yet. A job that has moved before
+    /// gets a receipt of its own, too.
     fn check_arrival(&mut self, queue: QueueNumber, arrival: &Arrival) -> Option<Outcome> {
         let state = &mut *self.state;
         match *arrival {
@@ -527,9 +629,10 @@ impl Applier<'_> {
                 state.receipts.add(origin, state.now, keep);
                 Some(Outcome::Moved)
             }
-            Arrival::Moved { after, .. } => {
-                after.filter(|after| !state.receipts.has(*after)).map(|_| Outcome::OutOfTurn)
+            Arrival::Moved { after: Some(predecessor), .. } if !state.receipts.has(predecessor) => {
+                Some(Outcome::OutOfTurn)
             }
+            Arrival::Moved { .. } => None,
             Arrival::PassedOn { origin, within, is_repeat } => {
                 if !state.receipts.has_id_since(origin, state.now.saturating_sub(within)) {
                     return None;
@@ -537,29 +640,40 @@ impl Applier<'_> {
                 if is_repeat {
                     return Some(Outcome::Moved);
                 }
+
+                // If the job is still in the queue, `find_duplicate` reports its state.
+                if state.jobs.by_id(queue, origin.id).is_some() {
+                    return None;
+                }
                 // As on a keeper's disk, the id of a discarded job is free at once.
-                let is_done = state.jobs.by_id(queue, origin.id).is_none()
-                    && state.agreed_end_of(queue, origin.id, state.now) != Some(End::Cancelled);
-                is_done.then_some(Outcome::Known { id: origin.id, state: None })
+                if state.agreed_end_of(queue, origin.id, state.now) == Some(End::Cancelled) {
+                    return None;
+                }
+                Some(Outcome::Known { id: origin.id, state: None })
             }
         }
     }
 
+    /// Returns the outcome for a job whose id or unique key is taken.
     fn find_duplicate(&self, queue: QueueNumber, new: &NewJob, replaces: bool) -> Option<Outcome> {
         let State { jobs, remembered, now, .. } = &*self.state;
-        let known = |(_, job): (JobNumber, &Job)| Outcome::Known {
-            id: job.id(),
-            state: Some(job.phase.idle_state()),
-        };
-        let is_over = Outcome::Known { id: new.id, state: None };
-        let by_id = jobs.by_id(queue, new.id).map(known);
-        by_id
-            .or_else(|| remembered.get(queue, new.id, *now).map(|_| is_over))
-            .or_else(|| jobs.by_key(queue, new.unique.as_deref().filter(|_| !replaces)?).map(known))
+        if let Some((_, job)) = jobs.by_id(queue, new.id) {
+            return Some(known(job));
+        }
+        if remembered.get(queue, new.id, *now).is_some() {
+            return Some(Outcome::Known { id: new.id, state: None });
+        }
+
+        // A replacement takes the key from the job that has it.
+        if replaces {
+            return None;
+        }
+        let (_, holder) = jobs.by_key(queue, new.unique.as_deref()?)?;
+        Some(known(holder))
     }
 
     /// Adds a job in place of the one that has its key. Returns `None` if some of the job's content is missing.
-    fn add(
+    fn add_job(
         &mut self,
         queue: QueueNumber,
         new: NewJob,
@@ -568,17 +682,23 @@ impl Applier<'_> {
         held: Option<JobNumber>,
     ) -> Option<JobNumber> {
         let NewJob { id, delay, unique, remember, upload, past, .. } = new;
+
+        // The content comes first, so that a push whose content is missing replaces no job.
         let parts = match upload {
             Some(upload) => self.state.uploads.take(upload)?,
             None => Vec::new(),
         };
         let Some(number) = self.blobs.keep(payload as usize) else {
-            parts.into_iter().for_each(|part| self.blobs.release(part));
+            for part in parts {
+                self.blobs.release(part);
+            }
             return None;
         };
+
         if let Some(key) = &unique {
             self.free_key(queue, key, held);
         }
+
         let details = Details { unique, reason: None, parts, remember };
         let mut job = Job {
             id: id.0.to_le_bytes(),
@@ -592,7 +712,7 @@ impl Applier<'_> {
             loans: 0,
             details: details.unless_empty(),
         };
-        schedule(&mut job, self.state.now, delay);
+        make_ready_after(&mut job, self.state.now, delay);
         if let Some(past) = past {
             job.pushed_at = past.pushed_at;
             job.attempts = past.attempts;
@@ -602,10 +722,14 @@ impl Applier<'_> {
                 job.time = self.state.now;
             }
         }
+
         let PushOptions { priority, group, expires_in, .. } = options;
         let expires = expires_in.map_or(Options::NEVER, |time| self.state.now.saturating_add(time));
+
+        // A job that has had attempts in another queue has begun.
         let is_started = group.is_some() && job.attempts > 0 && job.phase != Phase::Failed;
         let options = Options { priority, group, expires, is_started, is_cancelled: false };
+
         self.insert(number, job, options);
         self.tally(queue).pushed += 1;
         Some(number)
@@ -618,6 +742,7 @@ impl Applier<'_> {
         self.state.jobs.insert(number, job, options);
     }
 
+    /// Returns what the blobs of a job take on the disk.
     fn content_of(&self, number: JobNumber, job: &Job) -> Usage {
         Usage::disk(job.blobs(number).map(|blob| self.blobs.size(blob)).sum())
     }
@@ -628,6 +753,7 @@ impl Applier<'_> {
         holder.is_some_and(|(number, job)| self.is_replaceable(number, job, held))
     }
 
+    /// Returns whether a push with the key of this job removes it. `held` is a lent job that no worker has.
     fn is_replaceable(&self, number: JobNumber, job: &Job, held: Option<JobNumber>) -> bool {
         // No worker can have a job that this entry has lent.
         job.is_replaceable(|| {
@@ -647,12 +773,15 @@ impl Applier<'_> {
         }
     }
 
+    /// Cancels a job, and returns its status afterwards. `running` is the job's number if a worker may have it.
     fn cancel(&mut self, queue: &Namespace, id: JobId, running: Option<JobNumber>) -> JobStatus {
         let Some(queue) = self.state.number_of(queue) else {
             return JobStatus::Unknown;
         };
+
         match self.state.jobs.by_id(queue, id) {
             Some((number, job)) if job.phase == Phase::Lent && running == Some(number) => {
+                // The job stays until its worker has stopped it.
                 self.state.jobs.update(number, |_, options| options.is_cancelled = true);
                 JobStatus::Running
             }
@@ -660,20 +789,25 @@ impl Applier<'_> {
                 self.finish(number, End::Cancelled);
                 JobStatus::Cancelled
             }
-            None => self
-                .state
-                .agreed_end_of(queue, id, self.state.now)
-                .map_or(JobStatus::Unknown, Into::into),
+            None => match self.state.agreed_end_of(queue, id, self.state.now) {
+                Some(end) => end.into(),
+                None => JobStatus::Unknown,
+            },
         }
     }
 
+    /// Cancels all jobs of a group. `held` are the lent jobs that no worker has.
     fn cancel_group(&mut self, queue: &Namespace, group: &str, held: Vec<JobNumber>) -> Outcome {
         let Some(queue) = self.state.number_of(queue) else {
             return Outcome::NoQueue;
         };
+
+        // A tombstone covers no lent jobs, so they are cancelled one by one. No worker can have a job that this entry
+        // has lent.
         let idle: BTreeSet<_> = self.applied.lent.iter().map(|(_, job)| *job).chain(held).collect();
+        let lent: Vec<_> = self.state.jobs.of_group(queue, group, Phase::Lent, 0).collect();
         let mut cancelled = 0;
-        for number in Vec::from_iter(self.state.jobs.of_group(queue, group, Phase::Lent, 0)) {
+        for number in lent {
             cancelled += usize::from(!self.state.jobs.options(number).is_cancelled);
             if idle.contains(&number) {
                 self.finish(number, End::Cancelled);
@@ -683,12 +817,15 @@ impl Applier<'_> {
                 self.state.jobs.drop_key(number);
             }
         }
+
+        // The other jobs can be too many for one entry. They die at once, and are swept over time.
         let jobs = &mut self.state.jobs;
         let before = jobs.total(queue);
-        // Unlike `Jobs::end`, this is the same on a member that has loaded a checkpoint.
+        // `Jobs::end` would not do here, because it can be lower on a member that has loaded a checkpoint.
         let end = jobs.last_of(queue).map_or(0, |last| last.saturating_add(1));
-        jobs.bury(queue, group, end);
+        jobs.add_tombstone(queue, group, end);
         cancelled += before.saturating_sub(jobs.total(queue));
+
         if cancelled > 0 {
             restore::on_removed(self, queue);
         }
@@ -698,7 +835,7 @@ impl Applier<'_> {
 
     /// Removes the next dead jobs.
     fn sweep(&mut self) {
-        let dead = Vec::from_iter(self.state.jobs.dead().take(MAX_SWEPT));
+        let dead: Vec<_> = self.state.jobs.dead().take(MAX_SWEPT).collect();
         self.finish_all(&dead, End::Cancelled);
     }
 
@@ -713,6 +850,7 @@ impl Applier<'_> {
         let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else {
             return;
         };
+
         self.mark_changed(queue);
         self.state.jobs.update(number, |job, _| {
             job.phase = Phase::Lent;
@@ -722,78 +860,63 @@ impl Applier<'_> {
         self.applied.lent.push((queue, number));
     }
 
+    /// Ends the loan of a job that is not done.
     fn take_back(&mut self, number: JobNumber, how: Return) {
         let Some(queue) = self.queue_if(number, &[Phase::Lent]) else {
             return;
         };
+
+        // A cancelled job has only stayed for its worker to stop it.
         if self.state.jobs.options(number).is_cancelled {
             self.finish(number, End::Cancelled);
             return;
         }
-        self.on_settled(queue);
+
+        self.note_loan_ended(queue);
         if how != Return::Unbegun {
-            self.charge_group(number);
+            self.note_group_loan_ended(number);
         }
+
+        // A job counts up to 255 attempts by itself. From format 2 on, its retry options count the rest.
         let is_attempt = matches!(how, Return::Retry { .. } | Return::Fail { .. });
         let is_saturated = self.state.jobs.get(number).is_some_and(|job| job.attempts == u8::MAX);
         if is_attempt && is_saturated && self.state.format >= Format::Two {
-            self.state
-                .jobs
-                .update_retries(number, |it| it.overflow = it.overflow.saturating_add(1));
+            self.state.jobs.update_retries(number, |retries| {
+                retries.overflow = retries.overflow.saturating_add(1);
+            });
         }
-        let now = self.state.now;
+
+        let has_failed = matches!(how, Return::Fail { .. });
         let tally = self.tally(queue);
         tally.attempts_failed += u64::from(is_attempt);
-        tally.failed += u64::from(matches!(how, Return::Fail { .. }));
-        if matches!(how, Return::Fail { .. }) {
+        tally.failed += u64::from(has_failed);
+        if has_failed {
             self.applied.ended.push(number);
         }
-        let end_attempt = |job: &mut Job, reason| {
-            job.attempts = job.attempts.saturating_add(1);
-            job.misses = 0;
-            job.set_reason(Some(reason));
-        };
+
+        // A job that may have begun holds up a group that runs one job at a time, until it is over or has failed.
         let is_started = match how {
             Return::Unbegun => self.state.jobs.options(number).is_started,
             Return::Fail { .. } => false,
             _ => true,
         };
-        let settle = |job: &mut Job| match how {
-            Return::Snoozed { delay } => schedule(job, now, delay),
-            Return::Unbegun => job.phase = Phase::Waiting,
-            Return::Missing => {
-                job.phase = Phase::Waiting;
-                job.misses = job.misses.saturating_add(1);
-            }
-            Return::Unreadable { delay } => {
-                job.set_reason(Some(UNREADABLE.into()));
-                schedule(job, now, delay);
-            }
-            Return::Retry { delay, reason } => {
-                end_attempt(job, reason);
-                schedule(job, now, delay);
-            }
-            Return::Fail { reason } => {
-                end_attempt(job, reason);
-                job.phase = Phase::Failed;
-                job.time = now;
-            }
-        };
+        let now = self.state.now;
         self.state.jobs.update(number, |job, options| {
             options.is_started = is_started && options.group.is_some();
-            settle(job);
+            apply_return(job, how, now);
         });
     }
 
     /// Notes that a loan has ended, so that the next leader knows how long ago the last job of the queue began.
-    fn on_settled(&mut self, queue: QueueNumber) {
+    fn note_loan_ended(&mut self, queue: QueueNumber) {
         if let Some(throttle) = self.state.throttles.get_mut(&queue) {
             throttle.settled_at = Some(self.state.now);
         }
     }
 
-    /// Does the same for the group of a job that is lent, and may have begun.
-    fn charge_group(&mut self, number: JobNumber) {
+    /// Notes that the loan of a job ends, so that the next leader can keep the rate of the job's group. Does nothing for
+    /// a job that is not lent.
+    fn note_group_loan_ended(&mut self, number: JobNumber) {
         if !self.state.group_rates.rates.is_empty()
             && let Some(queue) = self.queue_if(number, &[Phase::Lent])
         {
@@ -802,20 +925,22 @@ impl Applier<'_> {
         }
     }
 
+    /// Makes a failed or delayed job ready, with all its attempts and no expiry. Returns whether there is such a job.
     fn retry(&mut self, number: JobNumber) -> bool {
         let now = self.state.now;
         let Some(queue) = self.queue_if(number, &[Phase::Failed, Phase::Delayed]) else {
             return false;
         };
+
         self.mark_changed(queue);
         self.state.jobs.update(number, |job, options| {
             job.attempts = 0;
             job.misses = 0;
             options.expires = Options::NEVER;
             job.set_reason(None);
-            schedule(job, now, 0);
+            make_ready_after(job, now, 0);
         });
-        self.state.jobs.update_retries(number, |it| it.overflow = 0);
+        self.state.jobs.update_retries(number, |retries| retries.overflow = 0);
         true
     }
 
@@ -823,14 +948,15 @@ impl Applier<'_> {
         let Some(queue) = self.state.number_of(queue) else {
             return Outcome::NoQueue;
         };
-        let delayed =
-            self.state.jobs.by_id(queue, id).filter(|(_, job)| job.phase == Phase::Delayed);
-        let Some((number, _)) = delayed else {
+        let Some((number, job)) = self.state.jobs.by_id(queue, id) else {
             return Outcome::OK;
         };
+        if job.phase != Phase::Delayed {
+            return Outcome::OK;
+        }
 
         let now = self.state.now;
-        self.state.jobs.update(number, |job, _| schedule(job, now, 0));
+        self.state.jobs.update(number, |job, _| make_ready_after(job, now, 0));
         self.mark_changed(queue);
         Outcome::Changed { jobs: 1, rest: None }
     }
@@ -840,30 +966,42 @@ impl Applier<'_> {
         self.finish_all(&[number], end);
     }
 
-    /// Returns how many of the jobs were there.
+    /// Removes jobs, and records their outcomes together. Returns how many of the jobs were there.
     fn finish_all(&mut self, jobs: &[JobNumber], end: End) -> u32 {
         let mut outcomes = Vec::with_capacity(jobs.len());
-        let found = jobs.iter().map(|job| u32::from(self.remove(*job, end, &mut outcomes))).sum();
+        let mut found = 0;
+        for job in jobs {
+            let is_found = self.remove(*job, end, &mut outcomes);
+            found += u32::from(is_found);
+        }
+
         self.state.outcomes.insert_all(&outcomes);
         found
     }
 
-    /// Finishes a job, except that its outcome is left in `outcomes`.
+    /// Removes a job, and returns whether it was there. The caller must move `outcomes` into the state.
     fn remove(&mut self, number: JobNumber, end: End, outcomes: &mut Vec<Ended>) -> bool {
-        self.charge_group(number);
+        // These steps look the job up, so they precede its removal.
+        self.note_group_loan_ended(number);
         let is_dead = self.state.jobs.is_dead(number);
         let end = if is_dead { End::Cancelled } else { end };
         let Some(job) = self.state.jobs.remove(number) else {
             return false;
         };
+        self.applied.ended.push(number);
+
         let content = self.content_of(number, &job);
         let state = &mut *self.state;
         state.jobs.usages.subtract(job.queue, content);
-        self.applied.ended.push(number);
-        job.blobs(number).for_each(|blob| self.blobs.release(blob));
+        for blob in job.blobs(number) {
+            self.blobs.release(blob);
+        }
+
         if let Some(last_end) = state.last_jobs.get_mut(&(job.queue, job.id())) {
             *last_end = Some(end);
         }
+
+        // The outcome replaces that of any earlier job with this id, whichever table has it.
         let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
         let key = (job.queue, job.id);
         let until = state.now.saturating_add(keep);
@@ -875,16 +1013,21 @@ impl Applier<'_> {
             state.swept.remove(key);
             outcomes.push(((until, key), end));
         }
+
         if let Some(details) = job.details.filter(|details| details.remember > 0) {
+            // `now` is rounded down.
             let until = state.now.saturating_add(details.remember).saturating_add(1);
             state.remembered.insert(key, end, until);
         }
+
         if job.phase == Phase::Lent {
-            self.on_settled(job.queue);
+            self.note_loan_ended(job.queue);
         }
+        // A dead job was noted when its group was cancelled. An expired one would expire in a new restore, too.
         if !is_dead && end != End::Expired {
             restore::on_removed(self, job.queue);
         }
+
         let tally = self.tally(job.queue);
         match end {
             End::Done => tally.done += 1,
@@ -897,32 +1040,36 @@ impl Applier<'_> {
     /// Removes expired jobs, makes delayed ones ready, and forgets what is too old.
     fn expire(&mut self) {
         let now = self.state.now;
+
         for _ in 0..MAX_EXPIRIES {
-            let Some((_, number)) = self.state.jobs.first_expiry().filter(|(at, _)| *at <= now)
-            else {
-                break;
-            };
-            self.finish(number, End::Expired);
+            match self.state.jobs.first_expiry() {
+                Some((expires, number)) if expires <= now => self.finish(number, End::Expired),
+                _ => break,
+            }
         }
+
         for _ in 0..MAX_EXPIRIES {
-            let Some((_, number)) = self.state.jobs.first_due().filter(|(due, _)| *due <= now)
-            else {
-                break;
+            let number = match self.state.jobs.first_due() {
+                Some((due, number)) if due <= now => number,
+                _ => break,
             };
             if let Some(queue) = self.queue_if(number, &[Phase::Delayed]) {
                 self.mark_changed(queue);
                 self.state.jobs.update(number, |job, _| job.phase = Phase::Waiting);
             } else {
-                // It is dead.
+                // The job is dead. It must not become ready, as its tombstone counts it among the delayed jobs.
                 self.finish(number, End::Cancelled);
             }
         }
-        while let Some((_, upload)) = self.state.uploads.first_due().filter(|(due, _)| *due <= now)
+
+        while let Some((due, upload)) = self.state.uploads.first_due()
+            && due <= now
         {
             self.state.uploads.abandon(upload, self.blobs);
         }
+
         let forgotten = self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
-        self.state.spared.take(&forgotten, &self.state.outcomes, now);
+        self.state.spared.spare(&forgotten, &self.state.outcomes, now);
         self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);
         self.state.remembered_sweep.step(&mut self.state.remembered, &self.state.queues);
         self.state.swept.prune(now, MAX_EXPIRIES, MAX_SWEPT_OUTCOMES);
@@ -949,14 +1096,50 @@ impl Applier<'_> {
     }
 }
 
-/// Makes a job ready after a delay.
-fn schedule(job: &mut Job, now: Millis, delay: Millis) {
+/// Returns the outcome of a push that this job is in the way of.
+fn known(job: &Job) -> Outcome {
+    Outcome::Known { id: job.id(), state: Some(job.phase.idle_state()) }
+}
+
+/// Moves a lent job to its next phase.
+fn apply_return(job: &mut Job, how: Return, now: Millis) {
+    match how {
+        Return::Snoozed { delay } => make_ready_after(job, now, delay),
+        Return::Unbegun => job.phase = Phase::Waiting,
+        Return::Missing => {
+            job.phase = Phase::Waiting;
+            job.misses = job.misses.saturating_add(1);
+        }
+        Return::Unreadable { delay } => {
+            job.set_reason(Some(UNREADABLE.into()));
+            make_ready_after(job, now, delay);
+        }
+        Return::Retry { delay, reason } => {
+            count_failed_attempt(job, reason);
+            make_ready_after(job, now, delay);
+        }
+        Return::Fail { reason } => {
+            count_failed_attempt(job, reason);
+            job.phase = Phase::Failed;
+            job.time = now;
+        }
+    }
+}
+
+fn count_failed_attempt(job: &mut Job, reason: Box<str>) {
+    job.attempts = job.attempts.saturating_add(1);
+    job.misses = 0;
+    job.set_reason(Some(reason));
+}
+
+/// Makes a job ready after a delay, or at once if that is 0.
+fn make_ready_after(job: &mut Job, now: Millis, delay: Millis) {
     if delay == 0 {
         job.phase = Phase::Waiting;
         job.time = now;
     } else {
         job.phase = Phase::Delayed;
-        // `now` is rounded down.
+        // `now` is rounded down, so without the extra millisecond the delay could end too early.
         job.time = now.saturating_add(delay).saturating_add(1);
     }
 }

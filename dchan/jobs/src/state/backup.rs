@@ -1,4 +1,7 @@
 //! Turns the state of one moment into the records of a backup.
+//!
+//! The records of the queues and their schedules come first, then the jobs in the order of their pushes, and then the
+//! remembered ids.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,22 +24,23 @@ use crate::{
     options::retry::Retries,
 };
 
-/// A frame ends with the record that reaches this weight, so that each of its sections fits into a batch of commands.
+/// A frame ends with the record that reaches this weight, so that each of its sections fits into a bundle of commands.
 const FRAME_WEIGHT: usize = 192 << 10;
 
+/// The reason of a job that the backup has as failed, so that a restore does not repeat its last attempt.
 const CUT_SHORT: &str =
     "its last attempt was running when the backup was taken, and may have succeeded";
 
-/// What is left to write. The large collections are copy-on-write, so it is quick to take. It *pins* the old version
-/// of whatever the state changes afterwards.
+/// What is left to write of a backup. The large collections are copy-on-write, so a snapshot is quick to take.
+/// It *pins* (keeps in memory) the old version of whatever the state changes afterwards.
 pub(crate) struct Snapshot {
     pub(crate) head: Head,
     pub(crate) additions: Additions,
-    /// The time of the group at which it was taken.
+    /// The time of the Raft group at which it was taken.
     now: Millis,
     names: BTreeMap<QueueNumber, Namespace>,
     /// The records of the queues and their schedules.
-    first: VecDeque<(QueueNumber, Record)>,
+    queue_records: VecDeque<(QueueNumber, Record)>,
     tables: Tables,
     /// The next job, and the next of its parts.
     next_job: JobNumber,
@@ -56,6 +60,7 @@ pub(crate) struct LaterTables {
     blobs: PinnedBlobs,
 }
 
+/// The jobs at the moment of a snapshot.
 struct Tables {
     jobs: SeqMap<Job>,
     options: SeqMap<Options>,
@@ -67,7 +72,7 @@ struct Tables {
 }
 
 impl Snapshot {
-    /// `now` is the time of the group, and `wall` the same moment in milliseconds since 1970.
+    /// `now` is the time of the Raft group, and `wall` the same moment in milliseconds since 1970.
     pub(crate) fn new(
         state: &State,
         running: BTreeSet<JobNumber>,
@@ -78,9 +83,12 @@ impl Snapshot {
     ) -> Self {
         let jobs = &state.jobs;
         let total: usize = state.queues.keys().map(|queue| jobs.total(*queue)).sum();
-        let is_last = |number: &JobNumber| {
-            jobs.get(*number).is_some_and(|job| state.is_last_loan(*number, job))
-        };
+        let last_attempts = running
+            .iter()
+            .copied()
+            .filter(|number| jobs.get(*number).is_some_and(|job| state.is_last_loan(*number, job)))
+            .collect();
+
         let mut snapshot = Self {
             head: Head {
                 id,
@@ -91,13 +99,13 @@ impl Snapshot {
             additions: Additions::default(),
             now,
             names: BTreeMap::new(),
-            first: VecDeque::new(),
+            queue_records: VecDeque::new(),
             tables: Tables {
                 jobs: jobs.table().clone(),
                 options: jobs.all_options().clone(),
                 retries: jobs.all_retries().clone(),
                 tombstones: jobs.tombstones().clone(),
-                last_attempts: running.iter().copied().filter(is_last).collect(),
+                last_attempts,
                 running,
             },
             next_job: 0,
@@ -112,21 +120,25 @@ impl Snapshot {
 
     fn save_queues(&mut self, state: &State) {
         for (&number, queue) in &state.queues {
+            // A restore pauses its queue. That pause is not saved, only the one that the queue gets afterwards.
+            let is_paused = match state.restores.get(&number) {
+                Some(mark) => mark.was_paused,
+                None => queue.is_paused,
+            };
             let saved = SavedQueue {
                 settings: queue.settings.clone(),
                 limits: state.throttle(number).limits,
                 group_rate: state.group_rates.get(number),
-                is_paused: state
-                    .restores
-                    .get(&number)
-                    .map_or(queue.is_paused, |mark| mark.was_paused),
+                is_paused,
             };
+
             if let Some(bound) = state.bound(number) {
                 self.additions.bounds.push((queue.name.clone(), bound));
             }
             self.names.insert(number, queue.name.clone());
-            self.first.push_back((number, Record::Queue(Box::new(saved))));
+            self.queue_records.push_back((number, Record::Queue(Box::new(saved))));
         }
+
         for (key, schedule) in &state.schedules {
             let saved = SavedSchedule {
                 name: key.name.clone(),
@@ -136,7 +148,7 @@ impl Snapshot {
                 last_job: schedule.job,
                 last_end: state.last_end(key.queue, schedule),
             };
-            self.first.push_back((key.queue, Record::Schedule(Box::new(saved))));
+            self.queue_records.push_back((key.queue, Record::Schedule(Box::new(saved))));
         }
     }
 
@@ -151,9 +163,12 @@ impl Snapshot {
             let Some(name) = self.names.get(&queue) else {
                 continue;
             };
+
             weight += record.weight();
-            let empty = || Section { queue: name.clone(), records: Vec::new() };
-            sections.entry(queue).or_insert_with(empty).records.push(record);
+            let section = sections
+                .entry(queue)
+                .or_insert_with(|| Section { queue: name.clone(), records: Vec::new() });
+            section.records.push(record);
         }
 
         // Queues mostly change their oldest jobs, so a reader that keeps ahead of the workers pins little.
@@ -181,12 +196,16 @@ impl Snapshot {
     }
 
     fn next_record(&mut self) -> io::Result<Option<(QueueNumber, Record)>> {
-        if let Some(record) = self.first.pop_front() {
+        if let Some(record) = self.queue_records.pop_front() {
             return Ok(Some(record));
         }
-        Ok(self.next_of_jobs()?.or_else(|| self.next_remembered()))
+        if let Some(record) = self.next_of_jobs()? {
+            return Ok(Some(record));
+        }
+        Ok(self.next_remembered())
     }
 
+    /// Returns the next record of a job. A large job takes one for each of its first parts, and then its own.
     fn next_of_jobs(&mut self) -> io::Result<Option<(QueueNumber, Record)>> {
         let (number, job) = loop {
             let Some((number, job)) = self.tables.first_from(self.next_job) else {
@@ -195,12 +214,16 @@ impl Snapshot {
             if !self.tables.is_cancelled(number, job) {
                 break (number, job);
             }
+
+            // A cancelled job is left out, but its id stays taken if the job asks for that.
             self.next_job = number + 1;
             if let Some(details) = job.details.as_ref().filter(|details| details.remember > 0) {
                 let until = self.head.taken_at.saturating_add(details.remember);
                 return Ok(Some((job.queue, Record::Remembered(job.id(), End::Cancelled, until))));
             }
         };
+
+        // A job that has lost any of its content is saved as failed, with no content.
         let is_lost = job.blobs(number).any(|blob| !self.blobs.has(blob));
         let blob = job.blobs(number).nth(self.next_part).unwrap_or(number);
         let content = if is_lost {
@@ -208,7 +231,10 @@ impl Snapshot {
         } else {
             Bytes::copy_from_slice(self.blobs.read(blob)?)
         };
-        if blob != number && !is_lost {
+
+        // The last blob of a job has the job's number.
+        let is_last_blob = blob == number;
+        if !is_last_blob && !is_lost {
             self.next_part += 1;
             return Ok(Some((job.queue, Record::Part(content))));
         }
@@ -226,26 +252,34 @@ impl Snapshot {
     fn save_job(&self, number: JobNumber, job: &Job) -> SavedJob {
         let options = self.tables.options.get(number).cloned().unwrap_or_default();
         let retries = self.tables.retries.get(number).unwrap_or(&Retries::NONE);
+
+        // A last attempt that is running counts as one that has failed.
         let is_cut_short = self.tables.last_attempts.contains(&number);
+        let state = if is_cut_short {
+            JobState::Failed
+        } else {
+            job.phase.idle_state()
+        };
+        let reason = if is_cut_short { Some(CUT_SHORT) } else { job.reason() };
+        let attempts = u32::from(job.attempts) + u32::from(is_cut_short);
+
+        let expires = match options.expires {
+            Options::NEVER => None,
+            time => Some(self.wall(time)),
+        };
         SavedJob {
             id: job.id(),
-            state: if is_cut_short {
-                JobState::Failed
-            } else {
-                job.phase.idle_state()
-            },
+            state,
             time: self.wall(job.time),
             pushed_at: job.pushed_at,
-            attempts: retries
-                .overflow
-                .saturating_add(u32::from(job.attempts) + u32::from(is_cut_short)),
+            attempts: retries.overflow.saturating_add(attempts),
             retries: Retries::new(retries.attempts, retries.backoff),
-            reason: is_cut_short.then_some(CUT_SHORT).or(job.reason()).map(Into::into),
+            reason: reason.map(Into::into),
             unique: job.unique().map(Into::into),
             remember: job.details.as_ref().map_or(0, |details| details.remember),
             priority: options.priority,
             is_started: options.is_started || self.tables.running.contains(&number),
-            expires: (options.expires != Options::NEVER).then(|| self.wall(options.expires)),
+            expires,
             group: options.group,
         }
     }
@@ -253,10 +287,13 @@ impl Snapshot {
     fn next_remembered(&mut self) -> Option<(QueueNumber, Record)> {
         let &(key, end) = self.remembered.get_min()?;
         self.remembered.remove(&key);
-        let (until, (queue, id)) = key;
-        Some((queue, Record::Remembered(JobId(u128::from_le_bytes(id)), end, self.wall(until))))
+
+        let (until, (queue, id_bytes)) = key;
+        let id = JobId(u128::from_le_bytes(id_bytes));
+        Some((queue, Record::Remembered(id, end, self.wall(until))))
     }
 
+    /// Converts a time of the Raft group to milliseconds since 1970.
     fn wall(&self, time: Millis) -> Millis {
         time.saturating_add(self.head.taken_at).saturating_sub(self.now)
     }
@@ -291,17 +328,22 @@ impl LaterTables {
 impl Tables {
     /// Returns the first job from this number on. The usual case needs no search.
     fn first_from(&self, first: JobNumber) -> Option<(JobNumber, &Job)> {
-        self.jobs
-            .get(first)
-            .map(|job| (first, job))
-            .or_else(|| self.jobs.iter_from(first).next())
+        match self.jobs.get(first) {
+            Some(job) => Some((first, job)),
+            None => self.jobs.iter_from(first).next(),
+        }
     }
 
+    /// Returns whether a job was cancelled while a worker had it, or is dead.
     fn is_cancelled(&self, number: JobNumber, job: &Job) -> bool {
         let Some(options) = self.options.get(number) else {
             return false;
         };
-        let is_dead = |group| number < self.tombstones.end(job.queue, group, job.phase);
-        options.is_cancelled || options.group.as_deref().is_some_and(is_dead)
+        if options.is_cancelled {
+            return true;
+        }
+
+        let group = options.group.as_deref();
+        group.is_some_and(|group| number < self.tombstones.end(job.queue, group, job.phase))
     }
 }

@@ -6,7 +6,7 @@
 //! If there are limits, schedules or jobs with options, the first frame is [`EXTENDED`] instead. Lists of the limits and
 //! of the schedules then precede that of the jobs, in which each job is followed by its options, if it has any.
 //!
-//! Format 2 always has those parts, and ends with what [`freeze_additions`] writes. Format 3 goes on with what
+//! Format 2 always has those parts, and ends with what [`freeze_format_2`] writes. Format 3 goes on with what
 //! [`freeze_format_3`] writes.
 
 use std::io::{self, Read, Write};
@@ -23,9 +23,10 @@ use crate::entry::{Format, Millis};
 const EXTENDED: u32 = 0x101;
 
 const ITEMS_PER_FRAME: usize = 256;
-/// Exceeds the size of so many items of any list.
+/// The limit for a frame, in bytes. It exceeds the size of [`ITEMS_PER_FRAME`] items of any list.
 const MAX_FRAME_LEN: u32 = 32 << 20;
 
+/// The single values of the state.
 #[derive(Serialize, Deserialize)]
 struct Head {
     now: Millis,
@@ -56,17 +57,27 @@ pub(super) fn freeze(state: &State) -> Frozen {
     let throttles = state.throttles.clone();
     let schedules = state.schedules.clone();
     let options = state.jobs.all_options().clone();
-    let additions = (state.format >= Format::Two).then(|| freeze_additions(state));
-    let format_3 = (state.format >= Format::Three).then(|| freeze_format_3(state));
-    let is_extended = additions.is_some()
-        || !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
-    let mark = if is_extended && state.format == Format::One {
+
+    let mut later_formats = Vec::new();
+    if state.format >= Format::Two {
+        later_formats.push(freeze_format_2(state));
+    }
+    if state.format >= Format::Three {
+        later_formats.push(freeze_format_3(state));
+    }
+
+    let is_extended = state.format >= Format::Two
+        || !throttles.is_empty()
+        || !schedules.is_empty()
+        || !options.is_empty();
+    let layout = if is_extended && state.format == Format::One {
         EXTENDED
     } else {
         state.format as u32
     };
+
     Box::new(move |to| {
-        write_frame(to, &mark)?;
+        write_frame(to, &layout)?;
         write_frame(to, &head)?;
         write_list(to, queues.iter())?;
         if is_extended {
@@ -79,12 +90,16 @@ pub(super) fn freeze(state: &State) -> Frozen {
         write_list(to, sessions.iter())?;
         write_list(to, uploads.by_id.iter())?;
         write_list(to, receipts.iter())?;
-        additions.into_iter().chain(format_3).try_for_each(|write| write(to))
+
+        for write in later_formats {
+            write(to)?;
+        }
+        Ok(())
     })
 }
 
 /// Takes a copy of what format 2 adds to the state.
-fn freeze_additions(state: &State) -> Frozen {
+fn freeze_format_2(state: &State) -> Frozen {
     let retries = state.jobs.all_retries().clone();
     let tombstones: Vec<_> = state
         .jobs
@@ -96,9 +111,14 @@ fn freeze_additions(state: &State) -> Frozen {
     let rates = state.group_rates.rates.clone();
     let recent = state.group_rates.recent().clone();
     let singletons = state.singletons.clone();
-    let schedules: Vec<_> = state.schedules.values().map(|it| (it.is_paused, it.elapsed)).collect();
+    let schedules: Vec<_> = state
+        .schedules
+        .values()
+        .map(|schedule| (schedule.is_paused, schedule.elapsed))
+        .collect();
     let last_jobs = state.last_jobs.clone();
     let restores = state.restores.clone();
+
     Box::new(move |to| {
         write_list(to, retries.iter())?;
         write_list(to, tombstones.iter())?;
@@ -112,97 +132,134 @@ fn freeze_additions(state: &State) -> Frozen {
     })
 }
 
+/// Takes a copy of what format 3 adds to the state.
 fn freeze_format_3(state: &State) -> Frozen {
     let bounds = state.bounds.clone();
     let spared = state.spared.all();
+
     Box::new(move |to| {
         write_list(to, bounds.iter())?;
         write_list(to, spared.iter().flatten())
     })
 }
 
+/// Reads a checkpoint, and rebuilds the indexes of its state.
 pub(super) fn load(from: &mut dyn Read, keep: Keep) -> io::Result<State> {
-    let mark = read_frame(from)?;
-    let format = if mark == EXTENDED {
+    let layout = read_frame(from)?;
+    let format = if layout == EXTENDED {
         Format::One
     } else {
-        Format::from_number(mark)?
+        Format::from_number(layout)?
     };
-    let is_extended = mark != Format::One as u32;
+    let is_extended = layout != Format::One as u32;
+
     let Head { now, entries, next_queue, evicted_until } = read_frame(from)?;
     let mut state = State { format, now, entries, next_queue, ..State::default() };
     state.sessions.evicted_until = evicted_until;
+
     read_list(from, |(number, queue): (QueueNumber, Queue)| {
         state.names.insert(queue.name.clone(), number);
         state.queues.insert(number, queue);
     })?;
     if is_extended {
-        read_list(from, |(queue, throttle): (QueueNumber, Throttle)| {
-            state.jobs.set_group_limit(queue, throttle.limits.per_group);
-            state.throttles.insert(queue, throttle);
-        })?;
-        read_list(from, |(key, schedule): (ScheduleKey, Schedule)| {
-            let memory = usage::of_schedule(&key.name, &schedule.recurring);
-            state.jobs.usages.add(key.queue, Usage::memory(memory));
-            state.schedules.insert(key, schedule);
-        })?;
-        let last_jobs = state.schedules.iter().filter_map(|(key, it)| Some((key.queue, it.job?)));
-        state.last_jobs = last_jobs.map(|job| (job, None)).collect();
+        load_limits_and_schedules(&mut state, from)?;
     }
-    let mut is_consistent = state.throttles.values().all(|it| it.limits.check().is_ok());
+
+    // A checkpoint may come from another node. The indexes rely on valid limits and on jobs that have ascending numbers
+    // and a queue, so no job is added once any of that is in doubt.
+    let mut is_consistent =
+        state.throttles.values().all(|throttle| throttle.limits.check().is_ok());
     let mut next_job = 0;
-    let mut add = |(number, job, options): (u64, Job, Option<Options>)| {
+    let mut add_job = |number: u64, job: Job, options: Option<Options>| {
         is_consistent &= number >= next_job && state.queues.contains_key(&job.queue);
         next_job = number.saturating_add(1);
         if is_consistent && keep == Keep::All {
             state.jobs.insert(number, job, options.unwrap_or_default());
         }
     };
-    match is_extended {
-        true => read_list(from, add)?,
-        false => read_list(from, |(number, job)| add((number, job, None)))?,
+    if is_extended {
+        read_list(from, |(number, job, options)| add_job(number, job, options))?;
+    } else {
+        read_list(from, |(number, job)| add_job(number, job, None))?;
     }
+
     keep.read_list(from, |((until, key), end)| state.outcomes.insert(key, end, until))?;
     keep.read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
     read_list(from, |(id, session)| state.sessions.insert(id, session))?;
     read_list(from, |(id, parts)| _ = state.uploads.by_id.insert(id, parts))?;
     keep.read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
+
     if format >= Format::Two {
-        load_additions(&mut state, from, keep)?;
+        load_format_2(&mut state, from, keep)?;
     }
     if format >= Format::Three {
-        read_list(from, |(queue, bound)| _ = state.bounds.insert(queue, bound))?;
-        keep.read_list(from, |ended| state.spared.insert(ended))?;
+        load_format_3(&mut state, from, keep)?;
+    }
+    if !is_consistent {
+        return Err(malformed());
     }
 
     state.remembered_sweep.begin_if_due(&state.remembered, &state.queues);
-    is_consistent.then_some(state).ok_or_else(malformed)
+    Ok(state)
 }
 
-fn load_additions(state: &mut State, from: &mut dyn Read, keep: Keep) -> io::Result<()> {
-    keep.read_list(from, |(job, retries)| state.jobs.update_retries(job, |it| *it = retries))?;
-    read_list(from, |(queue, group, end): (_, String, _)| state.jobs.bury(queue, &group, end))?;
+fn load_limits_and_schedules(state: &mut State, from: &mut dyn Read) -> io::Result<()> {
+    read_list(from, |(queue, throttle): (QueueNumber, Throttle)| {
+        state.jobs.set_group_limit(queue, throttle.limits.per_group);
+        state.throttles.insert(queue, throttle);
+    })?;
+    read_list(from, |(key, schedule): (ScheduleKey, Schedule)| {
+        let memory = usage::of_schedule(&key.name, &schedule.recurring);
+        state.jobs.usages.add(key.queue, Usage::memory(memory));
+        state.schedules.insert(key, schedule);
+    })?;
+
+    // The ends of these jobs follow among the additions of format 2. Format 1 does not have them.
+    for (key, schedule) in &state.schedules {
+        if let Some(job) = schedule.job {
+            state.last_jobs.insert((key.queue, job), None);
+        }
+    }
+    Ok(())
+}
+
+/// Reads what [`freeze_format_2`] has written.
+fn load_format_2(state: &mut State, from: &mut dyn Read, keep: Keep) -> io::Result<()> {
+    keep.read_list(from, |(job, retries)| {
+        state.jobs.update_retries(job, |stored| *stored = retries);
+    })?;
+    read_list(from, |(queue, group, end): (_, String, _)| {
+        state.jobs.add_tombstone(queue, &group, end);
+    })?;
     read_list(from, |((until, key), end)| state.swept.insert(key, end, until))?;
     read_list(from, |(queue, rate)| _ = state.group_rates.rates.insert(queue, rate))?;
     keep.read_list(from, |(key, last)| state.group_rates.insert(key, last))?;
     state.singletons = read_frame(from)?;
+
+    // These fields have no keys. They are in the order of the schedules.
     let schedules: Vec<_> = read_frame(from)?;
     for (schedule, (is_paused, elapsed)) in state.schedules.values_mut().zip(schedules) {
         schedule.is_paused = is_paused;
         schedule.elapsed = elapsed;
     }
+
     read_list(from, |(job, end)| _ = state.last_jobs.insert(job, end))?;
     read_list(from, |(queue, mark)| _ = state.restores.insert(queue, mark))?;
-    state
-        .group_rates
-        .rates
-        .values()
-        .try_for_each(|rate| rate.check("rate_per_group"))
-        .map_err(io::Error::other)
+
+    for rate in state.group_rates.rates.values() {
+        rate.check("rate_per_group").map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Reads what [`freeze_format_3`] has written.
+fn load_format_3(state: &mut State, from: &mut dyn Read, keep: Keep) -> io::Result<()> {
+    read_list(from, |(queue, bound)| _ = state.bounds.insert(queue, bound))?;
+    keep.read_list(from, |ended| state.spared.insert(ended))
 }
 
 impl Keep {
-    /// Reads a list that can be long.
+    /// Reads a list that can be long. Its items are dropped unless all tables are kept.
     fn read_list<T: DeserializeOwned>(
         self,
         from: &mut dyn Read,
@@ -225,9 +282,10 @@ fn write_jobs(
 ) -> io::Result<()> {
     let mut last_written = None;
     loop {
-        let rest = jobs.iter_from(last_written.unwrap_or(0));
-        let rest = rest.filter(|(number, _)| Some(*number) != last_written);
-        let frame: Vec<_> = rest.take(ITEMS_PER_FRAME).collect();
+        let unwritten = jobs
+            .iter_from(last_written.unwrap_or(0))
+            .filter(|(number, _)| Some(*number) != last_written);
+        let frame: Vec<_> = unwritten.take(ITEMS_PER_FRAME).collect();
         if has_options {
             let extended = frame.iter().map(|&(number, job)| (number, job, options.get(number)));
             write_frame(to, &Vec::from_iter(extended))?;
@@ -235,6 +293,7 @@ fn write_jobs(
             write_frame(to, &frame)?;
         }
 
+        // An empty frame ends the list.
         let Some(&(last, _)) = frame.last() else {
             return Ok(());
         };
@@ -263,22 +322,32 @@ fn read_list<T: DeserializeOwned>(from: &mut dyn Read, mut add: impl FnMut(T)) -
         if frame.is_empty() {
             return Ok(());
         }
-        frame.into_iter().for_each(&mut add);
+        for item in frame {
+            add(item);
+        }
     }
 }
 
 fn write_frame(to: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
     let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
-    let len = u32::try_from(bytes.len()).ok().filter(|len| *len <= MAX_FRAME_LEN);
-    to.write_all(&len.ok_or_else(malformed)?.to_le_bytes())?;
+    let len = match u32::try_from(bytes.len()) {
+        Ok(len) if len <= MAX_FRAME_LEN => len,
+        _ => return Err(malformed()),
+    };
+
+    to.write_all(&len.to_le_bytes())?;
     to.write_all(&bytes)
 }
 
 fn read_frame<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
-    let mut len = [0; 4];
-    from.read_exact(&mut len)?;
-    let len = Some(u32::from_le_bytes(len)).filter(|len| *len <= MAX_FRAME_LEN);
-    let mut bytes = vec![0; len.ok_or_else(malformed)? as usize];
+    let mut prefix = [0; 4];
+    from.read_exact(&mut prefix)?;
+    let len = u32::from_le_bytes(prefix);
+    if len > MAX_FRAME_LEN {
+        return Err(malformed());
+    }
+
+    let mut bytes = vec![0; len as usize];
     from.read_exact(&mut bytes)?;
     dchan_core::decode(&bytes).ok_or_else(malformed)
 }

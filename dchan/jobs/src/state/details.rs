@@ -1,4 +1,4 @@
-//! What most jobs do not have, and the sharing of it (interning).
+//! The *details* of a job, which are the fields that most jobs do not need. Jobs with equal details share them (interning).
 //!
 //! When a whole backlog fails for one reason, its jobs share one copy of that reason and gain no memory.
 
@@ -20,6 +20,7 @@ pub(super) struct Details {
     pub(super) reason: Option<Box<str>>,
     /// The blobs that precede the job's own.
     pub(super) parts: Vec<u64>,
+    /// How long the id stays taken after the job is over.
     pub(super) remember: Millis,
 }
 
@@ -28,12 +29,16 @@ pub(super) struct Details {
 pub(super) struct SharedDetails(HashMap<(QueueNumber, Arc<Details>), usize, RandomState>);
 
 impl Details {
-    /// Returns them as a job holds them.
+    /// Returns the details in the form in which a job holds them, which is `None` if none is set.
     pub(super) fn unless_empty(self) -> Option<Arc<Self>> {
-        (self != Self::default()).then(|| Arc::new(self))
+        if self == Self::default() {
+            None
+        } else {
+            Some(Arc::new(self))
+        }
     }
 
-    /// No two jobs have the same key or the same parts.
+    /// Returns whether another job could have equal details. No two jobs have the same key or the same parts.
     pub(super) fn can_be_shared(&self) -> bool {
         self.unique.is_none() && self.parts.is_empty()
     }
@@ -61,7 +66,8 @@ impl SharedDetails {
         match self.0.entry((queue, details.clone())) {
             Entry::Occupied(mut shared) => {
                 *shared.get_mut() += 1;
-                *details = shared.key().1.clone();
+                let (_, interned) = shared.key();
+                *details = interned.clone();
                 0
             }
             Entry::Vacant(first) => {
@@ -76,6 +82,7 @@ impl SharedDetails {
         let Some(details) = details else {
             return 0;
         };
+
         if details.can_be_shared()
             && let Entry::Occupied(mut shared) = self.0.entry((queue, details.clone()))
         {

@@ -15,7 +15,9 @@ type Key = (QueueNumber, GroupKey);
 
 #[derive(Default)]
 pub(crate) struct GroupRates {
+    /// The rate that holds for each group of a queue.
     pub(super) rates: BTreeMap<QueueNumber, Rate>,
+    /// The groups whose last loan still counts against their rate.
     recent: OrdMap<Key, LastLoan>,
     expiries: BTreeSet<(Millis, Key)>,
 }
@@ -23,7 +25,7 @@ pub(crate) struct GroupRates {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct LastLoan {
     ended: Millis,
-    /// One period later, it no longer counts against the rate.
+    /// From this time on, the loan does not count against the rate. It is one period after `ended`.
     expires: Millis,
 }
 
@@ -39,18 +41,19 @@ impl GroupRates {
             .map(|((_, group), last)| (*group, last.ended))
     }
 
-    /// Notes that the loan of a job ends, which may have begun.
+    /// Notes the end of a loan whose job may have begun.
     pub(super) fn on_loan_ended(&mut self, queue: QueueNumber, group: GroupKey, now: Millis) {
-        if let Some(rate) = self.get(queue)
-            && group != UNGROUPED
-        {
-            // `now` is rounded down.
-            let ended = now.saturating_add(1);
-            self.insert(
-                (queue, group),
-                LastLoan { ended, expires: ended.saturating_add(millis(rate.per)) },
-            );
+        let Some(rate) = self.get(queue) else {
+            return;
+        };
+        if group == UNGROUPED {
+            return;
         }
+
+        // `now` is rounded down, and the loan must not seem older than it is.
+        let ended = now.saturating_add(1);
+        let expires = ended.saturating_add(millis(rate.per));
+        self.insert((queue, group), LastLoan { ended, expires });
     }
 
     pub(super) fn insert(&mut self, key: Key, last: LastLoan) {
@@ -60,12 +63,12 @@ impl GroupRates {
         self.expiries.insert((last.expires, key));
     }
 
-    /// Forgets the loans that no longer count, but at most `effort` of them.
-    pub(super) fn prune(&mut self, now: Millis, effort: usize) {
-        for _ in 0..effort {
-            let Some(&(_, key)) = self.expiries.first().filter(|(expires, _)| *expires <= now)
-            else {
-                return;
+    /// Forgets the loans that have stopped counting, but at most `max_expired` of them.
+    pub(super) fn prune(&mut self, now: Millis, max_expired: usize) {
+        for _ in 0..max_expired {
+            let key = match self.expiries.first() {
+                Some(&(expires, key)) if expires <= now => key,
+                _ => return,
             };
             self.expiries.pop_first();
             self.recent.remove(&key);

@@ -34,13 +34,15 @@ impl From<End> for JobStatus {
     }
 }
 
+/// The ends of jobs, each until its own time. Each end is in both `ends` and `expiries`.
 #[derive(Default)]
 pub(super) struct History {
     ends: Ends,
+    /// When the end of each job is forgotten, which finds it in `ends`.
     expiries: HashMap<Key, Millis, RandomState>,
     /// The number of ends of each queue that has any.
     counts: BTreeMap<QueueNumber, usize>,
-    /// The number of ends that have left since this was created.
+    /// The number of ends that were forgotten since the history was created or loaded.
     forgotten: u64,
 }
 
@@ -56,40 +58,52 @@ impl History {
         self.insert_all(&[((until, key), end)]);
     }
 
-    /// Does the same for jobs with different keys. Each table has a loop of its own, in which the cache misses overlap.
-    pub(super) fn insert_all(&mut self, all: &[Ended]) {
-        for (queue, run) in runs(all) {
+    /// Remembers the ends of several jobs, whose keys must differ. Each table is filled in a loop of its own, in which
+    /// the cache misses overlap.
+    pub(super) fn insert_all(&mut self, ends: &[Ended]) {
+        for (queue, run) in runs(ends) {
             let count = self.counts.entry(queue).or_default();
             for &((until, key), _) in run {
-                match self.expiries.insert(key, until) {
-                    Some(earlier) => _ = self.ends.remove(&(earlier, key)),
-                    None => *count += 1,
+                let replaced = self.expiries.insert(key, until);
+                if let Some(earlier) = replaced {
+                    self.ends.remove(&(earlier, key));
+                } else {
+                    *count += 1;
                 }
             }
         }
-        self.ends.extend(all.iter().copied());
+
+        self.ends.extend(ends.iter().copied());
     }
 
     pub(super) fn remove(&mut self, key: Key) {
-        if !self.expiries.is_empty()
-            && let Some(until) = self.expiries.remove(&key)
-        {
-            self.ends.remove(&(until, key));
-            self.on_forgotten(key.0, 1);
+        // This is called for each job that ends, mostly on an empty history. The key then need not be hashed.
+        if self.expiries.is_empty() {
+            return;
         }
+        let Some(until) = self.expiries.remove(&key) else {
+            return;
+        };
+
+        self.ends.remove(&(until, key));
+        let (queue, _) = key;
+        self.on_forgotten(queue, 1);
     }
 
-    /// Forgets the ends that have expired, but at most `effort` of them. Then forgets those that would expire first,
-    /// until at most `most` are left. Returns all that it has forgotten.
-    pub(super) fn prune(&mut self, now: Millis, mut effort: usize, most: usize) -> Vec<Ended> {
+    /// Forgets the ends that have expired, but at most `max_expired` of them. Then forgets those that would expire
+    /// first, until at most `max_kept` are left. Returns all that it has forgotten.
+    pub(super) fn prune(&mut self, now: Millis, max_expired: usize, max_kept: usize) -> Vec<Ended> {
         let mut forgotten = Vec::new();
-        while let Some(&((until, key), end)) = self.ends.get_min()
-            && (self.ends.len() > most || (until <= now && effort > 0))
-        {
-            effort = effort.saturating_sub(1);
+        while let Some(&((until, key), end)) = self.ends.get_min() {
+            let is_surplus = self.ends.len() > max_kept;
+            let is_due = until <= now && forgotten.len() < max_expired;
+            if !is_surplus && !is_due {
+                break;
+            }
             self.ends.remove(&(until, key));
             forgotten.push(((until, key), end));
         }
+
         for (queue, run) in runs(&forgotten) {
             for ((_, key), _) in run {
                 self.expiries.remove(key);
@@ -125,6 +139,7 @@ impl History {
     fn on_forgotten(&mut self, queue: QueueNumber, ends: usize) {
         self.forgotten += ends as u64;
         shrink_if_sparse(&mut self.expiries);
+
         if let Entry::Occupied(mut count) = self.counts.entry(queue) {
             *count.get_mut() = count.get().saturating_sub(ends);
             if *count.get() == 0 {
@@ -135,18 +150,22 @@ impl History {
 }
 
 /// Splits ends into runs that belong to one queue, so that what concerns the queue is not looked up for each job.
-pub(super) fn runs(all: &[Ended]) -> impl Iterator<Item = (QueueNumber, &[Ended])> {
-    all.chunk_by(|one, next| queue_of(one) == queue_of(next))
+pub(super) fn runs(ends: &[Ended]) -> impl Iterator<Item = (QueueNumber, &[Ended])> {
+    ends.chunk_by(|one, next| queue_of(one) == queue_of(next))
         .map(|run| (queue_of(&run[0]), run))
 }
 
-fn queue_of(&((_, (queue, _)), _): &Ended) -> QueueNumber {
+fn queue_of(ended: &Ended) -> QueueNumber {
+    let ((_until, (queue, _id)), _end) = *ended;
     queue
 }
 
 /// Frees the memory of a large table that has lost most of its entries.
 pub(super) fn shrink_if_sparse<K: Eq + Hash, V>(table: &mut HashMap<K, V, impl BuildHasher>) {
-    if table.capacity() > 4096 && table.len() < table.capacity() / 8 {
+    const MAX_SMALL_CAPACITY: usize = 4096;
+
+    let is_sparse = table.len() < table.capacity() / 8;
+    if table.capacity() > MAX_SMALL_CAPACITY && is_sparse {
         table.shrink_to_fit();
     }
 }

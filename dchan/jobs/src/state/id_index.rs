@@ -10,8 +10,11 @@ use super::QueueNumber;
 /// The index is split into so many tables, so that growing one of them does not stall the group.
 const TABLES: u64 = 256;
 
-/// The tables get so many changes at a time. In one loop, their cache misses overlap.
+/// Changes are collected until there are so many. They are then made in one loop, where their cache misses overlap.
 const MAX_PENDING: usize = 32;
+
+/// A table with a larger capacity is shrunk when it is nearly empty.
+const MAX_IDLE_CAPACITY: usize = 1024;
 
 /// A job's queue and its id.
 pub(super) type Key = (QueueNumber, [u8; 16]);
@@ -19,8 +22,9 @@ pub(super) type Key = (QueueNumber, [u8; 16]);
 /// Holds neither the keys nor the whole numbers, so its user checks the candidates that it finds.
 pub(super) struct IdIndex {
     tables: Vec<HashTable<Slot>>,
-    /// The slots that are yet to enter and to leave their tables.
+    /// The slots that are yet to enter their tables, each with the index of its table.
     added: Vec<(usize, Slot)>,
+    /// The slots that are yet to leave their tables. Until then, they are candidates that their user rejects.
     removed: Vec<(usize, Slot)>,
     hasher: RandomState,
 }
@@ -37,21 +41,22 @@ struct Slot {
 impl IdIndex {
     /// Iterates over the lower halves of the numbers of the jobs that may have this key.
     pub(super) fn candidates(&self, key: Key) -> impl Iterator<Item = u32> {
-        let (table, wanted) = self.place(key, 0);
-        let near = self.tables[table].iter_hash(wanted.spread());
-        let added = self.added.iter().map(|(_, slot)| slot);
-        near.chain(added)
+        let (table, wanted) = self.locate(key, 0);
+        let stored = self.tables[table].iter_hash(wanted.spread());
+        let pending = self.added.iter().map(|(_, slot)| slot);
+        stored
+            .chain(pending)
             .filter(move |slot| slot.hash == wanted.hash)
             .map(|slot| slot.low)
     }
 
     pub(super) fn insert(&mut self, key: Key, number: u64) {
-        self.added.push(self.place(key, number));
+        self.added.push(self.locate(key, number));
         self.flush_if_due();
     }
 
     pub(super) fn remove(&mut self, key: Key, number: u64) {
-        self.removed.push(self.place(key, number));
+        self.removed.push(self.locate(key, number));
         self.flush_if_due();
     }
 
@@ -59,15 +64,18 @@ impl IdIndex {
         if self.added.len() + self.removed.len() < MAX_PENDING {
             return;
         }
+
+        // Additions come first, because a slot can be in both lists.
         for (table, slot) in self.added.drain(..) {
             self.tables[table].insert_unique(slot.spread(), slot, |slot| slot.spread());
         }
-        for (table, slot) in self.removed.drain(..) {
-            let table = &mut self.tables[table];
+
+        for (index, slot) in self.removed.drain(..) {
+            let table = &mut self.tables[index];
             if let Ok(entry) = table.find_entry(slot.spread(), |other| *other == slot) {
                 entry.remove();
             }
-            if table.len() < MAX_PENDING && table.capacity() > 1024 {
+            if table.len() < MAX_PENDING && table.capacity() > MAX_IDLE_CAPACITY {
                 table.shrink_to_fit(|slot| slot.spread());
             }
         }
@@ -75,10 +83,15 @@ impl IdIndex {
 
     /// Returns the table and the slot of a job. The last table gets twice as many jobs as the first, so the tables
     /// double their sizes one after the other, and are never all half empty.
-    fn place(&self, key: Key, number: u64) -> (usize, Slot) {
+    fn locate(&self, key: Key, number: u64) -> (usize, Slot) {
         let hash = self.hasher.hash_one(key);
+
+        // The root of a number in `TABLES²..(2 * TABLES)²` is in `TABLES..2 * TABLES`, and the chance of each root is
+        // in proportion to its size.
         let square = TABLES * TABLES;
-        let table = (square + (hash >> 32) % (3 * square)).isqrt() - TABLES;
+        let radicand = square + (hash >> 32) % (3 * square);
+        let table = radicand.isqrt() - TABLES;
+
         (table as usize, Slot { hash: hash as u32, low: number as u32 })
     }
 }

@@ -1,4 +1,7 @@
 //! The unfinished jobs of all queues, and the indexes that find them.
+//!
+//! The tables also hold [dead](super::tombstones) jobs until they are swept. Lookups by id, key, phase or group skip
+//! those, unless their names begin with `stored`. Lookups by number do not.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -31,7 +34,7 @@ use crate::{
 /// An unfinished job, without its content.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Job {
-    /// A `u128` would add padding to each job.
+    /// The id in little-endian bytes. A `u128` would add padding to each job.
     pub(super) id: [u8; 16],
     pub(crate) queue: QueueNumber,
     /// The time of the push, in seconds since 1970.
@@ -59,7 +62,7 @@ pub(crate) enum Phase {
     Failed,
 }
 
-/// When a job may begin. Most jobs have the default, which takes no memory.
+/// What decides when a job may begin. Most jobs have the default, which takes no memory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Options {
     pub(crate) priority: Priority,
@@ -89,15 +92,20 @@ pub(crate) struct Jobs {
     tombstones: Tombstones,
     /// Exceeds the numbers of all jobs in the table.
     end: JobNumber,
+    /// The jobs by their ids.
     ids: IdIndex,
+    /// The jobs by their unique keys.
     keys: HashMap<(QueueNumber, Box<str>), JobNumber>,
     phases: BTreeMap<(QueueNumber, Phase), NumberSet>,
+    /// The delayed jobs, by the time at which they become ready.
     due: BTreeSet<(Millis, JobNumber)>,
     /// The waiting and delayed jobs that can expire.
     expiries: BTreeSet<(Millis, JobNumber)>,
+    /// The lent jobs that are cancelled.
     cancelled: BTreeSet<JobNumber>,
     ready: Ready,
-    /// The keys that groups with different names have shared. For all others, no job's name needs to be read.
+    /// The group keys that groups with different names have shared. Any other key identifies its group, so the names
+    /// of its jobs' groups need not be compared.
     collisions: BTreeSet<(QueueNumber, GroupKey)>,
     waits: Waits,
     shared: SharedDetails,
@@ -105,7 +113,7 @@ pub(crate) struct Jobs {
     pub(super) usages: Usages,
 }
 
-/// All that the indexes which change know of a job.
+/// The properties of a job that can change, and by which it is indexed.
 #[derive(Clone, Copy, PartialEq)]
 struct Indexed {
     standing: Standing,
@@ -193,22 +201,26 @@ impl Job {
 
     /// Returns the blobs with the content of the job that has this number, in order.
     pub(crate) fn blobs(&self, number: JobNumber) -> impl Iterator<Item = u64> {
-        self.details
-            .iter()
-            .flat_map(|details| details.parts.iter().copied())
-            .chain([number])
+        let parts = self.details.iter().flat_map(|details| details.parts.iter().copied());
+        parts.chain([number])
     }
 
     /// Returns a number that identifies the present loan of the job among all loans of jobs with its id. Workers
     /// remember outcomes under it, so it must be the same in all versions.
     pub(crate) fn stamp(&self, number: JobNumber) -> u64 {
-        hash_u64(hash_u64(number) ^ (u64::from(self.pushed_at) << 32 | u64::from(self.loans)))
+        let loan = u64::from(self.pushed_at) << 32 | u64::from(self.loans);
+        hash_u64(hash_u64(number) ^ loan)
     }
 
     pub(super) fn set_reason(&mut self, reason: Option<Box<str>>) {
-        if reason.is_some() || self.details.is_some() {
-            Arc::make_mut(self.details.get_or_insert_default()).reason = reason;
+        // A job gets no details just to say that it has no reason.
+        if reason.is_none() && self.details.is_none() {
+            return;
         }
+
+        // Other jobs may share the details, and must keep their reason.
+        let details = Arc::make_mut(self.details.get_or_insert_default());
+        details.reason = reason;
     }
 }
 
@@ -228,10 +240,8 @@ impl Jobs {
     /// Returns the number of a job's attempts that have ended. The next one is never number `u32::MAX`, so a job with that
     /// limit is retried for ever.
     pub(crate) fn attempts(&self, number: JobNumber, job: &Job) -> u32 {
-        self.retries(number)
-            .overflow
-            .saturating_add(job.attempts.into())
-            .min(u32::MAX - 2)
+        let attempts = self.retries(number).overflow.saturating_add(job.attempts.into());
+        attempts.min(u32::MAX - 2)
     }
 
     /// Returns whether a job is under the [tombstone](super::tombstones) of its group.
@@ -239,8 +249,14 @@ impl Jobs {
         if self.tombstones.is_empty() {
             return false;
         }
-        let both = self.get(number).zip(self.options(number).group.as_deref());
-        both.is_some_and(|(job, group)| number < self.tombstones.end(job.queue, group, job.phase))
+
+        let Some(job) = self.get(number) else {
+            return false;
+        };
+        let Some(group) = self.options(number).group.as_deref() else {
+            return false;
+        };
+        number < self.tombstones.end(job.queue, group, job.phase)
     }
 
     pub(super) fn tombstones(&self) -> &Tombstones {
@@ -279,6 +295,7 @@ impl Jobs {
         if !self.tombstones.has_queue(queue) {
             return Vec::new();
         }
+
         let by_id = self.stored_by_id(queue, id).map(|(number, _)| number);
         let by_key = key.and_then(|key| self.keys.get(&(queue, key.into())).copied());
         by_id.into_iter().chain(by_key).filter(|number| self.is_dead(*number)).collect()
@@ -286,25 +303,39 @@ impl Jobs {
 
     fn stored_by_id(&self, queue: QueueNumber, id: JobId) -> Option<(JobNumber, &Job)> {
         let key = (queue, id.0.to_le_bytes());
+
+        // The index has only a hash of each key and the lower half of each number, so its candidates must be checked.
         let numbers = self.ids.candidates(key).flat_map(|low| self.numbers_ending_in(low));
         let mut jobs = numbers.filter_map(|number| Some((number, self.get(number)?)));
         jobs.find(|(_, job)| (job.queue, job.id) == key)
     }
 
-    /// Iterates over the numbers that have this lower half, and the upper half of any job. That is usually one.
+    /// Iterates over the numbers that have this lower half, and the upper half of any job. Usually, all jobs have the
+    /// same upper half.
     fn numbers_ending_in(&self, low: u32) -> impl Iterator<Item = JobNumber> {
-        let high_from = |first: JobNumber| match self.end >> 32 {
-            0 => (first == 0).then_some(0),
-            _ => self.table.iter_from(first).next().map(|(number, _)| number >> 32),
-        };
-        let highs =
-            successors(high_from(0), move |high| high_from((high + 1).checked_mul(1 << 32)?));
+        let highs = successors(self.upper_half_from(0), move |high| {
+            let first_of_next = (high + 1).checked_mul(1 << 32)?;
+            self.upper_half_from(first_of_next)
+        });
         highs.map(move |high| high << 32 | u64::from(low))
     }
 
+    /// Returns the upper half of the first job's number, from the number `first` on.
+    fn upper_half_from(&self, first: JobNumber) -> Option<u64> {
+        // Until the numbers outgrow 32 bits, the table need not be searched.
+        if self.end >> 32 == 0 {
+            return if first == 0 { Some(0) } else { None };
+        }
+
+        let (number, _) = self.table.iter_from(first).next()?;
+        Some(number >> 32)
+    }
+
     pub(crate) fn by_key(&self, queue: QueueNumber, key: &str) -> Option<(JobNumber, &Job)> {
-        let number =
-            *self.keys.get(&(queue, key.into())).filter(|number| !self.is_dead(**number))?;
+        let number = *self.keys.get(&(queue, key.into()))?;
+        if self.is_dead(number) {
+            return None;
+        }
         Some((number, self.get(number)?))
     }
 
@@ -315,9 +346,11 @@ impl Jobs {
         phase: Phase,
         first: JobNumber,
     ) -> impl DoubleEndedIterator<Item = JobNumber> {
-        let all = self.phases.get(&(queue, phase)).filter(|_| self.count(queue, phase) > 0);
-        all.into_iter()
-            .flat_map(move |all| all.iter_from(first))
+        // If all of the jobs are dead, none needs to be looked at.
+        let numbers = self.phases.get(&(queue, phase)).filter(|_| self.count(queue, phase) > 0);
+        numbers
+            .into_iter()
+            .flat_map(move |numbers| numbers.iter_from(first))
             .filter(|number| !self.is_dead(*number))
     }
 
@@ -329,12 +362,8 @@ impl Jobs {
         phase: Phase,
         first: JobNumber,
     ) -> impl Iterator<Item = JobNumber> {
-        self.stored_of_group(
-            queue,
-            group,
-            phase,
-            first.max(self.tombstones.end(queue, group, phase)),
-        )
+        let first_alive = self.tombstones.end(queue, group, phase);
+        self.stored_of_group(queue, group, phase, first.max(first_alive))
     }
 
     fn stored_of_group(
@@ -344,13 +373,14 @@ impl Jobs {
         phase: Phase,
         first: JobNumber,
     ) -> impl Iterator<Item = JobNumber> {
+        // The index knows only the hash of a group's name. The names are compared if other groups have that hash.
         let key = group_key(Some(group));
         let is_shared = self.collisions.contains(&(queue, key)) || self.collides(queue, key, group);
         let with_key = self.ready.of_group(queue, key, phase, first);
         with_key.filter(move |number| !is_shared || self.is_in_group(*number, group))
     }
 
-    /// Returns whether the first job with this key belongs to another group.
+    /// Returns whether the jobs with this key belong to another group, judging by one of them.
     fn collides(&self, queue: QueueNumber, key: GroupKey, group: &str) -> bool {
         self.ready
             .any_of_group(queue, key)
@@ -361,7 +391,7 @@ impl Jobs {
         self.options(number).group.as_deref() == Some(group)
     }
 
-    /// Iterates over the jobs of a group that a tombstone with this end covers.
+    /// Iterates over the jobs of a group that a tombstone with this end covers. It covers no lent job.
     fn covered(
         &self,
         queue: QueueNumber,
@@ -382,13 +412,13 @@ impl Jobs {
         })
     }
 
+    /// Returns the number of a queue's jobs in this phase, without the dead ones.
     pub(crate) fn count(&self, queue: QueueNumber, phase: Phase) -> usize {
-        self.phases
-            .get(&(queue, phase))
-            .map_or(0, NumberSet::len)
-            .saturating_sub(self.tombstones.dead(queue, phase))
+        let stored = self.phases.get(&(queue, phase)).map_or(0, NumberSet::len);
+        stored.saturating_sub(self.tombstones.dead(queue, phase))
     }
 
+    /// Returns the number of a queue's jobs, without the dead ones.
     pub(super) fn total(&self, queue: QueueNumber) -> usize {
         Phase::ALL.into_iter().map(|phase| self.count(queue, phase)).sum()
     }
@@ -425,7 +455,7 @@ impl Jobs {
 
     /// Returns the memory that is counted for no queue.
     pub(super) fn overhead(&self) -> u64 {
-        // The group's index of blobs has the same gaps as the table, and a third of its size.
+        // The Raft group's index of blobs has the same gaps as the table, and a third of its size.
         let gaps =
             self.table.overhead() / 3 * 4 + self.options.overhead() + self.retries.overhead();
         gaps as u64 + self.retries.len() as u64 * usage::RETRIES
@@ -445,24 +475,25 @@ impl Jobs {
 
     /// Adds a job, whose number, id and key must be free.
     pub(super) fn insert(&mut self, number: JobNumber, mut job: Job, options: Options) {
-        let memory =
-            usage::of_job(&job, &options) + self.shared.acquire(job.queue, &mut job.details);
+        let mut memory = usage::of_job(&job, &options);
+        memory += self.shared.acquire(job.queue, &mut job.details);
         self.usages.add(job.queue, Usage::memory(memory));
 
-        let after = Indexed::of(&job, &options);
+        // A collision shows only while the index has none but the other group's jobs, so this check comes first.
         let group = options.group_key();
-        if options
-            .group
-            .as_deref()
-            .is_some_and(|name| self.collides(job.queue, group, name))
+        if let Some(name) = options.group.as_deref()
+            && self.collides(job.queue, group, name)
         {
             self.collisions.insert((job.queue, group));
         }
+
+        let after = Indexed::of(&job, &options);
         self.reindex(job.queue, group, number, None, Some(after));
         if let Some(key) = job.unique() {
             self.keys.insert((job.queue, key.into()), number);
         }
         self.ids.insert((job.queue, job.id), number);
+
         self.table.insert(number, job);
         if !options.is_default() {
             self.options.insert(number, options);
@@ -479,8 +510,10 @@ impl Jobs {
         let Some(job) = self.table.get_mut(number) else {
             return;
         };
-        let mut default = Options::default();
-        let options = self.options.get_mut(number).unwrap_or(&mut default);
+        // A job without options is changed with fresh ones, which are stored only if they then differ from the default.
+        let mut fresh_options = Options::default();
+        let options = self.options.get_mut(number).unwrap_or(&mut fresh_options);
+
         let queue = job.queue;
         let group = options.group_key();
         let before = Indexed::of(job, options);
@@ -494,7 +527,7 @@ impl Jobs {
             freed += self.shared.release(queue, &old_details);
             taken += self.shared.acquire(queue, &mut job.details);
         } else {
-            // Setting the same reason again has made a copy.
+            // Setting the same reason again makes a copy of the details, so the job gets the shared ones back.
             job.details = old_details;
         }
         if taken != freed {
@@ -503,12 +536,13 @@ impl Jobs {
         }
 
         let after = Indexed::of(job, options);
-        if !default.is_default() {
-            self.options.insert(number, default);
+        if !fresh_options.is_default() {
+            self.options.insert(number, fresh_options);
         }
         self.reindex(queue, group, number, Some(before), Some(after));
     }
 
+    /// Changes the retry options of a job, which are stored only if any is set.
     pub(super) fn update_retries(&mut self, number: JobNumber, change: impl FnOnce(&mut Retries)) {
         let mut retries = self.retries.remove(number).unwrap_or_default();
         change(&mut retries);
@@ -518,9 +552,15 @@ impl Jobs {
     }
 
     /// Puts a tombstone on the jobs of a group whose numbers are below `end`.
-    pub(super) fn bury(&mut self, queue: QueueNumber, group: &str, end: JobNumber) {
+    pub(super) fn add_tombstone(&mut self, queue: QueueNumber, group: &str, end: JobNumber) {
         let dead = Phase::ALL.map(|phase| self.covered(queue, group, phase, end).count());
-        if dead != [0; 4] && self.tombstones.insert(queue, group, Tombstone { end, dead }) {
+        // A tombstone leaves with its last dead job, so one without any would stay for ever.
+        if dead == [0; 4] {
+            return;
+        }
+
+        let is_new = self.tombstones.insert(queue, group, Tombstone { end, dead });
+        if is_new {
             self.ready.set_swept(queue, group_key(Some(group)), true);
         }
     }
@@ -545,7 +585,9 @@ impl Jobs {
     pub(super) fn remove(&mut self, number: JobNumber) -> Option<Job> {
         let job = self.table.remove(number)?;
         let options = self.options.remove(number).unwrap_or_default();
-        let memory = usage::of_job(&job, &options) + self.shared.release(job.queue, &job.details);
+
+        let mut memory = usage::of_job(&job, &options);
+        memory += self.shared.release(job.queue, &job.details);
         self.usages.subtract(job.queue, Usage::memory(memory));
 
         let before = Indexed::of(&job, &options);
@@ -556,10 +598,12 @@ impl Jobs {
         }
         self.ids.remove((job.queue, job.id), number);
         self.retries.remove(number);
-        if let Some(group) = &options.group
-            && self.tombstones.on_removed(job.queue, group, job.phase, number)
-        {
-            self.ready.set_swept(job.queue, options.group_key(), false);
+
+        if let Some(group) = &options.group {
+            let was_last_dead = self.tombstones.on_removed(job.queue, group, job.phase, number);
+            if was_last_dead {
+                self.ready.set_swept(job.queue, options.group_key(), false);
+            }
         }
         Some(job)
     }
@@ -570,11 +614,12 @@ impl Jobs {
 
     /// Drops the indexes of a queue that has no jobs.
     pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
-        self.phases.retain(|(of, _), _| *of != queue);
-        self.collisions.retain(|(of, _)| *of != queue);
+        self.phases.retain(|(owner, _), _| *owner != queue);
+        self.collisions.retain(|(owner, _)| *owner != queue);
         self.ready.forget_queue(queue);
     }
 
+    /// Moves a job within the indexes. `before` is `None` for a new job, and `after` for one that is removed.
     fn reindex(
         &mut self,
         queue: QueueNumber,
@@ -584,17 +629,18 @@ impl Jobs {
         after: Option<Indexed>,
     ) {
         if let Some(before) = &before {
-            self.leave(queue, number, before);
+            self.remove_from_indexes(queue, number, before);
         }
         if let Some(after) = &after {
-            self.enter(queue, number, after);
+            self.add_to_indexes(queue, number, after);
         }
-        let standing = |job: Indexed| job.standing;
-        self.ready
-            .update(queue, group, number, before.map(standing), after.map(standing));
+
+        let old_standing = before.map(|job| job.standing);
+        let new_standing = after.map(|job| job.standing);
+        self.ready.update(queue, group, number, old_standing, new_standing);
     }
 
-    fn enter(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
+    fn add_to_indexes(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
         self.phases.entry((queue, job.standing.phase)).or_default().insert(number);
         if job.standing.phase == Phase::Waiting {
             self.waits.insert(queue, job.standing.priority, job.time);
@@ -610,9 +656,9 @@ impl Jobs {
         }
     }
 
-    fn leave(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
-        if let Some(all) = self.phases.get_mut(&(queue, job.standing.phase)) {
-            all.remove(number);
+    fn remove_from_indexes(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
+        if let Some(numbers) = self.phases.get_mut(&(queue, job.standing.phase)) {
+            numbers.remove(number);
         }
         if job.standing.phase == Phase::Waiting {
             self.waits.remove(queue, job.standing.priority, job.time);

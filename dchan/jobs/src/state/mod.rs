@@ -2,6 +2,9 @@
 //!
 //! Every member must reach the same state from the same entries. So the limits and rules in this module are part of
 //! the format, and change only with its version.
+//!
+//! A *group* is a group of jobs within a queue, unless it is called the Raft group. Times are in milliseconds on the
+//! clock of the Raft group. Start with `apply`, which makes the changes, and `jobs`, which has the tables.
 
 mod apply;
 mod backup;
@@ -70,11 +73,13 @@ pub(crate) use self::{ready::Standing, tests::Replica};
 
 pub(crate) use crate::entry::End;
 
-/// Identifies a queue within the group. The number of a deleted queue is not used again.
+/// Identifies a queue. The number of a deleted queue is not used again.
 pub(crate) type QueueNumber = u32;
 
+/// All replicated queues, as the entries so far have left them.
 #[derive(Default)]
 pub(crate) struct State {
+    /// The latest format that any entry has had.
     format: Format,
     /// The time of the last entry.
     now: Millis,
@@ -89,20 +94,21 @@ pub(crate) struct State {
     /// How the jobs have ended whose ids stay taken. Like jobs, they are never evicted.
     remembered: History,
     remembered_sweep: RememberedSweep,
+    /// The outcomes of quiet queues that were evicted from `outcomes`.
     spared: Spared,
     /// The last jobs that were cancelled with their groups. They must not evict other outcomes.
     swept: History,
     sessions: Sessions,
     uploads: Uploads,
     receipts: Receipts,
-    /// Only for the queues that have limits.
+    /// The limits of the queues that have any.
     throttles: BTreeMap<QueueNumber, Throttle>,
     schedules: Schedules,
     group_rates: GroupRates,
     singletons: Singletons,
-    /// The last job of each schedule, and how it has ended. That outlasts its outcome.
+    /// The last job of each schedule, with its end once it is over. The end stays here after the outcome is forgotten.
     last_jobs: BTreeMap<(QueueNumber, JobId), Option<End>>,
-    /// The queues that a restore has marked.
+    /// The queues that are being restored, or are restored and not yet resumed.
     restores: BTreeMap<QueueNumber, restore::Mark>,
     /// The number of unfinished jobs at which a queue refuses pushes, for those that have one.
     bounds: BTreeMap<QueueNumber, u64>,
@@ -153,19 +159,25 @@ impl State {
             return false;
         };
 
-        // A cancelled job stays in the tables until its worker has stopped it, but counts no more.
-        let cancelled = self.jobs.cancelled().iter().filter_map(|job| self.jobs.get(*job));
-        let cancelled = cancelled.filter(|job| job.queue == queue).count();
-        self.jobs.total(queue).saturating_sub(cancelled) as u64 >= bound
+        // A cancelled job stays in the tables until its worker has stopped it, but does not count against the bound.
+        let cancelled_jobs = self.jobs.cancelled().iter().filter_map(|job| self.jobs.get(*job));
+        let cancelled = cancelled_jobs.filter(|job| job.queue == queue).count();
+        let unfinished = self.jobs.total(queue).saturating_sub(cancelled);
+        unfinished as u64 >= bound
     }
 
     /// Returns the limits and the bound of a queue in words.
     pub(crate) fn describe_limits(&self, queue: QueueNumber) -> String {
-        let mut all = vec![self.throttle(queue).limits.to_string()];
-        all.extend(self.group_rates.get(queue).map(|rate| format!("{rate} per group")));
-        all.extend(self.bound(queue).map(|jobs| format!("at most {jobs} unfinished")));
-        all.retain(|limit| !limit.is_empty());
-        all.join(", ")
+        let mut limits = vec![self.throttle(queue).limits.to_string()];
+        if let Some(rate) = self.group_rates.get(queue) {
+            limits.push(format!("{rate} per group"));
+        }
+        if let Some(jobs) = self.bound(queue) {
+            limits.push(format!("at most {jobs} unfinished"));
+        }
+
+        limits.retain(|limit| !limit.is_empty());
+        limits.join(", ")
     }
 
     /// Returns what the jobs, schedules and remembered ids of a queue take.
@@ -186,6 +198,7 @@ impl State {
         self.jobs.usages.total() + Usage::memory(others)
     }
 
+    /// Returns whether this id stays taken although its job is over.
     pub(crate) fn is_remembered(&self, queue: QueueNumber, id: JobId) -> bool {
         self.remembered.get(queue, id, self.now).is_some()
     }
@@ -218,15 +231,19 @@ impl State {
     /// Returns whether a schedule is paused, by itself or by a restore.
     pub(crate) fn is_schedule_paused(&self, key: &ScheduleKey) -> bool {
         self.restores.contains_key(&key.queue)
-            || self.schedules.get(key).is_some_and(|it| it.is_paused)
+            || self.schedules.get(key).is_some_and(|schedule| schedule.is_paused)
     }
 
     /// Returns how the last job of a schedule has ended, if that is known.
     pub(crate) fn last_end(&self, queue: QueueNumber, schedule: &Schedule) -> Option<End> {
         let job = schedule.job?;
-        self.last_jobs.get(&(queue, job))?.or_else(|| self.end_of(queue, job, self.now))
+        let noted = *self.last_jobs.get(&(queue, job))?;
+
+        // A checkpoint of format 1 lacks the ends of last jobs, but may still have their outcomes.
+        noted.or_else(|| self.end_of(queue, job, self.now))
     }
 
+    /// Returns how far the restore of a queue is, until the queue is resumed.
     pub(crate) fn restore(&self, queue: QueueNumber) -> Option<RestoreStatus> {
         self.restores.get(&queue).map(|mark| RestoreStatus {
             backup: mark.next.backup,
@@ -255,7 +272,9 @@ impl State {
 
     /// Returns a number that rises whenever a queue is created or deleted.
     pub(crate) fn generation(&self) -> u64 {
-        (2 * u64::from(self.next_queue)).saturating_sub(self.queues.len() as u64)
+        // This is the sum of the queues that were created and those that were deleted.
+        let created = u64::from(self.next_queue);
+        (2 * created).saturating_sub(self.queues.len() as u64)
     }
 
     /// Iterates over the queues whose names follow `after`, in the order of their names.
@@ -276,26 +295,29 @@ impl State {
 
     /// Like [`end_of`](Self::end_of), but the same on all members, so that applying an entry may depend on it.
     fn agreed_end_of(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
+        // A dead job is cancelled already, but gets its outcome only when it is swept.
         if !self.jobs.dead_with(queue, id, None).is_empty() {
             return Some(End::Cancelled);
         }
-        [&self.remembered, &self.outcomes, &self.swept]
-            .into_iter()
-            .find_map(|it| it.get(queue, id, now))
+
+        let histories = [&self.remembered, &self.outcomes, &self.swept];
+        histories.into_iter().find_map(|history| history.get(queue, id, now))
     }
 
     /// Returns the time from which an entry would change the state, even an empty one.
     pub(crate) fn next_due(&self) -> Option<Millis> {
+        // A sweep goes on with each entry.
         if !self.jobs.tombstones().is_empty() || self.remembered_sweep.is_under_way() {
             return Some(self.now);
         }
-        let all = [self.jobs.first_due(), self.jobs.first_expiry(), self.uploads.first_due()];
-        all.into_iter().flatten().map(|(due, _)| due).min()
+
+        let deadlines = [self.jobs.first_due(), self.jobs.first_expiry(), self.uploads.first_due()];
+        deadlines.into_iter().flatten().map(|(due, _)| due).min()
     }
 
-    /// Returns whether the next entry would apply the steps of this batch.
-    pub(crate) fn is_new(&self, batch: BatchId) -> bool {
-        self.sessions.check(batch).is_none()
+    /// Returns whether the next entry would apply the steps of this bundle.
+    pub(crate) fn is_new(&self, bundle: BatchId) -> bool {
+        self.sessions.check(bundle).is_none()
     }
 }
 
@@ -314,7 +336,8 @@ impl StateMachine for State {
         now: Duration,
         blobs: &mut dyn Blobs,
     ) -> io::Result<Applied> {
-        Ok(apply::apply(self, Entry::decode(command)?, group_time(now), blobs))
+        let entry = Entry::decode(command)?;
+        Ok(apply::apply(self, entry, group_time(now), blobs))
     }
 
     fn freeze(&self) -> Frozen {
@@ -330,15 +353,17 @@ impl StateMachine for State {
     }
 
     fn on_loaded(&mut self, size_of: &dyn Fn(u64) -> u64) {
+        // A checkpoint does not have the sizes of the blobs, so the disk is counted here.
         let mut usages = std::mem::take(&mut self.jobs.usages);
         for (number, job) in self.jobs.table().iter() {
-            usages.add(job.queue, Usage::disk(job.blobs(number).map(size_of).sum()));
+            let size = job.blobs(number).map(size_of).sum();
+            usages.add(job.queue, Usage::disk(size));
         }
         self.jobs.usages = usages;
     }
 }
 
-/// Converts a time of the group. It is rounded down, so that nothing is due too early.
+/// Converts a time of the Raft group. It is rounded down, so that nothing is due too early.
 pub(crate) fn group_time(now: Duration) -> Millis {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }

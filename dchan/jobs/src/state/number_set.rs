@@ -1,9 +1,11 @@
+//! A compact set of job numbers, for the indexes that list most jobs.
+
 use std::collections::BTreeMap;
 
 /// An ordered set of job numbers, as a sparse bitmap. Consecutive numbers take less than a byte each.
 #[derive(Default)]
 pub(super) struct NumberSet {
-    /// For each 64 numbers of which any is in the set, one bit for each.
+    /// Each word has one bit for each of 64 numbers, and is stored under `number / 64`. No word is zero.
     words: BTreeMap<u64, u64>,
     len: usize,
 }
@@ -14,10 +16,12 @@ impl NumberSet {
     }
 
     pub(super) fn insert(&mut self, number: u64) {
+        // The numbers of new jobs ascend, so the last word is tried before a search.
         let word = match self.words.last_entry() {
             Some(last) if *last.key() == number / 64 => last.into_mut(),
             _ => self.words.entry(number / 64).or_default(),
         };
+
         self.len += usize::from(*word & bit(number) == 0);
         *word |= bit(number);
     }
@@ -26,6 +30,7 @@ impl NumberSet {
         let Some(word) = self.words.get_mut(&(number / 64)) else {
             return;
         };
+
         self.len -= usize::from(*word & bit(number) != 0);
         *word &= !bit(number);
         if *word == 0 {
@@ -36,13 +41,15 @@ impl NumberSet {
     /// Iterates over the numbers from `first` on, in ascending order.
     pub(super) fn iter_from(&self, first: u64) -> impl DoubleEndedIterator<Item = u64> {
         self.words.range(first / 64..).flat_map(move |(index, word)| {
-            let bits = word.trailing_zeros()..64 - word.leading_zeros();
-            let numbers = bits.map(move |bit| index * 64 + u64::from(bit));
+            // Only the positions from the lowest to the highest set bit are tested.
+            let positions = word.trailing_zeros()..64 - word.leading_zeros();
+            let numbers = positions.map(move |position| index * 64 + u64::from(position));
             numbers.filter(move |number| *number >= first && word & bit(*number) != 0)
         })
     }
 }
 
+/// Returns the bit of a number within its word.
 fn bit(number: u64) -> u64 {
     1 << (number % 64)
 }

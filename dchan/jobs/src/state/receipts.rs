@@ -1,4 +1,6 @@
 //! Remembers the jobs that have come from the disks of nodes, so that none is added twice.
+//!
+//! Each such job has a *receipt* under its [`Origin`]. So does a pause that a queue has inherited.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +11,7 @@ use crate::entry::{Millis, Origin};
 
 #[derive(Default)]
 pub(super) struct Receipts {
-    /// A clone costs nothing.
+    /// The map is copy-on-write, so a checkpoint can clone it at no cost.
     all: OrdMap<Origin, Receipt>,
     expiries: BTreeSet<(Millis, Origin)>,
 }
@@ -37,11 +39,13 @@ impl Receipts {
 
     /// Records that a job has arrived now. Its receipt stays for at least the time `keep`.
     pub(super) fn add(&mut self, job: Origin, now: Millis, keep: Millis) {
-        let until = now.saturating_add(keep).max(self.all.get(&job).map_or(0, |old| old.until));
+        let kept_until = self.all.get(&job).map_or(0, |old| old.until);
+        let until = now.saturating_add(keep).max(kept_until);
         self.insert(job, Receipt { arrived: now, until });
     }
 
-    /// Makes the receipt of a job expire after the time `keep`.
+    /// Makes the receipt of a job expire after the time `keep`, even if it was to stay longer. A job without a receipt
+    /// gets one.
     pub(super) fn release(&mut self, job: Origin, now: Millis, keep: Millis) {
         let arrived = self.all.get(&job).map_or(now, |old| old.arrived);
         self.insert(job, Receipt { arrived, until: now.saturating_add(keep) });
@@ -54,14 +58,14 @@ impl Receipts {
         self.expiries.insert((receipt.until, job));
     }
 
-    /// Forgets the receipts that have expired, but at most `effort` of them.
-    pub(super) fn prune(&mut self, now: Millis, effort: usize) {
-        for _ in 0..effort {
-            let Some(&(until, job)) = self.expiries.first().filter(|(until, _)| *until <= now)
-            else {
-                return;
+    /// Forgets the receipts that have expired, but at most `max_expired` of them.
+    pub(super) fn prune(&mut self, now: Millis, max_expired: usize) {
+        for _ in 0..max_expired {
+            let job = match self.expiries.first() {
+                Some(&(until, job)) if until <= now => job,
+                _ => return,
             };
-            self.expiries.remove(&(until, job));
+            self.expiries.pop_first();
             self.all.remove(&job);
         }
     }
@@ -70,13 +74,19 @@ impl Receipts {
         &self.all
     }
 
+    /// Iterates over the receipts with the queue and the id of this job. Origins sort by those fields first.
     fn with_id(&self, job: Origin) -> impl Iterator<Item = (&Origin, &Receipt)> {
         let first = Origin { content: 0, number: None, pushed_at: None, ..job };
-        let has_id = move |known: &Origin| (known.queue, known.id) == (job.queue, job.id);
-        self.all.range(first..).take_while(move |(known, _)| has_id(known))
+        self.all
+            .range(first..)
+            .take_while(move |(known, _)| known.queue == job.queue && known.id == job.id)
     }
 }
 
-fn may_be_equal<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
-    a.zip(b).is_none_or(|(a, b)| a == b)
+/// Compares two fields of origins, where `None` matches every value.
+fn may_be_equal<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) => one == other,
+        _ => true,
+    }
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::entry::Millis;
 
-/// A sweep reads the ids of all queues, which only so many of deleted ones are worth.
+/// A sweep reads the ids of all queues, so it begins only when so many ids belong to deleted ones.
 const MIN_ORPHANS: usize = 1024;
 /// The number of ids that one entry looks at.
 const MAX_SCANNED: usize = 10_000;
@@ -29,25 +29,28 @@ impl RememberedSweep {
         self.next.is_some()
     }
 
-    /// Call it after a queue was deleted, and after a checkpoint was loaded.
+    /// Begins a sweep from the start, if it is worthwhile. Call this after deleting a queue or loading a checkpoint.
     pub(super) fn begin_if_due(&mut self, remembered: &History, queues: &Queues) {
         let orphaned = remembered.counts().filter(|(queue, _)| !queues.contains_key(queue));
-        if orphaned.map(|(_, ids)| ids).sum::<usize>() >= MIN_ORPHANS {
+        let orphans: usize = orphaned.map(|(_, ids)| ids).sum();
+        if orphans >= MIN_ORPHANS {
             self.next = Some(Default::default());
         }
     }
 
+    /// Looks at the next ids, and forgets those whose queues are deleted.
     pub(super) fn step(&mut self, remembered: &mut History, queues: &Queues) {
         let Some(first) = self.next else {
             return;
         };
 
-        let mut rest = remembered.ends().range(first..).map(|(place, _)| *place);
+        let mut rest = remembered.ends().range(first..).map(|(position, _)| *position);
         let scanned: Vec<_> = rest.by_ref().take(MAX_SCANNED).collect();
         self.next = rest.next();
         drop(rest);
 
-        for (_, key @ (queue, _)) in scanned {
+        for (_, key) in scanned {
+            let (queue, _) = key;
             if !queues.contains_key(&queue) {
                 remembered.remove(key);
             }

@@ -17,11 +17,14 @@ use crate::{
     options::retry::Retries,
 };
 
+/// How far the restore of a queue is.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Mark {
+    /// The first record that the queue lacks.
     pub(super) next: RestorePosition,
+    /// The queue has all its records.
     pub(super) is_whole: bool,
-    /// Jobs were removed or could run, so the count of the records no longer tells what the queue has.
+    /// Jobs were removed or could run, so the count of the records does not tell what the queue has.
     pub(super) is_changed: bool,
     /// The queue is paused in the backup, or an operator has paused it since.
     pub(super) was_paused: bool,
@@ -34,10 +37,14 @@ struct Filler<'a, 'b> {
     applier: &'a mut Applier<'b>,
     name: Namespace,
     queue: QueueNumber,
+    /// A copy, which is put into the state after the last record.
     mark: Mark,
+    /// The present time in milliseconds since 1970, which is how the records give their times.
     wall: Millis,
 }
 
+/// Adds those of the records that the queue lacks. They begin at the position `at`, and their contents are the entry's
+/// payloads from the index `payload` on.
 pub(super) fn add(
     applier: &mut Applier<'_>,
     name: Namespace,
@@ -50,6 +57,8 @@ pub(super) fn add(
         Ok(found) => found,
         Err(refusal) => return refusal,
     };
+
+    // A repeat begins with records that the queue has already. They are skipped, and so are their payloads.
     let known = mark.next.record - at.record;
     let mut filler = Filler { applier, name, queue, mark, wall };
     let mut outcome = Outcome::OK;
@@ -64,6 +73,8 @@ pub(super) fn add(
         }
         payload = payload.saturating_add(has_content.into());
     }
+
+    // The mark is stored after a refusal too, because the records before that have been added.
     let Filler { mark, .. } = filler;
     applier.state.restores.insert(queue, mark);
     applier.mark_changed(queue);
@@ -76,35 +87,42 @@ fn find_mark(
     name: &Namespace,
     at: RestorePosition,
 ) -> Result<(QueueNumber, Mark), Outcome> {
+    // Only the first record creates the queue.
     let queue = match at.record {
         0 => applier.open(name.clone()).ok_or(Outcome::TooManyQueues)?,
         _ => applier.state.number_of(name).ok_or(Outcome::NoQueue)?,
     };
-    match applier.state.restores.get(&queue) {
-        Some(mark) if mark.next.backup != at.backup => Err(Outcome::Restoring),
-        Some(mark) if mark.next.record >= at.record && !mark.is_changed => {
-            Ok((queue, mark.clone()))
+
+    if let Some(mark) = applier.state.restores.get(&queue) {
+        if mark.next.backup != at.backup {
+            return Err(Outcome::Restoring);
         }
-        _ if at.record > 0 => Err(Outcome::NoQueue),
-        _ if applier.state.jobs.total(queue) > 0 => Err(Outcome::HasJobs),
-        _ => {
-            remove_mark(applier, queue);
-            Ok((
-                queue,
-                Mark {
-                    next: at,
-                    is_whole: false,
-                    is_changed: false,
-                    was_paused: false,
-                    parts: Vec::new(),
-                },
-            ))
+        let leaves_no_gap = at.record <= mark.next.record;
+        if leaves_no_gap && !mark.is_changed {
+            return Ok((queue, mark.clone()));
         }
     }
+
+    // There is no restore to go on with. A new one needs the first record, and an empty queue.
+    if at.record > 0 {
+        return Err(Outcome::NoQueue);
+    }
+    if applier.state.jobs.total(queue) > 0 {
+        return Err(Outcome::HasJobs);
+    }
+
+    remove_mark(applier, queue);
+    let mark =
+        Mark { next: at, is_whole: false, is_changed: false, was_paused: false, parts: Vec::new() };
+    Ok((queue, mark))
 }
 
+/// Removes the mark of a queue, with the parts of a job whose own record has not come.
 pub(super) fn remove_mark(applier: &mut Applier<'_>, queue: QueueNumber) {
-    for part in applier.state.restores.remove(&queue).into_iter().flat_map(|mark| mark.parts) {
+    let Some(mark) = applier.state.restores.remove(&queue) else {
+        return;
+    };
+    for part in mark.parts {
         applier.blobs.release(part);
     }
 }
@@ -116,20 +134,29 @@ pub(super) fn on_removed(applier: &mut Applier<'_>, queue: QueueNumber) {
     }
 }
 
+/// Notes that a queue is whole, if it has exactly the records before `end`.
 pub(super) fn complete(
     applier: &mut Applier<'_>,
     name: &Namespace,
     end: RestorePosition,
 ) -> Outcome {
     let state = &mut *applier.state;
-    let mark = state.number_of(name).and_then(|queue| state.restores.get_mut(&queue));
-    let Some(mark) = mark.filter(|mark| mark.next == end && !mark.is_changed) else {
+    let Some(queue) = state.number_of(name) else {
         return Outcome::NoQueue;
     };
+    let Some(mark) = state.restores.get_mut(&queue) else {
+        return Outcome::NoQueue;
+    };
+    // Clients take `NoQueue` to mean that the queue was changed or deleted during its restore.
+    if mark.next != end || mark.is_changed {
+        return Outcome::NoQueue;
+    }
+
     mark.is_whole = true;
     Outcome::OK
 }
 
+/// Ends the restore of a queue that is whole. It stays paused only if its mark says so.
 pub(super) fn resume(applier: &mut Applier<'_>, name: &Namespace) -> Outcome {
     let state = &mut *applier.state;
     let Some(queue) = state.number_of(name) else {
@@ -141,10 +168,13 @@ pub(super) fn resume(applier: &mut Applier<'_>, name: &Namespace) -> Outcome {
     let Some(mark) = state.restores.remove(&queue) else {
         return Outcome::OK;
     };
+
+    // The ticks that were missed since the backup are not made up.
     for (key, schedule) in state.schedules.iter_mut().filter(|(key, _)| key.queue == queue) {
         schedule.skip_missed(state.now);
         applier.applied.schedules.push(key.clone());
     }
+
     applier.change_queue(queue, |queue| queue.is_paused = mark.was_paused)
 }
 
@@ -160,10 +190,8 @@ impl Filler<'_, '_> {
             Record::Job(saved, _) => self.add_job(*saved, payload)?,
             Record::Remembered(id, end, until) => {
                 let until = self.group_time(until);
-                self.applier
-                    .state
-                    .remembered
-                    .insert((self.queue, id.0.to_le_bytes()), end, until);
+                let key = (self.queue, id.0.to_le_bytes());
+                self.applier.state.remembered.insert(key, end, until);
             }
         }
         Ok(())
@@ -171,51 +199,62 @@ impl Filler<'_, '_> {
 
     fn set_queue(&mut self, saved: SavedQueue) {
         self.mark.was_paused = saved.is_paused;
-        self.applier.limit(self.name.clone(), saved.limits, true, saved.group_rate);
+        let clears_others = true;
+        self.applier
+            .set_limits(self.name.clone(), saved.limits, clears_others, saved.group_rate);
         self.applier.change_queue(self.queue, |queue| {
             queue.settings = saved.settings;
             queue.is_paused = true;
         });
+
+        // The mark pauses the schedules that the queue has already, which the leader must learn.
         let paused = self.applier.state.schedules_of(self.queue).map(|(key, _)| key.clone());
         self.applier.applied.schedules.extend(paused);
     }
 
     fn add_schedule(&mut self, saved: SavedSchedule) -> Result<(), Outcome> {
         let key = ScheduleKey { queue: self.queue, name: saved.name.clone() };
-        let declared = self.applier.declare(self.name.clone(), saved.name, saved.recurring);
+        let declared =
+            self.applier.declare_schedule(self.name.clone(), saved.name, saved.recurring);
         self.applier.set_last_job(&key, saved.last_job);
+
+        // If the schedule is not there, the outcome of its declaration says why.
         let state = &mut *self.applier.state;
         let schedule = state.schedules.get_mut(&key).ok_or(declared)?;
         schedule.is_paused = saved.is_paused;
+
+        // The last tick can precede the start of the Raft group's clock, so it is given as a time that has elapsed.
         schedule.last = LastTick { time: state.now, wall: None };
         schedule.elapsed = self.wall.saturating_sub(saved.last_tick);
-        state
-            .last_jobs
-            .extend(saved.last_job.map(|job| ((self.queue, job), saved.last_end)));
+
+        if let Some(job) = saved.last_job {
+            state.last_jobs.insert((self.queue, job), saved.last_end);
+        }
         Ok(())
     }
 
     fn add_job(&mut self, saved: SavedJob, payload: u32) -> Result<(), Outcome> {
         let SavedJob { id, unique, reason, remember, priority, group, .. } = saved;
         let queue = self.queue;
+
         self.applier.sweep_ahead(queue, id, unique.as_deref());
         let jobs = &self.applier.state.jobs;
-        if jobs
-            .by_id(queue, id)
-            .or_else(|| jobs.by_key(queue, unique.as_deref()?))
-            .is_some()
-        {
+        let is_taken = jobs.by_id(queue, id).is_some()
+            || unique.as_deref().is_some_and(|key| jobs.by_key(queue, key).is_some());
+        if is_taken {
             return Err(Outcome::HasJobs);
         }
 
         let number = self.keep(payload)?;
+
+        // A job whose delay has passed since the backup is ready. Only a delayed job has a time in the future.
         let (phase, time) = match saved.state {
             JobState::Delayed if saved.time > self.wall => (Phase::Delayed, saved.time),
             JobState::Failed => (Phase::Failed, saved.time.min(self.wall)),
             _ => (Phase::Waiting, saved.time.min(self.wall)),
         };
-        let details =
-            Details { unique, reason, parts: std::mem::take(&mut self.mark.parts), remember };
+        let parts = std::mem::take(&mut self.mark.parts);
+        let details = Details { unique, reason, parts, remember };
         let job = Job {
             id: id.0.to_le_bytes(),
             queue,
@@ -228,25 +267,25 @@ impl Filler<'_, '_> {
             loans: saved.attempts,
             details: details.unless_empty(),
         };
+
         let expires = saved.expires.map_or(Options::NEVER, |time| self.group_time(time));
         let is_started = saved.is_started && group.is_some() && phase != Phase::Failed;
+        let options = Options { priority, group, expires, is_started, is_cancelled: false };
+        self.applier.insert(number, job, options);
+
+        // A job counts up to 255 attempts by itself, and its retry options count the rest.
         let overflow = saved.attempts.saturating_sub(u8::MAX.into());
-        self.applier.insert(
-            number,
-            job,
-            Options { priority, group, expires, is_started, is_cancelled: false },
-        );
-        self.applier
-            .state
-            .jobs
-            .update_retries(number, |it| *it = Retries { overflow, ..saved.retries });
+        let retries = Retries { overflow, ..saved.retries };
+        self.applier.state.jobs.update_retries(number, |stored| *stored = retries);
         Ok(())
     }
 
+    /// Makes a blob of the entry's payload with this index, and returns its number.
     fn keep(&mut self, payload: u32) -> Result<u64, Outcome> {
         self.applier.blobs.keep(payload as usize).ok_or(Outcome::PartsMissing)
     }
 
+    /// Converts milliseconds since 1970 to a time of the Raft group.
     fn group_time(&self, wall: Millis) -> Millis {
         wall.saturating_add(self.applier.state.now).saturating_sub(self.wall)
     }

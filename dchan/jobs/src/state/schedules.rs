@@ -14,7 +14,7 @@ use crate::{
 /// The number of schedules that all queues together can have.
 pub(crate) const MAX_SCHEDULES: usize = 4096;
 
-/// The order of the fields is part of the format.
+/// Identifies a schedule. The order of the fields is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ScheduleKey {
     pub(crate) queue: QueueNumber,
@@ -29,12 +29,13 @@ pub(crate) struct Schedule {
     pub(crate) last: LastTick,
     /// The job of the last tick that has added one.
     pub(crate) job: Option<JobId>,
-    /// The number of ticks since then, which were skipped.
+    /// The number of ticks that were skipped since that job was added.
     pub(crate) skipped: u64,
-    // A checkpoint has the rest among the additions of format 2.
+    // Format 1 lacks the following fields, so a checkpoint has them apart, among the additions of format 2.
     #[serde(skip)]
     pub(super) is_paused: bool,
-    /// How much of the interval had passed at `last`. After a restore, it can have begun before the clock of the group.
+    /// How much of the interval had passed at `last`. After a restore, the interval can have begun before the clock of
+    /// the Raft group, which `last` alone could not express.
     #[serde(skip)]
     pub(crate) elapsed: Millis,
 }

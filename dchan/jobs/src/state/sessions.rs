@@ -1,7 +1,8 @@
-//! Client sessions, which make a batch of commands take effect once, however often it is sent.
+//! Client sessions, which make a bundle of commands take effect once, however often it is sent.
 //!
-//! A client has one batch in flight, so the outcomes of its last batch are all that must be kept. The sessions that
-//! were used least recently are evicted when there are too many. That needs no clock.
+//! A *bundle* is the commands that a session sends together. A client has one bundle in flight, so the outcomes of its
+//! last bundle are all that must be kept. When there are too many sessions, the least recently used ones are evicted.
+//! Their age is counted in entries, which needs no clock.
 
 use std::collections::BTreeSet;
 
@@ -18,21 +19,29 @@ const SESSION_WEIGHT: usize = 8;
 #[derive(Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<u64, Session>,
-    by_use: BTreeSet<(u64, u64)>,
+    by_use: BTreeSet<LastUse>,
     weight: usize,
     /// The last entry that has used a session which is evicted by now.
     pub(super) evicted_until: u64,
 }
 
+/// The last entry that has used a session. These sort by their fields, in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LastUse {
+    entry: u64,
+    session: u64,
+}
+
+/// The last bundle of a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Session {
     sequence: u64,
-    /// The number of the entry with the last batch.
+    /// The number of the entry with the last bundle.
     used: u64,
     outcomes: Vec<Outcome>,
 }
 
-/// What has become of a batch.
+/// What has become of a bundle.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verdict {
     /// It was applied, now or earlier, with these outcomes.
@@ -42,33 +51,37 @@ pub(crate) enum Verdict {
 }
 
 impl Sessions {
-    /// Returns the verdict on a batch that must not be applied, and `None` for a new one.
-    pub(super) fn check(&self, batch: BatchId) -> Option<Verdict> {
-        match self.by_id.get(&batch.session) {
-            Some(last) if last.sequence < batch.sequence => None,
-            Some(last) if last.sequence == batch.sequence => {
+    /// Returns the verdict on a bundle that must not be applied, and `None` for a new one.
+    pub(super) fn check(&self, bundle: BatchId) -> Option<Verdict> {
+        match self.by_id.get(&bundle.session) {
+            Some(last) if last.sequence < bundle.sequence => None,
+            Some(last) if last.sequence == bundle.sequence => {
                 Some(Verdict::Applied(last.outcomes.clone()))
             }
-            None if batch.seen >= self.evicted_until => None,
+            // If the bundle had been applied, its session would have been used after the entry `seen`. No session that
+            // recent has been evicted, so the bundle is new.
+            None if bundle.seen >= self.evicted_until => None,
+            // The session has gone on to a later bundle, or may have been evicted.
             _ => Some(Verdict::Forgotten),
         }
     }
 
-    /// Records the outcomes of a batch in the entry with the number `entry`.
-    pub(super) fn record(&mut self, batch: BatchId, entry: u64, outcomes: Vec<Outcome>) {
-        self.insert(batch.session, Session { sequence: batch.sequence, used: entry, outcomes });
+    /// Records the outcomes of a bundle in the entry with the number `entry`.
+    pub(super) fn record(&mut self, bundle: BatchId, entry: u64, outcomes: Vec<Outcome>) {
+        self.insert(bundle.session, Session { sequence: bundle.sequence, used: entry, outcomes });
+
         while self.weight > MAX_WEIGHT
-            && let Some(&(used, oldest)) = self.by_use.first()
+            && let Some(&oldest) = self.by_use.first()
         {
-            self.evicted_until = self.evicted_until.max(used);
-            self.remove(oldest);
+            self.evicted_until = self.evicted_until.max(oldest.entry);
+            self.remove(oldest.session);
         }
     }
 
     pub(super) fn insert(&mut self, id: u64, session: Session) {
         self.remove(id);
         self.weight += SESSION_WEIGHT + session.outcomes.len();
-        self.by_use.insert((session.used, id));
+        self.by_use.insert(LastUse { entry: session.used, session: id });
         self.by_id.insert(id, session);
     }
 
@@ -84,7 +97,7 @@ impl Sessions {
     fn remove(&mut self, id: u64) {
         if let Some(session) = self.by_id.remove(&id) {
             self.weight -= SESSION_WEIGHT + session.outcomes.len();
-            self.by_use.remove(&(session.used, id));
+            self.by_use.remove(&LastUse { entry: session.used, session: id });
         }
     }
 }

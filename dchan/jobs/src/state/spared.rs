@@ -1,7 +1,7 @@
 //! Keeps the outcomes of quiet queues after those of busy ones have evicted them.
 //!
-//! Which outcomes the state evicts is part of format 1. So these are kept apart, and only queries read them. Checkpoints
-//! have them from format 3 on.
+//! Which outcomes the state evicts is part of format 1. So the *spared* outcomes are kept apart, and only queries read
+//! them. Checkpoints have them from format 3 on.
 
 use std::collections::BTreeMap;
 
@@ -26,52 +26,63 @@ impl Spared {
         self.0.get(&queue)?.get(queue, id, now)
     }
 
-    /// Takes those of the `forgotten` outcomes that have not expired, and whose queues have few among the `kept` ones.
-    pub(super) fn take(&mut self, forgotten: &[Ended], kept: &History, now: Millis) {
+    /// Keeps those of the `forgotten` outcomes that have not expired, and whose queues have few among the `kept` ones.
+    pub(super) fn spare(&mut self, forgotten: &[Ended], kept: &History, now: Millis) {
         let mut has_grown = false;
-        for (_, run) in runs(forgotten).filter(|(queue, _)| kept.count(*queue) < QUIET_BELOW) {
-            for &ended @ ((until, _), _) in run {
+        for (queue, run) in runs(forgotten) {
+            if kept.count(queue) >= QUIET_BELOW {
+                continue;
+            }
+            for &ended in run {
+                let ((until, _), _) = ended;
                 if until > now {
                     self.insert(ended);
                     has_grown = true;
                 }
             }
         }
+
         if has_grown {
             self.trim(now);
         }
     }
 
-    pub(super) fn insert(&mut self, ((until, key), end): Ended) {
-        self.0.entry(key.0).or_default().insert(key, end, until);
+    pub(super) fn insert(&mut self, ended: Ended) {
+        let ((until, key), end) = ended;
+        let (queue, _) = key;
+        self.0.entry(queue).or_default().insert(key, end, until);
     }
 
     pub(super) fn remove(&mut self, key: Key) {
-        if let Some(own) = self.0.get_mut(&key.0) {
-            own.remove(key);
+        let (queue, _) = key;
+        if let Some(history) = self.0.get_mut(&queue) {
+            history.remove(key);
         }
     }
 
     /// Returns a copy of all outcomes, which is quick to take.
     pub(super) fn all(&self) -> Vec<Ends> {
-        self.0.values().map(|own| own.ends().clone()).collect()
+        self.0.values().map(|history| history.ends().clone()).collect()
     }
 
-    /// Forgets what has expired, and then the oldest outcomes of the queues that have the most.
+    /// If there are too many outcomes, forgets the expired ones, and then the oldest of the queues that have the most.
     fn trim(&mut self, now: Millis) {
         if self.len() <= MAX_SPARED {
             return;
         }
-        for own in self.0.values_mut() {
-            own.prune(now, usize::MAX, usize::MAX);
+
+        for history in self.0.values_mut() {
+            history.prune(now, usize::MAX, usize::MAX);
         }
 
         while self.len() > MAX_SPARED
-            && let Some(largest) = self.0.values_mut().max_by_key(|own| own.len())
+            && let Some(largest) = self.0.values_mut().max_by_key(|history| history.len())
         {
-            largest.prune(now, 0, largest.len() * 7 / 8);
+            // The queue loses an eighth of its outcomes.
+            let kept = largest.len() * 7 / 8;
+            largest.prune(now, 0, kept);
         }
-        self.0.retain(|_, own| own.len() > 0);
+        self.0.retain(|_, history| history.len() > 0);
     }
 
     fn len(&self) -> usize {

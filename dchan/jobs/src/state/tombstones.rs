@@ -15,7 +15,7 @@ pub(super) struct Tombstones(BTreeMap<QueueNumber, BTreeMap<Box<str>, Tombstone>
 pub(super) struct Tombstone {
     /// The group's jobs from this number on were pushed after the cancellation.
     pub(super) end: JobNumber,
-    /// The number of dead jobs in each phase.
+    /// The number of dead jobs in each phase, in the order of [`Phase::ALL`].
     pub(super) dead: [usize; 4],
 }
 
@@ -28,25 +28,32 @@ impl Tombstones {
         self.0.contains_key(&queue)
     }
 
-    /// Returns the number below which the jobs of a group in this phase are dead.
+    /// Returns the number below which the jobs of a group in this phase are dead. It is 0 if none is.
     pub(super) fn end(&self, queue: QueueNumber, group: &str, phase: Phase) -> JobNumber {
-        let found = self.0.get(&queue).and_then(|all| all.get(group));
-        found.filter(|_| phase != Phase::Lent).map_or(0, |tombstone| tombstone.end)
+        if phase == Phase::Lent {
+            return 0;
+        }
+
+        let tombstone = self.0.get(&queue).and_then(|groups| groups.get(group));
+        tombstone.map_or(0, |tombstone| tombstone.end)
     }
 
+    /// Returns the number of a queue's dead jobs in this phase.
     pub(super) fn dead(&self, queue: QueueNumber, phase: Phase) -> usize {
-        self.0
-            .get(&queue)
-            .map_or(0, |all| all.values().map(|it| it.dead[phase as usize]).sum())
+        let Some(groups) = self.0.get(&queue) else {
+            return 0;
+        };
+        groups.values().map(|tombstone| tombstone.dead[phase as usize]).sum()
     }
 
+    /// Iterates over the queue, the group and the [end](Tombstone::end) of each tombstone.
     pub(super) fn iter(&self) -> impl Iterator<Item = (QueueNumber, &str, JobNumber)> {
-        self.0
-            .iter()
-            .flat_map(|(queue, all)| all.iter().map(|(group, it)| (*queue, &**group, it.end)))
+        self.0.iter().flat_map(|(queue, groups)| {
+            groups.iter().map(|(group, tombstone)| (*queue, &**group, tombstone.end))
+        })
     }
 
-    /// Returns whether the group had no tombstone.
+    /// Adds or replaces the tombstone of a group. Returns whether the group had none.
     pub(super) fn insert(&mut self, queue: QueueNumber, group: &str, tombstone: Tombstone) -> bool {
         self.0.entry(queue).or_default().insert(group.into(), tombstone).is_none()
     }
@@ -62,18 +69,20 @@ impl Tombstones {
         if job >= self.end(queue, group, phase) {
             return false;
         }
-        let Some(all) = self.0.get_mut(&queue) else {
+        let Some(groups) = self.0.get_mut(&queue) else {
             return false;
         };
-        let Some(Tombstone { dead, .. }) = all.get_mut(group) else {
+        let Some(Tombstone { dead, .. }) = groups.get_mut(group) else {
             return false;
         };
+
         dead[phase as usize] = dead[phase as usize].saturating_sub(1);
         if *dead != [0; 4] {
             return false;
         }
-        all.remove(group);
-        if all.is_empty() {
+
+        groups.remove(group);
+        if groups.is_empty() {
             self.0.remove(&queue);
         }
         true

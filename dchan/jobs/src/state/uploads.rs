@@ -1,4 +1,4 @@
-//! The parts of large jobs whose push has not arrived yet.
+//! The parts of large jobs whose push has not arrived yet. An *upload* is the parts of one job.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,7 @@ pub(super) struct Uploads {
 pub(super) struct Parts {
     /// The blob of each part, by its index.
     blobs: BTreeMap<u32, u64>,
+    /// When the upload is abandoned, unless another part arrives.
     until: Millis,
 }
 
@@ -33,24 +34,33 @@ impl Uploads {
     ) {
         let parts = self.by_id.entry(upload).or_default();
         parts.until = now.saturating_add(KEEP_PARTS);
-        if !parts.blobs.contains_key(&index)
-            && let Some(blob) = keep()
-        {
+
+        if parts.blobs.contains_key(&index) {
+            return;
+        }
+        if let Some(blob) = keep() {
             parts.blobs.insert(index, blob);
         }
     }
 
     /// Removes an upload and returns its blobs in order, if it is complete.
     pub(super) fn take(&mut self, upload: Upload) -> Option<Vec<u64>> {
-        if !self.by_id.get(&upload.id)?.blobs.keys().copied().eq(0..upload.parts) {
+        let indexes = self.by_id.get(&upload.id)?.blobs.keys().copied();
+        let is_complete = indexes.eq(0..upload.parts);
+        if !is_complete {
             return None;
         }
-        Some(self.by_id.remove(&upload.id)?.blobs.into_values().collect())
+
+        let parts = self.by_id.remove(&upload.id)?;
+        Some(parts.blobs.into_values().collect())
     }
 
+    /// Removes an upload if it is there, and releases its blobs.
     pub(super) fn abandon(&mut self, upload: u64, blobs: &mut dyn Blobs) {
         let parts = self.by_id.remove(&upload).unwrap_or_default();
-        parts.blobs.into_values().for_each(|blob| blobs.release(blob));
+        for blob in parts.blobs.into_values() {
+            blobs.release(blob);
+        }
     }
 
     /// Returns the upload that expires first, and when.

@@ -1,7 +1,7 @@
 //! Counts the memory and the disk that each queue takes on a founder.
 //!
 //! Resident memory would not do as the measure: it includes the application, and does not fall after a drain. The counts
-//! are derived from the state, and are no part of the format. A test holds them against the allocator's.
+//! are derived from the state, and are no part of the format. A test compares them with those of the allocator.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -21,7 +21,7 @@ const OPTIONS: u64 = 34;
 const EXPIRY: u64 = 30;
 const GROUP: u64 = 72;
 const DETAILS: u64 = 80;
-/// An entry of a hash table, which has from an eighth to more than half of its room to spare.
+/// An entry of a hash table, of whose capacity from an eighth to more than half is unused.
 const TABLE_ENTRY: u64 = 72;
 const SCHEDULE: u64 = 512;
 pub(super) const RETRIES: u64 = 56;
@@ -57,17 +57,17 @@ impl Usages {
     }
 
     pub(super) fn add(&mut self, queue: QueueNumber, usage: Usage) {
-        let own = self.by_queue.entry(queue).or_default();
-        *own = *own + usage;
+        let of_queue = self.by_queue.entry(queue).or_default();
+        *of_queue = *of_queue + usage;
         self.total = self.total + usage;
     }
 
     pub(super) fn subtract(&mut self, queue: QueueNumber, usage: Usage) {
         self.total = self.total - usage;
-        if let Entry::Occupied(mut own) = self.by_queue.entry(queue) {
-            *own.get_mut() = *own.get() - usage;
-            if *own.get() == Usage::default() {
-                own.remove();
+        if let Entry::Occupied(mut of_queue) = self.by_queue.entry(queue) {
+            *of_queue.get_mut() = *of_queue.get() - usage;
+            if *of_queue.get() == Usage::default() {
+                of_queue.remove();
             }
         }
     }
@@ -115,6 +115,7 @@ pub(super) fn of_job(job: &Job, options: &Options) -> u64 {
     memory
 }
 
+/// Returns the memory of a job's details, with that of the indexes which find them.
 pub(super) fn of_details(details: &Details) -> u64 {
     let key = details.unique.as_deref().map_or(0, of_key);
     let reason = details.reason.as_deref().map_or(0, |reason| allocated(reason.len()));
@@ -126,8 +127,8 @@ pub(super) fn of_details(details: &Details) -> u64 {
 /// Returns the memory of the details themselves, without that of the indexes which find them.
 pub(super) fn of_unindexed_details(details: &Details) -> u64 {
     let texts = details.unique.iter().chain(&details.reason);
-    let texts: u64 = texts.map(|text| allocated(text.len())).sum();
-    DETAILS + texts + size_of_val(details.parts.as_slice()) as u64
+    let of_texts: u64 = texts.map(|text| allocated(text.len())).sum();
+    DETAILS + of_texts + size_of_val(details.parts.as_slice()) as u64
 }
 
 /// Returns what so many outcomes, and sessions of so many bytes, take beyond the memory that is reserved for them.
@@ -187,17 +188,20 @@ impl RestoredMemory {
 
         let reason = job.reason.as_deref();
         if let Some(key) = &job.unique {
+            // A job with a key shares its details with no other job.
             memory += DETAILS + of_key(key) + reason.map_or(0, |reason| allocated(reason.len()));
-        } else if let Some(reason) = reason
-            && self.reasons.insert(crc32fast::hash(reason.as_bytes()))
-        {
-            memory += of_reason(reason);
+        } else if let Some(reason) = reason {
+            let is_new = self.reasons.insert(crc32fast::hash(reason.as_bytes()));
+            if is_new {
+                memory += of_reason(reason);
+            }
         }
         memory
     }
 }
 
-/// The end of a job is never refused, so one whose id will be remembered counts as that from its push on.
+/// Returns the memory of a plain job. Its end is never refused, so a job whose id will be remembered counts from its
+/// push on with at least the memory that the id takes then.
 fn of_id(will_be_remembered: bool) -> u64 {
     if will_be_remembered {
         JOB.max(REMEMBERED_ID)
@@ -207,16 +211,17 @@ fn of_id(will_be_remembered: bool) -> u64 {
 }
 
 fn of_options(group: Option<&str>, expires: bool) -> u64 {
-    let group = group.map_or(0, |name| GROUP + allocated(name.len()));
-    OPTIONS + group + if expires { EXPIRY } else { 0 }
+    let of_group = group.map_or(0, |name| GROUP + allocated(name.len()));
+    let of_expiry = if expires { EXPIRY } else { 0 };
+    OPTIONS + of_group + of_expiry
 }
 
-/// The job has one copy of its key, and the index of keys another.
+/// Returns the memory of a unique key. The job has one copy of it, and the index of keys another.
 fn of_key(key: &str) -> u64 {
     2 * allocated(key.len()) + TABLE_ENTRY
 }
 
-/// Returns what the usual allocators take for so many bytes.
+/// Returns what the usual allocators take for so many bytes: they add a header of 8, round up to 16, and take at least 32.
 pub(super) fn allocated(len: usize) -> u64 {
     (len as u64 + 8).next_multiple_of(16).max(32)
 }

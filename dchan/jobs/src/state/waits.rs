@@ -10,23 +10,21 @@ use crate::{Priority, entry::Millis};
 /// The jobs that have become ready within this time share an entry.
 const PERIOD: Millis = 1000;
 
-/// It is derived from the jobs, so it is not part of the format.
+/// The cohorts by queue, priority and number of their period. They are derived from the jobs, and no part of the format.
 #[derive(Default)]
 pub(super) struct Waits(BTreeMap<(QueueNumber, Priority, Millis), Cohort>);
 
 /// The waiting jobs that have become ready in one period.
 struct Cohort {
     jobs: usize,
-    /// When the first of them has, even if that one has left.
+    /// When the first of these jobs became ready, even if that job has left since.
     since: Millis,
 }
 
 impl Waits {
     pub(super) fn insert(&mut self, queue: QueueNumber, priority: Priority, since: Millis) {
-        let cohort = self
-            .0
-            .entry((queue, priority, since / PERIOD))
-            .or_insert(Cohort { jobs: 0, since });
+        let key = (queue, priority, since / PERIOD);
+        let cohort = self.0.entry(key).or_insert(Cohort { jobs: 0, since });
         cohort.jobs += 1;
         cohort.since = cohort.since.min(since);
     }
@@ -40,6 +38,7 @@ impl Waits {
         }
     }
 
+    /// Returns since when the oldest cohort waits.
     pub(super) fn first(&self, queue: QueueNumber, priority: Priority) -> Option<Millis> {
         let mut cohorts = self.0.range((queue, priority, 0)..=(queue, priority, Millis::MAX));
         cohorts.next().map(|(_, cohort)| cohort.since)
