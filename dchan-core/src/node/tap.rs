@@ -31,7 +31,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an [`OpenError`](crate::OpenError) if the tap cannot be opened.
+    /// Returns an [`OpenError`](crate::OpenError) if the tap cannot be opened, or the name has more than 250 bytes.
     ///
     /// # Cancel safety
     ///

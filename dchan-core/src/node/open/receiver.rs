@@ -129,7 +129,8 @@ impl<T> OpenReceiver<T> {
 
     /// Makes this a [tap](Node::tap) of the channel.
     pub(in crate::node) fn into_tap(mut self) -> Self {
-        self.options.name = self.options.name.map(|name| name.tap());
+        // The prefix can make the name too long, and no other node would then decode it.
+        self.options.name = self.options.name.and_then(|name| Namespace::new(name.tap().as_str()));
         self.options.is_tap = true;
         self.may_miss()
     }

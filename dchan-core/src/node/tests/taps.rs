@@ -130,3 +130,12 @@ async fn a_tap_on_a_busy_channel_reads_from_its_first_message_on() {
         assert_eq!((copy.value.0, copy.headers().get("shop")), (n, Some("eu")));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tap_whose_name_other_nodes_could_not_decode_is_refused() {
+    let (_network, a, _b) = two().await;
+    a.tap::<u64>(&"n".repeat(250)).await.unwrap();
+
+    let refused = a.tap::<u64>(&"n".repeat(251)).await;
+    assert!(matches!(refused, Err(crate::OpenError::Name(_))));
+}
