@@ -1,4 +1,7 @@
 //! `--keep-running`: one *resident* command handles many jobs or calls, and exchanges a line of JSON for each.
+//!
+//! A *task* is a job or a call. [`Resident`] submits tasks to the [`Supervisor`], which owns the command's process and
+//! starts it again if it ends. A task is *settled* when its submitter has been sent an [`Outcome`].
 
 mod child;
 mod multiline;
@@ -10,7 +13,7 @@ use std::sync::Arc;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use dchan::{Headers, JobId};
+use dchan::{Headers, JobId, Namespace};
 use dchan_report::internal::{Style, Text};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -22,7 +25,7 @@ use crate::{
     subprocess::{JobRunner, Outcome},
 };
 
-/// The number of tasks on their way to the supervisor.
+/// How many tasks can be on their way to the supervisor.
 const MAX_SUBMITTED: usize = 256;
 
 /// A command that keeps running, and is started again if it ends.
@@ -30,7 +33,17 @@ const MAX_SUBMITTED: usize = 256;
 pub(crate) struct Resident {
     tasks: mpsc::Sender<Task>,
     phases: Phases,
+    /// Tracks only the supervisor. Unlike a join handle, it lets every clone wait for the supervisor's end.
     supervisor: TaskTracker,
+}
+
+/// Where the tasks of a resident command come from.
+#[derive(Debug)]
+pub(crate) enum Origin {
+    /// The tasks are the jobs of this channel or queue.
+    Channel(Namespace),
+    /// The tasks are the calls of this service.
+    Service(Namespace),
 }
 
 /// The steps in which a resident command is stopped.
@@ -46,6 +59,7 @@ struct Phases {
 #[derive(Debug)]
 struct Task {
     id: JobId,
+    /// The line for the command's stdin. Empty once the task is handed to a process.
     line: Bytes,
     /// Gets the reason if the task is cancelled.
     cancelled: oneshot::Receiver<String>,
@@ -54,16 +68,16 @@ struct Task {
 
 impl Task {
     fn settle(self, outcome: Outcome) {
-        // Nobody waits if this process is ending.
+        // The submitter may be gone if this process is ending.
         let _gone = self.outcome.send(outcome);
     }
 }
 
 impl Resident {
-    /// Starts the command with this variable in its environment. From now on, this process reads all messages as JSON.
+    /// Starts the command and its supervisor. From then on, this process reads all messages as JSON.
     pub(crate) fn start(
         runner: Arc<JobRunner>,
-        variable: (&'static str, &str),
+        origin: Origin,
         stop: &Stop,
     ) -> Result<Self, Failure> {
         if runner.command().has_job() {
@@ -71,36 +85,50 @@ impl Resident {
                 anyhow!("with --keep-running, the command reads its jobs from stdin: remove {{}}");
             return Err(Failure::new(Exit::Usage, error));
         }
+
+        // Each job becomes a value within a line of JSON.
         Text::set_style(Style::OnlyJson);
+
         let (tasks, submitted) = mpsc::channel(MAX_SUBMITTED);
-        let this = Self { tasks, phases: Phases::default(), supervisor: TaskTracker::new() };
-        let supervisor = Supervisor::new(runner.clone(), variable, submitted, this.phases.clone());
-        let first = supervisor.spawn().map_err(|error| runner.command().start_failure(&error))?;
-        this.supervisor.spawn(supervisor.run(first, stop.clone()));
-        this.supervisor.close();
-        Ok(this)
+        let phases = Phases::default();
+        let supervisor = Supervisor::new(runner.clone(), origin, submitted, phases.clone());
+        // The first process is started here, so that the caller fails if the command cannot run at all.
+        let first = supervisor
+            .spawn_process()
+            .map_err(|error| runner.command().start_failure(&error))?;
+
+        let tracker = TaskTracker::new();
+        tracker.spawn(supervisor.run(first, stop.clone()));
+        tracker.close();
+        Ok(Self { tasks, phases, supervisor: tracker })
     }
 
     /// Hands a job, which is JSON, to the command, and waits for its outcome. [`Outcome::Done`] has the answer as JSON.
     /// If `cancelled` returns a reason, the command is told, and is ended unless it answers in time.
     pub(crate) async fn run(
         &self,
-        (id, attempt, headers): (JobId, u32, &Headers),
+        id: JobId,
+        attempt: u32,
+        headers: &Headers,
         job: &[u8],
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let line = protocol::job_line(id, attempt, headers, job);
-        let ((cancel, told), (outcome, mut settled)) = (oneshot::channel(), oneshot::channel());
-        if self.tasks.send(Task { id, line, cancelled: told, outcome }).await.is_err() {
+        let (cancel_sender, cancel_receiver) = oneshot::channel();
+        let (outcome_sender, mut outcome_receiver) = oneshot::channel();
+        let task = Task { id, line, cancelled: cancel_receiver, outcome: outcome_sender };
+        if self.tasks.send(task).await.is_err() {
             return Outcome::Unread;
         }
+
         let outcome = tokio::select! {
             biased;
-            outcome = &mut settled => outcome,
+            outcome = &mut outcome_receiver => outcome,
             reason = cancelled => {
-                // Otherwise the task is settled already.
-                let _settled = cancel.send(reason);
-                settled.await
+                // This fails only if the task is settled already.
+                let _settled = cancel_sender.send(reason);
+                // The command may work on the task until the supervisor settles it.
+                outcome_receiver.await
             }
         };
         outcome.unwrap_or_else(|_| Outcome::Interrupted("this process ends".into()))

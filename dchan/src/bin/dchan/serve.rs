@@ -16,29 +16,32 @@ use crate::{
     log::{TARGET, warn_limited},
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     payload::Payload,
-    resident::Resident,
+    resident::{Origin, Resident},
     service::largest_payload,
     stop::Stop,
     subprocess::{JobCommand, JobRunner, Outcome, Watchdog},
     wait_report::report_while_waiting,
 };
 
-/// The output of a command or the JSON of a resident one, or why there is none.
+/// The reply to a call: the command's stdout, or the JSON `answer` of a resident command. An error says why there is none.
 type Answer = Result<Payload, String>;
 
 /// Runs `dchan serve`.
 pub(crate) async fn run(args: ServeArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
-    let variable = ("DCHAN_SERVICE", args.service.as_str());
-    let resident = args
-        .keep_running
-        .then(|| Resident::start(runner.clone(), variable, &stop))
-        .transpose()?;
+    let resident = if args.keep_running {
+        Some(Resident::start(runner.clone(), Origin::Service(args.service.clone()), &stop)?)
+    } else {
+        None
+    };
+    // Only the first style of messages that is set counts. A resident command needs its own, so this call comes second.
     args.forms.apply();
+
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let serving = serve(&node, &args, runner.clone(), resident, &stop);
-    let done = runner.watchdog().outlast(&stop, serving).await;
+    let done = runner.watchdog().end_commands_after(&stop, serving).await;
+
     shut_down(node).await;
     done
 }
@@ -57,16 +60,17 @@ async fn serve(
         name: args.service.clone(),
         runner,
         resident,
-        free: Semaphore::new(args.at_once as usize),
+        slots: Semaphore::new(args.at_once as usize),
         running: TaskTracker::new(),
         start_failed,
     });
+
     let handler = {
         let service = service.clone();
         move |request: Text| service.clone().answer(request)
     };
     let opening = node.serve(args.service.as_str(), handler).at_once(args.at_once as usize);
-    // For as long as there is no quorum, this waits.
+    // Without a quorum, this waits until there is one.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the server cannot be opened yet"));
     let server = stop
@@ -74,14 +78,17 @@ async fn serve(
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
     info!(target: TARGET, addr = %node.addr(), service = %args.service, "ready");
+
     let done = tokio::select! {
         () = stop.requested() => Ok(Exit::Done),
         failure = wait_until_broken(node) => Err(failure),
-        // The service has the other end, so there is one.
+        // `service` holds the sender, so this channel never closes.
         Some(failure) = start_failure.recv() => Err(failure),
     };
+
     let finishing = async {
         server.close().await;
+        // Closing the server waits only for the calls. A command whose caller has left may still be ending.
         service.running.close();
         service.running.wait().await;
         if let Some(resident) = &service.resident {
@@ -93,41 +100,41 @@ async fn serve(
         1 => "waits for the end of 1 call".into(),
         count => format!("waits for the end of {count} calls"),
     });
+
     tokio::select! {
         () = finishing => done,
-        // No answer would reach its caller.
+        // A broken node cannot deliver the answers to their callers.
         failure = wait_until_broken(node) => Err(failure),
     }
 }
 
-/// A service whose answers a command writes.
+/// A service that answers each call by running a command.
 struct CommandService {
     name: Namespace,
     runner: Arc<JobRunner>,
     /// The command, if it keeps running.
     resident: Option<Resident>,
-    /// A permit for each command that may run. One that is being ended has its permit until it has ended.
-    free: Semaphore,
+    /// Enforces `--at-once`. A command that is being terminated keeps its slot until it has ended, though its call is over.
+    slots: Semaphore,
+    /// A task for each call, which lasts until the command of that call has ended.
     running: TaskTracker,
-    /// Where it is said that the command cannot be started: then no other call can be answered either.
+    /// Tells [`serve`] to stop if the command cannot be started, because no other call could be answered either.
     start_failed: mpsc::Sender<Failure>,
 }
 
 impl CommandService {
-    /// Handles a call. If the future is dropped, as the caller does not wait any more, the command is ended.
+    /// Handles a call. If the future is dropped because the caller has given up, the command is ended.
     async fn answer(self: Arc<Self>, request: Text) -> Answer {
         let (reply, answer) = oneshot::channel();
-        let context = CallContext::current();
-        let trace = context
-            .iter()
-            .flat_map(|it| [("traceparent", it.traceparent()), ("tracestate", it.tracestate())]);
-        let headers = trace.filter_map(|(key, value)| Some((key, value?))).collect();
+        let headers = trace_headers();
+
+        // The command has a task of its own, which can still terminate it after this future is dropped.
         self.running.spawn(self.clone().run_command(request, headers, reply));
         answer.await.unwrap_or_else(|_| Err("the server has lost the command".into()))
     }
 
     /// Answers a call: runs the program that `dchan serve` was given, with `request` as its input, and sends its output
-    /// to `reply`. Waits first while as many programs run as are allowed.
+    /// to `reply`. First waits for a free slot.
     async fn run_command(
         self: Arc<Self>,
         request: Text,
@@ -135,9 +142,10 @@ impl CommandService {
         mut reply: oneshot::Sender<Answer>,
     ) {
         let _permit = tokio::select! {
-            permit = self.free.acquire() => permit,
+            permit = self.slots.acquire() => permit,
             () = reply.closed() => return,
         };
+
         let variables = [("DCHAN_SERVICE", self.name.as_str())];
         let cancelled = async {
             reply.closed().await;
@@ -151,6 +159,7 @@ impl CommandService {
                     .await
             }
         };
+
         let answer = match outcome {
             Outcome::Done(answer) => Payload::read(answer, self.resident.is_some(), None),
             Outcome::Snoozed(_) => {
@@ -159,7 +168,7 @@ impl CommandService {
             Outcome::Interrupted(reason) => Err(reason),
             Outcome::Unread => Err("the server stops; the request has not run".into()),
             Outcome::Failed(reason) => {
-                // Further lines are those of the command's stderr, which are there already.
+                // Only the first line is logged. The others are from the command's stderr, which is forwarded anyway.
                 let line = reason.lines().next().unwrap_or_default().trim_end_matches(':');
                 warn_limited(
                     "failed call",
@@ -174,33 +183,52 @@ impl CommandService {
                 );
                 Err(format!("the request is refused: {reason}"))
             }
-            // Its caller has gone while the command waited to be started.
+            // The caller has left while the command waited for the resources to start. The server can go on.
             Outcome::NotStarted(_) if reply.is_closed() => return,
             Outcome::NotStarted(error) => {
                 let failure = self.runner.command().start_failure(&error);
                 let reason = format!("{}; the request has not run", failure.error);
-                // If there is one already, that says it.
+                // If the channel is full, the failure of another call stops the server.
                 let _told = self.start_failed.try_send(failure);
                 Err(reason)
             }
         };
-        // The caller may not wait any more.
+
+        // The caller may have left.
         let _gone = reply.send(answer);
     }
 }
 
-/// Hands a request to a resident command, and to its next process if this one ends without having read it.
+/// Returns the trace context of the call that the current task handles, as headers.
+fn trace_headers() -> Headers {
+    let Some(context) = CallContext::current() else {
+        return Headers::default();
+    };
+
+    let fields = [("traceparent", context.traceparent()), ("tracestate", context.tracestate())];
+    fields.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+}
+
+/// Hands a request to a resident command. If a process ends without having read the request, the next process gets it.
 async fn ask(
     resident: &Resident,
     request: &[u8],
     headers: &Headers,
     cancelled: impl Future<Output = String>,
 ) -> Outcome {
-    let (id, cancelled) = (JobId(fastrand::u128(..)), cancelled.shared());
+    // A resident command gets calls in the form of jobs, so each call needs an id and an attempt number.
+    let id = JobId(fastrand::u128(..));
+    let attempt = 1;
+    let cancelled = cancelled.shared();
+
     loop {
-        match resident.run((id, 1, headers), request, cancelled.clone()).await {
-            Outcome::Unread if !resident.is_closed() && cancelled.peek().is_none() => {}
-            outcome => return outcome,
+        let outcome = resident.run(id, attempt, headers, request, cancelled.clone()).await;
+
+        let should_repeat = matches!(outcome, Outcome::Unread)
+            && !resident.is_closed()
+            && cancelled.peek().is_none();
+        if !should_repeat {
+            return outcome;
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Runs one child process per job or call. A child is terminated on timeout, and never outlives this process.
+//!
+//! The *command* is the user's program with its arguments, and a *job* is its input, which may also be the request of a
+//! call. [`JobRunner`] starts each command in a [`ProcessGroup`] of its own, and tells the [`Watchdog`] of that group.
 
 mod command;
 mod environment;

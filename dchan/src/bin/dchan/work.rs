@@ -25,7 +25,7 @@ use crate::{
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     output::stdout_closed,
     progress::{Counts, Progress},
-    resident::Resident,
+    resident::{Origin, Resident},
     stop::Stop,
     subprocess::{JobCommand, JobRunner, Outcome, Watchdog},
     wait_report::{REPORT_AFTER, report_while_waiting},
@@ -38,12 +38,14 @@ type UnstartedJob = (Job<Text>, io::Error);
 pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
-    let variable = ("DCHAN_CHANNEL", args.namespace.as_str());
-    let resident = args
-        .keep_running
-        .then(|| Resident::start(runner.clone(), variable, &stop))
-        .transpose()?;
+    let resident = if args.keep_running {
+        Some(Resident::start(runner.clone(), Origin::Channel(args.namespace.clone()), &stop)?)
+    } else {
+        None
+    };
+    // Only the first style of messages that is set counts. A resident command needs its own, so this call comes second.
     args.forms.apply();
+
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let done = match open_worker(&node, &args, &stop).await {
         Ok(worker) => {
@@ -57,15 +59,16 @@ pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
                 progress: Progress::of_jobs(),
                 closed: CancellationToken::new(),
             };
-            runner.watchdog().outlast(&stop, work.run(&stop)).await
+            runner.watchdog().end_commands_after(&stop, work.run(&stop)).await
         }
         Err(failure) => Err(failure),
     };
+
     shut_down(node).await;
     done
 }
 
-/// Opens the worker, and logs what that waits for.
+/// Opens the worker. If that takes long, logs what it waits for.
 async fn open_worker(node: &Node, args: &WorkArgs, stop: &Stop) -> Result<Worker<Text>, Failure> {
     let opening = node.worker(args.namespace.as_str()).at_once(args.at_once as usize);
     // Without a quorum, this waits until there is one.
@@ -75,6 +78,7 @@ async fn open_worker(node: &Node, args: &WorkArgs, stop: &Stop) -> Result<Worker
         .unless_requested(opening)
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
+
     info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, "ready");
     Ok(worker)
 }
@@ -87,9 +91,10 @@ struct WorkLoop<'a> {
     runner: Arc<JobRunner>,
     /// The command, if it keeps running.
     resident: Option<Resident>,
+    /// A task for each job. A task settles its job, or returns it if the command could not be started.
     running: JoinSet<Option<UnstartedJob>>,
     progress: Progress,
-    /// Cancelled when the worker is closed: commands that could not be started until then do not start any more.
+    /// Cancelled when the worker is closed. A job that still waits for the resources to start its command then gives up.
     closed: CancellationToken,
 }
 
@@ -99,34 +104,42 @@ impl WorkLoop<'_> {
     async fn run(mut self, stop: &Stop) -> Result<Exit, Failure> {
         let mut unstarted = None;
         let done = self.take_jobs(stop, &mut unstarted).await;
-        // Closed first, so that jobs that are handed back do not return to this worker.
+
+        // The worker is closed first, so that jobs that are handed back do not return to it.
         self.worker.close();
         self.closed.cancel();
-        self.resident.iter().for_each(Resident::close);
+        if let Some(resident) = &self.resident {
+            resident.close();
+        }
         if let Some((job, _)) = unstarted {
             job.hand_back();
         }
+
+        // The failure is printed at the exit, but the running jobs may delay the exit for long.
         if let Err(failure) = &done
             && !self.running.is_empty()
         {
             error!(target: TARGET, "{:#}; no new jobs are begun", failure.error);
         }
-        let left = Cell::new(self.running.len());
+
+        // The report cannot ask `self.running` for this number, because `finishing` borrows the set.
+        let jobs_left = Cell::new(self.running.len());
         let finishing = async {
             while let Some(ended) = self.running.join_next().await {
                 if let Some((job, _)) = unstarted_job(ended) {
                     job.hand_back();
                 }
-                left.set(self.running.len());
+                jobs_left.set(self.running.len());
             }
             if let Some(resident) = &self.resident {
                 resident.finish().await;
             }
         };
-        let finishing = report_while_waiting(finishing, || match left.get() {
+        let finishing = report_while_waiting(finishing, || match jobs_left.get() {
             0 => "waits for the end of the command".into(),
             jobs => format!("waits for the end of {}", count_jobs(jobs)),
         });
+
         tokio::select! {
             () = finishing => done,
             // A broken node cannot report the results of the jobs.
@@ -141,16 +154,20 @@ impl WorkLoop<'_> {
         stop: &Stop,
         unstarted: &mut Option<UnstartedJob>,
     ) -> Result<Exit, Failure> {
-        let (mut broken, mut closed) = (pin!(wait_until_broken(self.node)), pin!(stdout_closed()));
-        let (mut nothing_comes, mut waits) = (pin!(sleep(REPORT_AFTER)), true);
+        let mut broken = pin!(wait_until_broken(self.node));
+        let mut stdout_gone = pin!(stdout_closed());
+        // The user is told once if the first job takes long to arrive.
+        let mut idle_report = pin!(sleep(REPORT_AFTER));
+        let mut may_report_idle = true;
         let mut exit = Exit::Done;
+
         loop {
-            let got = tokio::select! {
+            let received = tokio::select! {
                 biased;
                 () = stop.requested() => return Ok(exit),
                 failure = &mut broken => return Err(failure),
                 // Commands inherit stdout, and would all fail.
-                () = &mut closed => return Err(write_failure("stdout", io::ErrorKind::BrokenPipe.into())),
+                () = &mut stdout_gone => return Err(write_failure("stdout", io::ErrorKind::BrokenPipe.into())),
                 Some(ended) = self.running.join_next() => {
                     *unstarted = unstarted_job(ended);
                     match unstarted {
@@ -158,35 +175,40 @@ impl WorkLoop<'_> {
                         None => continue,
                     }
                 }
-                got = self.worker.recv() => got,
-                () = &mut nothing_comes, if waits => {
+                received = self.worker.recv() => received,
+                () = &mut idle_report, if may_report_idle => {
                     info!(target: TARGET, "no job on {} yet", Quoted(self.channel.as_str()));
-                    waits = false;
+                    may_report_idle = false;
                     continue;
                 }
             };
-            waits = false;
-            match got {
-                Ok(Some(job)) => self.begin(job),
+
+            may_report_idle = false;
+            match received {
+                Ok(Some(job)) => self.spawn_job(job),
                 // The worker is closed.
                 Ok(None) => return Ok(exit),
+                // The worker outlives some errors, such as a job that cannot be decoded. They change only the exit code.
                 Err(error) => exit = report_recv_error(error)?,
             }
         }
     }
 
     /// Runs a job in a task of its own.
-    fn begin(&mut self, job: Job<Text>) {
-        let (runner, resident, channel) =
-            (self.runner.clone(), self.resident.clone(), self.channel.clone());
-        let (counts, closed) = (self.progress.counts(), self.closed.clone());
+    fn spawn_job(&mut self, job: Job<Text>) {
+        let runner = self.runner.clone();
+        let resident = self.resident.clone();
+        let channel = self.channel.clone();
+        let counts = self.progress.counts();
+        let closed = self.closed.clone();
+
         self.running.spawn(async move {
             let cancelled = job
                 .cancelled()
                 .map(|()| "its job was cancelled, or has gone to another worker".into());
             let outcome = match resident {
                 Some(resident) => {
-                    resident.run((job.id(), job.attempt(), job.headers()), &job, cancelled).await
+                    resident.run(job.id(), job.attempt(), job.headers(), &job, cancelled).await
                 }
                 None => {
                     let variables = [
@@ -194,9 +216,11 @@ impl WorkLoop<'_> {
                         ("DCHAN_ATTEMPT", &job.attempt().to_string()),
                         ("DCHAN_JOB_ID", &job.id().to_string()),
                     ];
+                    // Without the box, the tasks of a resident command would have the size of this future, too.
                     Box::pin(runner.run(&job, &variables, closed.cancelled(), cancelled)).await
                 }
             };
+
             settle(job, outcome, &counts)
         });
     }
@@ -206,7 +230,9 @@ impl WorkLoop<'_> {
 fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<UnstartedJob> {
     let number = job.attempt();
     let is_told_to_stop = job.cancelled().now_or_never().is_some();
+
     match outcome {
+        // A command that fails after a cancellation is not at fault, so no failed attempt is reported.
         Outcome::Failed(reason) if is_told_to_stop => {
             info!(target: TARGET, "attempt {number} of {} is stopped: {}", Excerpt(&job), Lines(&reason));
             job.hand_back();
@@ -216,7 +242,8 @@ fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<Unstarted
             counts.add(1, 0);
         }
         Outcome::Failed(reason) => {
-            let (shown, why) = (Excerpt(&job), Lines(&reason));
+            let shown = Excerpt(&job);
+            let why = Lines(&reason);
             warn_limited(
                 "failed attempt",
                 format_args!("attempt {number} of {shown} has failed: {why}"),
@@ -235,6 +262,7 @@ fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<Unstarted
         Outcome::Unread => job.hand_back(),
         Outcome::NotStarted(error) => return Some((job, error)),
     }
+
     None
 }
 

@@ -22,6 +22,7 @@ use crate::{
 /// How much of the command's stdout is read at once, in bytes.
 const READ_SIZE: usize = 64 << 10;
 
+/// A process and its pipes. They are separate values, so that one `select!` can wait for all of them.
 #[derive(Debug)]
 pub(super) struct Child {
     pub(super) process: Process,
@@ -33,7 +34,8 @@ pub(super) struct Child {
 
 impl Child {
     pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
-        let ((stdin, input), (output, stdout)) = (io::pipe()?, io::pipe()?);
+        let (stdin, input) = io::pipe()?;
+        let (output, stdout) = io::pipe()?;
         let input = pipe::Sender::from_owned_fd(OwnedFd::from(input))?;
         let output = pipe::Receiver::from_owned_fd(OwnedFd::from(output))?;
         let stderr = if io::stderr().is_terminal() {
@@ -41,8 +43,10 @@ impl Child {
         } else {
             Stdio::piped()
         };
+
         let exits = signal(SignalKind::child())?;
         let mut child = command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
+
         Ok(Self {
             stderr: child.stderr.take().map(ForwardedStderr::start),
             process: Process { child, exits },
@@ -50,7 +54,6 @@ impl Child {
                 pipe: Some(input),
                 unwritten: BytesMut::new(),
                 written: 0,
-                read: 0,
                 is_broken: false,
             },
             output: Output {
@@ -64,6 +67,7 @@ impl Child {
 #[derive(Debug)]
 pub(super) struct Process {
     child: process::Child,
+    /// SIGCHLD, which arrives when any child of this process ends.
     exits: Signal,
 }
 
@@ -86,11 +90,11 @@ impl Process {
 /// The command's stdin. Positions count the bytes since its start.
 #[derive(Debug)]
 pub(super) struct Input {
+    /// `None` once it is closed.
     pipe: Option<pipe::Sender>,
     unwritten: BytesMut,
     written: u64,
-    /// The result of [`position`](Self::position) when the pipe was closed.
-    read: u64,
+    /// Whether a write has failed. The pipe is kept, because it still tells how far the command has read.
     is_broken: bool,
 }
 
@@ -102,12 +106,14 @@ impl Input {
         position
     }
 
-    /// Writes all that is queued, and returns only if that fails, and only once. Cancel safe.
+    /// Writes all that is queued, and then stays pending. Returns only the first error of the pipe. Cancel safe.
     pub(super) async fn write(&mut self) -> io::Error {
-        while let Some(pipe) =
-            self.pipe.as_ref().filter(|_| !self.unwritten.is_empty() && !self.is_broken)
+        while let Some(pipe) = &self.pipe
+            && !self.unwritten.is_empty()
+            && !self.is_broken
         {
-            match pipe.writable().await.and_then(|()| pipe.try_write(&self.unwritten)) {
+            let ready = pipe.writable().await;
+            match ready.and_then(|()| pipe.try_write(&self.unwritten)) {
                 Ok(len) => {
                     self.unwritten.advance(len);
                     self.written += len as u64;
@@ -119,20 +125,24 @@ impl Input {
                 }
             }
         }
+
         std::future::pending().await
     }
 
-    /// Returns how far the command has read. Where the system does not tell, all that is written counts as read.
-    pub(super) fn position(&self) -> u64 {
+    /// Returns how far the command has read. If the pipe is closed or the system does not tell, all that is written counts
+    /// as read.
+    pub(super) fn read_position(&self) -> u64 {
         let Some(pipe) = &self.pipe else {
-            return self.read;
+            return self.written;
         };
-        self.written.saturating_sub(rustix::io::ioctl_fionread(pipe).unwrap_or(0))
+
+        let still_in_pipe = rustix::io::ioctl_fionread(pipe).unwrap_or(0);
+        self.written.saturating_sub(still_in_pipe)
     }
 
     /// Closes the pipe. The command can still read what is written.
     pub(super) fn close(&mut self) {
-        (self.pipe, self.read) = (None, self.written);
+        self.pipe = None;
     }
 }
 
@@ -140,7 +150,7 @@ impl Input {
 #[derive(Debug)]
 pub(super) struct Output {
     pipe: pipe::Receiver,
-    /// `None` after the end.
+    /// `None` after the end of the output, and after an error.
     splitter: Option<LineSplitter>,
 }
 
@@ -151,11 +161,22 @@ impl Output {
 
     /// Waits for more output or its end, and returns the lines that this completes. Cancel safe.
     pub(super) async fn read(&mut self) -> io::Result<Vec<Line>> {
-        let (mut chunk, mut lines) = (BytesMut::with_capacity(READ_SIZE), Vec::new());
-        let read = self.pipe.read_buf(&mut chunk).await.inspect_err(|_| self.splitter = None)?;
-        match &mut self.splitter {
-            Some(splitter) if read > 0 => splitter.push(chunk.freeze(), &mut lines),
-            splitter => lines.extend(splitter.take().and_then(LineSplitter::finish)),
+        let mut chunk = BytesMut::with_capacity(READ_SIZE);
+        let len = match self.pipe.read_buf(&mut chunk).await {
+            Ok(len) => len,
+            Err(error) => {
+                self.splitter = None;
+                return Err(error);
+            }
+        };
+
+        let mut lines = Vec::new();
+        if len == 0 {
+            // The output has ended. Its last line may lack a newline.
+            let splitter = self.splitter.take();
+            lines.extend(splitter.and_then(LineSplitter::finish));
+        } else if let Some(splitter) = &mut self.splitter {
+            splitter.push(chunk.freeze(), &mut lines);
         }
         Ok(lines)
     }

@@ -17,25 +17,35 @@ pub(super) struct OpenTasks(HashMap<JobId, OpenTask>);
 #[derive(Debug)]
 struct OpenTask {
     task: Task,
-    /// Of its line in the command's stdin.
+    /// Where the task's line begins in the command's stdin.
     position: u64,
-    handed: Instant,
-    /// When the command was told to stop it, and why.
-    cancelled: Option<(Instant, String)>,
+    /// When that line was queued.
+    handed_at: Instant,
+    cancellation: Option<Cancellation>,
+}
+
+/// When the command was told to stop a task, and why.
+#[derive(Debug)]
+struct Cancellation {
+    at: Instant,
+    reason: String,
 }
 
 impl OpenTask {
+    /// Whether the task is cancelled, and the time to answer for it has passed.
     fn is_overdue(&self, now: Instant) -> bool {
-        self.cancelled.as_ref().is_some_and(|(at, _)| now >= *at + CANCEL_TIMEOUT)
+        self.cancellation
+            .as_ref()
+            .is_some_and(|cancellation| now >= cancellation.at + CANCEL_TIMEOUT)
     }
 }
 
 /// Why a process has ended.
 #[derive(Debug)]
 pub(super) enum Ending {
-    /// By its own fault, which this describes.
+    /// The process has exited, or could not go on, for this reason.
     Failed(String),
-    /// It had not answered for a cancelled task by this time.
+    /// The process was ended, because it had not answered for a cancelled task by this time.
     Overdue(Instant),
 }
 
@@ -49,36 +59,53 @@ impl OpenTasks {
     }
 
     pub(super) fn add(&mut self, task: Task, position: u64) {
-        self.0
-            .insert(task.id, OpenTask { task, position, handed: Instant::now(), cancelled: None });
+        let open = OpenTask { task, position, handed_at: Instant::now(), cancellation: None };
+        self.0.insert(open.task.id, open);
     }
 
     /// Settles a task by the command's answer. Returns `false` if the command has no such task.
-    pub(super) fn settle(&mut self, id: JobId, outcome: Outcome) -> bool {
-        let Some(OpenTask { task, cancelled, .. }) = self.0.remove(&id) else {
+    pub(super) fn settle(&mut self, id: JobId, mut outcome: Outcome) -> bool {
+        let Some(open) = self.0.remove(&id) else {
             return false;
         };
-        task.settle(match (outcome, cancelled) {
-            (Outcome::Failed(reason), Some((_, why))) => {
-                Outcome::Failed(format!("{why}: {reason}"))
-            }
-            (outcome, _) => outcome,
-        });
+
+        // The command is not told why a task is cancelled, so its own reason lacks that cause.
+        if let Outcome::Failed(reason) = &mut outcome
+            && let Some(cancellation) = &open.cancellation
+        {
+            *reason = format!("{}: {reason}", cancellation.reason);
+        }
+
+        open.task.settle(outcome);
         true
     }
 
     /// Marks the tasks that were cancelled or have exceeded the time limit since the last call, and returns their ids.
-    /// The time before `from` does not count towards the limit.
-    pub(super) fn take_cancelled(&mut self, limit: Option<Duration>, from: Instant) -> Vec<JobId> {
-        let (now, mut ids) = (Instant::now(), Vec::new());
-        for open in self.0.values_mut().filter(|open| open.cancelled.is_none()) {
-            let exceeded = limit.filter(|limit| now - open.handed.max(from) >= *limit);
-            let late = exceeded.map(|limit| format!("it took longer than {limit:?}"));
-            if let Some(why) = open.task.cancelled.try_recv().ok().or(late) {
-                open.cancelled = Some((now, why));
-                ids.push(open.task.id);
-            }
+    /// The time before `counts_from` does not count towards the limit.
+    pub(super) fn mark_cancelled(
+        &mut self,
+        time_limit: Option<Duration>,
+        counts_from: Instant,
+    ) -> Vec<JobId> {
+        let now = Instant::now();
+        let mut ids = Vec::new();
+
+        for open in self.0.values_mut().filter(|open| open.cancellation.is_none()) {
+            let elapsed = now - open.handed_at.max(counts_from);
+            let reason = if let Ok(reason) = open.task.cancelled.try_recv() {
+                reason
+            } else if let Some(limit) = time_limit
+                && elapsed >= limit
+            {
+                format!("it took longer than {limit:?}")
+            } else {
+                continue;
+            };
+
+            open.cancellation = Some(Cancellation { at: now, reason });
+            ids.push(open.task.id);
         }
+
         ids
     }
 
@@ -86,14 +113,17 @@ impl OpenTasks {
         self.0.values().any(|open| open.is_overdue(now))
     }
 
-    /// Settles all tasks after the end of the command `name`, which has read its stdin up to the position `read`.
-    pub(super) fn abandon(self, name: &str, ending: &Ending, read: u64) {
+    /// Settles all tasks after the end of the command `name`, which has read its stdin up to `read_position`.
+    pub(super) fn settle_all(self, name: &str, ending: &Ending, read_position: u64) {
         for open in self.0.into_values() {
-            let outcome = match (ending, &open.cancelled) {
-                (Ending::Overdue(at), Some((_, why))) if open.is_overdue(*at) => {
-                    Outcome::Failed(format!("{name} was ended: {why}"))
+            let outcome = match (ending, &open.cancellation) {
+                // The process was ended because of this task.
+                (Ending::Overdue(at), Some(cancellation)) if open.is_overdue(*at) => {
+                    Outcome::Failed(format!("{name} was ended: {}", cancellation.reason))
                 }
-                _ if open.position >= read => Outcome::Unread,
+                // The process has read no byte of this task, so the task cannot have had any effect.
+                _ if open.position >= read_position => Outcome::Unread,
+                // Any task that the process has read may have caused its failure.
                 (Ending::Failed(reason), _) => Outcome::Failed(reason.clone()),
                 (Ending::Overdue(_), _) => {
                     Outcome::Interrupted(format!("{name} was ended because of another job or call"))

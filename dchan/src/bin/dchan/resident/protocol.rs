@@ -1,4 +1,6 @@
-//! The lines that a resident command reads and writes.
+//! The lines that a resident command reads and writes, as `docs/other-languages.md` describes them.
+//!
+//! An *answer* is a JSON object with the `id` of a task and its `outcome`.
 
 use std::time::Duration;
 
@@ -9,122 +11,144 @@ use serde_json::Value;
 
 use crate::{escape::Excerpt, subprocess::Outcome};
 
+/// The quotes of JSON, and those of a dictionary that Python has printed.
 const QUOTES: [char; 2] = ['"', '\''];
 /// How many braces of a line are tried in vain as the beginning of an object. Each attempt may read the rest of the line.
 const MAX_FALSE_STARTS: usize = 64;
+/// How many hexadecimal digits the id of a task has.
+const ID_LEN: usize = 32;
+
+/// The outcome that an answer states, or what is wrong with the answer.
+pub(super) type StatedOutcome = Result<Outcome, &'static str>;
 
 /// What a line of the command's stdout is.
 #[derive(Debug)]
-pub(super) enum Said {
-    /// The id is `None` if it is not one that a job can have. An error says what is wrong with the answer.
-    Answer(Option<JobId>, Result<Outcome, &'static str>),
-    /// The line has the key `outcome`, and is not a JSON object with an `id`, for this reason.
+pub(super) enum OutputLine {
+    /// The line is an answer and nothing else. The id is `None` if no task can have such an id.
+    Answer(Option<JobId>, StatedOutcome),
+    /// The line has the key `outcome`, but is not a JSON object with an `id`. The text says what is wrong.
     Garbled(String),
+    /// The line is ordinary output of the command.
     Output,
 }
 
 /// Returns the line for a job, which is JSON on one line.
 pub(super) fn job_line(id: JobId, attempt: u32, headers: &Headers, job: &[u8]) -> Bytes {
-    let header = |(key, value)| format!("{}:{}", JsonText(key), JsonText(value));
-    let headers = headers.iter().map(header).collect::<Vec<_>>().join(",");
+    let headers: Vec<_> = headers
+        .iter()
+        .map(|(key, value)| format!("{}:{}", JsonText(key), JsonText(value)))
+        .collect();
+    let headers = headers.join(",");
+
     let start = format!(r#"{{"id":"{id}","attempt":{attempt},"headers":{{{headers}}},"job":"#);
     [start.as_bytes(), job, b"}\n"].concat().into()
 }
 
+/// Returns the line that tells the command to stop a task.
 pub(super) fn cancel_line(id: JobId) -> Bytes {
     format!("{{\"id\":\"{id}\",\"cancel\":true}}\n").into()
 }
 
-pub(super) fn parse(line: &[u8]) -> Said {
+/// Classifies a line of the command's stdout.
+pub(super) fn parse(line: &[u8]) -> OutputLine {
+    // A line without this key is not meant as an answer, so it need not be JSON.
     let has = |key: &[u8]| memchr::memmem::find(line, key).is_some();
     if !has(b"\"outcome\"") && !has(b"'outcome'") {
-        return Said::Output;
+        return OutputLine::Output;
     }
-    let line: Value = match serde_json::from_slice(line.strip_prefix(BOM).unwrap_or(line)) {
-        Ok(line) => line,
-        Err(error) => return Said::Garbled(error.to_string()),
+
+    let json = line.strip_prefix(BOM).unwrap_or(line);
+    let value: Value = match serde_json::from_slice(json) {
+        Ok(value) => value,
+        Err(error) => return OutputLine::Garbled(error.to_string()),
     };
-    match (line.get("id"), line.get("outcome")) {
-        (Some(id), Some(_)) => {
-            Said::Answer(id.as_str().and_then(|id| id.parse().ok()), outcome(&line))
-        }
-        (None, Some(_)) => Said::Garbled("it has no `id`".into()),
-        (_, None) => Said::Output,
+
+    match (value.get("id"), value.get("outcome")) {
+        (Some(id), Some(_)) => OutputLine::Answer(parse_id(id), parse_outcome(&value)),
+        (None, Some(_)) => OutputLine::Garbled("it has no `id`".into()),
+        // The word is somewhere within the value, as in a job that the command has printed.
+        (_, None) => OutputLine::Output,
     }
 }
 
-/// Finds the answers in a [garbled](Said::Garbled) line, so that their tasks do not wait for ever.
+/// Finds the answers in a [garbled](OutputLine::Garbled) line, so that their tasks do not wait for ever.
 ///
 /// They may share the line with other output, or be invalid JSON, such as `NaN` or the form of Python's `print`. With
 /// `needs_answer`, a `done` counts only if its `answer` can be read.
-pub(super) fn salvage(
-    line: &[u8],
-    needs_answer: bool,
-) -> Vec<(JobId, Result<Outcome, &'static str>)> {
-    let as_answer = |value: Value| {
-        let id = value["id"].as_str()?.parse().ok()?;
-        value.get("outcome").map(|_| (id, outcome(&value)))
-    };
-    let whole: Vec<_> = embedded_objects(line).into_iter().filter_map(as_answer).collect();
-    let text = String::from_utf8_lossy(line);
-    // The command may have printed a task, whose job has the key `outcome`.
-    let is_task = ["attempt", "headers", "job"]
-        .iter()
-        .all(|key| values_of(&text, key).next().is_some());
-    if !whole.is_empty() || is_task {
-        return whole;
+pub(super) fn extract_answers(line: &[u8], needs_answer: bool) -> Vec<(JobId, StatedOutcome)> {
+    let mut answers = Vec::new();
+    for object in embedded_objects(line) {
+        if let Some(id) = parse_id(&object["id"])
+            && object.get("outcome").is_some()
+        {
+            answers.push((id, parse_outcome(&object)));
+        }
     }
-    let outcomes: Vec<_> = values_of(&text, "outcome").map(word).collect();
-    let lacks_answer = needs_answer && values_of(&text, "answer").next().is_some();
-    let quoted = || format!("the command answered {}", Excerpt(line));
+
+    if answers.is_empty() {
+        answers.extend(guess_answer(line, needs_answer));
+    }
+    answers
+}
+
+/// Reads an answer that is not valid JSON, by searching the line for its keys.
+fn guess_answer(line: &[u8], needs_answer: bool) -> Option<(JobId, StatedOutcome)> {
+    let text = String::from_utf8_lossy(line);
+    let has_key = |key: &str| values_of(&text, key).next().is_some();
+
+    // The command may have printed a task, whose job has the key `outcome`.
+    if has_key("attempt") && has_key("headers") && has_key("job") {
+        return None;
+    }
+
+    let id_text = values_of(&text, "id").map(first_word).find(|id| id.len() == ID_LEN)?;
+    let id: JobId = id_text.parse().ok()?;
+
+    // Only these two outcomes are taken from invalid JSON. With any other, or with several, the attempt fails.
+    let outcomes: Vec<_> = values_of(&text, "outcome").map(first_word).collect();
+    let has_unreadable_answer = needs_answer && has_key("answer");
     let outcome = match outcomes[..] {
-        ["done"] if !lacks_answer => Ok(Outcome::Done("null".into())),
-        ["refuse"] => Ok(Outcome::Refused(quoted())),
+        ["done"] if !has_unreadable_answer => Ok(Outcome::Done("null".into())),
+        ["refuse"] => Ok(Outcome::Refused(format!("the command answered {}", Excerpt(line)))),
         _ => Err("it is not valid JSON"),
     };
-    let id = values_of(&text, "id")
-        .map(word)
-        .find(|id| id.len() == 32)
-        .and_then(|id| id.parse().ok());
-    Vec::from_iter(id.map(|id| (id, outcome)))
+    Some((id, outcome))
 }
 
 /// Returns the JSON objects that stand between other text.
-fn embedded_objects(mut line: &[u8]) -> Vec<Value> {
+fn embedded_objects(line: &[u8]) -> Vec<Value> {
     let mut objects = Vec::new();
-    let mut failures = 0;
-    while failures < MAX_FALSE_STARTS
-        && let Some(start) = memchr::memchr(b'{', line)
+    let mut rest = line;
+    let mut false_starts = 0;
+
+    while false_starts < MAX_FALSE_STARTS
+        && let Some(start) = memchr::memchr(b'{', rest)
     {
-        let mut values = serde_json::Deserializer::from_slice(&line[start..]).into_iter();
-        let len = if let Some(Ok(object)) = values.next() {
+        let mut values = serde_json::Deserializer::from_slice(&rest[start..]).into_iter();
+        if let Some(Ok(object)) = values.next() {
             objects.push(object);
-            values.byte_offset()
+            rest = &rest[start + values.byte_offset()..];
         } else {
-            failures += 1;
-            1
-        };
-        line = &line[start + len..];
+            false_starts += 1;
+            rest = &rest[start + 1..];
+        }
     }
+
     objects
 }
 
-/// Iterates over the texts that follow a key in either kind of quotes.
+/// Finds each `"key":` and `'key':`, and yields the rest of `text` from the value on.
 fn values_of<'a>(text: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
     text.match_indices(key).filter_map(move |(at, _)| {
         let quote = text[..at].chars().next_back().filter(|char| QUOTES.contains(char))?;
-        Some(
-            text[at + key.len()..]
-                .strip_prefix(quote)?
-                .trim_start()
-                .strip_prefix(':')?
-                .trim_start(),
-        )
+        let after_key = text[at + key.len()..].strip_prefix(quote)?;
+        let after_colon = after_key.trim_start().strip_prefix(':')?;
+        Some(after_colon.trim_start())
     })
 }
 
-/// Returns the letters and digits with which a value begins.
-fn word(value: &str) -> &str {
+/// Returns the letters and digits with which a value begins, after any quotes.
+fn first_word(value: &str) -> &str {
     value
         .trim_start_matches(QUOTES)
         .split(|char: char| !char.is_ascii_alphanumeric())
@@ -132,23 +156,28 @@ fn word(value: &str) -> &str {
         .unwrap_or_default()
 }
 
-fn outcome(answer: &Value) -> Result<Outcome, &'static str> {
-    let reason = || match &answer["reason"] {
+fn parse_id(id: &Value) -> Option<JobId> {
+    id.as_str()?.parse().ok()
+}
+
+fn parse_outcome(answer: &Value) -> StatedOutcome {
+    match answer["outcome"].as_str() {
+        Some("done") => Ok(Outcome::Done(answer["answer"].to_string().into())),
+        Some("fail") => Ok(Outcome::Failed(reason_of(answer))),
+        Some("refuse") => Ok(Outcome::Refused(reason_of(answer))),
+        Some("snooze") => match answer["seconds"].as_f64().map(Duration::try_from_secs_f64) {
+            Some(Ok(time)) => Ok(Outcome::Snoozed(time)),
+            _ => Err("`snooze` needs `seconds`, a number of at least 0"),
+        },
+        _ => Err("expected the outcome `done`, `fail`, `refuse` or `snooze`"),
+    }
+}
+
+fn reason_of(answer: &Value) -> String {
+    match &answer["reason"] {
         Value::String(reason) => reason.clone(),
         Value::Null => "the command gave no reason".into(),
         other => other.to_string(),
-    };
-    match answer["outcome"].as_str() {
-        Some("done") => Ok(Outcome::Done(answer["answer"].to_string().into())),
-        Some("fail") => Ok(Outcome::Failed(reason())),
-        Some("refuse") => Ok(Outcome::Refused(reason())),
-        Some("snooze") => {
-            let time =
-                answer["seconds"].as_f64().and_then(|it| Duration::try_from_secs_f64(it).ok());
-            time.map(Outcome::Snoozed)
-                .ok_or("`snooze` needs `seconds`, a number of at least 0")
-        }
-        _ => Err("expected the outcome `done`, `fail`, `refuse` or `snooze`"),
     }
 }
 
@@ -209,7 +238,7 @@ mod tests {
             ("{'id': ID, 'attempt': 1, 'headers': {}, 'job': {'outcome': 'done'}}", false, "[]"),
         ] {
             let line = line.replace("ID", &format!("\"{}\"", JobId(7)));
-            let found = salvage(line.as_bytes(), needs_answer);
+            let found = extract_answers(line.as_bytes(), needs_answer);
             assert!(found.iter().all(|(id, _)| *id == JobId(7)), "{line}");
             assert!(format!("{found:?}").contains(expected), "{line}: {found:?}");
         }

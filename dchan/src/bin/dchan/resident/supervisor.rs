@@ -3,6 +3,7 @@
 use std::{io, mem, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use dchan::JobId;
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval, sleep},
@@ -10,11 +11,11 @@ use tokio::{
 use tracing::{error, warn};
 
 use super::{
-    Phases, Task,
+    Origin, Phases, Task,
     child::{Child, Input, Output},
     multiline::Multiline,
     open_tasks::{CANCEL_TIMEOUT, Ending, OpenTasks},
-    protocol::{self, Said},
+    protocol::{self, OutputLine, StatedOutcome},
 };
 use crate::{
     escape::{Escaped, Excerpt},
@@ -25,7 +26,7 @@ use crate::{
     subprocess::{JobRunner, MAX_JOB_REASON, Outcome, describe_exit},
 };
 
-/// The range of the pause before a restart. It begins anew with a process that has answered.
+/// The range of the pause before a restart. After a process that has answered for a task, the pause is the shortest again.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// How often cancellations and time limits are checked.
@@ -42,58 +43,85 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most output that is kept for a blocked stdout while a command is being ended, in bytes.
 const MAX_LAST_OUTPUT: usize = 4 << 20;
 
-/// The variable that the command of a service gets. Its answers have a content, unlike those for jobs.
-const SERVICE_VARIABLE: &str = "DCHAN_SERVICE";
-
+/// Owns the process of a resident command, and all tasks that are not settled yet.
 pub(super) struct Supervisor {
     runner: Arc<JobRunner>,
-    variable: (&'static str, String),
+    origin: Origin,
     submitted: mpsc::Receiver<Task>,
     phases: Phases,
     /// The tasks that wait for a process, or for the end of an earlier attempt with the same id.
     waiting: Vec<Task>,
-    /// The command's lines that are no answers, on their way to stdout.
-    noise: Vec<u8>,
+    /// The command's lines that are no answers, on their way to the stdout of this process.
+    unprinted: Vec<u8>,
 }
 
-/// What is known of one process.
-struct Session {
+/// One run of the command: what the supervisor knows of one process.
+struct Run {
     open: OpenTasks,
     multiline: Multiline,
     started: Instant,
-    /// When it was first seen to have read its stdin.
+    /// When the process was first seen to have read its stdin.
     reads_since: Option<Instant>,
     has_answered: bool,
-    /// When it was given its first task, and how long after that the next hint is due.
-    hint: Option<(Instant, Duration)>,
-    /// The process cannot go on. It is ended at this time, for this reason.
-    doom: Option<(Instant, String)>,
+    /// When the process was given its first task.
+    first_task_at: Option<Instant>,
+    /// How long after the first task the next hint is logged, unless the process has answered by then.
+    next_hint: Duration,
+    /// Set once the process cannot go on. It then gets no more tasks.
+    deadline: Option<Deadline>,
 }
 
-impl Session {
-    fn doom(&mut self, within: Duration, reason: String) {
-        self.doom.get_or_insert((Instant::now() + within, reason));
+/// When a process is terminated unless it has exited by itself, and why.
+struct Deadline {
+    at: Instant,
+    reason: String,
+}
+
+impl Run {
+    fn new() -> Self {
+        Self {
+            open: OpenTasks::default(),
+            multiline: Multiline::default(),
+            started: Instant::now(),
+            reads_since: None,
+            has_answered: false,
+            first_task_at: None,
+            next_hint: FIRST_HINT,
+            deadline: None,
+        }
+    }
+
+    /// Gives the process this much time to exit by itself. If it has a deadline already, that one stays.
+    fn end_within(&mut self, time: Duration, reason: String) {
+        self.deadline.get_or_insert(Deadline { at: Instant::now() + time, reason });
     }
 }
 
 impl Supervisor {
     pub(super) fn new(
         runner: Arc<JobRunner>,
-        (name, value): (&'static str, &str),
+        origin: Origin,
         submitted: mpsc::Receiver<Task>,
         phases: Phases,
     ) -> Self {
-        let (waiting, noise) = Default::default();
-        Self { runner, variable: (name, value.into()), submitted, phases, waiting, noise }
+        Self { runner, origin, submitted, phases, waiting: Vec::new(), unprinted: Vec::new() }
     }
 
-    pub(super) fn spawn(&self) -> io::Result<Child> {
+    /// Starts a process of the command.
+    pub(super) fn spawn_process(&self) -> io::Result<Child> {
+        // The arguments of a resident command have no placeholder, so no job is needed.
         let mut command = self.runner.command().for_job(&[]).map_err(io::Error::other)?;
-        Child::spawn(command.env(self.variable.0, &self.variable.1))
+        match &self.origin {
+            Origin::Channel(name) => command.env("DCHAN_CHANNEL", name.as_str()),
+            Origin::Service(name) => command.env("DCHAN_SERVICE", name.as_str()),
+        };
+
+        Child::spawn(&mut command)
     }
 
     /// Runs one process after the other, until the command is to end.
     pub(super) async fn run(self, first: Child, stop: Stop) {
+        // Printing is a future of its own, so that the supervisor goes on with its checks while stdout is blocked.
         let (stdout, mut queued) = mpsc::channel::<Bytes>(1);
         let printing = async {
             while let Some(lines) = queued.recv().await {
@@ -102,15 +130,19 @@ impl Supervisor {
                 }
             }
         };
+
         tokio::join!(self.keep_running(first, stdout), printing);
     }
 
     async fn keep_running(mut self, first: Child, stdout: mpsc::Sender<Bytes>) {
-        let (mut next, mut backoff) = (Ok(first), MIN_BACKOFF);
+        let mut spawned = Ok(first);
+        let mut backoff = MIN_BACKOFF;
+
         loop {
-            match next {
+            match spawned {
                 Ok(child) => {
-                    if self.supervise(child, &stdout).await {
+                    let has_answered = self.supervise(child, &stdout).await;
+                    if has_answered {
                         backoff = MIN_BACKOFF;
                     }
                 }
@@ -118,18 +150,23 @@ impl Supervisor {
                     error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error)
                 }
             }
+
             self.pause(backoff).await;
             if self.phases.closed.is_cancelled() {
                 break;
             }
-            (next, backoff) = (self.spawn(), (backoff * 2).min(MAX_BACKOFF));
+
+            spawned = self.spawn_process();
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
+
+        // No process follows, so the remaining tasks are given back, including those that are still in the channel.
         self.submitted.close();
         self.submitted.recv_many(&mut self.waiting, usize::MAX).await;
         self.release_waiting();
     }
 
-    /// Waits for a time without a process, or until no more is needed.
+    /// Waits before a restart, and collects the tasks that arrive meanwhile. Returns early if the resident is closed.
     async fn pause(&mut self, time: Duration) {
         let mut over = pin!(sleep(time));
         loop {
@@ -142,91 +179,112 @@ impl Supervisor {
         }
     }
 
-    /// Serves a process until it has ended, and settles its tasks. Returns whether it has answered for any.
+    /// Hands tasks to a process until it has ended, and settles them all. Returns whether it has answered for any.
     async fn supervise(&mut self, mut child: Child, stdout: &mpsc::Sender<Bytes>) -> bool {
-        let (open, multiline, reads_since, has_answered, hint, doom) = Default::default();
-        let mut session = Session {
-            open,
-            multiline,
-            started: Instant::now(),
-            reads_since,
-            has_answered,
-            hint,
-            doom,
-        };
-        let (group, name) = (child.process.group(), self.runner.command().name());
-        let mut ending = if self.runner.watchdog().add(group) {
-            self.exchange(&mut child, &mut session, stdout).await
+        let mut run = Run::new();
+        let group = child.process.group();
+        let name = self.runner.command().name();
+
+        let is_watched = self.runner.watchdog().add(group);
+        let mut ending = if is_watched {
+            self.exchange(&mut child, &mut run, stdout).await
         } else {
+            // The watchdog is ending all commands, so no further process may start.
             self.phases.closed.cancel();
             Ending::Failed("was ended: the process that runs it ends".into())
         };
-        // No process may still work on a job that is given back. Its last answers count.
+
+        // No process may still work on a job that is given back, so the group is ended before its tasks are settled.
+        self.terminate(&mut child, &mut run).await;
+        self.runner.watchdog().remove(group);
+
+        if let Ending::Failed(reason) = &mut ending {
+            *reason = format!("{name} {reason}");
+        }
+        self.log_end(&ending, &run);
+
+        // The last lines of stderr are added only for the tasks. The user has got them on the stderr of this process.
+        if let Some(stderr) = child.stderr
+            && let Ending::Failed(reason) = &mut ending
+        {
+            let max_len = MAX_JOB_REASON.saturating_sub(reason.len() + ": ".len());
+            let last_lines = stderr.last_lines(max_len).await;
+            reason.push_str(&last_lines);
+        }
+        run.open.settle_all(&name, &ending, child.input.read_position());
+
+        if !self.unprinted.is_empty() {
+            let lines = mem::take(&mut self.unprinted);
+            // This cannot fail, because the receiver outlives this sender.
+            let _sent = stdout.send(lines.into()).await;
+        }
+
+        run.has_answered
+    }
+
+    /// Ends a process and all that it has started. Its output is read meanwhile, so that its last answers count.
+    async fn terminate(&mut self, child: &mut Child, run: &mut Run) {
         let terminated = async {
             child.process.terminate().await;
             sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             biased;
-            () = self.drain(&mut child.output, &mut session) => {}
+            () = self.drain(&mut child.output, run) => {}
             () = terminated => {}
         }
+
+        // The output can end before the processes do, which cuts the termination above short.
         child.process.terminate().await;
-        self.runner.watchdog().remove(group);
-        if let Ending::Failed(reason) = &mut ending {
-            *reason = format!("{name} {reason}");
-        }
-        self.log_end(&ending, &session);
-        if let (Ending::Failed(reason), Some(stderr)) = (&mut ending, child.stderr) {
-            *reason += &stderr
-                .last_lines(MAX_JOB_REASON.saturating_sub(reason.len() + ": ".len()))
-                .await;
-        }
-        session.open.abandon(&name, &ending, child.input.position());
-        if !self.noise.is_empty() {
-            // The receiver outlives this sender.
-            let _sent = stdout.send(mem::take(&mut self.noise).into()).await;
-        }
-        session.has_answered
     }
 
     /// Exchanges lines with a process, until it has ended or must be ended.
     async fn exchange(
         &mut self,
         child: &mut Child,
-        session: &mut Session,
+        run: &mut Run,
         stdout: &mpsc::Sender<Bytes>,
     ) -> Ending {
         let Child { process, input, output, .. } = child;
-        let (mut checks, finished) = (interval(CHECK_INTERVAL), self.phases.finished.clone());
+        let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let finished = self.phases.finished.clone();
         let mut exit = pin!(process.exit());
+
         loop {
-            self.hand_over(input, session);
+            self.hand_over(input, run);
+
             tokio::select! {
                 biased;
                 status = &mut exit => {
-                    let unknown = |error| format!("has an unknown result: {error}");
-                    return Ending::Failed(status.map_or_else(unknown, describe_exit));
+                    let reason = match status {
+                        Ok(status) => describe_exit(status),
+                        Err(error) => format!("has an unknown result: {error}"),
+                    };
+                    return Ending::Failed(reason);
                 }
-                () = finished.cancelled(), if session.doom.is_none() => {
+                // The end of its stdin asks the command to exit.
+                () = finished.cancelled(), if run.deadline.is_none() => {
                     input.close();
-                    session.doom(EXIT_TIMEOUT, "has not ended with its stdin".into());
+                    run.end_within(EXIT_TIMEOUT, "has not ended with its stdin".into());
                 }
                 _ = checks.tick() => {
-                    if let Some(ending) = self.check(input, session) {
+                    if let Some(ending) = self.check(input, run) {
                         return ending;
                     }
                 }
+                // The next turn hands these tasks over. A count of 0 means that all senders are gone.
                 1.. = self.submitted.recv_many(&mut self.waiting, usize::MAX) => {}
-                error = input.write() => session.doom(EXIT_TIMEOUT, format!("takes no more input: {error}")),
-                Ok(permit) = stdout.reserve(), if !self.noise.is_empty() => {
-                    permit.send(mem::take(&mut self.noise).into());
+                error = input.write() => run.end_within(EXIT_TIMEOUT, format!("takes no more input: {error}")),
+                Ok(permit) = stdout.reserve(), if !self.unprinted.is_empty() => {
+                    let lines = mem::take(&mut self.unprinted);
+                    permit.send(lines.into());
                 }
-                lines = output.read(), if self.noise.is_empty() && output.is_open() => {
-                    self.on_output(lines, session);
+                // Nothing is read while lines wait to be printed, so a slow stdout slows the command down.
+                lines = output.read(), if self.unprinted.is_empty() && output.is_open() => {
+                    self.on_output(lines, run);
                     if !output.is_open() {
-                        session.doom(EXIT_TIMEOUT, "has closed its stdout".into());
+                        run.end_within(EXIT_TIMEOUT, "has closed its stdout".into());
                     }
                 }
             }
@@ -234,29 +292,35 @@ impl Supervisor {
     }
 
     /// Reads the rest of the output of a process that is being ended.
-    async fn drain(&mut self, output: &mut Output, session: &mut Session) {
-        while output.is_open() && self.noise.len() < MAX_LAST_OUTPUT {
-            self.on_output(output.read().await, session);
+    async fn drain(&mut self, output: &mut Output, run: &mut Run) {
+        while output.is_open() && self.unprinted.len() < MAX_LAST_OUTPUT {
+            let lines = output.read().await;
+            self.on_output(lines, run);
         }
     }
 
-    fn hand_over(&mut self, input: &mut Input, session: &mut Session) {
+    /// Queues the waiting tasks for the stdin of the process.
+    fn hand_over(&mut self, input: &mut Input, run: &mut Run) {
         self.release_waiting();
-        if session.doom.is_some() {
+        if run.deadline.is_some() {
             return;
         }
+
         for mut task in mem::take(&mut self.waiting) {
-            if session.open.has(task.id) {
+            // An answer names only the id, so the process must not have two attempts of one job at a time.
+            if run.open.has(task.id) {
                 self.waiting.push(task);
                 continue;
             }
-            let position = input.push(&mem::take(&mut task.line));
-            session.open.add(task, position);
-            session.hint.get_or_insert_with(|| (Instant::now(), FIRST_HINT));
+
+            let line = mem::take(&mut task.line);
+            let position = input.push(&line);
+            run.open.add(task, position);
+            run.first_task_at.get_or_insert_with(Instant::now);
         }
     }
 
-    /// Settles the waiting tasks that no process is to get.
+    /// Settles the waiting tasks that no process is to get: those that are cancelled, and all once the resident is closed.
     fn release_waiting(&mut self) {
         for mut task in mem::take(&mut self.waiting) {
             match task.cancelled.try_recv() {
@@ -268,33 +332,46 @@ impl Supervisor {
     }
 
     /// Tells the process of cancelled tasks, and returns why it must be ended, if it must.
-    fn check(&mut self, input: &mut Input, session: &mut Session) -> Option<Ending> {
+    fn check(&mut self, input: &mut Input, run: &mut Run) -> Option<Ending> {
         let now = Instant::now();
-        if session.reads_since.is_none() && input.position() > 0 {
-            session.reads_since = Some(now);
+        if run.reads_since.is_none() && input.read_position() > 0 {
+            run.reads_since = Some(now);
         }
-        let allowance = session.started + START_ALLOWANCE;
-        let counts_from = session.reads_since.map_or(allowance, |since| since.min(allowance));
-        for id in session.open.take_cancelled(self.runner.time_limit(), counts_from) {
+
+        // A command may take long to start, for example to load a model. Its time counts only from its first read.
+        let latest_start = run.started + START_ALLOWANCE;
+        let counts_from = run.reads_since.map_or(latest_start, |since| since.min(latest_start));
+
+        let cancelled = run.open.mark_cancelled(self.runner.time_limit(), counts_from);
+        for id in cancelled {
             input.push(&protocol::cancel_line(id));
         }
-        self.hint_if_silent(session);
-        match &session.doom {
-            Some((at, reason)) if now >= *at => Some(Ending::Failed(reason.clone())),
-            _ if now < counts_from + CANCEL_TIMEOUT => None,
-            _ => session.open.has_overdue(now).then_some(Ending::Overdue(now)),
+        self.hint_if_silent(run);
+
+        if let Some(deadline) = &run.deadline
+            && now >= deadline.at
+        {
+            return Some(Ending::Failed(deadline.reason.clone()));
         }
+        // The command has the whole timeout after its start, even for a task that was cancelled before.
+        if now >= counts_from + CANCEL_TIMEOUT && run.open.has_overdue(now) {
+            return Some(Ending::Overdue(now));
+        }
+        None
     }
 
-    fn hint_if_silent(&self, session: &mut Session) {
-        let Some((since, due)) = session.hint.as_mut().filter(|_| !session.has_answered) else {
+    /// Logs the likely mistake of a command that has had tasks for long, and has never answered.
+    fn hint_if_silent(&self, run: &mut Run) {
+        let Some(first_task_at) = run.first_task_at else {
             return;
         };
-        if since.elapsed() < *due {
+        let due = run.next_hint;
+        if run.has_answered || first_task_at.elapsed() < due {
             return;
         }
+
         let name = self.runner.command().name();
-        match session.reads_since {
+        match run.reads_since {
             None => warn!(
                 target: TARGET,
                 "{name} has not read its stdin for {due:?}: unless it is still starting, it must read one job from each line"
@@ -305,87 +382,126 @@ impl Supervisor {
                  answer with a newline and flush its stdout, as with `print(…, flush=True)` in Python"
             ),
         }
-        *due *= 2;
+        run.next_hint *= 2;
     }
 
-    fn on_output(&mut self, lines: io::Result<Vec<Line>>, session: &mut Session) {
-        let lines = lines.unwrap_or_else(|error| {
-            session.doom(Duration::ZERO, format!("wrote what cannot be read: {error}"));
-            Vec::new()
-        });
+    /// Handles the result of one read from the command's stdout.
+    fn on_output(&mut self, lines: io::Result<Vec<Line>>, run: &mut Run) {
+        let lines = match lines {
+            Ok(lines) => lines,
+            Err(error) => {
+                run.end_within(Duration::ZERO, format!("wrote what cannot be read: {error}"));
+                return;
+            }
+        };
+
         for line in lines {
             match line {
-                Line::Whole(line) => self.on_line(&line, session),
-                // It may have been an answer, for which a task would wait for ever.
+                Line::Whole(line) => self.on_line(&line, run),
+                // The line may have been an answer, for which its task would wait for ever.
                 Line::TooLong(len) => {
-                    session.doom(Duration::ZERO, format!("wrote a line of {len} bytes"))
+                    run.end_within(Duration::ZERO, format!("wrote a line of {len} bytes"))
                 }
             }
         }
     }
 
-    fn on_line(&mut self, line: &[u8], session: &mut Session) {
-        if self.take_answer(line, session) {
+    /// Settles the tasks for which a line answers, and passes the line on to stdout unless it is a proper answer.
+    fn on_line(&mut self, line: &[u8], run: &mut Run) {
+        let is_proper_answer = self.take_answers(line, run);
+        if is_proper_answer {
             return;
         }
-        if let Some(joined) = session.multiline.push(line) {
-            self.take_answer(&joined, session);
+
+        // The line may complete a pretty-printed answer. Like the earlier lines of that answer, it is printed all the same.
+        if let Some(joined) = run.multiline.push(line) {
+            self.take_answers(&joined, run);
         }
-        self.noise.extend_from_slice(line);
-        self.noise.push(b'\n');
+
+        self.unprinted.extend_from_slice(line);
+        self.unprinted.push(b'\n');
     }
 
-    /// Settles the tasks for which a line answers. Returns whether it was a proper answer, and nothing else.
-    fn take_answer(&self, line: &[u8], session: &mut Session) -> bool {
-        let (command, shown) = (self.runner.command(), Excerpt(line));
+    /// Settles the tasks for which a line answers. Returns whether the line is a proper answer: one for an open task, with
+    /// nothing else beside it.
+    fn take_answers(&self, line: &[u8], run: &mut Run) -> bool {
         match protocol::parse(line) {
-            Said::Answer(id, outcome) => {
-                let invalid =
-                    |why| Outcome::Failed(format!("{} answered {shown}: {why}", command.name()));
-                if id.is_some_and(|id| session.open.settle(id, outcome.unwrap_or_else(invalid))) {
-                    session.has_answered = true;
-                    return true;
-                }
-                let name = command.name();
-                let hint = "it has answered twice, or not with the id that it got";
-                warn_limited(
-                    "unknown id",
-                    format_args!("{name} wrote {shown}, and has no such job: {hint}"),
-                );
+            OutputLine::Answer(id, outcome) => self.on_answer(line, id, outcome, run),
+            OutputLine::Garbled(why) => {
+                self.on_garbled_line(line, &why, run);
+                false
             }
-            Said::Garbled(why) => {
-                for (id, outcome) in protocol::salvage(line, self.variable.0 == SERVICE_VARIABLE) {
-                    let invalid = |what| {
-                        Outcome::Failed(format!(
-                            "{} answered {shown}: {what} ({why})",
-                            command.name()
-                        ))
-                    };
-                    session.has_answered |=
-                        session.open.settle(id, outcome.unwrap_or_else(invalid));
-                }
-                let (name, hint) = (command.name(), "expected a JSON object, alone on its line");
-                warn_limited(
-                    "garbled answer",
-                    format_args!("{name} wrote {shown}, which is no proper answer ({why}): {hint}"),
-                );
-            }
-            Said::Output => {}
+            OutputLine::Output => false,
         }
+    }
+
+    /// Settles the task that an answer names, or warns if the process has no such task. Returns whether it had the task.
+    fn on_answer(
+        &self,
+        line: &[u8],
+        id: Option<JobId>,
+        outcome: StatedOutcome,
+        run: &mut Run,
+    ) -> bool {
+        let command = self.runner.command();
+        let shown = Excerpt(line);
+
+        if let Some(id) = id {
+            let outcome = outcome.unwrap_or_else(|why| {
+                Outcome::Failed(format!("{} answered {shown}: {why}", command.name()))
+            });
+            let was_open = run.open.settle(id, outcome);
+            if was_open {
+                run.has_answered = true;
+                return true;
+            }
+        }
+
+        let name = command.name();
+        let hint = "it has answered twice, or not with the id that it got";
+        warn_limited(
+            "unknown id",
+            format_args!("{name} wrote {shown}, and has no such job: {hint}"),
+        );
         false
     }
 
-    fn log_end(&self, ending: &Ending, session: &Session) {
-        let (name, open) = (self.runner.command().name(), session.open.len());
+    /// Settles the tasks that a garbled line names, and warns of the line. `why` says what is wrong with it.
+    fn on_garbled_line(&self, line: &[u8], why: &str, run: &mut Run) {
+        let name = self.runner.command().name();
+        let shown = Excerpt(line);
+
+        // The answer for a call has a value that the caller needs, unlike that for a job.
+        let needs_answer = matches!(self.origin, Origin::Service(_));
+        for (id, outcome) in protocol::extract_answers(line, needs_answer) {
+            let outcome = outcome.unwrap_or_else(|what| {
+                Outcome::Failed(format!("{name} answered {shown}: {what} ({why})"))
+            });
+            let was_open = run.open.settle(id, outcome);
+            run.has_answered |= was_open;
+        }
+
+        let hint = "expected a JSON object, alone on its line";
+        warn_limited(
+            "garbled answer",
+            format_args!("{name} wrote {shown}, which is no proper answer ({why}): {hint}"),
+        );
+    }
+
+    /// Warns that a process has ended, unless it was asked to exit and has done so in time.
+    fn log_end(&self, ending: &Ending, run: &Run) {
+        let name = self.runner.command().name();
+        let open = run.open.len();
         let next = if self.phases.closed.is_cancelled() {
             ""
         } else {
             "; it is started again"
         };
+        let is_orderly = self.phases.finished.is_cancelled()
+            && run.deadline.as_ref().is_none_or(|deadline| Instant::now() < deadline.at);
+
         match ending {
-            Ending::Failed(_)
-                if self.phases.finished.is_cancelled()
-                    && session.doom.as_ref().is_none_or(|it| Instant::now() < it.0) => {}
+            Ending::Failed(_) if is_orderly => {}
             Ending::Failed(reason) => {
                 warn!(target: TARGET, unanswered = open, "{}{next}", Escaped(reason))
             }

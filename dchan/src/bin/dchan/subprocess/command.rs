@@ -1,3 +1,5 @@
+//! The command line that the user has given, and the process that it becomes for one job.
+
 use std::{
     env,
     ffi::{OsStr, OsString},
@@ -26,6 +28,9 @@ pub(super) const JOB_PLACEHOLDER: &str = "{}";
 /// Where the system looks for programs if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
 
+/// The permissions to execute a file: for its owner, its group and others.
+const EXECUTE_BITS: u32 = 0o111;
+
 /// The command that is run for each job.
 #[derive(Debug)]
 pub(crate) struct JobCommand {
@@ -43,6 +48,7 @@ impl JobCommand {
         if words.is_empty() {
             return Err(Failure::new(Exit::Usage, anyhow!("there is no command")));
         }
+
         let program = words.remove(0);
         let command = Self { program, args: words };
         find_program(&command.program).map_err(|error| command.start_failure(&error))?;
@@ -54,12 +60,13 @@ impl JobCommand {
         self.args.iter().any(|arg| contains_job(arg))
     }
 
-    /// Returns the command for a job, in a process group of its own. Fails if the job has a NUL byte and is to be a part of an argument. Whether it is
-    /// too long for that shows only when the command is started.
+    /// Returns the command for a job, in a process group of its own. Fails if the job is to be a part of an argument and
+    /// has a NUL byte. Whether the job is too long for an argument shows only when the command is started.
     pub(crate) fn for_job(&self, job: &[u8]) -> Result<Command, String> {
         if self.has_job() && job.contains(&0) {
             return Err("it has a NUL byte, which no argument can have".into());
         }
+
         let mut command = Command::new(&self.program);
         command.args(self.args.iter().map(|arg| substitute_job(arg, job)));
         adapt_to_command(&mut command);
@@ -82,12 +89,15 @@ impl JobCommand {
 
 /// Replaces each [`JOB_PLACEHOLDER`] in an argument by the job.
 fn substitute_job(arg: &OsStr, job: &[u8]) -> OsString {
-    let (mut filled, mut rest) = (Vec::new(), arg.as_bytes());
+    let mut filled = Vec::new();
+    let mut rest = arg.as_bytes();
+
     while let Some(at) = memmem::find(rest, JOB_PLACEHOLDER.as_bytes()) {
         filled.extend_from_slice(&rest[..at]);
         filled.extend_from_slice(job);
         rest = &rest[at + JOB_PLACEHOLDER.len()..];
     }
+
     filled.extend_from_slice(rest);
     OsString::from_vec(filled)
 }
@@ -102,22 +112,25 @@ fn find_program(program: &OsStr) -> io::Result<()> {
     if program.as_bytes().contains(&b'/') {
         return check_executable(Path::new(program));
     }
+
     let path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
-    let mut missing = io::Error::new(io::ErrorKind::NotFound, "no directory in PATH has it");
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "no directory in PATH has it");
     for dir in env::split_paths(&path) {
         match check_executable(&dir.join(program)) {
             Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => missing = error,
+            // A later directory may have the program. If none has, this error tells more than that it is missing.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => failure = error,
             Err(_) => {}
         }
     }
-    Err(missing)
+
+    Err(failure)
 }
 
 /// Checks that a path is an executable file.
 fn check_executable(program: &Path) -> io::Result<()> {
-    let known = program.metadata()?;
-    let can_run = known.is_file() && known.permissions().mode() & 0o111 != 0;
+    let metadata = program.metadata()?;
+    let can_run = metadata.is_file() && metadata.permissions().mode() & EXECUTE_BITS != 0;
     if can_run {
         Ok(())
     } else {

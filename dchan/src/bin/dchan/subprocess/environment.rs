@@ -13,27 +13,44 @@ use crate::{
 /// The variables that configure the node of one process.
 const PER_NODE_VARIABLES: [&str; 3] = ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_DATA"];
 
-/// Removes the variables that are for the node of this process alone. The command inherits all others. If one of them
-/// tells the address of this node, nodes of the command listen at free ports of the same host.
+/// Removes the variables that are for the node of this process alone. The command inherits all others. If the removed ones
+/// give the address of this node, a node that the command starts listens at a free port of the same host.
 pub(super) fn adapt_to_command(command: &mut Command) {
     for name in PER_NODE_VARIABLES {
         command.env_remove(name);
     }
     command.env_remove(HTTP_TOKEN);
-    let address = |name| trimmed(variable(name)?.to_str()?).ok();
+
     // With an identity, the command finds its own address. The advertised host may not be on this machine.
     let has_identity = variable("DCHAN_IDENTITY").is_some();
-    let advertise = address("DCHAN_ADVERTISE").filter(|_| !has_identity);
-    if let Some(listen) = address_for_command(address("DCHAN_LISTEN"), advertise) {
+    let advertise = if has_identity {
+        None
+    } else {
+        address_in("DCHAN_ADVERTISE")
+    };
+    if let Some(listen) = address_for_command(address_in("DCHAN_LISTEN"), advertise) {
         command.env("DCHAN_LISTEN", listen.as_str());
     }
 }
 
-/// Returns port 0 at the host that the worker's node listens at or, if it listens at all addresses, advertises.
+/// Returns the address in an environment variable, if it has a valid one.
+fn address_in(name: &str) -> Option<Addr> {
+    let value = variable(name)?;
+    trimmed(value.to_str()?).ok()
+}
+
+/// Returns port 0 at the host where the worker's node listens. If the node listens at all addresses, such as `0.0.0.0`,
+/// the host is the advertised one.
 fn address_for_command(listen: Option<Addr>, advertise: Option<Addr>) -> Option<Addr> {
-    let is_one_host =
-        |addr: &Addr| !addr.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-    listen.filter(is_one_host).or(advertise).map(|addr| addr.with_port(0))
+    let addr = match listen {
+        Some(listen) if !is_wildcard(&listen) => listen,
+        _ => advertise?,
+    };
+    Some(addr.with_port(0))
+}
+
+fn is_wildcard(addr: &Addr) -> bool {
+    addr.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::stderr;
 const READ_SIZE: usize = 8192;
 /// How long processes that a command has left behind may pause while they write to its stdout.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long after the end of a command such processes can add to its output.
+/// How long after the end of a command the processes that it has left behind can add to its output.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a command's stderr is kept, in bytes.
 const STDERR_TAIL_SIZE: usize = 2048;
@@ -36,11 +36,12 @@ const PIPE_CAPACITY: usize = 1 << 20;
 /// What a command has written to stdout, if that is a pipe to this process.
 #[derive(Debug, Default)]
 pub(super) struct CapturedStdout {
-    /// The pipe before it is first read.
-    unread: Option<ChildStdout>,
-    /// `None` also when every process that held stdout has closed it.
+    /// The pipe until the first read registers it with the runtime.
+    unregistered: Option<ChildStdout>,
+    /// The pipe from the first read on, until every process that held stdout has closed it.
     pipe: Option<pipe::Receiver>,
-    read: Vec<u8>,
+    captured: Vec<u8>,
+    /// The most bytes that the command may write.
     limit: usize,
 }
 
@@ -48,26 +49,29 @@ impl CapturedStdout {
     /// The stdout of a command, which was started with a pipe. It must not write more than `limit` bytes.
     pub(super) fn new(stdout: Option<ChildStdout>, limit: u64) -> Self {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        Self { unread: stdout, limit, ..Self::default() }
+        Self { unregistered: stdout, limit, ..Self::default() }
     }
 
     /// Reads until every process that holds stdout has closed it. Fails above the limit. Cancel safe: what was read is
     /// kept.
     pub(super) async fn read_to_end(&mut self) -> Result<(), String> {
         let unreadable = |error| format!("wrote what cannot be read: {error}");
-        if let Some(stdout) = self.unread.take() {
+        if let Some(stdout) = self.unregistered.take() {
             let pipe = pipe::Receiver::from_owned_fd(OwnedFd::from(stdout));
             self.pipe = Some(pipe.map_err(unreadable)?);
         }
+
         while let Some(pipe) = &mut self.pipe {
-            self.read.reserve(READ_SIZE);
-            if pipe.read_buf(&mut self.read).await.map_err(unreadable)? == 0 {
+            self.captured.reserve(READ_SIZE);
+            let len = pipe.read_buf(&mut self.captured).await.map_err(unreadable)?;
+            if len == 0 {
                 self.pipe = None;
             }
-            if self.read.len() > self.limit {
+            if self.captured.len() > self.limit {
                 return Err(format!("wrote more than {} bytes", self.limit));
             }
         }
+
         Ok(())
     }
 
@@ -77,31 +81,37 @@ impl CapturedStdout {
     pub(super) async fn finish(mut self) -> Result<Bytes, String> {
         let begun = Instant::now();
         loop {
-            let len = self.read.len();
-            match timeout(DRAIN_IDLE_TIMEOUT, self.read_to_end()).await {
-                Ok(ended) => return ended.map(|()| self.read.into()),
-                Err(_) if self.read.len() > len && begun.elapsed() < DRAIN_TIMEOUT => {}
-                Err(_) => break,
+            let len_before = self.captured.len();
+            if let Ok(result) = timeout(DRAIN_IDLE_TIMEOUT, self.read_to_end()).await {
+                result?;
+                return Ok(self.captured.into());
+            }
+
+            let is_idle = self.captured.len() == len_before;
+            if is_idle || begun.elapsed() >= DRAIN_TIMEOUT {
+                break;
             }
         }
+
         if let Some(mut pipe) = self.pipe {
-            // If it was closed, the next write would end these processes.
+            // The rest is read and dropped. If the pipe were closed, the next write would end the processes that hold it.
             tokio::spawn(async move { tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await });
         }
-        Ok(self.read.into())
+        Ok(self.captured.into())
     }
 }
 
 /// Copies a command's stderr to that of this process, and keeps the end of it.
 ///
 /// A slow stderr slows down a running command. What a command leaves in its pipe is treated as log lines are: it is never
-/// waited for, so that an ended command holds neither a place nor a file.
+/// waited for, so that an ended command holds neither a slot of `--at-once` nor a file descriptor.
 #[derive(Debug)]
 pub(crate) struct ForwardedStderr {
+    /// The last bytes of stderr.
     kept: Arc<Mutex<Vec<u8>>>,
-    /// Goes on if this is dropped: processes that the command has left behind may write more.
+    /// The task goes on after this handle is dropped, because processes that the command has left behind may write more.
     forwarding: JoinHandle<io::Result<()>>,
-    /// Dropped when the command has ended.
+    /// Dropping this tells the task that the command has ended.
     running: DropGuard,
 }
 
@@ -115,12 +125,13 @@ impl ForwardedStderr {
     }
 
     /// Returns the last lines of stderr as the end of an error text: with a colon before them, or empty if there are
-    /// none. The lines have at most `most` bytes. To be called when the command has ended.
-    pub(crate) async fn last_lines(self, most: usize) -> String {
+    /// none. The lines have at most `max_len` bytes. To be called when the command has ended.
+    pub(crate) async fn last_lines(self, max_len: usize) -> String {
         drop(self.running);
-        // What cannot be read is missing.
+
+        // After a timeout or a read error, the lines that have arrived so far will do.
         let _ended = timeout(STDERR_TIMEOUT, self.forwarding).await;
-        last_lines(&self.kept.lock(), most.min(STDERR_TAIL_SIZE))
+        last_lines(&self.kept.lock(), max_len.min(STDERR_TAIL_SIZE))
     }
 }
 
@@ -131,42 +142,55 @@ async fn forward(
     ended: CancellationToken,
 ) -> io::Result<()> {
     let mut stderr = pipe::Receiver::from_owned_fd(OwnedFd::from(stderr))?;
-    // What comes beyond this is from processes that the command has left behind, which can wait.
+    // After the command has ended, this many bytes are copied without waiting. Any further ones are from processes that it
+    // has left behind, which can wait for a slow stderr.
     let mut left_in_pipe = PIPE_CAPACITY;
+
     loop {
-        let mut read = Vec::with_capacity(READ_SIZE);
-        if stderr.read_buf(&mut read).await? == 0 {
+        let mut chunk = Vec::with_capacity(READ_SIZE);
+        let len = stderr.read_buf(&mut chunk).await?;
+        if len == 0 {
             return Ok(());
         }
-        {
-            let mut kept = kept.lock();
-            kept.extend_from_slice(&read);
-            let excess = kept.len().saturating_sub(STDERR_TAIL_SIZE + 1);
-            kept.drain(..excess);
-        }
+
+        keep_tail(&mut kept.lock(), &chunk);
+
         tokio::select! {
             biased;
-            () = stderr::forward(&read) => {}
+            () = stderr::forward(&chunk) => {}
             () = ended.cancelled(), if left_in_pipe > 0 => {
-                left_in_pipe = left_in_pipe.saturating_sub(read.len());
-                stderr::print_if_room(&read);
+                left_in_pipe = left_in_pipe.saturating_sub(len);
+                stderr::print_if_room(&chunk);
             }
         }
     }
 }
 
-/// Returns the last lines as the end of an error: one line behind a colon, or several below it. They are taken from the
-/// last `most` bytes of `kept`.
-fn last_lines(kept: &[u8], most: usize) -> String {
-    let mut lines = kept;
-    if kept.len() > most {
-        // The byte before them tells whether they begin with a whole line.
-        let kept = &kept[kept.len() - most - 1..];
-        // Whole lines, if there is one.
-        let start = memchr::memchr(b'\n', kept).map_or(1, |at| at + 1);
-        lines = if start < kept.len() { &kept[start..] } else { &kept[1..] };
+/// Appends a chunk to `kept`, and drops the oldest bytes. One byte more than [`STDERR_TAIL_SIZE`] stays, for [`tail`].
+fn keep_tail(kept: &mut Vec<u8>, chunk: &[u8]) {
+    kept.extend_from_slice(chunk);
+    let excess = kept.len().saturating_sub(STDERR_TAIL_SIZE + 1);
+    kept.drain(..excess);
+}
+
+/// Returns at most the last `max_len` bytes of `kept`. They begin with a whole line, if any line begins among them.
+fn tail(kept: &[u8], max_len: usize) -> &[u8] {
+    if kept.len() <= max_len {
+        return kept;
     }
-    let text = String::from_utf8_lossy(lines);
+
+    // The window has one byte more, which tells whether a line begins right after it.
+    let window = &kept[kept.len() - max_len - 1..];
+    match memchr::memchr(b'\n', window) {
+        Some(newline) if newline + 1 < window.len() => &window[newline + 1..],
+        _ => &window[1..],
+    }
+}
+
+/// Returns the last lines as the end of an error: one line behind a colon, or several below it. They are taken from the
+/// last `max_len` bytes of `kept`.
+fn last_lines(kept: &[u8], max_len: usize) -> String {
+    let text = String::from_utf8_lossy(tail(kept, max_len));
     match text.trim_end().trim_start_matches('\n') {
         "" => String::new(),
         lines if lines.contains('\n') => format!(":\n{lines}"),

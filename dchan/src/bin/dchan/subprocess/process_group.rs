@@ -1,3 +1,5 @@
+//! Terminates a command together with all processes that it has started.
+
 use std::{process::Child, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
@@ -10,6 +12,8 @@ const SIGNALS: [(Signal, Duration); 2] =
     [(Signal::TERM, Duration::from_secs(5)), (Signal::KILL, Duration::from_secs(1))];
 /// How often to check whether all processes have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest gap between two searches for zombies, in checks.
+const MAX_ZOMBIE_SEARCH_GAP: u32 = 32;
 
 /// The process group of a command, which includes the processes that it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -37,17 +41,18 @@ impl ProcessGroup {
     /// Calls `reap` meanwhile and at the end: outside Linux, a child that has ended seems to run until its parent has
     /// waited for it.
     pub(crate) async fn terminate(self, mut reap: impl FnMut()) {
-        for (signal, patience) in SIGNALS {
+        for (signal, grace_period) in SIGNALS {
             // These fail if no process is left, or if they belong to another user. The check below tells them apart.
             let _result = kill_process_group(self.0, signal);
             // A stopped process handles the signal only when it goes on.
             let _result = kill_process_group(self.0, Signal::CONT);
-            let deadline = Instant::now() + patience;
+
+            let deadline = Instant::now() + grace_period;
             let mut checks = 0_u32;
             while Instant::now() < deadline {
                 checks += 1;
                 let has_ended = self.has_ended(checks);
-                // Also if it has ended just now.
+                // Reaping follows the check, so that a child which has ended just before is not left as a zombie.
                 reap();
                 if has_ended {
                     return;
@@ -57,12 +62,17 @@ impl ProcessGroup {
         }
     }
 
-    /// Whether no process of the group runs any more. `checks` counts the calls: only some of them look for zombies,
-    /// which takes a look at all processes of the system.
+    /// Whether no process of the group runs any more. `checks` is the number of this call, from 1.
     fn has_ended(self, checks: u32) -> bool {
-        let looks_for_zombies = checks.is_power_of_two() || checks.is_multiple_of(32);
-        test_kill_process_group(self.0) == Err(rustix::io::Errno::SRCH)
-            || (looks_for_zombies && only_zombies_left(self.number()))
+        let is_empty = test_kill_process_group(self.0) == Err(rustix::io::Errno::SRCH);
+        if is_empty {
+            return true;
+        }
+
+        // A search for zombies reads the state of every process of the system, so it is made at growing intervals.
+        let is_search_due =
+            checks.is_power_of_two() || checks.is_multiple_of(MAX_ZOMBIE_SEARCH_GAP);
+        is_search_due && only_zombies_left(self.number())
     }
 }
 

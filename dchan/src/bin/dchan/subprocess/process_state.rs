@@ -7,19 +7,23 @@ use std::fs;
 /// Whether a group has processes, and all of them have ended. Reads `/proc`: `false` if the system has none, or does not
 /// show the processes of the group.
 pub(super) fn only_zombies_left(group: i32) -> bool {
-    let Ok(processes) = fs::read_dir("/proc") else {
+    let Ok(entries) = fs::read_dir("/proc") else {
         return false;
     };
-    // One that has vanished meanwhile has no file.
-    let stats = processes.flatten().filter_map(|entry| {
-        let is_process = entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
-        is_process.then(|| fs::read(entry.path().join("stat")).ok()).flatten()
-    });
-    let mut members = stats
-        .filter_map(|stat| ProcessState::parse(&stat))
-        .filter(|process| process.group == group)
-        .peekable();
-    members.peek().is_some() && members.all(|process| process.is_zombie)
+
+    let mut has_zombies = false;
+    for entry in entries.flatten() {
+        if let Some(process) = ProcessState::read(&entry)
+            && process.group == group
+        {
+            if !process.is_zombie {
+                return false;
+            }
+            has_zombies = true;
+        }
+    }
+
+    has_zombies
 }
 
 /// What `/proc/PID/stat` says of a process.
@@ -30,15 +34,30 @@ struct ProcessState {
 }
 
 impl ProcessState {
+    /// Reads an entry of `/proc`. `None` if the entry is no process, or if the process has vanished meanwhile.
+    fn read(entry: &fs::DirEntry) -> Option<Self> {
+        let is_process = entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
+        if !is_process {
+            return None;
+        }
+
+        let stat = fs::read(entry.path().join("stat")).ok()?;
+        Self::parse(&stat)
+    }
+
     fn parse(stat: &[u8]) -> Option<Self> {
         // The name comes before the last parenthesis, and may contain anything.
         let behind_name = memchr::memrchr(b')', stat)? + 1;
         let mut fields = str::from_utf8(&stat[behind_name..]).ok()?.split_ascii_whitespace();
+
+        // In proc(5), these are the fields 3 (`state`), 5 (`pgrp`) and 20 (`num_threads`).
         let state = fields.next()?;
         let group = fields.nth(1)?.parse().ok()?;
         let threads: u32 = fields.nth(14)?.parse().ok()?;
+
         // The state is that of the first thread, which may end before others.
-        Some(Self { group, is_zombie: matches!(state, "Z" | "X") && threads <= 1 })
+        let is_zombie = matches!(state, "Z" | "X") && threads <= 1;
+        Some(Self { group, is_zombie })
     }
 }
 

@@ -1,9 +1,11 @@
+//! Runs a command for one job: starts it, gives it the job, and turns its end into an [`Outcome`].
+
 use std::{
     future::pending,
     io::{self, IsTerminal},
     os::fd::OwnedFd,
     pin::pin,
-    process::{Child, ChildStdin, ExitStatus, Stdio},
+    process::{Child, ChildStdin, Command, ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -39,7 +41,7 @@ pub(crate) struct JobRunner {
 /// The outcome of a command.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// It has ended with status 0, and has written this to stdout, if that was captured.
+    /// The command has succeeded. The bytes are its stdout if that was captured, or the answer of a resident command.
     Done(Bytes),
     /// Another attempt may succeed.
     Failed(String),
@@ -51,12 +53,17 @@ pub(crate) enum Outcome {
     Interrupted(String),
     /// The command has ended before it read the job.
     Unread,
-    /// The command could not be started, which is not due to the job, or not before the caller has given up.
+    /// The command could not be started, for a reason that is not due to the job. That includes a shortage of resources
+    /// which has lasted until the caller gave up.
     NotStarted(io::Error),
 }
 
-/// A command that runs, and a signal handler that was installed before it started, so that its end is not missed.
-type Started = (Child, Signal);
+/// A command that runs.
+struct Started {
+    child: Child,
+    /// SIGCHLD. The handler was installed before the command started, so that its end is not missed.
+    child_exits: Signal,
+}
 
 impl JobRunner {
     pub(crate) fn new(
@@ -80,10 +87,13 @@ impl JobRunner {
         &self.watchdog
     }
 
-    /// Runs the command for a job until it has ended, with these variables in its environment. Ends it after the time
-    /// limit, or when `cancelled` returns a reason. If the system lacks what a new process needs, waits for that until
-    /// `given_up` returns. A failure ends with the last lines of its stderr, unless that is a terminal: then the command
-    /// can see that, and the user has read them.
+    /// Runs the command for a job until it has ended, with these variables in its environment. The command inherits stdout.
+    ///
+    /// Ends the command after the time limit, or when `cancelled` returns a reason. If the system lacks the resources for a
+    /// new process, waits for them until `given_up` returns.
+    ///
+    /// The reason of a failure ends with the last lines of the command's stderr, unless stderr is a terminal. The command
+    /// inherits a terminal so that it can detect it, and the user has then read those lines.
     pub(crate) async fn run(
         &self,
         job: &[u8],
@@ -92,18 +102,18 @@ impl JobRunner {
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let stderr = if io::stderr().is_terminal() {
-            Stdio::inherit
+            Stdio::inherit()
         } else {
-            Stdio::piped
+            Stdio::piped()
         };
-        match self.start(job, variables, [Stdio::inherit, stderr], given_up).await {
-            Ok(started) => {
-                let stdout = |_: &mut Child| CapturedStdout::default();
-                self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, cancelled)
-                    .await
-            }
-            Err(outcome) => outcome,
-        }
+        let started = match self.start(job, variables, Stdio::inherit(), stderr, given_up).await {
+            Ok(started) => started,
+            Err(outcome) => return outcome,
+        };
+
+        let stdout = CapturedStdout::default();
+        self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, cancelled)
+            .await
     }
 
     /// Runs the command for a job, and returns what it has written to stdout, which must not be more than `limit`
@@ -117,12 +127,15 @@ impl JobRunner {
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let mut cancelled = pin!(cancelled);
+        // A cancellation also ends the wait for resources.
         let given_up = async { _ = cancelled.as_mut().await };
-        let started = match self.start(job, variables, [Stdio::piped; 2], given_up).await {
-            Ok(started) => started,
-            Err(outcome) => return outcome,
-        };
-        let stdout = |child: &mut Child| CapturedStdout::new(child.stdout.take(), limit);
+        let mut started =
+            match self.start(job, variables, Stdio::piped(), Stdio::piped(), given_up).await {
+                Ok(started) => started,
+                Err(outcome) => return outcome,
+            };
+
+        let stdout = CapturedStdout::new(started.child.stdout.take(), limit);
         self.supervise_with_stderr(started, job, stdout, usize::MAX, cancelled).await
     }
 
@@ -130,43 +143,43 @@ impl JobRunner {
     /// as far as they fit into a reason of `max_reason` bytes.
     async fn supervise_with_stderr(
         &self,
-        (mut child, child_exits): Started,
+        mut started: Started,
         job: &[u8],
-        stdout: impl FnOnce(&mut Child) -> CapturedStdout,
+        stdout: CapturedStdout,
         max_reason: usize,
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
-        let stderr = child.stderr.take().map(ForwardedStderr::start);
-        let stdout = stdout(&mut child);
-        match self.supervise((child, child_exits), job, stdout, cancelled).await {
-            Outcome::Failed(reason) => Outcome::Failed(match stderr {
-                Some(stderr) => {
-                    let room = max_reason.saturating_sub(reason.len() + ": ".len());
-                    reason + &stderr.last_lines(room).await
-                }
-                None => reason,
-            }),
-            outcome => outcome,
+        let stderr = started.child.stderr.take().map(ForwardedStderr::start);
+        let mut outcome = self.supervise(started, job, stdout, cancelled).await;
+
+        if let Outcome::Failed(reason) = &mut outcome
+            && let Some(stderr) = stderr
+        {
+            let max_len = max_reason.saturating_sub(reason.len() + ": ".len());
+            let last_lines = stderr.last_lines(max_len).await;
+            reason.push_str(&last_lines);
         }
+
+        outcome
     }
 
     /// Starts the command for a job in a process group of its own. If its stdin is a pipe, the caller writes the job to
-    /// it. Waits for what the system is short of until `given_up` returns.
+    /// it. During a shortage of resources, tries again until `given_up` returns.
     async fn start(
         &self,
         job: &[u8],
         variables: &[(&str, &str)],
-        [stdout, stderr]: [fn() -> Stdio; 2],
+        stdout: Stdio,
+        stderr: Stdio,
         given_up: impl Future<Output = ()>,
     ) -> Result<Started, Outcome> {
         let mut command = self.command.for_job(job).map_err(Outcome::Refused)?;
         command.envs(variables.iter().copied());
-        command.stdout(stdout()).stderr(stderr());
-        let spawn = || {
-            let child_exits = signal(SignalKind::child())?;
-            Ok((command.stdin(stdin_for(job)?).spawn()?, child_exits))
-        };
-        self.shortage.outwait(spawn, given_up).await.map_err(|error| {
+        command.stdout(stdout).stderr(stderr);
+
+        let started = self.shortage.retry(|| spawn(&mut command, job), given_up).await;
+        started.map_err(|error| {
+            // A job that is too long for an argument would be so in every attempt.
             if error.kind() == io::ErrorKind::ArgumentListTooLong && self.command.has_job() {
                 Outcome::Refused(format!("its {} bytes are too many for an argument", job.len()))
             } else {
@@ -179,13 +192,16 @@ impl JobRunner {
     /// takes longer than the time limit, or `cancelled` returns a reason, ends all processes of its group.
     async fn supervise(
         &self,
-        (mut child, mut child_exits): Started,
+        Started { mut child, mut child_exits }: Started,
         job: &[u8],
         mut stdout: CapturedStdout,
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let group = ProcessGroup::led_by(&child);
-        let ended = if self.watchdog.add(group) {
+        let is_watched = self.watchdog.add(group);
+
+        // Each error is the rest of a sentence that begins with the command's name.
+        let exit = if is_watched {
             let stdin = child.stdin.take();
             tokio::select! {
                 status = wait_for_exit(&mut child, &mut child_exits) => {
@@ -194,7 +210,7 @@ impl JobRunner {
                 Err(reason) = stdout.read_to_end() => Err(reason),
                 error = write_job(stdin, job) => Err(format!("cannot be given the job: {error}")),
                 limit = wait_for_limit(self.time_limit) => match child.try_wait() {
-                    // This process was stopped meanwhile, or is late.
+                    // The command may have ended in time while this process was suspended or busy. Its result counts.
                     Ok(Some(status)) => Ok(status),
                     _ => Err(format!("took longer than {limit:?}")),
                 },
@@ -203,21 +219,35 @@ impl JobRunner {
         } else {
             Err("was ended: the process that runs it ends".into())
         };
-        let done = match ended {
+
+        let output = match exit {
             Ok(status) if status.success() => stdout.finish().await,
             Ok(status) => Err(describe_exit(status)),
             Err(reason) => Err(reason),
         };
-        if done.is_err() {
+
+        if output.is_err() {
             // No process of this attempt may run at the same time as the next one.
             group.terminate(|| _ = child.try_wait()).await;
         }
         self.watchdog.remove(group);
-        let failure = |reason| Outcome::Failed(format!("{} {reason}", self.command.name()));
-        done.map_or_else(failure, Outcome::Done)
+
+        match output {
+            Ok(stdout) => Outcome::Done(stdout),
+            Err(reason) => Outcome::Failed(format!("{} {reason}", self.command.name())),
+        }
     }
 }
 
+/// Tries once to start a command with a job on its stdin.
+fn spawn(command: &mut Command, job: &[u8]) -> io::Result<Started> {
+    let child_exits = signal(SignalKind::child())?;
+    let stdin = stdin_for(job)?;
+    let child = command.stdin(stdin).spawn()?;
+    Ok(Started { child, child_exits })
+}
+
+/// Describes an exit status, as the rest of a sentence that begins with the command's name.
 pub(crate) fn describe_exit(status: ExitStatus) -> String {
     // The status reads "exit status: 1" or "signal: 9 (SIGKILL)".
     format!("ended with {}", status.to_string().replacen(": ", " ", 1))
@@ -233,6 +263,7 @@ pub(crate) async fn wait_for_exit(
         if let Some(status) = child.try_wait()? {
             return Ok(status);
         }
+        // The signal arrives for every child of this process, so this one may still run afterwards.
         child_exits.recv().await;
     }
 }
@@ -248,10 +279,14 @@ fn stdin_for(job: &[u8]) -> io::Result<Stdio> {
         process::{Resource, getrlimit},
     };
 
-    if getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < job.len() as u64) {
+    // The limit of `ulimit -f` also applies to a file in memory.
+    let max_file_size = getrlimit(Resource::Fsize).current;
+    if max_file_size.is_some_and(|limit| limit < job.len() as u64) {
         return Ok(Stdio::piped());
     }
+
     let file = File::from(memfd_create("dchan-job", MemfdFlags::CLOEXEC)?);
+    // A write at an offset leaves the file's position at the start, where the command begins to read.
     file.write_all_at(job, 0)?;
     Ok(file.into())
 }
@@ -270,6 +305,7 @@ async fn write_job(stdin: Option<ChildStdin>, job: &[u8]) -> io::Error {
         };
         pipe::Sender::from_owned_fd(OwnedFd::from(stdin))?.write_all(job).await
     };
+
     match writing.await {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => error,
         _ => pending().await,

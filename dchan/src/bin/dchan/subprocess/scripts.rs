@@ -10,23 +10,41 @@ use super::command::{JOB_PLACEHOLDER, contains_job};
 
 /// Shells: they run the first argument behind their options as a script, if `c` is among these.
 const SHELLS: [&str; 9] = ["sh", "ash", "bash", "csh", "dash", "fish", "ksh", "tcsh", "zsh"];
-/// Programs that give the value of `-c` to a shell, and their other options that have a value.
-const SHELL_CALLERS: [(&str, &[u8]); 4] =
-    [("flock", b"wE"), ("runuser", b"gGsTuw"), ("sg", b""), ("su", b"gGsTw")];
 
-/// Says why a command is refused: because its jobs would become a part of a script. `None` if it may run. The shell may
-/// come after programs such as `env` or `nice`.
-pub(super) fn refuse_job_in_script(words: &[OsString]) -> Option<String> {
-    let (program, instead) = find_shell_caller(words)
-        .map(|caller| (caller, "Let the script read it from stdin".to_owned()))
-        .or_else(|| find_shell(words).map(|shell| (shell, as_argument(shell))))?;
-    Some(format!(
-        "{JOB_PLACEHOLDER} in a script of {program} would make each job a part of the script. {instead}"
-    ))
+const SHELL_CALLERS: [ShellCaller; 4] = [
+    ShellCaller { name: "flock", options_with_value: b"wE" },
+    ShellCaller { name: "runuser", options_with_value: b"gGsTuw" },
+    ShellCaller { name: "sg", options_with_value: b"" },
+    ShellCaller { name: "su", options_with_value: b"gGsTw" },
+];
+
+/// A program that gives the value of its option `-c` to a shell.
+#[derive(Clone, Copy)]
+struct ShellCaller {
+    name: &'static str,
+    /// The letters of its other options that take the next word as their value.
+    options_with_value: &'static [u8],
 }
 
-/// How a script of a shell gets the job.
-fn as_argument(shell: &str) -> String {
+/// Returns the error for a command whose jobs would become a part of a script, or `None` if the command may run. The shell
+/// may come after programs such as `env` or `nice`.
+pub(super) fn refuse_job_in_script(words: &[OsString]) -> Option<String> {
+    if let Some(caller) = find_shell_caller(words) {
+        return Some(refusal(caller, "Let the script read it from stdin"));
+    }
+
+    let shell = find_shell(words)?;
+    Some(refusal(shell, &advice_for(shell)))
+}
+
+fn refusal(program: &str, advice: &str) -> String {
+    format!(
+        "{JOB_PLACEHOLDER} in a script of {program} would make each job a part of the script. {advice}"
+    )
+}
+
+/// Says how a script of this shell can get the job safely.
+fn advice_for(shell: &str) -> String {
     let behind_script = match shell {
         "fish" => "'… $argv[1] …'".to_owned(),
         "csh" | "tcsh" => "'… $1:q …'".to_owned(),
@@ -38,72 +56,93 @@ fn as_argument(shell: &str) -> String {
 
 /// Returns the shell that would run jobs as a part of its script, if there is one.
 fn find_shell(words: &[OsString]) -> Option<&'static str> {
-    let shells = SHELLS.map(|shell| (shell, shell));
-    let (shell, args) = find_known(words, &shells)?;
-    let (mut args, mut has_script) = (args.iter(), false);
+    let (index, args) = find_first_of(words, &SHELLS)?;
+    let shell = SHELLS[index];
+
+    let mut args = args.iter();
+    let mut has_option_c = false;
     while let Some(arg) = args.next() {
         let Some(options) = arg.as_encoded_bytes().strip_prefix(b"-") else {
-            return (has_script && contains_job(arg)).then_some(shell);
+            // After `-c`, the first operand is the script. Later words are the script's arguments, where a job is safe.
+            let is_script_with_job = has_option_c && contains_job(arg);
+            return is_script_with_job.then_some(shell);
         };
+
+        // Of the long options, only that of fish holds a script.
         if options.starts_with(b"-") {
             if options.starts_with(b"-command=") && contains_job(arg) {
                 return Some(shell);
             }
             continue;
         }
-        has_script |= options.contains(&b'c');
-        if has_script && contains_job(arg) {
+
+        // The script may be attached to the option, or begin with a dash itself.
+        has_option_c |= options.contains(&b'c');
+        if has_option_c && contains_job(arg) {
             return Some(shell);
         }
+
         // The option's value is the next word, as in `-o pipefail`.
         if options.ends_with(b"o") || options.ends_with(b"O") {
             args.next();
         }
     }
+
     None
 }
 
 /// Returns the program that would give jobs to a shell as a part of a script, if there is one.
 fn find_shell_caller(words: &[OsString]) -> Option<&'static str> {
-    let callers = SHELL_CALLERS.map(|caller| (caller.0, caller));
-    let ((caller, options_with_value), args) = find_known(words, &callers)?;
-    let (mut args, mut operands) = (args.iter(), 0);
-    // One may come before the script: the file of flock, or the user of su. Behind a second one, `-c` is an option of a
-    // command.
+    let names = SHELL_CALLERS.map(|caller| caller.name);
+    let (index, args) = find_first_of(words, &names)?;
+    let caller = SHELL_CALLERS[index];
+
+    let mut args = args.iter();
+    let mut operands = 0;
+    // One operand may come before the script: the file of flock, or the user of su. A second operand is a command, and a
+    // later `-c` is an option of that command.
     while operands < 2 {
         let arg = args.next()?;
         let Some(options) = arg.as_encoded_bytes().strip_prefix(b"-") else {
             operands += 1;
             continue;
         };
+
+        // `--` ends the options.
         if options == b"-" {
             return None;
         }
-        let is_script =
-            options == b"-command" || (!options.starts_with(b"-") && options.ends_with(b"c"));
-        let has_script = options.starts_with(b"c") || options.starts_with(b"-command=");
-        if (is_script && args.next().is_some_and(|script| contains_job(script)))
-            || (has_script && contains_job(arg))
-        {
-            return Some(caller);
+
+        // The script is in the option's own word, as in `-cSCRIPT` and `--command=SCRIPT`.
+        let has_attached_script = options.starts_with(b"c") || options.starts_with(b"-command=");
+        if has_attached_script && contains_job(arg) {
+            return Some(caller.name);
         }
-        if !is_script && options.last().is_some_and(|option| options_with_value.contains(option)) {
+
+        // The script is the next word, as after `-c`, `-lc` and `--command`.
+        let is_long = options.starts_with(b"-");
+        let is_before_script = options == b"-command" || (!is_long && options.ends_with(b"c"));
+        if is_before_script {
+            let script = args.next()?;
+            if contains_job(script) {
+                return Some(caller.name);
+            }
+        } else if options.last().is_some_and(|option| caller.options_with_value.contains(option)) {
+            // The option's value is no operand.
             args.next();
         }
     }
+
     None
 }
 
-/// Finds the first word that is the path or the name of one of these programs. Returns what is known of that, and the
+/// Finds the first word that is the name or the path of one of `programs`. Returns the index of that program, and the
 /// words behind it.
-fn find_known<'a, T: Copy>(
-    words: &'a [OsString],
-    known: &[(&str, T)],
-) -> Option<(T, &'a [OsString])> {
+fn find_first_of<'a>(words: &'a [OsString], programs: &[&str]) -> Option<(usize, &'a [OsString])> {
     words.iter().enumerate().find_map(|(at, word)| {
         let name = Path::new(word).file_name()?;
-        let (_, program) = known.iter().find(|(known, _)| name == *known)?;
-        Some((*program, &words[at + 1..]))
+        let index = programs.iter().position(|program| name == *program)?;
+        Some((index, &words[at + 1..]))
     })
 }
 

@@ -16,25 +16,26 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to log what is short, at most.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Lets commands wait for what the system is short of: files, memory or processes.
+/// Lets commands wait while the system is short of file descriptors, memory or processes.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
-    /// When the last shortage was logged. Locked by the command that tries again, for which others wait.
+    /// When a shortage was last logged. A command holds this lock while it retries, so the others queue up behind it.
     reported: Mutex<Option<Instant>>,
 }
 
 impl Shortage {
-    /// Calls `start`, and repeats that for as long as it fails by a shortage. Logs that it waits. Returns the last error
-    /// when `given_up` returns.
-    pub(super) async fn outwait<T>(
+    /// Calls `start`, and repeats that for as long as it fails by a shortage. Logs that it waits. If `given_up` returns
+    /// before, fails with the error of the first call.
+    pub(super) async fn retry<T>(
         &self,
         mut start: impl FnMut() -> io::Result<T>,
         given_up: impl Future<Output = ()>,
     ) -> io::Result<T> {
-        let error = match start() {
+        let first_error = match start() {
             Err(error) if is_shortage(&error) => error,
             started => return started,
         };
+
         let retrying = async {
             let mut reported = self.reported.lock().await;
             loop {
@@ -50,18 +51,19 @@ impl Shortage {
                 sleep(RETRY_INTERVAL).await;
             }
         };
+
         tokio::select! {
             started = retrying => started,
-            () = given_up => Err(error),
+            () = given_up => Err(first_error),
         }
     }
 }
 
-/// Whether a process may start later, as this error passes: no files, memory or processes are left, or a program is
-/// being written.
+/// Whether an error is transient: no file descriptors, memory or processes are left, or the program's file is being
+/// written.
 fn is_shortage(error: &io::Error) -> bool {
-    let passing = [Errno::AGAIN, Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::TXTBSY];
-    Errno::from_io_error(error).is_some_and(|error| passing.contains(&error))
+    let transient = [Errno::AGAIN, Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::TXTBSY];
+    Errno::from_io_error(error).is_some_and(|error| transient.contains(&error))
 }
 
 #[cfg(test)]
@@ -85,10 +87,10 @@ mod tests {
                 call => Ok(call),
             }
         };
-        assert_eq!(shortage.outwait(fails(9, Errno::MFILE), pending()).await.unwrap(), 9);
-        let missing = shortage.outwait(fails(9, Errno::NOENT), pending()).await.unwrap_err();
+        assert_eq!(shortage.retry(fails(9, Errno::MFILE), pending()).await.unwrap(), 9);
+        let missing = shortage.retry(fails(9, Errno::NOENT), pending()).await.unwrap_err();
         assert_eq!((missing.kind(), calls.load(Ordering::Relaxed)), (io::ErrorKind::NotFound, 1));
-        let given_up = shortage.outwait(fails(u32::MAX, Errno::NOMEM), ready(())).await;
+        let given_up = shortage.retry(fails(u32::MAX, Errno::NOMEM), ready(())).await;
         assert_eq!(given_up.unwrap_err().kind(), io::ErrorKind::OutOfMemory);
     }
 }

@@ -1,5 +1,8 @@
 //! A watchdog process that terminates the commands of `dchan work` or `dchan serve` when its parent exits, even if the
 //! parent is killed by SIGKILL.
+//!
+//! The parent writes a line to the watchdog's stdin for each change: the id of a process group that has started, or the
+//! negated id of one that has ended. When that pipe closes, the watchdog terminates the groups that are left.
 
 use std::{
     collections::HashSet,
@@ -29,7 +32,7 @@ use crate::{
 /// The hidden command of `dchan` that the process runs.
 pub(crate) const COMMAND_NAME: &str = "end-with-parent";
 
-/// More than the watchdog process needs to end all commands.
+/// How long to wait for the watchdog process to end all commands. It is longer than [`ProcessGroup::terminate`] takes.
 const END_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The watchdog process, and the pipe that tells it which commands are running. `None` once it ends them.
@@ -39,36 +42,31 @@ pub(crate) struct Watchdog(Mutex<Option<Child>>);
 impl Watchdog {
     /// Starts the watchdog process. Once this process has ended, it ends the commands that still run, and then itself.
     pub(crate) fn start() -> Result<Self, Failure> {
-        let start = || {
-            let mut watchdog = Command::new(std::env::current_exe()?);
-            // Ctrl-C on a terminal sends SIGINT to the group of this process.
-            watchdog.arg(COMMAND_NAME).process_group(0);
-            watchdog
-                .stdin(Stdio::piped())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-        };
-        let started = start().context("cannot start the process that ends commands with this one");
-        let watchdog = started.map_err(|error| Failure::new(Exit::Start, error))?;
+        let watchdog = spawn_watchdog()
+            .context("cannot start the process that ends commands with this one")
+            .map_err(|error| Failure::new(Exit::Start, error))?;
         Ok(Self(Mutex::new(Some(watchdog))))
     }
 
-    /// Does the work that starts commands. When that returns, or when this process is to stop at once, ends the
-    /// commands that still run: afterwards the system may kill them together with this process, and they could not clean
-    /// up.
-    pub(crate) async fn outlast(
+    /// Runs `working`, which starts commands. When it returns, or when this process is to stop at once, ends the commands
+    /// that still run, and waits for them.
+    ///
+    /// That cannot be left until after the exit: a container or systemd may then kill the commands at once, without time to
+    /// clean up.
+    pub(crate) async fn end_commands_after(
         &self,
         stop: &Stop,
         working: impl Future<Output = Result<Exit, Failure>>,
     ) -> Result<Exit, Failure> {
         let _delay = stop.delay_exit();
-        // Not dropped before the commands have ended: another worker would get their jobs.
+
+        // `working` is kept until the commands have ended. Dropping it would let another worker get their jobs.
         let mut working = pin!(working);
         let done = tokio::select! {
             done = &mut working => done,
             () = stop.requested_at_once() => Ok(Exit::Interrupted),
         };
+
         self.end_commands().await;
         done
     }
@@ -78,9 +76,14 @@ impl Watchdog {
         let Some(mut watchdog) = self.0.lock().take() else {
             return;
         };
+
+        // The end of its stdin makes the watchdog end all commands, and then exit.
         drop(watchdog.stdin.take());
-        let ending =
-            async { wait_for_exit(&mut watchdog, &mut signal(SignalKind::child())?).await };
+
+        let ending = async {
+            let mut child_exits = signal(SignalKind::child())?;
+            wait_for_exit(&mut watchdog, &mut child_exits).await
+        };
         match timeout(END_TIMEOUT, ending).await {
             Ok(Ok(_status)) => {}
             Ok(Err(error)) => warn!(target: TARGET, "commands may still run: {error}"),
@@ -94,9 +97,9 @@ impl Watchdog {
         self.write_number(group.number())
     }
 
-    /// Tells the watchdog that the command of this group has ended, so that it no longer ends the group.
+    /// Tells the watchdog that the command of this group has ended, so that it leaves the group alone.
     pub(crate) fn remove(&self, group: ProcessGroup) {
-        // Otherwise the watchdog is ending all groups.
+        // If the watchdog is ending all groups already, there is nothing to tell it.
         let _running = self.write_number(-group.number());
     }
 
@@ -107,20 +110,36 @@ impl Watchdog {
         let Some(pipe) = watchdog.as_mut().and_then(|watchdog| watchdog.stdin.as_mut()) else {
             return false;
         };
-        if let Err(error) = pipe.write_all(format!("{number}\n").as_bytes()) {
+
+        let line = format!("{number}\n");
+        if let Err(error) = pipe.write_all(line.as_bytes()) {
             warn!(target: TARGET, "commands may outlive this process if it is killed: {error}");
         }
         true
     }
 }
 
+/// Starts this program again, as the watchdog process.
+fn spawn_watchdog() -> io::Result<Child> {
+    Command::new(std::env::current_exe()?)
+        .arg(COMMAND_NAME)
+        // Ctrl-C on a terminal sends SIGINT to the group of this process, so the watchdog gets a group of its own.
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+}
+
 /// Runs the watchdog process: reads from stdin which groups are running until its parent has ended, and then ends
 /// them.
 pub(crate) async fn run() -> Result<Exit, Failure> {
-    // These signals may be sent to both processes, as by `killall`. This one must outlast the other.
+    // These signals may be sent to both processes, as by `killall`. The watchdog must outlive its parent, so it installs
+    // handlers that do nothing.
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let ignored: io::Result<Vec<_>> = kinds.into_iter().map(signal).collect();
     let _ignored = ignored.map_err(|error| Failure::new(Exit::Start, error))?;
+
     let mut running = HashSet::new();
     // Blocking reads are fine, as nothing else runs in this process.
     for line in io::stdin().lock().lines() {
@@ -134,6 +153,8 @@ pub(crate) async fn run() -> Result<Exit, Failure> {
             running.remove(&group);
         }
     }
+
+    // The groups are ended in parallel. They are no children of this process, so it has nothing to reap.
     let ending: JoinSet<()> = running.into_iter().map(|group| group.terminate(|| {})).collect();
     ending.join_all().await;
     Ok(Exit::Done)
