@@ -1,4 +1,6 @@
 //! The arguments of each command.
+//!
+//! clap prints the doc comments of the commands, options and values here and in the submodules as `--help`.
 
 mod addr;
 mod backup;
@@ -22,12 +24,12 @@ mod web;
 #[cfg(unix)]
 mod work;
 
-use self::timeout::TimeoutArgs;
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand};
 use dchan::Namespace;
 
+use self::timeout::TimeoutArgs;
 #[cfg(unix)]
 pub(crate) use self::{addr::trimmed, serve::ServeArgs, work::WorkArgs};
 pub(crate) use self::{
@@ -313,19 +315,21 @@ pub(crate) struct TapArgs {
     node: NodeArgs,
 }
 
+/// `dchan tap` runs as a `dchan recv` that receives copies, and prints messages of any type.
 impl From<TapArgs> for RecvArgs {
-    fn from(TapArgs { namespace, count, null, headers, forms, http, node }: TapArgs) -> Self {
-        let (until_done, files, dead_letters, capacity) = Default::default();
+    fn from(tap: TapArgs) -> Self {
+        let TapArgs { namespace, count, null, headers, forms, http, node } = tap;
+
         Self {
             namespace,
-            until_done,
+            until_done: false,
             count,
             null,
-            files,
-            dead_letters,
+            files: Vec::new(),
+            dead_letters: false,
             headers,
             json: true,
-            capacity,
+            capacity: None,
             may_miss: false,
             no_relay: false,
             forms,
@@ -420,8 +424,8 @@ fn header(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl Command {
-    /// Returns the value of `--timeout`.
-    pub(crate) fn timeout(&self) -> Option<std::time::Duration> {
+    /// Returns the value of `--timeout`, if the command has that option and it is given.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
         match self {
             Self::Send(args) => args.timeout.timeout,
             Self::Push(args) => args.timeout.timeout,

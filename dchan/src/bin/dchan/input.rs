@@ -1,4 +1,7 @@
 //! Reads the messages of `send`, `push` and `call` from stdin or from files.
+//!
+//! A file is one message. Stdin is converted to UTF-8 if its [`Format`] asks for that, and split into lines, of which
+//! [`Messages`] makes the messages. A *line* ends with a newline or, under `--null`, with a NUL byte.
 
 mod encoding;
 mod json;
@@ -26,7 +29,7 @@ use crate::{
 const BUFFER_SIZE: usize = 1 << 20;
 /// A buffer with fewer bytes left than this is replaced by a new one.
 const MIN_BUFFER: usize = 64 << 10;
-/// How many batches of lines are read before the first one is sent.
+/// How many batches of messages from stdin may wait for the command to take them.
 const MAX_BATCHES: usize = 4;
 
 /// Where messages come from.
@@ -67,7 +70,7 @@ pub(crate) type Message = (u64, Line);
 pub(crate) type Input = mpsc::Receiver<anyhow::Result<Vec<Message>>>;
 
 impl Source {
-    /// These files or, if there are none, stdin. `null`: its messages end with a NUL byte instead of a newline.
+    /// These files or, if there are none, stdin. With `null`, messages on stdin end with a NUL byte instead of a newline.
     pub(crate) fn new(files: Vec<PathBuf>, null: bool) -> Self {
         if files.is_empty() {
             Self::Stdin { end: if null { 0 } else { b'\n' } }
@@ -76,7 +79,7 @@ impl Source {
         }
     }
 
-    /// Starts a thread that reads the messages: reading stdin blocks. Of a message with more than `limit` bytes, only
+    /// Starts a thread that reads the messages, because reading blocks. Of a message with more than `limit` bytes, only
     /// the length is kept. Calls `count` with the number of messages in each batch.
     pub(crate) fn read(
         self,
@@ -84,8 +87,13 @@ impl Source {
         limit: u64,
         count: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Input> {
-        let batches = if let Self::Stdin { .. } = self { MAX_BATCHES } else { 1 };
-        let (sender, input) = mpsc::channel(batches);
+        let capacity = match self {
+            Self::Stdin { .. } => MAX_BATCHES,
+            // Each batch holds a whole file in memory.
+            Self::Files(_) => 1,
+        };
+        let (sender, input) = mpsc::channel(capacity);
+
         std::thread::Builder::new().name("input".into()).spawn(move || {
             let send = |messages: Vec<Message>| {
                 count(messages.len() as u64);
@@ -98,11 +106,13 @@ impl Source {
                 }
                 Self::Files(files) => read_files(&files, format, limit, send),
             };
+
             if let Err(error) = ended {
                 // The command may have stopped reading.
                 let _closed = sender.blocking_send(Err(error));
             }
         })?;
+
         Ok(input)
     }
 
@@ -136,24 +146,31 @@ impl Source {
     }
 }
 
-/// How many bytes there are behind the place where stdin is, if it is a file.
+/// How many bytes of stdin are left to read, if it is a regular file.
 fn size_of_stdin() -> io::Result<Option<u64>> {
     #[cfg(unix)]
     let stdin = std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned();
     #[cfg(windows)]
     let stdin = std::os::windows::io::AsHandle::as_handle(&io::stdin()).try_clone_to_owned();
     let mut stdin = File::from(stdin?);
-    let known = stdin.metadata()?;
-    if !known.is_file() {
+
+    let metadata = stdin.metadata()?;
+    if !metadata.is_file() {
         return Ok(None);
     }
-    Ok(Some(known.len().saturating_sub(stdin.stream_position()?)))
+
+    let position = stdin.stream_position()?;
+    Ok(Some(metadata.len().saturating_sub(position)))
 }
 
-/// `None` if it is no file, or stands for stdin.
+/// The size of a regular file. `None` for any other path, and for the path that stands for stdin.
 fn size_of_file(path: &Path) -> Option<u64> {
-    let known = path.metadata().ok().filter(|known| known.is_file() && !is_standard(path))?;
-    Some(known.len())
+    let metadata = path.metadata().ok()?;
+    if !metadata.is_file() || is_standard(path) {
+        return None;
+    }
+
+    Some(metadata.len())
 }
 
 /// Passes the messages in the lines of `from` to `send`, until there are no more or `send` returns `false`. Lines end with
@@ -170,10 +187,13 @@ fn read_lines(
     } else {
         to_utf8(from, Some(end))?
     };
-    let (mut splitter, mut messages) =
-        (LineSplitter::new(end, limit), Messages::new(format, end, limit));
-    let (mut buffer, mut lines) = (BytesMut::new(), Vec::new());
+    let mut splitter = LineSplitter::new(end, limit);
+    let mut messages = Messages::new(format, end, limit);
+    let mut buffer = BytesMut::new();
+    let mut lines = Vec::new();
+
     while !messages.has_ended() {
+        // Lines are slices of the buffer and not copies, so each read uses up a part of it.
         if buffer.len() < MIN_BUFFER {
             buffer = BytesMut::zeroed(BUFFER_SIZE);
         }
@@ -183,18 +203,31 @@ fn read_lines(
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
         };
-        splitter.push(buffer.split_to(len).freeze(), &mut lines);
+
+        let chunk = buffer.split_to(len).freeze();
+        splitter.push(chunk, &mut lines);
         let mut found = Vec::with_capacity(lines.len());
-        lines.drain(..).for_each(|line| messages.push(line, &mut found));
-        if !found.is_empty() && !send(found) {
+        for line in lines.drain(..) {
+            messages.push(line, &mut found);
+        }
+        if found.is_empty() {
+            continue;
+        }
+
+        let wants_more = send(found);
+        if !wants_more {
             return Ok(());
         }
     }
+
+    // The last line may lack its end, and a JSON value may still be open.
     let mut found = Vec::new();
-    messages.finish(splitter.finish(), &mut found);
+    let last_line = splitter.finish();
+    messages.finish(last_line, &mut found);
     if !found.is_empty() {
         send(found);
     }
+
     Ok(())
 }
 
@@ -213,10 +246,13 @@ fn read_files(
             File::open(path).and_then(|file| read_file(file, format, limit))
         };
         let message = read.with_context(|| format!("cannot read {}", path.display()))?;
-        if !send(vec![(number, message)]) {
+
+        let wants_more = send(vec![(number, message)]);
+        if !wants_more {
             return Ok(());
         }
     }
+
     Ok(())
 }
 
@@ -232,19 +268,25 @@ fn read_file(from: impl Read, format: Format, limit: u64) -> io::Result<Line> {
 /// Reads everything as one message. Does not keep one that is longer than `limit`.
 fn read_whole(mut from: impl Read, limit: u64) -> io::Result<Line> {
     let mut bytes = Vec::new();
+    // One byte beyond the limit tells that the message is too long.
     from.by_ref().take(limit + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 <= limit {
         return Ok(Line::Whole(Bytes::from(bytes)));
     }
+
+    // The rest is read only to tell the user its length.
     let rest = io::copy(&mut from, &mut io::sink())?;
     Ok(Line::TooLong(bytes.len() as u64 + rest))
 }
 
-/// The most bytes that a message can have. The limit is for an encoded message, which begins with its length.
+/// The most bytes that a message can have.
 pub(crate) fn largest_message() -> u64 {
     let limit = dchan::Config::default().limits.message;
-    // A byte has seven bits of the length.
-    limit - u64::from((u64::BITS - limit.leading_zeros()).div_ceil(7))
+
+    // The node's limit is for an encoded message. That begins with its length, as a varint with seven bits in each byte.
+    let length_bits = u64::BITS - limit.leading_zeros();
+    let length_bytes = length_bits.div_ceil(7);
+    limit - u64::from(length_bytes)
 }
 
 /// Says that a line of `size` bytes is too long for a job.

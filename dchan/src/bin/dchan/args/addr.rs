@@ -16,19 +16,29 @@ pub(super) struct AddrList(pub(super) Vec<Addr>);
 impl AddrList {
     /// Parses addresses with commas or whitespace between them.
     pub(super) fn parse(text: &str) -> Result<Self, AddrError> {
-        // The error for one of its parts would show that part.
-        if secrets::shown(text) != text {
-            return text.parse().map(|addr| Self(vec![addr]));
+        // An error for a single part would print that part, which may be a piece of a secret. In the error for the whole
+        // text, the secret is recognized and hidden.
+        let may_have_secret = secrets::shown(text) != text;
+        if may_have_secret {
+            return Self::parse_as_one(text);
         }
 
-        let parts = unwrapped(text).split(|char: char| char == ',' || char.is_whitespace());
-        let addrs = parts.filter(|part| !part.is_empty()).map(str::parse);
-        let addrs: Vec<_> = addrs.collect::<Result<_, _>>()?;
-        // An empty list must not fall back to the default founder.
+        let addrs: Vec<Addr> = unwrapped(text)
+            .split(|char: char| char == ',' || char.is_whitespace())
+            .filter(|part| !part.is_empty())
+            .map(str::parse)
+            .collect::<Result<_, _>>()?;
+
+        // An empty list must not fall back to the default founder. Parsing the text as one address gives the error.
         if addrs.is_empty() {
-            text.parse().map(|addr| Self(vec![addr]))
-        } else {
-            Ok(Self(addrs))
+            return Self::parse_as_one(text);
         }
+
+        Ok(Self(addrs))
+    }
+
+    fn parse_as_one(text: &str) -> Result<Self, AddrError> {
+        let addr = text.parse()?;
+        Ok(Self(vec![addr]))
     }
 }

@@ -1,3 +1,5 @@
+//! The arguments of `dchan call`.
+
 use std::time::Duration;
 
 use dchan::{Namespace, internal::duration};

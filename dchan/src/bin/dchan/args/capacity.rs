@@ -1,3 +1,5 @@
+//! The range of `--capacity`, and of the `--at-once` of `dchan work` and `dchan serve`.
+
 use std::ops::RangeInclusive;
 
 /// The capacities that a receiver can have, in messages.

@@ -1,3 +1,5 @@
+//! The option `--text-forms`.
+
 use dchan_report::internal::{Style, Text};
 
 /// The option of the commands that show typed values as JSON.

@@ -1,3 +1,5 @@
+//! The arguments of `dchan founders`.
+
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -39,33 +41,42 @@ enum Change {
     Replace,
 }
 
+impl Change {
+    /// Says which addresses the change needs.
+    fn expected_addrs(self) -> &'static str {
+        match self {
+            Self::Add => "the address of the node that gets a vote",
+            Self::Remove => "the address of the founder that loses its vote",
+            Self::Replace => "the address of the founder, and that of the node that gets its vote",
+        }
+    }
+}
+
 impl FoundersArgs {
     /// The change to make, if any. Fails if the number of addresses does not fit it.
     pub(crate) fn change(&self) -> Result<Option<FounderChange>, Failure> {
         let Some(change) = self.change else {
             return Ok(None);
         };
-        let wrong = |expected| {
-            let error = anyhow!("expected {expected}, found {} addresses", self.addrs.len());
-            Err(Failure::new(Exit::Usage, error))
-        };
-        let change = match (change, &self.addrs[..]) {
+
+        let mut change = match (change, &self.addrs[..]) {
             (Change::Add, [addr]) => FounderChange::add(addr.clone()),
             (Change::Remove, [addr]) => FounderChange::remove(addr.clone()),
             (Change::Replace, [old, new]) => FounderChange::replace(old.clone(), new.clone()),
-            (Change::Add, _) => return wrong("the address of the node that gets a vote"),
-            (Change::Remove, _) => return wrong("the address of the founder that loses its vote"),
-            (Change::Replace, _) => {
-                return wrong(
-                    "the address of the founder, and that of the node that gets its vote",
-                );
+            (change, addrs) => {
+                let expected = change.expected_addrs();
+                let error = anyhow!("expected {expected}, found {} addresses", addrs.len());
+                return Err(Failure::new(Exit::Usage, error));
             }
         };
-        let change = if self.without_data_dir {
-            change.without_data_dir()
-        } else {
-            change
-        };
-        Ok(Some(if self.force { change.force() } else { change }))
+
+        if self.without_data_dir {
+            change = change.without_data_dir();
+        }
+        if self.force {
+            change = change.force();
+        }
+
+        Ok(Some(change))
     }
 }

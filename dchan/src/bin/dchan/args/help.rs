@@ -1,7 +1,9 @@
 //! The examples and exit codes that `--help` prints below the options.
 
-/// Appends the exit codes to the text of a command that runs a node. The arguments are what `1` means for this command,
-/// what else `3` and `4` can mean, and its `higher` codes.
+/// Appends the exit codes to the help text of a command that runs a node.
+///
+/// All arguments after the text are optional. `1:` says what that code means for this command, `3:` and `4:` add to the
+/// common meanings of those codes, and `higher:` lists further codes.
 macro_rules! with_exit_codes {
     (
         $before:literal

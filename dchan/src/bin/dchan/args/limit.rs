@@ -7,11 +7,13 @@ use dchan_jobs::internal::BASE_MEMORY;
 pub(crate) struct Limit(pub(crate) Option<u64>);
 
 impl Limit {
+    /// Parses a number of jobs.
     pub(super) fn jobs(text: &str) -> Result<Self, &'static str> {
         let text = text.trim();
         if text.eq_ignore_ascii_case("none") {
             return Ok(Self(None));
         }
+
         match text.parse() {
             Ok(jobs) if jobs > 0 => Ok(Self(Some(jobs))),
             _ => Err("expected a number of jobs from 1 on, or `none`"),
@@ -20,36 +22,43 @@ impl Limit {
 
     /// Parses a size such as `2GiB`, `500 MB` or `512Mi`. A number without a unit is in bytes.
     pub(super) fn memory(text: &str) -> Result<Self, String> {
-        let least = BASE_MEMORY / 1_000_000;
-        let expected =
-            || format!("expected a size of at least {least}MB, such as 500MB or 2GiB, or `none`");
         let text = text.trim().to_ascii_lowercase();
         if text == "none" {
             return Ok(Self(None));
         }
 
-        let number = text.trim_end_matches(char::is_alphabetic);
-        let unit = &text[number.len()..];
-        let factor: u64 = match unit.strip_suffix('b').unwrap_or(unit) {
-            "" => 1,
-            "k" => 1000,
-            "m" => 1_000_000,
-            "g" => 1_000_000_000,
-            "t" => 1_000_000_000_000,
-            "ki" => 1 << 10,
-            "mi" => 1 << 20,
-            "gi" => 1 << 30,
-            "ti" => 1 << 40,
-            _ => return Err(expected()),
-        };
-        let number: f64 = number.trim_end().parse().map_err(|_| expected())?;
-        let bytes = (number * factor as f64) as u64;
-        if bytes < BASE_MEMORY {
-            Err(expected())
-        } else {
-            Ok(Self(Some(bytes)))
+        match parse_size(&text) {
+            Some(bytes) if bytes >= BASE_MEMORY => Ok(Self(Some(bytes))),
+            _ => {
+                let least = BASE_MEMORY / 1_000_000;
+                Err(format!(
+                    "expected a size of at least {least}MB, such as 500MB or 2GiB, or `none`"
+                ))
+            }
         }
     }
+}
+
+/// Returns the bytes of a size in lower case, such as `1.5gib`. A negative size counts as 0.
+fn parse_size(text: &str) -> Option<u64> {
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let unit = &text[number.len()..];
+
+    let factor: u64 = match unit.strip_suffix('b').unwrap_or(unit) {
+        "" => 1,
+        "k" => 1000,
+        "m" => 1_000_000,
+        "g" => 1_000_000_000,
+        "t" => 1_000_000_000_000,
+        "ki" => 1 << 10,
+        "mi" => 1 << 20,
+        "gi" => 1 << 30,
+        "ti" => 1 << 40,
+        _ => return None,
+    };
+
+    let number: f64 = number.trim_end().parse().ok()?;
+    Some((number * factor as f64) as u64)
 }
 
 #[cfg(test)]

@@ -117,6 +117,7 @@ impl CertificateArgs {
         if let Some(identity) = &self.identity {
             return Tls::from_identity_file(identity).map(Some);
         }
+
         // clap accepts only all three or none.
         let Self { ca: Some(ca), cert: Some(cert), key: Some(key), .. } = self else {
             return Ok(None);
@@ -130,7 +131,7 @@ impl NodeArgs {
     /// founder is given.
     pub(crate) fn or_default_node(mut self) -> Self {
         if self.has_no_addrs() {
-            self.listen = Some(addr(DEFAULT_NODE));
+            self.listen = Some(constant_addr(DEFAULT_NODE));
         }
         self
     }
@@ -142,18 +143,18 @@ impl NodeArgs {
 
     /// Whether the node at the [default address](DEFAULT_NODE) is the only founder. That may be this node itself.
     pub(crate) fn joins_default_node(&self) -> bool {
-        self.founders() == [addr(DEFAULT_NODE)]
+        self.founders() == [constant_addr(DEFAULT_NODE)]
     }
 
     /// The address to listen at, where port 0 stands for any free port. Default: port 0 on loopback.
     pub(crate) fn listen(&self) -> Addr {
-        self.listen.clone().unwrap_or_else(|| addr(ANY_PORT))
+        self.listen.clone().unwrap_or_else(|| constant_addr(ANY_PORT))
     }
 
     /// The founders of the cluster: only the [default address](DEFAULT_NODE) if none are given.
     pub(crate) fn founders(&self) -> Vec<Addr> {
         if self.peers.is_empty() {
-            return vec![addr(DEFAULT_NODE)];
+            return vec![constant_addr(DEFAULT_NODE)];
         }
         self.peers.iter().flat_map(|list| list.0.clone()).collect()
     }
@@ -172,10 +173,13 @@ impl NodeArgs {
     /// Makes the node listen at a free port of the host that it would advertise.
     pub(crate) fn take_free_port(&mut self) {
         // With an identity, the node finds its own address. The advertised host may not be on this machine.
-        self.listen = match self.certificate.identity {
-            Some(_) => None,
-            None if self.listen.is_none() && self.advertise.is_none() => None,
-            None => Some(self.addr().with_port(0)),
+        let has_identity = self.certificate.identity.is_some();
+        let has_own_addr = self.listen.is_some() || self.advertise.is_some();
+
+        self.listen = if has_own_addr && !has_identity {
+            Some(self.addr().with_port(0))
+        } else {
+            None
         };
         self.advertise = None;
     }
@@ -188,12 +192,13 @@ impl NodeArgs {
     /// Returns the [builder](Self::builder) of `dchan node`. No other command looks for its machine among the founders,
     /// because it would take the address of the founder that runs there.
     pub(crate) fn plain_node_builder(&self) -> Result<dchan::Builder, Failure> {
-        let builder = self.builder()?;
-        Ok(if self.data.is_some() {
-            builder.join_unless_founder()
-        } else {
-            builder
-        })
+        let mut builder = self.builder()?;
+
+        // A node can look for its machine among the founders only if it has a data directory.
+        if self.data.is_some() {
+            builder = builder.join_unless_founder();
+        }
+        Ok(builder)
     }
 
     /// Returns the builder of the node. Fails if a founder is on another machine and both `--listen` and `--identity`
@@ -213,33 +218,38 @@ impl NodeArgs {
         for (key, value) in &self.tags {
             builder = builder.tag(key, value);
         }
+
         builder = match self.transport {
             Transport::Grpc => builder.grpc(),
             #[cfg(feature = "quic")]
             Transport::Quic => builder.quic(),
         };
-        let tls = self.certificate.read().map_err(|error| {
-            // Files that are being renewed may not fit each other for a moment.
-            let is_passing = matches!(error, TlsError::Unusable { .. });
-            Failure::new(if is_passing { Exit::Start } else { Exit::Usage }, error)
-        })?;
+
+        let tls = self.certificate.read().map_err(tls_failure)?;
         if let Some(tls) = tls {
             builder = builder.tls(tls);
         }
-        Ok(if self.insecure { builder.insecure() } else { builder })
+        if self.insecure {
+            builder = builder.insecure();
+        }
+
+        Ok(builder)
     }
 
     /// Returns a builder that has the listen address, the founders and the role of the node.
     fn builder_with_addrs(&self) -> Result<dchan::Builder, Failure> {
         let founders = self.founders();
+
         if self.finds_own_addr() {
-            let builder = dchan::Node::builder_for(&founders);
-            return Ok(if self.advertise.is_some() {
-                builder.join_unless_founder()
-            } else {
-                builder
-            });
+            let mut builder = dchan::Node::builder_for(&founders);
+            // The node is a founder if it advertises the address of one.
+            if self.advertise.is_some() {
+                builder = builder.join_unless_founder();
+            }
+            return Ok(builder);
         }
+
+        // The default address is on loopback, which a founder on another machine cannot reach.
         if self.listen.is_none()
             && let Some(peer) = founders.iter().find(|peer| !peer.is_loopback())
         {
@@ -249,8 +259,19 @@ impl NodeArgs {
             );
             return Err(Failure::new(Exit::Usage, error));
         }
+
         Ok(dchan::Node::builder(self.listen()).peers(&founders).join_unless_founder())
     }
+}
+
+/// Chooses the exit code for certificates that cannot be used, by whether a restart may help.
+fn tls_failure(error: TlsError) -> Failure {
+    let exit = match error {
+        // Files that are being renewed may not fit each other for a moment.
+        TlsError::Unusable { .. } => Exit::Start,
+        _ => Exit::Usage,
+    };
+    Failure::new(exit, error)
 }
 
 /// Parses the name of a cluster.
@@ -262,7 +283,8 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
         return Err("expected a name of 1 to 255 bytes");
     }
 
-    // Running nodes may have this very name, and would refuse a node that has corrected it.
+    // Stray whitespace or quotes only cause a warning. Running nodes may have this very name, and would refuse a node that
+    // has corrected it.
     let meant = unwrapped(text);
     if meant != text {
         stderr::print(&format!(
@@ -274,6 +296,7 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
     Ok(text.into())
 }
 
+/// Parses the value of `--round-trip`.
 fn round_trip(text: &str) -> Result<Duration, String> {
     let time = dchan::internal::duration(unwrapped(text))?;
     if time > MAX_ROUND_TRIP {
@@ -287,6 +310,6 @@ fn round_trip(text: &str) -> Result<Duration, String> {
 
 /// Parses [`DEFAULT_NODE`] or [`ANY_PORT`].
 #[expect(clippy::expect_used, reason = "a test parses them")]
-fn addr(known: &str) -> Addr {
+fn constant_addr(known: &str) -> Addr {
     known.parse().expect("an address")
 }

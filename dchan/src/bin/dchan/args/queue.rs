@@ -7,11 +7,12 @@ use std::{
 };
 
 use clap::{ArgGroup, ValueEnum};
-use dchan::{Addr, JobId, JobState, Namespace, Priority};
+use dchan::{
+    Addr, JobId, JobState, Namespace, Priority,
+    internal::{backoff, delay, duration, job_id, positive, rate, timestamp},
+};
 use dchan_jobs::internal::MAX_TEXT_LEN;
 use serde::{Deserialize, Serialize};
-
-use dchan::internal::{backoff, delay, duration, job_id, positive, rate, timestamp};
 
 use super::{
     HttpArgs, NodeArgs, addr::trimmed, header, limit::Limit, path::path, timeout::TimeoutArgs,
@@ -193,17 +194,19 @@ pub(crate) struct JobsArgs {
 }
 
 impl JobsArgs {
-    /// Returns why the values of the options do not fit together.
+    /// Checks the conflicts that depend on the values of options, which clap does not check.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        match (&self.group, self.cancel, self.retry) {
-            (None, Some(Cancelled::Group), _) => {
-                Err("`--cancel all` needs --group. `--discard all` empties a whole queue")
-            }
-            (Some(_), Some(Cancelled::One(_)), _) | (Some(_), _, Some(WhichJobs::One(_))) => {
-                Err("expected the id of a job or --group, not both")
-            }
-            _ => Ok(()),
+        if self.cancel == Some(Cancelled::Group) && self.group.is_none() {
+            return Err("`--cancel all` needs --group. `--discard all` empties a whole queue");
         }
+
+        let names_one_job = matches!(self.cancel, Some(Cancelled::One(_)))
+            || matches!(self.retry, Some(WhichJobs::One(_)));
+        if names_one_job && self.group.is_some() {
+            return Err("expected the id of a job or --group, not both");
+        }
+
+        Ok(())
     }
 }
 
@@ -233,22 +236,27 @@ pub(crate) struct LimitArgs {
 }
 
 impl LimitArgs {
+    /// Whether any of these options is given.
     pub(crate) fn is_set(&self) -> bool {
-        self.at_once.or(self.at_once_per_group).is_some()
-            || self.rate.or(self.rate_per_group).is_some()
+        self.at_once.is_some()
+            || self.at_once_per_group.is_some()
+            || self.rate.is_some()
+            || self.rate_per_group.is_some()
             || self.at_most.is_some()
             || self.clear_limits
     }
 }
 
-/// Checks the name of a group or a schedule. The queue would refuse it only after it was created.
+/// Checks the name of a group or a schedule. The cluster refuses a wrong name, too, but only after it has created the queue.
 pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
-    (1..=256)
-        .contains(&text.len())
-        .then(|| text.into())
-        .ok_or("expected 1 to 256 bytes")
+    if (1..=256).contains(&text.len()) {
+        Ok(text.into())
+    } else {
+        Err("expected 1 to 256 bytes")
+    }
 }
 
+/// Checks the value of `--unique`.
 fn unique_key(text: &str) -> Result<String, String> {
     if text.len() > MAX_TEXT_LEN {
         Err(format!("expected at most {MAX_TEXT_LEN} bytes"))
@@ -296,6 +304,7 @@ impl WhichJobs {
 /// The jobs that `--cancel` is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cancelled {
+    /// All jobs of the `--group`.
     Group,
     One(JobId),
 }
@@ -314,20 +323,20 @@ impl Cancelled {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Discarded {
     Jobs(WhichJobs),
-    /// All in this state or, without one, in any.
+    /// All jobs in this state or, without one, in any state.
     All(Option<JobState>),
 }
 
 impl Discarded {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        Ok(match text {
-            "waiting" => Self::All(Some(JobState::Waiting)),
-            "delayed" => Self::All(Some(JobState::Delayed)),
-            "all" => Self::All(None),
-            _ => Self::Jobs(WhichJobs::parse(text).map_err(|_| {
+        match text {
+            "waiting" => Ok(Self::All(Some(JobState::Waiting))),
+            "delayed" => Ok(Self::All(Some(JobState::Delayed))),
+            "all" => Ok(Self::All(None)),
+            _ => WhichJobs::parse(text).map(Self::Jobs).map_err(|_| {
                 "expected the id of a job, which has 32 digits, or `failed`, `waiting`, `delayed` or `all`"
-            })?),
-        })
+            }),
+        }
     }
 }
 

@@ -69,9 +69,12 @@ pub(crate) struct ScheduleArgs {
     pub(crate) timeout: TimeoutArgs,
 }
 
+/// Parses the value of `--every`.
 fn interval(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
-        time if time < Duration::from_millis(100) => Err("expected at least 100ms".into()),
-        time => Ok(time),
+    let time = duration(text)?;
+    if time < Duration::from_millis(100) {
+        return Err("expected at least 100ms".into());
     }
+
+    Ok(time)
 }

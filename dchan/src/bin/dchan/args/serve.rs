@@ -1,3 +1,5 @@
+//! The arguments of `dchan serve`.
+
 use std::{ffi::OsString, time::Duration};
 
 use dchan::{Namespace, internal::duration};

@@ -12,13 +12,15 @@ pub(super) fn parse(text: &str) -> Result<(String, String), &'static str> {
 /// [`set_tags`](dchan::Node::set_tags).
 pub(super) fn parse_own(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = parse(text)?;
+
     if key.starts_with("dchan.") {
         return Err(
             "keys that begin with 'dchan.' are reserved for tags that nodes set themselves",
         );
     }
-    if key.chars().any(|c| c.is_control() || c.is_whitespace()) {
+    if key.chars().any(|char| char.is_control() || char.is_whitespace()) {
         return Err("a key has no spaces and control characters");
     }
+
     Ok((key, value))
 }

@@ -1,3 +1,5 @@
+//! The arguments of `dchan top`.
+
 use super::NodeArgs;
 
 #[derive(Debug, clap::Args)]

@@ -19,28 +19,49 @@ impl Args {
         let given: Vec<OsString> = std::env::args_os().collect();
         let mut command =
             Self::command().mut_subcommands(|command| command.mut_args(adapt_variable));
-        let parsed = check_names().and_then(|()| command.try_get_matches_from_mut(&given));
-        let parsed = parsed.and_then(|matches| Self::from_arg_matches(&matches));
-        parsed.unwrap_or_else(|error| hide_secrets(name_variable(error, &command, &given)).exit())
+
+        match Self::try_read(&mut command, &given) {
+            Ok(args) => args,
+            Err(error) => {
+                let error = name_variable(error, &command, &given);
+                hide_secrets(error).exit()
+            }
+        }
+    }
+
+    fn try_read(command: &mut Command, given: &[OsString]) -> Result<Self, Error> {
+        check_names()?;
+        let matches = command.try_get_matches_from_mut(given)?;
+        Self::from_arg_matches(&matches)
     }
 }
 
-/// Returns a variable unless it is blank: scripts and compose files cannot leave a variable out.
+/// Returns an environment variable. A blank one counts as unset, because scripts and compose files cannot leave a variable
+/// out.
 pub(crate) fn variable(name: impl AsRef<OsStr>) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !unwrapped(&value.to_string_lossy()).is_empty())
 }
 
-/// Ignores the option's variable if it is blank. The help does not show its value, which may be a secret by mistake.
+/// Makes an option ignore its variable if that is blank. Otherwise keeps the help from showing the variable's value, which
+/// may be a secret by mistake.
 fn adapt_variable(arg: Arg) -> Arg {
-    let name = arg.get_env().filter(|name| std::env::var_os(name).is_some());
-    match name.map(variable) {
-        None => arg,
-        Some(None) => arg.env(None::<&str>),
-        Some(Some(_)) => arg.hide_env_values(true),
+    let Some(name) = arg.get_env() else {
+        return arg;
+    };
+    if std::env::var_os(name).is_none() {
+        return arg;
+    }
+
+    let is_blank = variable(name).is_none();
+    if is_blank {
+        arg.env(None::<&str>)
+    } else {
+        arg.hide_env_values(true)
     }
 }
 
-/// Refuses the first variable of a file with a byte order mark. It would be ignored, and it may name the data directory.
+/// Refuses a variable whose name begins with a byte order mark, as happens to the first one in an env file that has such a
+/// mark. The variable would be ignored, though it may name the data directory.
 fn check_names() -> Result<(), Error> {
     for (name, _) in std::env::vars_os() {
         if let Some(name) = name.to_string_lossy().strip_prefix("\u{feff}DCHAN_") {
@@ -56,13 +77,14 @@ fn check_names() -> Result<(), Error> {
 
 /// Keeps the error from repeating a key, a token or a password that was put in the wrong place.
 fn hide_secrets(error: Error) -> Error {
-    // The other errors name an option here, and nothing that the user has typed.
-    let typed = match error.kind() {
+    // The part of the error that holds what the user has typed depends on its kind. For most kinds, `InvalidArg` is only the
+    // name of an option.
+    let typed_part = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         _ => ContextKind::InvalidValue,
     };
-    let Some(ContextValue::String(text)) = error.get(typed) else {
+    let Some(ContextValue::String(text)) = error.get(typed_part) else {
         return error;
     };
 
@@ -73,20 +95,21 @@ fn hide_secrets(error: Error) -> Error {
     }
 
     // The reason may quote the value, too.
-    let reason = std::error::Error::source(&error).map(ToString::to_string);
-    let reason = reason.map(|reason| format!(": {}", reason.replace(unwrapped(text), "…")));
-    let place = match error.get(ContextKind::InvalidArg) {
-        Some(ContextValue::String(option)) if typed == ContextKind::InvalidValue => {
+    let reason = match std::error::Error::source(&error) {
+        Some(source) => format!(": {}", source.to_string().replace(unwrapped(text), "…")),
+        None => String::new(),
+    };
+    let is_about_value = typed_part == ContextKind::InvalidValue;
+    let subject = match error.get(ContextKind::InvalidArg) {
+        Some(ContextValue::String(option)) if is_about_value => {
             format!("invalid value for '{option}',")
         }
         _ => "unexpected argument".into(),
     };
-    let mut hidden = format!("{place} {}{}\n", secrets::HIDDEN, reason.unwrap_or_default());
+    let mut hidden = format!("{subject} {}{reason}\n", secrets::HIDDEN);
 
     // The tips for an unknown argument repeat it, while those for a value name its variable.
-    if typed == ContextKind::InvalidValue
-        && let Some(tip) = error.get(ContextKind::Suggested)
-    {
+    if is_about_value && let Some(tip) = error.get(ContextKind::Suggested) {
         hidden += &format!("\n  tip: {tip}\n");
     }
 
@@ -95,25 +118,34 @@ fn hide_secrets(error: Error) -> Error {
 
 /// Adds the name of the variable to the error, if a wrong value comes from one and not from the arguments, `given`.
 fn name_variable(mut error: Error, command: &Command, given: &[OsString]) -> Error {
-    let Some(ContextValue::String(wrong)) = error.get(ContextKind::InvalidArg) else {
+    // clap names the option as in `--listen <HOST:PORT>`.
+    let Some(ContextValue::String(usage)) = error.get(ContextKind::InvalidArg) else {
         return error;
     };
-    let Some(option) = wrong.split(' ').next().and_then(|option| option.strip_prefix("--")) else {
+    let Some(option) = usage.split(' ').next().and_then(|option| option.strip_prefix("--")) else {
         return error;
     };
-    let typed = |arg: &OsString| {
-        let arg = arg.to_string_lossy();
-        arg.strip_prefix("--").and_then(|arg| arg.split('=').next()) == Some(option)
-    };
+
     let mut args = command.get_subcommands().flat_map(Command::get_arguments);
-    let variable = args.find(|arg| arg.get_long() == Some(option)).and_then(Arg::get_env);
-    if let Some(variable) = variable.filter(|name| std::env::var_os(name).is_some())
-        && !given.iter().any(typed)
-    {
+    let arg = args.find(|arg| arg.get_long() == Some(option));
+    let Some(variable) = arg.and_then(Arg::get_env) else {
+        return error;
+    };
+
+    let is_set = std::env::var_os(variable).is_some();
+    let is_overridden = given.iter().any(|word| is_option(word, option));
+    if is_set && !is_overridden {
         let tip = format!("the value is that of the variable {}", variable.display());
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
+
     error
+}
+
+/// Whether a word of the command line is `--OPTION` or `--OPTION=VALUE`.
+fn is_option(word: &OsStr, option: &str) -> bool {
+    let word = word.to_string_lossy();
+    word.strip_prefix("--").and_then(|rest| rest.split('=').next()) == Some(option)
 }
 
 /// Parses a value without [what an env file leaves around it](unwrapped).
@@ -129,11 +161,11 @@ impl<P: TypedValueParser> TypedValueParser for Unwrapped<P> {
         arg: Option<&Arg>,
         value: &OsStr,
     ) -> Result<P::Value, Error> {
-        self.0.parse_ref(
-            command,
-            arg,
-            value.to_str().map_or(value, |text| unwrapped(text).as_ref()),
-        )
+        let value = match value.to_str() {
+            Some(text) => OsStr::new(unwrapped(text)),
+            None => value,
+        };
+        self.0.parse_ref(command, arg, value)
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

@@ -1,3 +1,5 @@
+//! The arguments of `dchan work`.
+
 use std::{ffi::OsString, time::Duration};
 
 use dchan::{Namespace, internal::duration};
@@ -29,6 +31,9 @@ pub(crate) struct WorkArgs {
     pub(crate) node: NodeArgs,
 }
 
+/// The parser of `--at-once`, which has the range of a receiver's capacity.
 pub(super) fn at_once() -> clap::builder::RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(i64::from(*CAPACITY.start())..=i64::from(*CAPACITY.end()))
+    let min = i64::from(*CAPACITY.start());
+    let max = i64::from(*CAPACITY.end());
+    clap::value_parser!(u32).range(min..=max)
 }

@@ -4,12 +4,19 @@ use std::{
     collections::VecDeque,
     fmt,
     io::{self, Cursor, Read},
+    ops::Range,
 };
 
 pub(super) use dchan_report::internal::BOM;
 
 /// How many bytes are converted at once.
 const CHUNK_SIZE: usize = 64 << 10;
+/// How many bytes at the start of a text tell its encoding.
+const HEAD_LEN: usize = 4;
+
+/// UTF-16 writes a character from U+10000 on as two code units: a high surrogate, and then a low one.
+const HIGH_SURROGATES: Range<u32> = 0xd800..0xdc00;
+const LOW_SURROGATES: Range<u32> = 0xdc00..0xe000;
 
 /// An encoding of Unicode whose code units have several bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +27,8 @@ pub(super) struct WideEncoding {
 }
 
 impl WideEncoding {
-    /// The encoding of a text that begins with `head`, by its BOM or by the NUL bytes in its first characters, as in RFC
-    /// 4627.
+    /// The encoding of a text that begins with `head`, by its byte order mark (BOM) or by the NUL bytes in its first
+    /// characters, as in RFC 4627.
     pub(super) fn detect(head: &[u8]) -> Option<Self> {
         let (width, is_big_endian) = match head {
             [1..=255, 0, 0, 0, ..] => (4, false),
@@ -35,6 +42,7 @@ impl WideEncoding {
 
     fn by_bom(head: &[u8]) -> Option<Self> {
         let (width, is_big_endian) = match head {
+            // The BOM of UTF-32LE begins with that of UTF-16LE, so it is tried first.
             [0xff, 0xfe, 0, 0, ..] => (4, false),
             [0, 0, 0xfe, 0xff, ..] => (4, true),
             [0xff, 0xfe, ..] => (2, false),
@@ -46,24 +54,39 @@ impl WideEncoding {
 
     /// The first character of `bytes`, and its length. `None` if more bytes are needed.
     fn first_char(self, bytes: &[u8]) -> io::Result<Option<(char, usize)>> {
-        let append = |unit: u32, byte: &u8| (unit << 8) | u32::from(*byte);
-        let mut units = bytes.chunks_exact(self.width).map(|unit| {
-            if self.is_big_endian {
-                unit.iter().fold(0, append)
-            } else {
-                unit.iter().rfold(0, append)
-            }
-        });
-        let (code, len) = match (self.width, units.next(), units.next()) {
-            (_, None, _) | (2, Some(0xd800..0xdc00), None) => return Ok(None),
-            (2, Some(high @ 0xd800..0xdc00), Some(low @ 0xdc00..0xe000)) => {
-                (0x10000 + ((high - 0xd800) << 10) + (low - 0xdc00), 4)
-            }
-            (width, Some(unit), _) => (unit, width),
+        let mut units = bytes.chunks_exact(self.width).map(|unit| self.code_unit(unit));
+        let Some(first) = units.next() else {
+            return Ok(None);
         };
+
+        let mut code = first;
+        let mut len = self.width;
+        if self.width == 2 && HIGH_SURROGATES.contains(&first) {
+            let Some(second) = units.next() else {
+                return Ok(None);
+            };
+            // Without its low surrogate, the high one stays the code, which is invalid.
+            if LOW_SURROGATES.contains(&second) {
+                let high_bits = first - HIGH_SURROGATES.start;
+                let low_bits = second - LOW_SURROGATES.start;
+                code = 0x10000 + (high_bits << 10) + low_bits;
+                len += self.width;
+            }
+        }
+
         match char::from_u32(code) {
             Some(char) => Ok(Some((char, len))),
             None => Err(self.invalid(format_args!("has the invalid code {code:#x}"))),
+        }
+    }
+
+    /// The number that the bytes of one code unit stand for.
+    fn code_unit(self, bytes: &[u8]) -> u32 {
+        let append = |unit: u32, byte: &u8| (unit << 8) | u32::from(*byte);
+        if self.is_big_endian {
+            bytes.iter().fold(0, append)
+        } else {
+            bytes.iter().rfold(0, append)
         }
     }
 
@@ -80,24 +103,29 @@ impl fmt::Display for WideEncoding {
 
 /// Returns a reader that converts `from` to UTF-8 if it is UTF-16 or UTF-32. A BOM stays.
 ///
-/// `end` is the byte that ends a message, if there is one. Detection does not wait for bytes beyond it. If it is NUL, only a
-/// BOM tells the encoding.
+/// `end` is the byte that ends a message, if there is one.
 pub(super) fn to_utf8<'a>(
     mut from: impl Read + 'a,
     end: Option<u8>,
 ) -> io::Result<Box<dyn Read + 'a>> {
-    let (mut head, mut has_ended) = (Vec::new(), false);
-    while head.len() < 4 && !has_ended && end.is_none_or(|end| !head.contains(&end)) {
-        has_ended = read_more(&mut from, &mut head)? == 0;
+    // The head may stay shorter, so that a short first message does not wait for the next one.
+    let mut head = Vec::new();
+    let mut has_ended = false;
+    while head.len() < HEAD_LEN && !has_ended && end.is_none_or(|end| !head.contains(&end)) {
+        let len = read_more(&mut from, &mut head)?;
+        has_ended = len == 0;
     }
-    let detect = if end == Some(0) {
-        WideEncoding::by_bom
+
+    // Where NUL bytes separate the messages, they say nothing about the encoding.
+    let encoding = if end == Some(0) {
+        WideEncoding::by_bom(&head)
     } else {
-        WideEncoding::detect
+        WideEncoding::detect(&head)
     };
-    let encoding = detect(&head);
-    // A terminal reports its end only once.
-    let from = Cursor::new(head).chain(from.take(if has_ended { 0 } else { u64::MAX }));
+
+    // A terminal reports its end only once, and another read would wait for more input.
+    let rest = from.take(if has_ended { 0 } else { u64::MAX });
+    let from = Cursor::new(head).chain(rest);
     Ok(match encoding {
         Some(encoding) => {
             Box::new(Transcoder { from, encoding, wide: Vec::new(), utf8: VecDeque::new() })
@@ -142,9 +170,11 @@ impl<R> Transcoder<R> {
                     done += len;
                 }
                 Err(error) if done == 0 => return Err(error),
+                // An invalid character stays in `wide`. The next call reports it, after those before it have been read.
                 Ok(None) | Err(_) => break,
             }
         }
+
         self.wide.drain(..done);
         Ok(())
     }
@@ -154,13 +184,19 @@ impl<R: Read> Read for Transcoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.utf8.is_empty() {
             self.convert()?;
-            if self.utf8.is_empty() && read_more(&mut self.from, &mut self.wide)? == 0 {
+            if !self.utf8.is_empty() {
+                break;
+            }
+
+            let len = read_more(&mut self.from, &mut self.wide)?;
+            if len == 0 {
                 if self.wide.is_empty() {
                     return Ok(0);
                 }
                 return Err(self.encoding.invalid("ends within a character"));
             }
         }
+
         self.utf8.read(buffer)
     }
 }

@@ -6,6 +6,9 @@ use serde::de::IgnoredAny;
 use super::Message;
 use crate::lines::Line;
 
+/// An open value is parsed after each of its first lines, up to this many.
+const EAGERLY_PARSED_LINES: u64 = 4;
+
 /// Joins lines to messages, so that a part of a value never becomes a message of its own.
 ///
 /// The input is a stream if its first value begins in one line and is completed by the following ones. A stream ends at its
@@ -23,7 +26,9 @@ pub(super) struct JsonSplitter {
 enum Layout {
     /// The first value is not complete yet.
     Unknown,
+    /// Each line is a value of its own, apart from pretty-printed values among them.
     Lines,
+    /// The values follow each other without regard to lines.
     Stream,
     /// The stream has an error in the value that begins in this line.
     Broken(u64),
@@ -46,27 +51,11 @@ impl JsonSplitter {
 
     /// Takes the next line, and adds the messages that it completes to `found`.
     pub(super) fn push(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
-        match (self.layout, line) {
-            (Layout::Broken(_), _) => {}
-            (Layout::Lines, line) => self.push_to_lines(number, line, found),
-            (_, Line::Whole(line)) if self.open.is_some() => {
-                self.continue_value(number, &line, found)
-            }
-            (Layout::Stream, Line::Whole(line)) => self.begin_values(number, line, found),
-            (Layout::Unknown, Line::Whole(line)) if is_blank(&line) => {}
-            (Layout::Unknown, Line::Whole(line)) if prefix(&line) == Prefix::Incomplete => {
-                self.begin_values(number, line, found);
-            }
-            (Layout::Unknown, line) => {
-                self.give_up_value(found);
-                self.layout = Layout::Lines;
-                self.push_to_lines(number, line, found);
-            }
-            (Layout::Stream, Line::TooLong(len)) => {
-                let mut open = self.open.take().unwrap_or_else(|| OpenValue::new(number));
-                open.len += len;
-                self.break_at(open.into_message(self.limit), found);
-            }
+        match self.layout {
+            Layout::Unknown => self.push_to_first_value(number, line, found),
+            Layout::Lines => self.push_to_lines(number, line, found),
+            Layout::Stream => self.push_to_stream(number, line, found),
+            Layout::Broken(_) => {}
         }
     }
 
@@ -75,7 +64,7 @@ impl JsonSplitter {
         if self.layout == Layout::Unknown {
             self.give_up_value(found);
         }
-        found.extend(self.open.take().map(|open| open.into_message(self.limit)));
+        self.close_value(found);
     }
 
     /// The number of the line from which on nothing is used, if the stream has ended at an error.
@@ -87,30 +76,63 @@ impl JsonSplitter {
         }
     }
 
+    /// Takes a line while the layout is unknown.
+    fn push_to_first_value(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
+        match line {
+            Line::Whole(line) if self.open.is_some() => self.continue_value(number, &line, found),
+            Line::Whole(line) if is_blank(&line) => {}
+            Line::Whole(line) if prefix(&line) == Prefix::Incomplete => {
+                self.begin_values(number, line, found);
+            }
+            // The line is a whole value, is invalid or is too long. The input is no stream then.
+            line => {
+                self.give_up_value(found);
+                self.layout = Layout::Lines;
+                self.push_to_lines(number, line, found);
+            }
+        }
+    }
+
     /// A line is a message, unless it is blank or part of a pretty-printed value. Such a value is a line that ends with an
     /// opening bracket, the indented lines after it, and the line with the closing bracket.
     fn push_to_lines(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
-        let opens = |line: &[u8]| matches!(line.trim_ascii_end().last(), Some(b'{' | b'['));
         let limit = self.limit;
         match (&mut self.open, line) {
-            (Some(open), Line::Whole(line))
-                if line.first().is_none_or(|first| b" \t\r}]".contains(first)) =>
-            {
+            (Some(open), Line::Whole(line)) if can_continue_value(&line) => {
                 open.append(&line, limit);
-                if matches!(line.first(), Some(b'}' | b']')) && !opens(&line) {
-                    self.finish(found);
+                // A line such as `}, {` closes one bracket, but the value goes on.
+                if begins_with_closing_bracket(&line) && !ends_with_opening_bracket(&line) {
+                    self.close_value(found);
                 }
             }
+            // The line and the newline before it make the open value too long, too.
             (Some(open), Line::TooLong(len)) => open.len += 1 + len,
+            // The open value lacks its end. It is passed on as it is, and this line begins the next message.
             (Some(_), line) => {
-                self.finish(found);
+                self.close_value(found);
                 self.push_to_lines(number, line, found);
             }
             (None, Line::Whole(line)) if is_blank(&line) => {}
-            (None, Line::Whole(line)) if opens(&line) => {
-                self.open.insert(OpenValue::new(number)).append(&line, limit);
+            (None, Line::Whole(line)) if ends_with_opening_bracket(&line) => {
+                let mut open = OpenValue::new(number);
+                open.append(&line, limit);
+                self.open = Some(open);
             }
             (None, line) => found.push((number, line)),
+        }
+    }
+
+    /// Takes a line of a stream.
+    fn push_to_stream(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
+        match line {
+            Line::Whole(line) if self.open.is_some() => self.continue_value(number, &line, found),
+            Line::Whole(line) => self.begin_values(number, line, found),
+            // The text of this line is lost, so the start of the next value cannot be found.
+            Line::TooLong(len) => {
+                let mut open = self.open.take().unwrap_or_else(|| OpenValue::new(number));
+                open.len += len;
+                self.break_at(open.into_message(self.limit), found);
+            }
         }
     }
 
@@ -118,37 +140,52 @@ impl JsonSplitter {
     fn begin_values(&mut self, number: u64, mut rest: Bytes, found: &mut Vec<Message>) {
         while !is_blank(&rest) {
             match prefix(&rest) {
-                Prefix::Value(len) => found.push((number, Line::Whole(rest.split_to(len)))),
+                Prefix::Value(len) => {
+                    let value = rest.split_to(len);
+                    found.push((number, Line::Whole(value)));
+                }
                 Prefix::Incomplete => {
                     self.open = Some(OpenValue::new(number));
-                    return self.continue_value(number, &rest, found);
+                    self.continue_value(number, &rest, found);
+                    return;
                 }
-                Prefix::Invalid => return self.break_at((number, Line::Whole(rest)), found),
+                Prefix::Invalid => {
+                    self.break_at((number, Line::Whole(rest)), found);
+                    return;
+                }
             }
         }
     }
 
-    /// Adds a line to the open value of a stream, or of what may be one.
+    /// Adds a line to the open value of a stream, or to the first value while the layout is unknown.
     fn continue_value(&mut self, number: u64, line: &Bytes, found: &mut Vec<Message>) {
         let Some(open) = &mut self.open else {
             return;
         };
+
         // The text is kept beyond the limit, as it may have to be read again as lines.
         open.append(line, u64::MAX);
         let is_too_long = open.len > self.limit;
-        // Parsing after each line would take quadratic time. Without any before the end, an error that leaves a bracket open
-        // would hold up a pipe unnoticed.
-        let is_due = open.lines <= 4 || open.lines.is_power_of_two();
-        if !(open.is_closed_by(line) || is_due || is_too_long) {
+        let seems_closed = open.count_brackets(line);
+
+        // Parsing after each line would take quadratic time. Parsing only at the closing bracket would miss an error that
+        // leaves a bracket open, which would then hold up a pipe. So the value is also parsed at growing intervals.
+        let is_due = open.lines <= EAGERLY_PARSED_LINES || open.lines.is_power_of_two();
+        if !(seems_closed || is_due || is_too_long) {
             return;
         }
+
         match prefix(&open.text) {
             Prefix::Value(len) => {
-                let rest = line.slice(line.len().saturating_sub(open.text.len() - len)..);
+                // Further values may follow in the same line.
+                let rest_len = open.text.len() - len;
+                let rest = line.slice(line.len().saturating_sub(rest_len)..);
                 open.text.truncate(len);
                 open.len = len as u64;
+
+                // If this was the first value, it has shown that the input is a stream.
                 self.layout = Layout::Stream;
-                self.finish(found);
+                self.close_value(found);
                 self.begin_values(number, rest, found);
             }
             Prefix::Incomplete if is_too_long => {
@@ -160,6 +197,13 @@ impl JsonSplitter {
         }
     }
 
+    /// Passes the open value on as a message, whether or not it is complete.
+    fn close_value(&mut self, found: &mut Vec<Message>) {
+        if let Some(open) = self.open.take() {
+            found.push(open.into_message(self.limit));
+        }
+    }
+
     /// Handles an open value that cannot be completed. If it is the first one, the input is no stream, and its lines are read
     /// again.
     fn give_up_value(&mut self, found: &mut Vec<Message>) {
@@ -167,8 +211,10 @@ impl JsonSplitter {
             return;
         };
         if self.layout == Layout::Stream {
-            return self.break_at(open.into_message(self.limit), found);
+            self.break_at(open.into_message(self.limit), found);
+            return;
         }
+
         self.layout = Layout::Lines;
         let text = Bytes::from(open.text);
         for (number, line) in (open.first_line..).zip(text.split(|byte| *byte == b'\n')) {
@@ -176,8 +222,11 @@ impl JsonSplitter {
         }
     }
 
+    /// Ends the stream with this message, which is invalid or too long.
     fn break_at(&mut self, message: Message, found: &mut Vec<Message>) {
-        (self.layout, self.open) = (Layout::Broken(message.0), None);
+        let (first_line, _) = message;
+        self.layout = Layout::Broken(first_line);
+        self.open = None;
         found.push(message);
     }
 }
@@ -185,11 +234,13 @@ impl JsonSplitter {
 /// The lines of a value whose end has not arrived.
 #[derive(Debug)]
 struct OpenValue {
+    /// The number of the line in which the value begins.
     first_line: u64,
+    /// How many lines the value has so far.
     lines: u64,
     /// The lines with newlines between them, as far as they are within the limit.
     text: Vec<u8>,
-    /// The length of all lines.
+    /// The length of all lines, including those that `text` lacks.
     len: u64,
     /// How many brackets are open.
     depth: u64,
@@ -210,9 +261,11 @@ impl OpenValue {
         }
     }
 
-    /// Counts the brackets of the next line. Returns whether it closes the outermost one. No string of JSON spans lines.
-    fn is_closed_by(&mut self, line: &[u8]) -> bool {
-        let (mut bytes, mut is_in_string) = (line.iter(), false);
+    /// Updates the depth by the brackets of the next line. Returns whether the line closes the outermost bracket.
+    fn count_brackets(&mut self, line: &[u8]) -> bool {
+        // No string of JSON spans lines, so each line begins outside a string.
+        let mut is_in_string = false;
+        let mut bytes = line.iter();
         while let Some(byte) = bytes.next() {
             match (byte, is_in_string) {
                 (b'"', _) => is_in_string = !is_in_string,
@@ -223,6 +276,7 @@ impl OpenValue {
                 _ => {}
             }
         }
+
         false
     }
 
@@ -236,6 +290,7 @@ impl OpenValue {
     }
 }
 
+/// Parses the first value of a text.
 fn prefix(text: &[u8]) -> Prefix {
     let mut values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
     match values.next() {
@@ -243,6 +298,19 @@ fn prefix(text: &[u8]) -> Prefix {
         Some(Err(error)) if error.is_eof() => Prefix::Incomplete,
         Some(Err(_)) | None => Prefix::Invalid,
     }
+}
+
+/// Whether a line is empty, is indented or begins with a closing bracket, as the later lines of a pretty-printed value do.
+fn can_continue_value(line: &[u8]) -> bool {
+    line.first().is_none_or(|first| b" \t\r}]".contains(first))
+}
+
+fn begins_with_closing_bracket(line: &[u8]) -> bool {
+    matches!(line.first(), Some(b'}' | b']'))
+}
+
+fn ends_with_opening_bracket(line: &[u8]) -> bool {
+    matches!(line.trim_ascii_end().last(), Some(b'{' | b'['))
 }
 
 fn is_blank(line: &[u8]) -> bool {

@@ -22,10 +22,11 @@ pub(super) struct Messages {
 enum Mode {
     /// Each line is a message as it is.
     Unchanged,
-    /// As `Unchanged`. The first line that looks like text from Windows causes a warning.
-    Watched,
+    /// As `Unchanged`, but the first line that looks like text from Windows causes a warning, and ends this mode.
+    WarnOfText,
     /// Each line that is not blank is a message, without a BOM and without carriage returns.
     Text,
+    /// Each JSON value is a message.
     Json(JsonSplitter),
 }
 
@@ -33,8 +34,9 @@ impl Messages {
     /// For lines that end with the byte `end`, and messages of at most `limit` bytes.
     pub(super) fn new(format: Format, end: u8, limit: u64) -> Self {
         let mode = match format {
+            // Under `--null`, only the NUL bytes separate messages, whatever newlines these contain.
             _ if end != b'\n' => Mode::Unchanged,
-            Format::Bytes => Mode::Watched,
+            Format::Bytes => Mode::WarnOfText,
             Format::Text => Mode::Text,
             Format::Json => Mode::Json(JsonSplitter::new(limit)),
         };
@@ -44,13 +46,14 @@ impl Messages {
     /// Takes the next line, and adds the messages that it completes to `found`.
     pub(super) fn push(&mut self, line: Line, found: &mut Vec<Message>) {
         self.number += 1;
+
         match (&mut self.mode, line) {
             (Mode::Json(values), Line::Whole(line)) => {
                 values.push(self.number, Line::Whole(strip(line)), found)
             }
             (Mode::Json(values), line) => values.push(self.number, line, found),
             (Mode::Text, Line::Whole(line)) => self.push_text(&strip(line), found),
-            (Mode::Watched, Line::Whole(line)) => {
+            (Mode::WarnOfText, Line::Whole(line)) => {
                 if let Some(seen) = sign_of_text(self.number, &line) {
                     warn!(
                         target: TARGET,
@@ -66,7 +69,8 @@ impl Messages {
         }
     }
 
-    /// A carriage return alone ends a line, too, as in exports of spreadsheets on macOS.
+    /// Adds the lines of `text` that are not blank to `found`. A carriage return alone ends a line, too, as in exports of
+    /// spreadsheets on macOS.
     fn push_text(&mut self, text: &Bytes, found: &mut Vec<Message>) {
         for (number, line) in (self.number..).zip(text.split(|byte| *byte == b'\r')) {
             self.number = number;
@@ -81,11 +85,13 @@ impl Messages {
         matches!(&self.mode, Mode::Json(values) if values.broken_at().is_some())
     }
 
-    /// Takes the last line if nothing ends it, and adds the remaining messages to `found`.
+    /// Adds the remaining messages to `found`. `last` is the last line, if the input ends without a line end.
     pub(super) fn finish(mut self, last: Option<Line>, found: &mut Vec<Message>) {
         if let Some(last) = last {
             self.push(last, found);
         }
+
+        // Only a JSON value can be left over from earlier lines.
         let Mode::Json(mut values) = self.mode else {
             return;
         };
@@ -118,15 +124,20 @@ fn sign_of_text(number: u64, line: &[u8]) -> Option<String> {
     {
         return Some(format!("looks like {encoding}"));
     }
-    let is_binary =
-        || line.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+
     let seen = match (line.starts_with(BOM), line.ends_with(b"\r")) {
-        (false, false) if number > 1 || !line.contains(&b'\r') => return None,
-        _ if is_binary() => return None,
-        (false, false) => "has a carriage return",
         (true, true) => "begins with a byte order mark and ends with a carriage return (CRLF)",
         (true, false) => "begins with a byte order mark",
         (false, true) => "ends with a carriage return (CRLF)",
+        // A file whose lines end with carriage returns alone is a single line here, so only the first line is searched.
+        (false, false) if number == 1 && line.contains(&b'\r') => "has a carriage return",
+        (false, false) => return None,
     };
+
+    let is_binary = line.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+    if is_binary {
+        return None;
+    }
+
     Some(seen.into())
 }
