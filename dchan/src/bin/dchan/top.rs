@@ -1,4 +1,12 @@
 //! `dchan top`: monitors a cluster in the terminal.
+//!
+//! [`session`] applies snapshots and key presses to the [`state`], and has [`draw`] render it. [`once`] prints a single
+//! report instead.
+//!
+//! - An *entity* is a channel, a service or a node. Its *path* is `channel/NAME`, `service/NAME` or `node/NAME`.
+//! - A *trouble* is a problem that the snapshot reports. The *level* is its severity, which a *mark* (`!` or `!!`) shows.
+//! - A *page* has troubles, and tables below them. The first page lists all entities, and `Enter` opens the page of one.
+//! - The *selected* line is the trouble or row that the keys apply to.
 
 mod body;
 mod chart;
@@ -37,9 +45,11 @@ use crate::{
 
 /// Runs `dchan top`.
 pub(crate) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
-    if args.once || args.json || !std::io::stdout().is_terminal() || look::is_dumb() {
+    let can_be_interactive = std::io::stdout().is_terminal() && !look::is_dumb();
+    if args.once || args.json || !can_be_interactive {
         return once::run(args, stop).await;
     }
+
     let node = start_viewer(&args.node, &stop).await?;
     let done = session::run(&node, &stop).await;
     shut_down(node).await;

@@ -3,7 +3,7 @@
 use ratatui::text::{Line, Span};
 
 use super::{
-    chart::chart,
+    chart::{VALUES_PER_HOUR, chart},
     details::Entity,
     layout::{share, window},
     look,
@@ -14,14 +14,16 @@ use super::{
 
 /// From this height on, the first page has all three tables.
 const ALL_TABLES_HEIGHT: usize = 28;
-/// From this height on, empty lines separate what belongs together.
+/// From this height on, empty lines separate the parts of a page.
 const SPACED_HEIGHT: usize = 14;
+/// The columns that the chart of the last hour leaves for its label and for its highest value.
+const CHART_MARGIN: usize = 21;
 
-/// A page for a screen of some size.
+/// A page, laid out for a screen of some size.
 pub(super) struct Body<'a> {
     state: &'a State,
     page: Page<'a>,
-    marked: LinePosition,
+    selected: LinePosition,
     columns: usize,
     height: usize,
 }
@@ -29,18 +31,23 @@ pub(super) struct Body<'a> {
 impl<'a> Body<'a> {
     pub(super) fn new(state: &'a State, columns: usize, height: usize) -> Self {
         let page = state.page();
-        let marked = page.place(state.marked(&page.stops()));
-        Self { state, page, marked, columns, height }
+        let index = state.selected(&page.selectables());
+        let selected = page.position_of(index);
+        Self { state, page, selected, columns, height }
     }
 
-    /// At most `height` lines.
+    /// The troubles, the numbers of the open entity if there is one, and as much of the tables as fits below them.
     pub(super) fn lines(&self) -> Vec<Line<'static>> {
         let mut lines = self.troubles();
-        if let Some(thing) = self.state.thing() {
+
+        if let Some(entity) = self.state.entity() {
             lines.extend(self.gap());
-            lines.extend(self.numbers(thing));
+            lines.push(self.facts(entity));
+            lines.extend(self.last_hour(entity));
         }
-        lines.extend(self.tables(self.height.saturating_sub(lines.len())));
+
+        let lines_left = self.height.saturating_sub(lines.len());
+        lines.extend(self.tables(lines_left));
         lines
     }
 
@@ -49,95 +56,120 @@ impl<'a> Body<'a> {
         (self.height >= SPACED_HEIGHT).then(Line::default)
     }
 
-    /// How many lines troubles can have. On a small screen, they give way to the marked row.
-    fn room_for_troubles(&self) -> usize {
-        match self.marked {
+    /// How many lines the troubles can have. On a small screen, they give way to the selected row.
+    fn max_trouble_lines(&self) -> usize {
+        match self.selected {
             LinePosition::Row { .. } if self.height < SPACED_HEIGHT => self.height / 3,
             _ => self.height.div_ceil(2),
         }
     }
 
+    /// The troubles around the selected one, or the first troubles if a row is selected.
     fn troubles(&self) -> Vec<Line<'static>> {
-        let (all, room, look) = (&self.page.troubles, self.room_for_troubles(), self.state.look);
-        let form = Form::fitting(self.columns, all.len(), room);
-        let marked = match self.marked {
-            LinePosition::Trouble(at) => Some(at),
+        let troubles = &self.page.troubles;
+        let max_lines = self.max_trouble_lines();
+        let form = Form::fitting(self.columns, troubles.len(), max_lines);
+        let selected = match self.selected {
+            LinePosition::Trouble(index) => Some(index),
             LinePosition::Row { .. } => None,
         };
-        let (shown, more) = window(all.len(), marked.unwrap_or(0), room, form.height());
-        let lines = shown.flat_map(|at| form.lines(all[at], marked == Some(at), look));
-        let mut lines: Vec<_> = lines.take(room).collect();
-        lines.extend(more.map(|more| self.more(more)));
+        let (shown, hidden) =
+            window(troubles.len(), selected.unwrap_or(0), max_lines, form.height());
+
+        let mut lines = Vec::new();
+        for index in shown {
+            let is_selected = selected == Some(index);
+            lines.extend(form.lines(troubles[index], is_selected, self.state.terminal));
+        }
+        // The window has one trouble even if not all of its lines fit.
+        lines.truncate(max_lines);
+
+        if let Some((count, arrow)) = hidden {
+            lines.push(self.more(count, arrow));
+        }
         lines
     }
 
-    /// The numbers of the thing that is open, and its last hour.
-    fn numbers(&self, thing: Entity<'_>) -> Vec<Line<'static>> {
-        let facts = thing.facts(self.state.look).into_iter().flat_map(|(name, fact)| {
-            let name = if name.is_empty() {
-                "  ".into()
+    /// The numbers of the open entity, each behind its name.
+    fn facts(&self, entity: Entity<'_>) -> Line<'static> {
+        let mut spans = vec![Span::raw(" ")];
+        for (name, value) in entity.facts(self.state.terminal) {
+            let label = if name.is_empty() {
+                "  ".to_owned()
             } else {
                 format!("  {name} ")
             };
-            [Span::styled(name, look::SOFT), fact.into()]
-        });
-        let facts = [Span::raw(" ")].into_iter().chain(facts).collect();
-        [facts].into_iter().chain(self.last_hour(thing)).collect()
+            spans.push(Span::styled(label, look::DIM));
+            spans.push(Span::raw(value));
+        }
+
+        Line::from(spans)
     }
 
-    fn last_hour(&self, thing: Entity<'_>) -> Option<Line<'static>> {
-        let (past, least, top) = thing.past().filter(|_| self.state.look.is_utf8)?;
-        let width = self.columns.saturating_sub(21).clamp(1, 60);
-        let name = Span::styled("   last hour ", look::SOFT);
-        Some(
-            vec![
-                name,
-                chart(past, least, width).into(),
-                Span::styled(format!("  {top}"), look::SOFT),
-            ]
-            .into(),
-        )
+    /// The chart of the open entity, if it has one.
+    fn last_hour(&self, entity: Entity<'_>) -> Option<Line<'static>> {
+        // A chart consists of block characters, which have no substitute in ASCII.
+        if !self.state.terminal.is_utf8 {
+            return None;
+        }
+
+        let history = entity.history()?;
+        let width = self.columns.saturating_sub(CHART_MARGIN).clamp(1, VALUES_PER_HOUR);
+        Some(Line::from(vec![
+            Span::styled("   last hour ", look::DIM),
+            Span::raw(chart(history.values, history.min_top, width)),
+            Span::styled(format!("  {}", history.highest), look::DIM),
+        ]))
     }
 
-    /// The tables that there is room for.
-    fn tables(&self, room: usize) -> Vec<Line<'static>> {
-        let has_all = self.state.opened().is_none() && self.height >= ALL_TABLES_HEIGHT;
-        let shown = if has_all {
+    /// The tables of the page, which share `max_lines` among them.
+    fn tables(&self, max_lines: usize) -> Vec<Line<'static>> {
+        let shows_all = self.state.opened().is_none() && self.height >= ALL_TABLES_HEIGHT;
+        let shown = if shows_all {
             0..self.page.grids.len()
         } else {
             self.page.active.clone()
         };
-        let gap = self.gap().into_iter().len();
-        let needs: Vec<_> =
-            shown.clone().map(|at| gap + 1 + self.page.grids[at].rows.len()).collect();
-        let tables = shown.zip(share(&needs, room));
-        tables
-            .flat_map(|(at, height)| {
-                self.gap().into_iter().chain(self.table(at, height.saturating_sub(gap)))
-            })
-            .collect()
+
+        // A table needs the gap before it, its head, and its rows.
+        let gap_height = usize::from(self.gap().is_some());
+        let grids = &self.page.grids[shown.clone()];
+        let needs: Vec<_> = grids.iter().map(|grid| gap_height + 1 + grid.rows.len()).collect();
+        let heights = share(&needs, max_lines);
+
+        let mut lines = Vec::new();
+        for (index, height) in shown.zip(heights) {
+            lines.extend(self.gap());
+            lines.extend(self.table(index, height.saturating_sub(gap_height)));
+        }
+        lines
     }
 
-    /// One of the tables, with so many lines at most.
-    fn table(&self, at: usize, height: usize) -> Vec<Line<'static>> {
-        let grid = &self.page.grids[at];
+    /// The table with this index, in at most `height` lines.
+    fn table(&self, index: usize, height: usize) -> Vec<Line<'static>> {
+        let grid = &self.page.grids[index];
         // A head without its rows says nothing.
         if height < 2 && !grid.rows.is_empty() {
             return Vec::new();
         }
-        let marked = match self.marked {
-            LinePosition::Row { grid, row } if grid == at => Some(row),
+
+        let selected = match self.selected {
+            LinePosition::Row { grid, row } if grid == index => Some(row),
             _ => None,
         };
-        let (rows, more) =
-            window(grid.rows.len(), marked.unwrap_or(0), height.saturating_sub(1), 1);
-        let mut lines = grid.lines(self.columns, rows, marked, self.state.look);
-        lines.extend(more.map(|more| self.more(more)));
+        let lines_below_head = height.saturating_sub(1);
+        let (rows, hidden) = window(grid.rows.len(), selected.unwrap_or(0), lines_below_head, 1);
+
+        let mut lines = grid.lines(self.columns, rows, selected, self.state.terminal);
+        if let Some((count, arrow)) = hidden {
+            lines.push(self.more(count, arrow));
+        }
         lines
     }
 
-    /// Says how many lines are left out, and where most of them are.
-    fn more(&self, (count, arrow): (usize, char)) -> Line<'static> {
-        Line::styled(self.state.look.spell(&format!("   {count} more: {arrow}")), look::SOFT)
+    /// Says how many troubles or rows are left out, and in which direction to look for them.
+    fn more(&self, count: usize, arrow: char) -> Line<'static> {
+        let text = self.state.terminal.spell(&format!("   {count} more: {arrow}"));
+        Line::styled(text, look::DIM)
     }
 }

@@ -1,22 +1,33 @@
 //! Small charts of the last hour, made of characters.
 
-/// How many values an hour has.
-const VALUES_PER_HOUR: usize = 60;
+/// A history has one value for each minute.
+pub(super) const VALUES_PER_HOUR: usize = 60;
 
-/// Draws the values of the last hour, the newest last, with `width` characters. One that reaches the top is at least
-/// `least`: below that, a wave looks small, as it is. Minutes before the first value stay empty.
-pub(super) fn chart(past: &[f64], least: f64, width: usize) -> String {
-    let past = &past[past.len().saturating_sub(VALUES_PER_HOUR)..];
-    let top = past.iter().copied().fold(least, f64::max);
-    let missing = VALUES_PER_HOUR.saturating_sub(past.len());
-    let column = |at: usize| {
-        let minutes = (at * VALUES_PER_HOUR / width)..((at + 1) * VALUES_PER_HOUR / width);
-        let known = minutes.start.saturating_sub(missing)..minutes.end.saturating_sub(missing);
-        past.get(known).filter(|values| !values.is_empty())
-    };
-    (0..width)
-        .map(|at| column(at).map_or(' ', |values| block(mean(values), top)))
-        .collect()
+/// Draws the values of the last hour, the newest last, with `width` characters. Minutes before the first value stay empty.
+///
+/// A full bar stands for the highest value, but at least for `min_top`, so that small fluctuations look small.
+pub(super) fn chart(past: &[f64], min_top: f64, width: usize) -> String {
+    let last_hour = &past[past.len().saturating_sub(VALUES_PER_HOUR)..];
+    let top = last_hour.iter().copied().fold(min_top, f64::max);
+    let missing_minutes = VALUES_PER_HOUR - last_hour.len();
+
+    let mut text = String::new();
+    for column in 0..width {
+        // A column shows the mean of its minutes. The values begin only after the missing minutes.
+        let start_minute = column * VALUES_PER_HOUR / width;
+        let end_minute = (column + 1) * VALUES_PER_HOUR / width;
+        let start = start_minute.saturating_sub(missing_minutes);
+        let end = end_minute.saturating_sub(missing_minutes);
+
+        let values = &last_hour[start..end];
+        if values.is_empty() {
+            text.push(' ');
+        } else {
+            text.push(block(mean(values), top));
+        }
+    }
+
+    text
 }
 
 fn mean(values: &[f64]) -> f64 {
@@ -30,6 +41,8 @@ fn block(value: f64, top: f64) -> char {
     } else {
         1.0
     };
+
+    // The blocks have the code points from U+2581 on, in the order of their height.
     char::from_u32(0x2580 + eighths as u32).unwrap_or(' ')
 }
 

@@ -1,3 +1,5 @@
+//! The time of day that is shown with a snapshot.
+
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The time of day, in the time zone of the log.
@@ -10,7 +12,9 @@ pub(super) fn now() -> String {
 
 /// The time of day, so many seconds after midnight of any day.
 fn time_of_day(seconds: u64) -> String {
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{hour:02}:{minute:02}:{second:02} UTC")
 }
 

@@ -9,23 +9,45 @@ use dchan::overview::{
 
 use super::{
     dispatch,
-    grid::{CHART_RANK, Column, Grid},
+    grid::{Column, Grid},
     look::Capabilities,
     row::{Cell, FailedJob, Row, Target, mark},
-    tables::{SERVICES, busy, job_count, known, number, role, state, text},
+    tables::{SERVICES, busy, job_count, known, role, state},
     text::escaped,
 };
 
 const WORKERS: [Column; 4] = [
-    text("oldest job", "job", 24, 3),
-    number("runtime", "age", 7, 2),
-    number("done/min", "done", 8, 1),
-    number("fails/min", "fails", 9, 0),
+    Column::text("oldest job", "job", 24, 3),
+    Column::number("runtime", "age", 7, 2),
+    Column::number("done/min", "done", 8, 1),
+    Column::number("fails/min", "fails", 9, 0),
 ];
-const RECEIVERS: [Column; 1] = [number("read/min", "done", 8, 0)];
-const LINKS: [Column; 2] = [text("status", "what", 24, 0), number("drops/h", "cuts", 7, 1)];
+const RECEIVERS: [Column; 1] = [Column::number("read/min", "done", 8, 0)];
+const LINKS: [Column; 2] =
+    [Column::text("status", "what", 24, 0), Column::number("drops/h", "cuts", 7, 1)];
 pub(super) const JOBS: [Column; 2] =
-    [number("attempts", "attempts", 8, 1), number("age", "ago", 6, 0)];
+    [Column::number("attempts", "attempts", 8, 1), Column::number("age", "ago", 6, 0)];
+
+/// The lowest value that a full bar stands for in the chart of a channel's backlog.
+const MIN_BACKLOG_TOP: f64 = 10.0;
+
+/// The last hour of a channel's backlog, or of a service's latency.
+pub(super) struct History<'a> {
+    /// One value for each minute, the newest last.
+    pub(super) values: &'a [f64],
+    /// The lowest value that a full bar of the chart stands for.
+    pub(super) min_top: f64,
+    /// The highest value, with its unit.
+    pub(super) highest: String,
+}
+
+impl<'a> History<'a> {
+    /// `None` if there are no values.
+    fn new(values: &'a [f64], min_top: f64, format: fn(f64) -> String) -> Option<Self> {
+        let highest = values.iter().copied().reduce(f64::max)?;
+        Some(Self { values, min_top, highest: format(highest) })
+    }
+}
 
 /// A channel, a service or a node.
 #[derive(Clone, Copy, Debug)]
@@ -36,17 +58,17 @@ pub(super) enum Entity<'a> {
 }
 
 impl<'a> Entity<'a> {
-    /// Finds `channel/NAME`, `service/NAME` or `node/NAME`.
-    pub(super) fn find(of: &'a Snapshot, on: &str) -> Option<Self> {
-        let (kind, name) = on.split_once('/')?;
+    /// Finds the entity with the path `channel/NAME`, `service/NAME` or `node/NAME`.
+    pub(super) fn find(snapshot: &'a Snapshot, path: &str) -> Option<Self> {
+        let (kind, name) = path.split_once('/')?;
         match kind {
-            "channel" => of.channels.iter().find(|one| one.name == name).map(Self::Channel),
-            "service" => of.services.iter().find(|one| one.name == name).map(Self::Service),
-            _ => of.nodes.iter().find(|one| one.name == name).map(Self::Node),
+            "channel" => snapshot.channels.iter().find(|row| row.name == name).map(Self::Channel),
+            "service" => snapshot.services.iter().find(|row| row.name == name).map(Self::Service),
+            _ => snapshot.nodes.iter().find(|row| row.name == name).map(Self::Node),
         }
     }
 
-    /// What it is, in words.
+    /// What the entity is, in words.
     pub(super) fn kind(self) -> &'static str {
         match self {
             Self::Channel(ChannelRow { replicated: true, paused: true, .. }) => {
@@ -65,70 +87,79 @@ impl<'a> Entity<'a> {
         matches!(self, Self::Channel(ChannelRow { queue: true, .. }))
     }
 
-    /// Its numbers, with their names.
-    pub(super) fn facts(self, look: Capabilities) -> Vec<(&'static str, String)> {
+    /// The entity's numbers, as pairs of a name and a value. A value that explains itself has an empty name.
+    pub(super) fn facts(self, terminal: Capabilities) -> Vec<(&'static str, String)> {
         let facts = match self {
-            Self::Channel(channel) => facts_of_channel(channel, look),
-            Self::Service(service) => facts_of_service(service, look),
+            Self::Channel(channel) => facts_of_channel(channel, terminal),
+            Self::Service(service) => facts_of_service(service, terminal),
             Self::Node(node) => vec![
                 ("", state(node)),
                 ("", role(node).into()),
-                ("round trip", known(node.trip, millis, look).text),
+                ("round trip", known(node.trip, millis, terminal).text),
                 ("seen by", format!("{}/{}", node.hears, node.of)),
-                ("version", escaped(&node.version, look)),
+                ("version", escaped(&node.version, terminal)),
             ],
         };
-        facts.into_iter().filter(|(_, fact)| !fact.is_empty()).collect()
+
+        facts.into_iter().filter(|(_, value)| !value.is_empty()).collect()
     }
 
-    /// The values of the last hour, the top of their chart at least, and the highest as a text.
-    pub(super) fn past(self) -> Option<(&'a [f64], f64, String)> {
-        let (past, least, format): (_, _, fn(f64) -> String) = match self {
-            Self::Channel(channel) => (&channel.past, 10.0, short),
-            Self::Service(service) => (&service.past, 0.0, millis),
-            Self::Node(_) => return None,
-        };
-        let top = past.iter().copied().reduce(f64::max)?;
-        Some((past, least, format(top)))
+    /// The entity's last hour. `None` for a node, and if there are no values.
+    pub(super) fn history(self) -> Option<History<'a>> {
+        match self {
+            Self::Channel(channel) => History::new(&channel.past, MIN_BACKLOG_TOP, short),
+            Self::Service(service) => History::new(&service.past, 0.0, millis),
+            Self::Node(_) => None,
+        }
     }
 
-    /// What it consists of. `within` is the text that finds it.
-    pub(super) fn grids(self, of: &Snapshot, within: &str, look: Capabilities) -> Vec<Grid> {
+    /// The tables of the entity's page, without the empty ones. `path` is the entity's own path.
+    pub(super) fn grids(
+        self,
+        snapshot: &Snapshot,
+        path: &str,
+        terminal: Capabilities,
+    ) -> Vec<Grid> {
         let mut grids = match self {
-            Self::Channel(channel) => parts_of_channel(channel, look),
-            Self::Service(service) => parts_of_service(service, look),
-            Self::Node(node) => parts_of_node(of, node, look),
+            Self::Channel(channel) => grids_of_channel(channel, terminal),
+            Self::Service(service) => grids_of_service(service, terminal),
+            Self::Node(node) => grids_of_node(snapshot, node, terminal),
         };
+
         for grid in &mut grids {
             for row in &mut grid.rows {
-                if let Target::Entity(on) = row.target.clone() {
-                    mark(row, &grid.columns, &of.troubles, &[within, &on]);
+                // A row shows only the troubles that concern both entities, such as a worker's node and its channel.
+                if let Target::Entity(row_path) = row.target.clone() {
+                    mark(row, &grid.columns, &snapshot.troubles, &[path, &row_path]);
                 }
             }
+            grid.rows.sort_by_key(|row| Reverse(row.level));
         }
-        grids
-            .iter_mut()
-            .for_each(|grid| grid.rows.sort_by_key(|row| Reverse(row.level)));
+
         grids.retain(|grid| !grid.rows.is_empty());
         grids
     }
 }
 
-fn facts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<(&'static str, String)> {
+fn facts_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<(&'static str, String)> {
     let dispatch = &channel.dispatch;
-    let held_back = (dispatch.held_back > 0).then(|| {
-        format!("{} by {}", short(dispatch.held_back as f64), escaped(&dispatch.held_back_by, look))
-    });
+    let held_back = if dispatch.held_back > 0 {
+        let limit = escaped(&dispatch.held_back_by, terminal);
+        format!("{} by {limit}", short(dispatch.held_back as f64))
+    } else {
+        String::new()
+    };
     let count = |count: Option<u64>| count.map_or_else(String::new, |count| short(count as f64));
+
     vec![
         ("in", short(channel.arrived) + "/s"),
         ("out", short(channel.done) + "/s"),
-        ("waiting", job_count(channel, channel.waiting, look).text),
+        ("waiting", job_count(channel, channel.waiting, terminal).text),
         ("oldest", channel.oldest.map_or_else(String::new, time)),
         ("running", count(channel.running)),
         ("later", count(channel.later)),
-        ("limits", escaped(&dispatch.limits, look)),
-        ("held back", held_back.unwrap_or_default()),
+        ("limits", escaped(&dispatch.limits, terminal)),
+        ("held back", held_back),
         ("memory", size(dispatch.memory)),
         ("disk", size(dispatch.disk)),
     ]
@@ -143,11 +174,11 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn facts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<(&'static str, String)> {
+fn facts_of_service(service: &ServiceRow, terminal: Capabilities) -> Vec<(&'static str, String)> {
     vec![
         ("calls", short(service.rate) + "/s"),
-        ("p50", known(service.p50, millis, look).text),
-        ("p99", known(service.p99, millis, look).text),
+        ("p50", known(service.p50, millis, terminal).text),
+        ("p99", known(service.p99, millis, terminal).text),
         ("usual p99", service.usual.map_or_else(String::new, millis)),
         ("busy", busy(service.busy, service.places).text),
         ("errors", short(service.errors) + "/s"),
@@ -155,77 +186,87 @@ fn facts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<(&'static s
 }
 
 /// The workers or receivers, the failed jobs with a table for each reason, and what decides the next jobs.
-fn parts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<Grid> {
+fn grids_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<Grid> {
     let has_workers = channel.queue || channel.running.is_some();
-    let all = channel.workers.iter().map(|one| {
+
+    let mut rows = Vec::new();
+    for worker in &channel.workers {
         let cells = if has_workers {
-            worker(one, look)
+            worker_cells(worker, terminal)
         } else {
-            vec![Cell::number(one.done, short)]
+            vec![Cell::number(worker.done, short)]
         };
-        part("node", &one.node, cells, look)
-    });
-    let all = if has_workers {
-        grid("WORKERS", &WORKERS, all.collect())
+        rows.push(Row::of_entity("node", &worker.node, cells, terminal));
+    }
+    let consumers = if has_workers {
+        counted_grid("WORKERS", &WORKERS, rows)
     } else {
-        grid("RECEIVERS", &RECEIVERS, all.collect())
+        counted_grid("RECEIVERS", &RECEIVERS, rows)
     };
-    let failed = channel.reasons.iter().map(|one| failed(one, look));
-    [all]
-        .into_iter()
-        .chain(failed)
-        .chain(dispatch::grids(&channel.dispatch, look))
-        .collect()
+
+    let mut grids = vec![consumers];
+    grids.extend(channel.reasons.iter().map(|reason| failed_jobs(reason, terminal)));
+    grids.extend(dispatch::grids(&channel.dispatch, terminal));
+    grids
 }
 
-fn parts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<Grid> {
-    let servers = service
-        .servers
-        .iter()
-        .map(|one| part("node", &one.node, server(one, look), look));
-    vec![grid("SERVERS", &servers_columns(), servers.collect())]
+fn grids_of_service(service: &ServiceRow, terminal: Capabilities) -> Vec<Grid> {
+    let mut rows = Vec::new();
+    for server in &service.servers {
+        let cells = server_cells(server, terminal);
+        rows.push(Row::of_entity("node", &server.node, cells, terminal));
+    }
+
+    vec![counted_grid("SERVERS", &server_columns(), rows)]
 }
 
 /// What runs on a node, and its connections with trouble.
-fn parts_of_node(of: &Snapshot, node: &NodeRow, look: Capabilities) -> Vec<Grid> {
-    let workers = of.channels.iter().flat_map(|channel| {
-        let here = channel.workers.iter().filter(|worker| worker.node == node.name);
-        here.map(|one| part("channel", &channel.name, worker(one, look), look))
-    });
-    let servers = of.services.iter().flat_map(|service| {
-        let here = service.servers.iter().filter(|server| server.node == node.name);
-        here.map(|one| part("service", &service.name, server(one, look), look))
-    });
-    let links = node.links.iter().map(|link| {
+fn grids_of_node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) -> Vec<Grid> {
+    let mut workers = Vec::new();
+    for channel in &snapshot.channels {
+        for worker in channel.workers.iter().filter(|worker| worker.node == node.name) {
+            let cells = worker_cells(worker, terminal);
+            workers.push(Row::of_entity("channel", &channel.name, cells, terminal));
+        }
+    }
+
+    let mut servers = Vec::new();
+    for service in &snapshot.services {
+        for server in service.servers.iter().filter(|server| server.node == node.name) {
+            let cells = server_cells(server, terminal);
+            servers.push(Row::of_entity("service", &service.name, cells, terminal));
+        }
+    }
+
+    let mut links = Vec::new();
+    for link in &node.links {
         let cells =
-            vec![Cell::text(escaped(&link.what, look)), Cell::number(link.cuts as f64, short)];
-        part("node", &link.node, cells, look)
-    });
+            vec![Cell::text(escaped(&link.what, terminal)), Cell::number(link.cuts as f64, short)];
+        links.push(Row::of_entity("node", &link.node, cells, terminal));
+    }
+
     vec![
-        grid("CHANNELS", &WORKERS, workers.collect()),
-        grid("SERVICES", &servers_columns(), servers.collect()),
-        grid("FAULTY CONNECTIONS", &LINKS, links.collect()),
+        counted_grid("CHANNELS", &WORKERS, workers),
+        counted_grid("SERVICES", &server_columns(), servers),
+        counted_grid("FAULTY CONNECTIONS", &LINKS, links),
     ]
 }
 
-/// A row for a part. `Enter` opens the thing of that kind and name.
-fn part(kind: &str, name: &str, cells: Vec<Cell>, look: Capabilities) -> Row {
-    let target = Target::Entity(format!("{kind}/{name}"));
-    Row { name: escaped(name, look), cells, level: 0, target }
-}
-
 /// A table whose title says how many rows it has.
-fn grid(title: &str, columns: &[Column], rows: Vec<Row>) -> Grid {
+fn counted_grid(title: &str, columns: &[Column], rows: Vec<Row>) -> Grid {
     Grid::new(format!("{title} {}", rows.len()), columns, rows)
 }
 
-fn worker(worker: &WorkerRow, look: Capabilities) -> Vec<Cell> {
+/// The cells for the columns [`WORKERS`].
+fn worker_cells(worker: &WorkerRow, terminal: Capabilities) -> Vec<Cell> {
+    // Only the oldest job is named, and the worker's other jobs are counted behind it.
     let others = match worker.running {
         0 | 1 => String::new(),
         running => format!(" +{}", running - 1),
     };
+
     vec![
-        Cell::text(escaped(&worker.job, look) + &others),
+        Cell::text(escaped(&worker.job, terminal) + &others),
         Cell::optional((worker.running > 0).then_some(worker.age), time),
         Cell::number(worker.done, short),
         Cell::number(worker.fails, short),
@@ -233,36 +274,44 @@ fn worker(worker: &WorkerRow, look: Capabilities) -> Vec<Cell> {
 }
 
 /// The columns of the table of services, without their charts.
-fn servers_columns() -> Vec<Column> {
-    SERVICES.into_iter().filter(|one| one.rank != CHART_RANK).collect()
+fn server_columns() -> Vec<Column> {
+    SERVICES.into_iter().filter(|column| !column.is_chart()).collect()
 }
 
-fn server(server: &ServerRow, look: Capabilities) -> Vec<Cell> {
+/// The cells for the [`server_columns`].
+fn server_cells(server: &ServerRow, terminal: Capabilities) -> Vec<Cell> {
     vec![
         Cell::number(server.rate, short),
-        known(server.p50, millis, look),
-        known(server.p99, millis, look),
+        known(server.p50, millis, terminal),
+        known(server.p99, millis, terminal),
         busy(server.busy, server.places),
         Cell::number(server.errors, short),
     ]
 }
 
-/// The newest jobs with one reason.
-fn failed(failed: &ReasonRow, look: Capabilities) -> Grid {
+/// The table of the newest jobs that have failed for one reason.
+fn failed_jobs(failed: &ReasonRow, terminal: Capabilities) -> Grid {
     let newest = failed.jobs.first().map(|job| job.id.clone()).unwrap_or_default();
-    let row = |job: &JobRow| Row {
-        name: escaped(&job.job, look),
-        cells: vec![Cell::number(job.attempts, short), Cell::number(job.ago, time)],
-        level: 0,
-        target: Target::Job(FailedJob {
+
+    let mut rows = Vec::new();
+    for job in &failed.jobs {
+        let name = escaped(&job.job, terminal);
+        let target = Target::Job(FailedJob {
             id: job.id.clone(),
-            name: escaped(&job.job, look),
+            name: name.clone(),
             reason: failed.reason.clone(),
             count: failed.count,
             newest: newest.clone(),
-        }),
-    };
-    let title = format!("FAILED {}  {}", short(failed.count as f64), escaped(&failed.reason, look));
-    let grid = Grid::new(title, &JOBS, failed.jobs.iter().map(row).collect());
-    Grid { widest: usize::MAX, ..grid }
+        });
+        rows.push(Row::new(name, job_cells(job), target));
+    }
+
+    let reason = escaped(&failed.reason, terminal);
+    let title = format!("FAILED {}  {reason}", short(failed.count as f64));
+    Grid::new(title, &JOBS, rows).with_wide_names()
+}
+
+/// The cells for the columns [`JOBS`].
+pub(super) fn job_cells(job: &JobRow) -> Vec<Cell> {
+    vec![Cell::number(job.attempts, short), Cell::number(job.ago, time)]
 }

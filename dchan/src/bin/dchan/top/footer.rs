@@ -12,81 +12,121 @@ use super::{
     text::{escaped, width},
 };
 
-/// Names the keys, or shows what the user types, is asked or told.
+/// Lists the keys, or shows the filter that is being typed, a question or a message.
 pub(super) fn footer(state: &State, columns: usize) -> Line<'static> {
-    let look = state.look;
+    let terminal = state.terminal;
     match (&state.footer, &state.message) {
         (Footer::Question { text, .. }, _) => Line::styled(format!(" {text}"), look::BOLD),
         (Footer::Filter, _) => {
-            let filter = Span::raw(format!(" /{}", escaped(&state.list.filter, look)));
-            vec![filter, Span::styled(" ", look::MARKED), "  Enter apply  Esc clear".into()].into()
+            let filter = Span::raw(format!(" /{}", escaped(&state.list.filter, terminal)));
+            let cursor = Span::styled(" ", look::REVERSED);
+            Line::from(vec![filter, cursor, Span::raw("  Enter apply  Esc clear")])
         }
-        (Footer::Help, _) => Line::styled(" Press any key to go back", look::SOFT),
+        (Footer::Help, _) => Line::styled(" Press any key to go back", look::DIM),
         (Footer::Keys, Some(message)) => {
-            Line::styled(format!(" {}", escaped(message, look)), look::BOLD)
+            Line::styled(format!(" {}", escaped(message, terminal)), look::BOLD)
         }
-        (Footer::Keys, None) => keys(&names(state), columns, look),
+        (Footer::Keys, None) => hints_line(&hints(state), columns, terminal),
     }
 }
 
-/// What the keys do on this page. The last ones matter most.
-fn names(state: &State) -> Vec<(&'static str, String)> {
-    if state.opened().is_some() {
-        return [vec![("?", "help".into())], of_queue(state), vec![("Esc", "back".into())]]
-            .concat();
+/// One or more keys, and what they do.
+struct KeyHint {
+    keys: &'static str,
+    /// Empty if the keys need no explanation.
+    action: String,
+}
+
+impl KeyHint {
+    fn new(keys: &'static str, action: impl Into<String>) -> Self {
+        Self { keys, action: action.into() }
     }
-    let others = Table::ALL.iter().filter(|table| **table != state.list.table);
-    let others: Vec<_> = others.map(|table| table.title()).collect();
-    let filter = match &*state.list.filter {
-        "" => ("/", "filter".into()),
-        filter => ("/", format!("{}  Esc clear", escaped(filter, state.look))),
+
+    /// The keys, and the action with the two spaces before the next hint.
+    fn spans(&self, terminal: Capabilities) -> [Span<'static>; 2] {
+        let action = if self.action.is_empty() {
+            "  ".to_owned()
+        } else {
+            format!(" {}  ", self.action)
+        };
+        [Span::styled(terminal.spell(self.keys), look::BOLD), Span::styled(action, look::DIM)]
+    }
+}
+
+/// What the keys do on this page. The last hints matter most.
+fn hints(state: &State) -> Vec<KeyHint> {
+    if state.opened().is_none() {
+        return first_page_hints(state);
+    }
+
+    let mut hints = vec![KeyHint::new("?", "help")];
+    hints.extend(entity_hints(state));
+    hints.push(KeyHint::new("Esc", "back"));
+    hints
+}
+
+fn first_page_hints(state: &State) -> Vec<KeyHint> {
+    let other_tables: Vec<_> = Table::ALL
+        .into_iter()
+        .filter(|table| *table != state.list.table)
+        .map(Table::title)
+        .collect();
+    let filter = match state.list.filter.as_str() {
+        "" => "filter".to_owned(),
+        filter => format!("{}  Esc clear", escaped(filter, state.terminal)),
     };
     let freeze = if state.is_frozen() { "resume" } else { "freeze" };
-    let rest = [("s", "sort"), ("f", freeze), ("?", "help"), ("q", "quit")];
-    let rest = rest.map(|(key, text)| (key, text.to_owned()));
-    [("Tab", others.join(", ")), ("↑↓ Enter", "open".into()), filter]
-        .into_iter()
-        .chain(rest)
-        .collect()
+
+    vec![
+        KeyHint::new("Tab", other_tables.join(", ")),
+        KeyHint::new("↑↓ Enter", "open"),
+        KeyHint::new("/", filter),
+        KeyHint::new("s", "sort"),
+        KeyHint::new("f", freeze),
+        KeyHint::new("?", "help"),
+        KeyHint::new("q", "quit"),
+    ]
 }
 
-/// The keys that go through what is open and, if it is a queue, change it.
-fn of_queue(state: &State) -> Vec<(&'static str, String)> {
-    let pause = match state.thing() {
-        Some(Entity::Channel(ChannelRow { paused: true, .. })) => ("p", "resume queue".into()),
-        Some(Entity::Channel(ChannelRow { queue: true, .. })) => ("p", "pause queue".into()),
-        _ => return vec![("↑↓ Enter", "open".into())],
+/// The keys that move through the page of the open entity and, if that is a queue, change the queue or the selected job.
+fn entity_hints(state: &State) -> Vec<KeyHint> {
+    let open = KeyHint::new("↑↓ Enter", "open");
+    let pause = match state.entity() {
+        Some(Entity::Channel(ChannelRow { paused: true, .. })) => KeyHint::new("p", "resume queue"),
+        Some(Entity::Channel(ChannelRow { queue: true, .. })) => KeyHint::new("p", "pause queue"),
+        _ => return vec![open],
     };
-    let job = match state.target() {
-        Some(Target::Job(job)) => job,
-        Some(Target::Running { .. }) => {
-            return vec![("c", "cancel".into()), pause, ("↑↓", String::new())];
-        }
-        _ => return vec![pause, ("↑↓ Enter", "open".into())],
-    };
-    let all = format!("all {} with this reason", job.count);
-    vec![("r", "retry".into()), ("d", "discard".into()), ("R D", all), pause, ("↑↓", String::new())]
-}
 
-/// Leaves out the first ones until the others fit.
-fn keys(names: &[(&'static str, String)], columns: usize, look: Capabilities) -> Line<'static> {
-    let text = |text: &str| {
-        if text.is_empty() {
-            "  ".into()
-        } else {
-            format!(" {text}  ")
-        }
-    };
-    let item = |(key, name): &(&str, String)| (look.spell(key), text(name));
-    let mut items: Vec<_> = names.iter().map(item).collect();
-    let wide = |items: &[(String, String)]| {
-        items.iter().map(|(key, text)| width(key) + width(text)).sum::<usize>()
-    };
-    while wide(&items) > columns + 1 && !items.is_empty() {
-        items.remove(0);
+    // `Enter` opens nothing on a job.
+    let arrows = KeyHint::new("↑↓", "");
+    match state.target() {
+        Some(Target::Job(job)) => vec![
+            KeyHint::new("r", "retry"),
+            KeyHint::new("d", "discard"),
+            KeyHint::new("R D", format!("all {} with this reason", job.count)),
+            pause,
+            arrows,
+        ],
+        Some(Target::Running { .. }) => vec![KeyHint::new("c", "cancel"), pause, arrows],
+        _ => vec![pause, open],
     }
-    let spans = items
-        .into_iter()
-        .flat_map(|(key, text)| [Span::styled(key, look::BOLD), Span::styled(text, look::SOFT)]);
-    Line::from_iter([Span::raw(" ")].into_iter().chain(spans))
+}
+
+/// Lines the hints up behind a space. Leaves out the first hints until the others fit.
+fn hints_line(hints: &[KeyHint], columns: usize, terminal: Capabilities) -> Line<'static> {
+    // The leading space takes a column, but the two spaces behind the last hint need not fit.
+    let max_width = columns + 1;
+
+    let mut shown: Vec<_> = hints.iter().map(|hint| hint.spans(terminal)).collect();
+    while total_width(&shown) > max_width {
+        shown.remove(0);
+    }
+
+    let mut spans = vec![Span::raw(" ")];
+    spans.extend(shown.into_iter().flatten());
+    Line::from(spans)
+}
+
+fn total_width(hints: &[[Span<'_>; 2]]) -> usize {
+    hints.iter().flatten().map(|span| width(&span.content)).sum()
 }

@@ -2,10 +2,7 @@
 
 use std::ops::Range;
 
-use ratatui::{
-    style::Style,
-    text::{Line, Span},
-};
+use ratatui::text::{Line, Span};
 
 use super::{
     look::{self, Capabilities},
@@ -13,12 +10,14 @@ use super::{
     text::{self, Side, fill},
 };
 
-/// What names have at least: columns that leave less are not shown.
-const MIN_NAME: usize = 14;
-/// What names have at most, in most tables, so that a row is not torn apart.
-const MAX_NAME: usize = 36;
+/// The least width of the names. Columns that would leave less are not shown.
+const MIN_NAME_WIDTH: usize = 14;
+/// The most width that names get in most tables, so that a name stays near its numbers on a wide screen.
+const MAX_NAME_WIDTH: usize = 36;
 /// The width of the mark before each name, with a space.
 const MARK_WIDTH: usize = 3;
+/// From this width of the screen on, the gaps between columns are wider.
+const WIDE_SCREEN: usize = 100;
 
 /// A column behind the names.
 #[derive(Clone, Copy, Debug)]
@@ -28,142 +27,191 @@ pub(super) struct Column {
     pub(super) field: &'static str,
     pub(super) width: usize,
     pub(super) side: Side,
-    /// Where the room is short, the highest rank is left out first.
+    /// On a narrow screen, the column with the highest rank is left out first.
     pub(super) rank: u8,
 }
 
-/// The rank of a column that only a screen has.
+/// The rank that identifies a column of charts. Charts cannot be sorted, and a printed report leaves them out.
 pub(super) const CHART_RANK: u8 = u8::MAX;
 
-/// A table.
+impl Column {
+    /// A column of numbers, which are aligned to the right.
+    pub(super) const fn number(
+        head: &'static str,
+        field: &'static str,
+        width: usize,
+        rank: u8,
+    ) -> Self {
+        Self { head, field, width, side: Side::Right, rank }
+    }
+
+    /// A column of texts, which are aligned to the left.
+    pub(super) const fn text(
+        head: &'static str,
+        field: &'static str,
+        width: usize,
+        rank: u8,
+    ) -> Self {
+        Self { head, field, width, side: Side::Left, rank }
+    }
+
+    pub(super) fn is_chart(&self) -> bool {
+        self.rank == CHART_RANK
+    }
+}
+
+/// A table with its rows. Each row shows a mark, a name and its cells, and the title stands above the names.
 #[derive(Clone, Debug)]
 pub(super) struct Grid {
     pub(super) title: String,
     pub(super) columns: Vec<Column>,
-    /// The column by which it is sorted.
+    /// The index of the column by which the rows are sorted.
     pub(super) sorted: Option<usize>,
     pub(super) rows: Vec<Row>,
-    /// The width of the names, at most.
-    pub(super) widest: usize,
+    max_name_width: usize,
 }
 
-/// The columns that there is room for.
+/// How a table divides the width of its lines.
 struct ColumnLayout {
-    name: usize,
+    name_width: usize,
+    /// The spaces before each column.
     gap: usize,
+    /// The indexes of the columns that are shown.
     shown: Vec<usize>,
 }
 
 impl Grid {
     pub(super) fn new(title: String, columns: &[Column], rows: Vec<Row>) -> Self {
-        Self { title, columns: columns.into(), sorted: None, rows, widest: MAX_NAME }
+        Self { title, columns: columns.into(), sorted: None, rows, max_name_width: MAX_NAME_WIDTH }
+    }
+
+    /// Lets the names take all the width that the columns leave, as the content of a job needs.
+    pub(super) fn with_wide_names(self) -> Self {
+        Self { max_name_width: usize::MAX, ..self }
     }
 
     /// Sorts the rows by a column: the highest numbers first, texts by the alphabet.
     pub(super) fn sort(&mut self, column: usize, is_reversed: bool) {
-        self.rows.sort_by(|a, b| {
-            let (a, b) = (&a.cells[column], &b.cells[column]);
-            let order = b.number.total_cmp(&a.number).then_with(|| a.text.cmp(&b.text));
+        self.rows.sort_by(|left, right| {
+            let left = &left.cells[column];
+            let right = &right.cells[column];
+            let order =
+                right.number.total_cmp(&left.number).then_with(|| left.text.cmp(&right.text));
             if is_reversed { order.reverse() } else { order }
         });
         self.sorted = Some(column);
     }
 
-    /// The head, and these rows, in lines of that width. One row may be marked.
+    /// The head and these rows, for a screen of that width. `selected` is the index of a row.
     pub(super) fn lines(
         &self,
         width: usize,
         rows: Range<usize>,
-        marked: Option<usize>,
-        look: Capabilities,
+        selected: Option<usize>,
+        terminal: Capabilities,
     ) -> Vec<Line<'static>> {
-        self.draw(&self.fit(width, look), rows, marked, look)
+        let layout = self.fit(width, terminal);
+        self.draw(&layout, rows, selected, terminal)
     }
 
-    /// The head and all rows. No text is cut.
-    pub(super) fn whole(mut self, look: Capabilities) -> Vec<Line<'static>> {
-        for (at, column) in self.columns.iter_mut().enumerate() {
-            column.width = self
-                .rows
-                .iter()
-                .map(|row| text::width(&row.cells[at].text))
-                .fold(column.width, usize::max);
+    /// The head and all rows, for a printed report. The columns are as wide as their texts, so that no text is cut.
+    pub(super) fn report_lines(mut self, terminal: Capabilities) -> Vec<Line<'static>> {
+        let mut name_width = text::width(&self.title).max(MIN_NAME_WIDTH);
+        for row in &self.rows {
+            name_width = name_width.max(text::width(&row.name));
+            for (column, cell) in self.columns.iter_mut().zip(&row.cells) {
+                column.width = column.width.max(text::width(&cell.text));
+            }
         }
-        let names = self.rows.iter().map(|row| &row.name).chain([&self.title]);
-        let name = names.map(|name| text::width(name)).max().unwrap_or(0).max(MIN_NAME);
+
         let shown = (0..self.columns.len())
-            .filter(|at| self.columns[*at].rank != CHART_RANK)
+            .filter(|index| !self.columns[*index].is_chart())
             .collect();
-        self.draw(&ColumnLayout { name, gap: 2, shown }, 0..self.rows.len(), None, look)
+        let layout = ColumnLayout { name_width, gap: 2, shown };
+        self.draw(&layout, 0..self.rows.len(), None, terminal)
     }
 
     fn draw(
         &self,
-        shape: &ColumnLayout,
+        layout: &ColumnLayout,
         rows: Range<usize>,
-        marked: Option<usize>,
-        look: Capabilities,
+        selected: Option<usize>,
+        terminal: Capabilities,
     ) -> Vec<Line<'static>> {
-        let row = |at: usize| {
-            let line = self.row(&self.rows[at], shape, look);
-            if marked == Some(at) {
-                line.style(look::MARKED)
-            } else {
-                line
+        let mut lines = vec![self.head(layout, terminal)];
+        for index in rows {
+            let mut line = self.row(&self.rows[index], layout, terminal);
+            if selected == Some(index) {
+                line = line.style(look::REVERSED);
             }
-        };
-        [self.head(shape, look)].into_iter().chain(rows.map(row)).collect()
+            lines.push(line);
+        }
+
+        lines
     }
 
-    /// Leaves out columns until names have enough room.
-    fn fit(&self, width: usize, look: Capabilities) -> ColumnLayout {
-        let gap = if width < 100 { 2 } else { 3 };
-        let room = |shown: &[usize]| {
-            let taken: usize = shown.iter().map(|at| self.columns[*at].width + gap).sum();
-            width.saturating_sub(MARK_WIDTH + taken)
-        };
+    /// Leaves out columns until the names have enough width.
+    fn fit(&self, width: usize, terminal: Capabilities) -> ColumnLayout {
+        let gap = if width < WIDE_SCREEN { 2 } else { 3 };
+
         let mut shown: Vec<usize> = (0..self.columns.len()).collect();
-        if !look.is_utf8 {
-            shown.retain(|at| self.columns[*at].rank != CHART_RANK);
+        // A chart consists of block characters, which have no substitute in ASCII.
+        if !terminal.is_utf8 {
+            shown.retain(|index| !self.columns[*index].is_chart());
         }
-        while room(&shown) < MIN_NAME
-            && let Some(last) = shown.iter().copied().max_by_key(|at| self.columns[*at].rank)
+
+        while self.width_for_names(width, gap, &shown) < MIN_NAME_WIDTH
+            && let Some(least_needed) =
+                shown.iter().copied().max_by_key(|index| self.columns[*index].rank)
         {
-            shown.retain(|at| *at != last);
+            shown.retain(|index| *index != least_needed);
         }
-        ColumnLayout { name: room(&shown).min(self.widest), gap, shown }
+
+        let name_width = self.width_for_names(width, gap, &shown).min(self.max_name_width);
+        ColumnLayout { name_width, gap, shown }
     }
 
-    fn head(&self, shape: &ColumnLayout, look: Capabilities) -> Line<'static> {
-        let title = fill(&self.title, shape.name, Side::Left, look);
+    /// How much of `width` the marks and the `shown` columns leave.
+    fn width_for_names(&self, width: usize, gap: usize, shown: &[usize]) -> usize {
+        let taken: usize = shown.iter().map(|index| self.columns[*index].width + gap).sum();
+        width.saturating_sub(MARK_WIDTH + taken)
+    }
+
+    fn head(&self, layout: &ColumnLayout, terminal: Capabilities) -> Line<'static> {
+        let title = fill(&self.title, layout.name_width, Side::Left, terminal);
         let mut spans = vec![Span::raw(" ".repeat(MARK_WIDTH)), Span::styled(title, look::BOLD)];
-        for at in &shape.shown {
-            let Column { head, width, side, .. } = self.columns[*at];
-            let style = if self.sorted == Some(*at) {
+
+        for &index in &layout.shown {
+            let Column { head, width, side, .. } = self.columns[index];
+            let style = if self.sorted == Some(index) {
                 look::BOLD
             } else {
-                look::SOFT
+                look::DIM
             };
-            spans.push(" ".repeat(shape.gap).into());
-            spans.push(Span::styled(fill(head, width, side, look), style));
+            spans.push(" ".repeat(layout.gap).into());
+            spans.push(Span::styled(fill(head, width, side, terminal), style));
         }
+
         spans.into()
     }
 
-    fn row(&self, row: &Row, shape: &ColumnLayout, look: Capabilities) -> Line<'static> {
-        let mark = fill(&"!".repeat(row.level.into()), MARK_WIDTH, Side::Left, look);
-        let name = fill(&row.name, shape.name, Side::Left, look);
+    fn row(&self, row: &Row, layout: &ColumnLayout, terminal: Capabilities) -> Line<'static> {
+        let mark = fill(&"!".repeat(row.level.into()), MARK_WIDTH, Side::Left, terminal);
+        let name = fill(&row.name, layout.name_width, Side::Left, terminal);
         let mut spans = vec![Span::styled(mark, look::of_level(row.level)), name.into()];
-        for at in &shape.shown {
-            let (cell, Column { width, side, .. }) = (&row.cells[*at], self.columns[*at]);
-            let style = match &*cell.text {
-                "0" => look::SOFT,
-                _ if cell.level > 0 => look::of_level(cell.level),
-                _ => Style::new(),
+
+        for &index in &layout.shown {
+            let cell = &row.cells[index];
+            let Column { width, side, .. } = self.columns[index];
+            let style = if cell.text == "0" {
+                look::DIM
+            } else {
+                look::of_level(cell.level)
             };
-            spans.push(" ".repeat(shape.gap).into());
-            spans.push(Span::styled(fill(&cell.text, width, side, look), style));
+            spans.push(" ".repeat(layout.gap).into());
+            spans.push(Span::styled(fill(&cell.text, width, side, terminal), style));
         }
+
         spans.into()
     }
 }

@@ -4,6 +4,7 @@ use ratatui::text::{Line, Span};
 
 use super::look::{self, Capabilities};
 
+/// The keys or heads of columns, each with its explanation. An empty pair is an empty line.
 const KEYS: [(&str, &str); 19] = [
     ("↑ ↓  j k", "select a row; PgUp and PgDn move 10 rows"),
     ("Enter  Esc", "open the selected row; go back"),
@@ -26,11 +27,14 @@ const KEYS: [(&str, &str); 19] = [
     ("seen by", "nodes that reach this node / nodes that connect to it"),
 ];
 
-/// The text, in lines.
-pub(super) fn lines(look: Capabilities) -> Vec<Line<'static>> {
-    let line = |(keys, text): (&str, &'static str)| {
-        let keys = look.spell(keys);
-        Line::from(vec![Span::styled(format!("   {keys:12}"), look::BOLD), text.into()])
-    };
-    [Line::default()].into_iter().chain(KEYS.map(line)).collect()
+/// The lines of the help screen, of which the first is empty.
+pub(super) fn lines(terminal: Capabilities) -> Vec<Line<'static>> {
+    let mut lines = vec![Line::default()];
+    for (keys, explanation) in KEYS {
+        let keys = terminal.spell(keys);
+        let label = Span::styled(format!("   {keys:12}"), look::BOLD);
+        lines.push(Line::from(vec![label, Span::raw(explanation)]));
+    }
+
+    lines
 }

@@ -26,8 +26,9 @@ pub(super) enum KeyOutcome {
 }
 
 impl State {
-    /// Does what the key says.
+    /// Handles a key. Its meaning depends on what the footer is for.
     pub(super) fn press(&mut self, key: KeyEvent) -> KeyOutcome {
+        // In raw mode, Ctrl-C arrives as a key and not as a signal.
         if key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT) {
             return if key.code == KeyCode::Char('c') {
                 KeyOutcome::Quit
@@ -35,72 +36,86 @@ impl State {
                 KeyOutcome::Nothing
             };
         }
-        match std::mem::replace(&mut self.footer, Footer::Keys) {
-            Footer::Filter => self.type_filter(key.code),
-            Footer::Question { action, .. } => return self.answer(action, key.code),
-            Footer::Help => {}
+
+        // Any key ends a question or the help, so the footer is reset unless the key's handler sets it again.
+        let footer = std::mem::replace(&mut self.footer, Footer::Keys);
+        match footer {
+            Footer::Filter => {
+                self.type_filter(key.code);
+                KeyOutcome::Nothing
+            }
+            Footer::Question { action, .. } => self.answer(action, key.code),
+            Footer::Help => KeyOutcome::Nothing,
             Footer::Keys => {
                 self.message = None;
-                return self.command(key.code);
+                self.command(key.code)
             }
         }
-        KeyOutcome::Nothing
     }
 
+    /// Handles a key while the user is neither typing a filter nor being asked.
     fn command(&mut self, key: KeyCode) -> KeyOutcome {
         match key {
             KeyCode::Char('q') => return KeyOutcome::Quit,
             KeyCode::Char('?') => self.footer = Footer::Help,
-            KeyCode::Char('f') => self.freeze_or_go_on(),
-            KeyCode::Down | KeyCode::Char('j') => self.step(1),
-            KeyCode::Up | KeyCode::Char('k') => self.step(-1),
-            KeyCode::PageDown => self.step(PAGE_LINES),
-            KeyCode::PageUp => self.step(-PAGE_LINES),
+            KeyCode::Char('f') => self.toggle_freeze(),
+            KeyCode::Down | KeyCode::Char('j') => self.move_selection(1),
+            KeyCode::Up | KeyCode::Char('k') => self.move_selection(-1),
+            KeyCode::PageDown => self.move_selection(PAGE_LINES),
+            KeyCode::PageUp => self.move_selection(-PAGE_LINES),
             KeyCode::Enter => self.enter(),
             KeyCode::Esc => self.go_back(),
-            _ if self.opened().is_some() => return self.change(key),
+            // The keys above work on every page, and those below only on the first one.
+            _ if self.opened().is_some() => return self.change_queue(key),
             KeyCode::Tab => self.next_table(),
             KeyCode::Char('/') => self.footer = Footer::Filter,
             KeyCode::Char('s') => self.sort_by_next_column(),
-            KeyCode::Char('S') => self.list.sort_other_way_round(),
+            KeyCode::Char('S') => self.list.reverse_sorting(),
             _ => {}
         }
+
         KeyOutcome::Nothing
     }
 
-    fn step(&mut self, lines: isize) {
-        let at = self.marked(&self.page().stops());
-        self.mark(at.saturating_add_signed(lines));
+    fn move_selection(&mut self, lines: isize) {
+        let index = self.selected(&self.page().selectables());
+        self.select(index.saturating_add_signed(lines));
     }
 
     fn enter(&mut self) {
-        if let Some(Target::Entity(on)) = self.target() {
-            self.open(on);
+        if let Some(Target::Entity(path)) = self.target() {
+            self.open(path);
         }
     }
 
-    /// Returns to the last page. On the first one, ends the filter.
+    /// Returns to the previous page. On the first page, clears the filter.
     fn go_back(&mut self) {
-        if !self.close() {
+        if self.opened().is_some() {
+            self.close();
+        } else {
             self.list.filter.clear();
         }
     }
 
-    /// Shows the next table, and marks its first row.
+    /// Shows the next table, and selects its first row.
     fn next_table(&mut self) {
-        self.list.table = Table::ALL[(self.list.table as usize + 1) % Table::ALL.len()];
-        self.mark(self.page().troubles.len());
+        let next = (self.list.table as usize + 1) % Table::ALL.len();
+        self.list.table = Table::ALL[next];
+
+        // The rows follow the troubles.
+        let first_row = self.page().troubles.len();
+        self.select(first_row);
     }
 
     fn sort_by_next_column(&mut self) {
-        let columns = self.list.table.columns(&self.news().snapshot);
-        let by = self
-            .list
-            .sort_by_next(columns)
-            .map_or("severity and name", |column| column.head);
+        let columns = self.list.table.columns(&self.shown().snapshot);
+        let column = self.list.sort_by_next(columns);
+
+        let by = column.map_or("severity and name", |column| column.head);
         self.message = Some(format!("Sorted by {by}"));
     }
 
+    /// Edits the filter. Only `Esc` and `Enter` end the typing.
     fn type_filter(&mut self, key: KeyCode) {
         self.footer = Footer::Filter;
         match key {
@@ -115,21 +130,24 @@ impl State {
         }
     }
 
-    /// Changes the queue that is open.
-    fn change(&mut self, key: KeyCode) -> KeyOutcome {
-        let Some(Entity::Channel(queue)) = self.thing().filter(|thing| thing.is_queue()) else {
+    /// Handles the keys that change the open queue or its selected job. They do nothing on the page of another entity.
+    fn change_queue(&mut self, key: KeyCode) -> KeyOutcome {
+        let Some(Entity::Channel(channel)) = self.entity().filter(|entity| entity.is_queue())
+        else {
             return KeyOutcome::Nothing;
         };
-        let (queue, is_paused) = (queue.name.clone(), queue.paused);
+        let queue = channel.name.clone();
+        let is_paused = channel.paused;
+
         match (key, self.target()) {
             (KeyCode::Char('p'), _) => self.begin(Action::pause(&queue, !is_paused)),
             (KeyCode::Char(key @ ('r' | 'd' | 'R' | 'D')), Some(Target::Job(job))) => {
                 self.change_jobs(key, &queue, &job)
             }
             (KeyCode::Char('c'), Some(Target::Running { id, name })) => {
-                let text = format!("Cancel {}? y/N", cut(&name, MAX_NAME_WIDTH, self.look));
-                self.footer =
-                    Footer::Question { text, action: Action::job(Act::Cancel, &queue, &id) };
+                let text = format!("Cancel {}? y/N", cut(&name, MAX_NAME_WIDTH, self.terminal));
+                let action = Action::job(Act::Cancel, &queue, &id);
+                self.footer = Footer::Question { text, action };
                 KeyOutcome::Nothing
             }
             (KeyCode::Char('c'), _) => {
@@ -144,26 +162,29 @@ impl State {
         }
     }
 
-    /// Retries or discards the marked job or, with a capital, all with its reason that were on the screen.
+    /// Retries or discards the selected job or, with a capital letter, all jobs that have failed for its reason. Jobs that
+    /// have failed since the snapshot on the screen are spared.
     fn change_jobs(&mut self, key: char, queue: &str, job: &FailedJob) -> KeyOutcome {
         let all = |act| Action::reason(act, queue, &job.reason, &job.newest);
         match key {
             'r' => self.begin(Action::job(Act::Retry, queue, &job.id)),
             'R' => self.begin(all(Act::Retry)),
             'd' => {
-                let name = cut(&job.name, MAX_NAME_WIDTH, self.look);
-                self.ask(&name, Action::job(Act::Discard, queue, &job.id))
+                let name = cut(&job.name, MAX_NAME_WIDTH, self.terminal);
+                self.confirm_discard(&name, Action::job(Act::Discard, queue, &job.id))
             }
-            _ if job.count == 1 => self.ask("1 job", all(Act::Discard)),
-            _ => self.ask(&format!("{} jobs", job.count), all(Act::Discard)),
+            _ if job.count == 1 => self.confirm_discard("1 job", all(Act::Discard)),
+            _ => self.confirm_discard(&format!("{} jobs", job.count), all(Act::Discard)),
         }
     }
 
-    fn ask(&mut self, what: &str, action: Action) -> KeyOutcome {
+    /// Asks the user before `action` discards jobs, which `what` describes.
+    fn confirm_discard(&mut self, what: &str, action: Action) -> KeyOutcome {
         self.footer = Footer::Question { text: format!("Permanently discard {what}? y/N"), action };
         KeyOutcome::Nothing
     }
 
+    /// Handles the key that follows a question. Any key but `y` means no.
     fn answer(&mut self, action: Action, key: KeyCode) -> KeyOutcome {
         if matches!(key, KeyCode::Char('y' | 'Y')) {
             self.begin(action)
@@ -172,6 +193,7 @@ impl State {
         }
     }
 
+    /// Has the event loop run an action. The action's result then replaces the message.
     fn begin(&mut self, action: Action) -> KeyOutcome {
         self.message = Some("Waiting for the result".into());
         KeyOutcome::Do(action)

@@ -2,35 +2,47 @@
 
 use std::ops::Range;
 
-/// Chooses items around the marked one, of which `all` exist and each has `height` lines, for `room` lines. If some are
-/// left out, a line remains for their number, which is returned with the direction to most of them.
+/// Chooses the items around the `selected` one that fit into `max_lines`. There are `count` items, and each has
+/// `item_height` lines.
+///
+/// If items are left out and a line can be spared to say so, also returns their number and an arrow. The arrow points down
+/// if any of them are below.
 pub(super) fn window(
-    all: usize,
-    marked: usize,
-    room: usize,
-    height: usize,
+    count: usize,
+    selected: usize,
+    max_lines: usize,
+    item_height: usize,
 ) -> (Range<usize>, Option<(usize, char)>) {
-    if all * height <= room {
-        return (0..all, None);
+    if count * item_height <= max_lines {
+        return (0..count, None);
     }
+
     // One item is shown in any case, even without its last lines.
-    let has_more = room > height;
-    let shown = ((room - usize::from(has_more)) / height).max(1);
-    let start = marked.saturating_sub(shown / 2).min(all - shown);
-    let (above, below) = (start, all - start - shown);
-    let arrow = if below > 0 { '↓' } else { '↑' };
-    (start..start + shown, has_more.then_some((above + below, arrow)))
+    let has_spare_line = max_lines > item_height;
+    let lines_for_items = max_lines - usize::from(has_spare_line);
+    let len = (lines_for_items / item_height).max(1);
+
+    // The selected item is in the middle, unless it is near the first or the last item.
+    let start = selected.saturating_sub(len / 2).min(count - len);
+    let end = start + len;
+    if !has_spare_line {
+        return (start..end, None);
+    }
+
+    let arrow = if end < count { '↓' } else { '↑' };
+    (start..end, Some((count - len, arrow)))
 }
 
-/// Divides lines among tables that need so many each. If there are too few, the largest tables get fewer.
-pub(super) fn share(needs: &[usize], room: usize) -> Vec<usize> {
+/// Divides `max_lines` among tables that need so many lines each. If there are too few, the largest tables get fewer.
+pub(super) fn share(needs: &[usize], max_lines: usize) -> Vec<usize> {
     let mut shares = needs.to_vec();
-    while shares.iter().sum::<usize>() > room {
+    while shares.iter().sum::<usize>() > max_lines {
         let Some(largest) = shares.iter_mut().max() else {
             break;
         };
         *largest -= 1;
     }
+
     shares
 }
 

@@ -2,12 +2,20 @@
 
 use ratatui::style::{Color, Modifier, Style};
 
-/// Of less interest: zeros, and the keys.
-pub(super) const SOFT: Style = Style::new().add_modifier(Modifier::DIM);
+/// For what is of less interest, such as zeros and labels.
+pub(super) const DIM: Style = Style::new().add_modifier(Modifier::DIM);
 pub(super) const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
-pub(super) const MARKED: Style = Style::new().add_modifier(Modifier::REVERSED);
+/// For the selected line, and for what must catch the eye.
+pub(super) const REVERSED: Style = Style::new().add_modifier(Modifier::REVERSED);
 
-/// The style of a problem: 2 is critical, 1 is a warning. Colour only repeats what the mark says.
+/// The level of a critical trouble. A warning has 1, and a hint 0.
+pub(super) const CRITICAL: u8 = 2;
+
+/// The characters beyond ASCII that this program uses itself, and their substitutes.
+const ASCII_SPELLINGS: [(char, &str); 7] =
+    [('→', "->"), ('…', "..."), ('–', "-"), ('“', "\""), ('”', "\""), ('↑', "Up "), ('↓', "Down")];
+
+/// The style of a trouble with this level. Colour only repeats what the mark says, because not every terminal has it.
 pub(super) fn of_level(level: u8) -> Style {
     match level {
         0 => Style::new(),
@@ -28,29 +36,24 @@ impl Capabilities {
     pub(super) fn of_terminal() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(variable);
+
         Self {
+            // Without any locale, as in most containers, terminals understand UTF-8 all the same.
             is_utf8: locale.is_none_or(|locale| names_utf8(&locale)),
             has_colour: variable("NO_COLOR").is_none() && !is_dumb(),
         }
     }
 
-    /// Replaces the characters that this program uses itself, and the terminal may not have.
+    /// Returns a text for this terminal. Without UTF-8, the characters in [`ASCII_SPELLINGS`] are replaced.
     pub(super) fn spell(self, text: &str) -> String {
-        if self.is_utf8 {
-            return text.into();
+        let mut spelled = text.to_owned();
+        if !self.is_utf8 {
+            for (char, substitute) in ASCII_SPELLINGS {
+                spelled = spelled.replace(char, substitute);
+            }
         }
-        const SPELLED: [(char, &str); 7] = [
-            ('→', "->"),
-            ('…', "..."),
-            ('–', "-"),
-            ('“', "\""),
-            ('”', "\""),
-            ('↑', "Up "),
-            ('↓', "Down"),
-        ];
-        SPELLED
-            .into_iter()
-            .fold(text.into(), |text: String, (char, spelled)| text.replace(char, spelled))
+
+        spelled
     }
 }
 
@@ -59,7 +62,7 @@ pub(super) fn is_dumb() -> bool {
     std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }
 
-/// Whether this is the name of a locale with UTF-8. Without any, as in most containers, terminals have it all the same.
+/// Whether this is the name of a locale with UTF-8.
 fn names_utf8(locale: &str) -> bool {
     let locale = locale.to_lowercase();
     locale.contains("utf-8") || locale.contains("utf8")

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     clock, is_answered,
-    look::Capabilities,
+    look::{CRITICAL, Capabilities},
     state::TimedSnapshot,
     tables::Table,
     text::escaped,
@@ -35,23 +35,33 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     let node = starting.map_err(|_| no_answer())??;
     let snapshot = stop.unless_requested(complete_snapshot(&node)).await;
     shut_down(node).await;
-    let news = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
-    if !is_answered(&news.snapshot) {
+
+    let timed = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
+    if !is_answered(&timed.snapshot) {
         return Err(no_answer());
     }
-    write_to_stdout(if args.json { json(&news.snapshot)? } else { text(&news) }, &stop).await?;
-    let is_urgent = news.snapshot.troubles.iter().any(|trouble| trouble.level > 1);
-    Ok(if is_urgent { Exit::NotAllTaken } else { Exit::Done })
+
+    let output = if args.json {
+        json(&timed.snapshot)?
+    } else {
+        text(&timed)
+    };
+    write_to_stdout(output, &stop).await?;
+
+    let has_critical = timed.snapshot.troubles.iter().any(|trouble| trouble.level >= CRITICAL);
+    Ok(if has_critical { Exit::NotAllTaken } else { Exit::Done })
 }
 
 fn no_answer() -> Failure {
     Failure::new(Exit::Start, anyhow!("no node responded"))
 }
 
-/// Rates are known from the second snapshot on. A node that does not answer takes a few more to be reported.
+/// Waits for a snapshot that covers the whole cluster. A node that does not answer takes a few snapshots to be reported.
 async fn complete_snapshot(node: &Node) -> Snapshot {
     let mut overview = node.overview();
+    // Rates are known only from the second snapshot on.
     overview.next().await;
+
     loop {
         let snapshot = overview.next().await;
         if !overview.is_warming_up() {
@@ -61,58 +71,79 @@ async fn complete_snapshot(node: &Node) -> Snapshot {
 }
 
 fn json(snapshot: &Snapshot) -> Result<String, Failure> {
-    let text = serde_json::to_string_pretty(snapshot);
-    text.map(|text| text + "\n").map_err(|error| Failure::new(Exit::Broken, error))
+    match serde_json::to_string_pretty(snapshot) {
+        Ok(text) => Ok(text + "\n"),
+        Err(error) => Err(Failure::new(Exit::Broken, error)),
+    }
 }
 
-/// The text for the stdout of this process.
-fn text(news: &TimedSnapshot) -> String {
-    let look = Capabilities::of_terminal();
-    let has_colour = look.has_colour && std::io::stdout().is_terminal();
-    report(news, look).iter().map(|line| to_text(line, has_colour) + "\n").collect()
+/// The report as text, with colours if stdout is a terminal that has them.
+fn text(timed: &TimedSnapshot) -> String {
+    let terminal = Capabilities::of_terminal();
+    let has_colour = terminal.has_colour && std::io::stdout().is_terminal();
+    report(timed, terminal)
+        .iter()
+        .map(|line| to_text(line, has_colour) + "\n")
+        .collect()
 }
 
 /// All troubles and all rows, whatever the size of the terminal.
-pub(super) fn report(
-    TimedSnapshot { snapshot, at }: &TimedSnapshot,
-    look: Capabilities,
-) -> Vec<Line<'static>> {
-    let cluster = escaped(&snapshot.cluster, look);
-    let mut lines = vec![format!("{cluster} at {at}: {}", summary(&snapshot.troubles)).into()];
-    let troubles: Vec<_> = snapshot.troubles.iter().chain(&snapshot.hints).collect();
-    if !troubles.is_empty() {
+pub(super) fn report(timed: &TimedSnapshot, terminal: Capabilities) -> Vec<Line<'static>> {
+    let TimedSnapshot { snapshot, at } = timed;
+    let cluster = escaped(&snapshot.cluster, terminal);
+    let mut lines: Vec<Line<'static>> =
+        vec![format!("{cluster} at {at}: {}", summary(&snapshot.troubles)).into()];
+
+    if !snapshot.troubles.is_empty() || !snapshot.hints.is_empty() {
         lines.push(Line::default());
     }
-    lines.extend(troubles.iter().flat_map(|trouble| Form::Whole.lines(trouble, false, look)));
-    let grids = Table::ALL.iter().map(|table| table.grid(snapshot, "", look));
-    for grid in grids.filter(|grid| !grid.rows.is_empty()) {
-        lines.push(Line::default());
-        lines.extend(grid.whole(look));
+    for trouble in snapshot.troubles.iter().chain(&snapshot.hints) {
+        lines.extend(Form::Whole.lines(trouble, false, terminal));
     }
+
+    for table in Table::ALL {
+        let grid = table.grid(snapshot, "", terminal);
+        if !grid.rows.is_empty() {
+            lines.push(Line::default());
+            lines.extend(grid.report_lines(terminal));
+        }
+    }
+
     lines
 }
 
-/// A line without spaces at its end.
+/// Returns a line as text, without spaces at its end. With `has_colour`, escape sequences carry its styles.
 pub(super) fn to_text(line: &Line<'_>, has_colour: bool) -> String {
-    let spans = line.spans.iter().map(|span| {
-        let style = line.style.patch(span.style);
-        match codes(style).filter(|_| has_colour && !span.content.trim().is_empty()) {
-            Some(codes) => format!("\x1b[{codes}m{}\x1b[0m", span.content),
-            None => span.content.to_string(),
+    let mut text = String::new();
+    for span in &line.spans {
+        let codes = sgr_codes(line.style.patch(span.style));
+        // Escape sequences around a blank span would keep it from being trimmed at the end of the line.
+        let is_blank = span.content.trim().is_empty();
+
+        if has_colour && !is_blank && !codes.is_empty() {
+            text += &format!("\x1b[{}m{}\x1b[0m", codes.join(";"), span.content);
+        } else {
+            text.push_str(&span.content);
         }
-    });
-    spans.collect::<String>().trim_end().into()
+    }
+
+    text.trim_end().into()
 }
 
-/// The codes that terminals know the style by. `None` for plain text.
-fn codes(style: Style) -> Option<String> {
-    let colour = match style.fg {
-        Some(Color::Yellow) => Some("33"),
-        Some(Color::LightRed) => Some("91"),
-        _ => None,
-    };
-    let has = |modifier| style.add_modifier.contains(modifier);
-    let codes = [has(Modifier::BOLD).then_some("1"), has(Modifier::DIM).then_some("2"), colour];
-    let codes: Vec<_> = codes.into_iter().flatten().collect();
-    (!codes.is_empty()).then(|| codes.join(";"))
+/// The parameters of the ANSI escape sequence (SGR) that sets this style. Plain text has none.
+fn sgr_codes(style: Style) -> Vec<&'static str> {
+    let mut codes = Vec::new();
+    if style.add_modifier.contains(Modifier::BOLD) {
+        codes.push("1");
+    }
+    if style.add_modifier.contains(Modifier::DIM) {
+        codes.push("2");
+    }
+    match style.fg {
+        Some(Color::Yellow) => codes.push("33"),
+        Some(Color::LightRed) => codes.push("91"),
+        _ => {}
+    }
+
+    codes
 }

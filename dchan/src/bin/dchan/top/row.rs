@@ -2,16 +2,33 @@
 
 use dchan::overview::Trouble;
 
-use super::grid::Column;
+use super::{grid::Column, look::Capabilities, text::escaped};
 
 /// A row, which has a cell for each column of its table.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) cells: Vec<Cell>,
-    /// How bad the worst trouble with it is. 0 if there is none.
+    /// The level of the row's worst trouble, or 0 if it has none.
     pub(super) level: u8,
     pub(super) target: Target,
+}
+
+impl Row {
+    /// A row without troubles, until [`mark`] adds them. `name` must be escaped.
+    pub(super) fn new(name: String, cells: Vec<Cell>, target: Target) -> Self {
+        Self { name, cells, level: 0, target }
+    }
+
+    /// A row for the entity with the path `kind/name`.
+    pub(super) fn of_entity(
+        kind: &str,
+        name: &str,
+        cells: Vec<Cell>,
+        terminal: Capabilities,
+    ) -> Self {
+        Self::new(escaped(name, terminal), cells, Target::Entity(format!("{kind}/{name}")))
+    }
 }
 
 /// What a row stands for.
@@ -25,7 +42,7 @@ pub(super) enum Target {
         id: String,
         name: String,
     },
-    /// A row without an action, by a text that no other one has.
+    /// A row without an action. The text is its [key](Self::key).
     Other(String),
 }
 
@@ -38,12 +55,12 @@ pub(super) struct FailedJob {
     pub(super) reason: String,
     /// How many jobs have this reason.
     pub(super) count: usize,
-    /// The newest of them.
+    /// The id of the newest job with this reason.
     pub(super) newest: String,
 }
 
 impl Target {
-    /// What stays the same while the numbers change.
+    /// Identifies the row from one snapshot to the next.
     pub(super) fn key(&self) -> &str {
         match self {
             Self::Entity(key) | Self::Running { id: key, .. } | Self::Other(key) => key,
@@ -56,9 +73,9 @@ impl Target {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cell {
     pub(super) text: String,
-    /// The number that the text shows: -1 if there is none.
+    /// The number that the text shows, for sorting. It is -1 if there is none, which is below all real values.
     pub(super) number: f64,
-    /// How bad the trouble is that it shows.
+    /// The level of the worst trouble that points at this cell, or 0 if none does.
     pub(super) level: u8,
 }
 
@@ -74,16 +91,19 @@ impl Cell {
         Self { text, number, level: 0 }
     }
 
-    /// The same, or blank: there is none for this kind.
+    /// A [number](Self::number), or a blank cell if the number does not apply to this row.
     pub(super) fn optional(number: Option<impl Into<f64>>, format: fn(f64) -> String) -> Self {
         number.map_or_else(|| Self::text(""), |number| Self::number(number, format))
     }
 }
 
-/// Marks a row and its cells with the troubles that concern all of `on`.
-pub(super) fn mark(row: &mut Row, columns: &[Column], troubles: &[Trouble], on: &[&str]) {
-    let concerns = |trouble: &&Trouble| on.iter().all(|one| trouble.on.iter().any(|on| on == one));
-    for trouble in troubles.iter().filter(concerns) {
+/// Raises the levels of a row and its cells to those of the troubles that concern every entity in `paths`.
+pub(super) fn mark(row: &mut Row, columns: &[Column], troubles: &[Trouble], paths: &[&str]) {
+    for trouble in troubles {
+        if !paths.iter().all(|path| concerns(trouble, path)) {
+            continue;
+        }
+
         row.level = row.level.max(trouble.level);
         for (cell, column) in row.cells.iter_mut().zip(columns) {
             if trouble.cells.iter().any(|field| field == column.field) {
@@ -91,4 +111,9 @@ pub(super) fn mark(row: &mut Row, columns: &[Column], troubles: &[Trouble], on: 
             }
         }
     }
+}
+
+/// Whether a trouble concerns the entity with this path.
+pub(super) fn concerns(trouble: &Trouble, path: &str) -> bool {
+    trouble.on.iter().any(|concerned| concerned == path)
 }

@@ -31,56 +31,65 @@ use crate::{
 
 /// How many keys may wait.
 const KEY_BUFFER: usize = 16;
-/// How long the terminal still belongs to the thread that reads keys after the end.
+/// How long the thread that reads keys waits for one, before it checks whether it is still needed.
 const KEY_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The whole terminal. Dropped, also in a panic, it is as it was.
+/// The whole terminal. Dropping this restores the terminal, also in a panic.
 #[derive(Debug)]
 pub(super) struct Screen {
-    /// Its destructor only shows the cursor, as [`Taken`] does, and panics if the terminal has closed.
+    /// Never dropped, because its destructor panics if the terminal has closed. The destructor only shows the cursor, which
+    /// [`Takeover`] does, too.
     terminal: ManuallyDrop<Terminal<CrosstermBackend<BufWriter<Blocking<File>>>>>,
-    _taken: Taken,
+    _takeover: Takeover,
 }
 
 impl Screen {
     pub(super) fn open(stop: &Stop) -> io::Result<Self> {
-        let taken = Taken::new(stop)?;
+        let takeover = Takeover::new(stop)?;
         let backend = CrosstermBackend::new(BufWriter::new(Blocking(stdout()?)));
-        Ok(Self { terminal: ManuallyDrop::new(Terminal::new(backend)?), _taken: taken })
+        Ok(Self { terminal: ManuallyDrop::new(Terminal::new(backend)?), _takeover: takeover })
     }
 
-    /// Waits while the terminal takes nothing.
+    /// Draws the state. Blocks while the terminal accepts no output.
     pub(super) fn draw(&mut self, state: &State) -> io::Result<()> {
-        self.terminal.draw(|frame| draw(state, frame.buffer_mut())).map(drop)
+        self.terminal.draw(|frame| draw(state, frame.buffer_mut()))?;
+        Ok(())
     }
 }
 
-/// The terminal sends each key at once, and shows nothing else.
+/// Keeps the terminal in raw mode and on the alternate screen, without a cursor and without log lines.
 #[derive(Debug)]
-struct Taken {
+struct Takeover {
     /// Log lines would destroy what is shown.
     _log: Option<HeldBack>,
     /// The process must not end without giving the terminal back.
     _delay: TaskTrackerToken,
 }
 
-impl Taken {
+impl Takeover {
     fn new(stop: &Stop) -> io::Result<Self> {
-        let log = io::stderr().is_terminal().then(stderr::hold_back);
-        let taken = Self { _log: log, _delay: stop.delay_exit() };
+        let log = if io::stderr().is_terminal() {
+            Some(stderr::hold_back())
+        } else {
+            None
+        };
+        // The guard exists before the terminal is changed, so that a failure below restores the terminal.
+        let takeover = Self { _log: log, _delay: stop.delay_exit() };
+
         enable_raw_mode()?;
         let mut to = Blocking(stdout()?);
         execute!(to, EnterAlternateScreen, Hide)?;
-        Ok(taken)
+        Ok(takeover)
     }
 }
 
-impl Drop for Taken {
+impl Drop for Takeover {
     fn drop(&mut self) {
-        // The terminal may be closed.
-        let _closed = stdout()
-            .map(Blocking)
-            .and_then(|mut to| execute!(to, Show, LeaveAlternateScreen));
+        // These steps fail if the terminal has closed, and then there is nothing to restore.
+        if let Ok(file) = stdout() {
+            let mut to = Blocking(file);
+            let _closed = execute!(to, Show, LeaveAlternateScreen);
+        }
         let _closed = disable_raw_mode();
     }
 }
@@ -95,11 +104,14 @@ pub(super) fn events() -> io::Result<mpsc::Receiver<io::Result<Event>>> {
                 Ok(true) => event::read(),
                 Err(error) => Err(error),
             };
+
             let is_broken = event.is_err();
-            if sender.blocking_send(event).is_err() || is_broken {
+            let sent = sender.blocking_send(event);
+            if sent.is_err() || is_broken {
                 return;
             }
         }
     })?;
+
     Ok(events)
 }

@@ -51,34 +51,46 @@ async fn show(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
     let Some(first) = stop.unless_requested(snapshots.recv()).await? else {
         return Err(Failure::new(Exit::Broken, anyhow!("the node has stopped")));
     };
-    let mut state = State::new(news(first), Capabilities::of_terminal());
+
+    let mut state = State::new(timed(first), Capabilities::of_terminal());
     let mut screen = Screen::open(stop).map_err(terminal_failure)?;
     let mut events = events().map_err(terminal_failure)?;
     let mut broken = pin!(wait_until_broken(node));
-    let (mut actions, mut old_at) = (JoinSet::new(), Instant::now() + STALE_AFTER);
+    let mut actions = JoinSet::new();
+    let mut stale_at = Instant::now() + STALE_AFTER;
+
     loop {
-        // Keys that wait are pressed first. This future has a thread of its own, so that a terminal that takes nothing does
-        // not stop the node.
+        // Keys that wait are handled before the next drawing. Drawing may block, but that does not stop the node: this future
+        // runs on the main thread, and the node's tasks on others.
         if events.is_empty() {
             screen.draw(&state).map_err(terminal_failure)?;
         }
+
         tokio::select! {
             biased;
             () = stop.requested() => return Ok(Exit::Done),
             failure = &mut broken => return Err(failure),
-            Some(event) = events.recv() => match press(&mut state, event.map_err(terminal_failure)?) {
-                KeyOutcome::Nothing => {}
-                KeyOutcome::Quit => return Ok(Exit::Done),
-                KeyOutcome::Do(action) => _ = actions.spawn(act(node.clone(), action)),
-            },
+            Some(event) = events.recv() => {
+                let event = event.map_err(terminal_failure)?;
+                match on_event(&mut state, event) {
+                    KeyOutcome::Nothing => {}
+                    KeyOutcome::Quit => return Ok(Exit::Done),
+                    KeyOutcome::Do(action) => {
+                        actions.spawn(act(node.clone(), action));
+                    }
+                }
+            }
             Some(done) = actions.join_next() => {
                 state.message = Some(done.unwrap_or_else(|error| format!("Error: {error}")));
             }
-            Some(snapshot) = snapshots.recv() => if is_answered(&snapshot) {
-                state.update(news(snapshot));
-                old_at = Instant::now() + STALE_AFTER;
-            },
-            () = sleep_until(old_at), if !state.is_old() => state.set_old(),
+            Some(snapshot) = snapshots.recv() => {
+                // If no node has answered, the last real data stay on the screen, and become stale.
+                if is_answered(&snapshot) {
+                    state.update(timed(snapshot));
+                    stale_at = Instant::now() + STALE_AFTER;
+                }
+            }
+            () = sleep_until(stale_at), if !state.is_stale() => state.set_stale(),
         }
     }
 }
@@ -87,24 +99,36 @@ fn terminal_failure(error: io::Error) -> Failure {
     Failure::new(Exit::Broken, anyhow::Error::from(error).context("cannot use the terminal"))
 }
 
-/// Takes snapshots in a task of its own: a key does not begin them anew.
+/// Takes snapshots in a task of its own. Within the event loop, each key would cancel the snapshot in progress.
 fn follow(node: &Node) -> (mpsc::Receiver<Snapshot>, AbortOnDropHandle<()>) {
     let (sender, snapshots) = mpsc::channel(1);
     let mut overview = node.overview();
-    let following =
-        tokio::spawn(async move { while sender.send(overview.next().await).await.is_ok() {} });
+
+    let following = tokio::spawn(async move {
+        loop {
+            let snapshot = overview.next().await;
+            if sender.send(snapshot).await.is_err() {
+                return;
+            }
+        }
+    });
+
     (snapshots, AbortOnDropHandle::new(following))
 }
 
-fn news(snapshot: Snapshot) -> TimedSnapshot {
+fn timed(snapshot: Snapshot) -> TimedSnapshot {
     TimedSnapshot { snapshot, at: clock::now() }
 }
 
-fn press(state: &mut State, event: Event) -> KeyOutcome {
-    event.as_key_press_event().map_or(KeyOutcome::Nothing, |key| state.press(key))
+/// Handles a key press. Any other event, such as a new size of the terminal, only needs the next drawing.
+fn on_event(state: &mut State, event: Event) -> KeyOutcome {
+    match event.as_key_press_event() {
+        Some(key) => state.press(key),
+        None => KeyOutcome::Nothing,
+    }
 }
 
-/// Changes a queue, and returns what is to be said about it.
+/// Changes a queue, and returns the message for the footer.
 async fn act(node: Node, action: Action) -> String {
     node.overview()
         .act(&action)

@@ -1,33 +1,33 @@
 //! The state of the user interface.
 
-use dchan::overview::{Action, Snapshot, Trouble};
+use dchan::overview::{Action, Snapshot};
 
 use super::{
     details::Entity,
-    grid::{CHART_RANK, Column, Grid},
+    grid::{Column, Grid},
     look::Capabilities,
-    page::{Mark, Page, Selectable},
-    row::Target,
+    page::{Page, Selectable, Selection},
+    row::{Target, concerns},
     tables::Table,
-    troubles::is_found,
+    troubles::matches_filter,
 };
 
-/// What is shown, as the news and the keys have made it.
+/// Everything that decides what the screen shows. Snapshots and keys change it.
 #[derive(Debug)]
 pub(super) struct State {
-    pub(super) look: Capabilities,
+    pub(super) terminal: Capabilities,
     newest: TimedSnapshot,
-    /// What stays on the screen until the user goes on.
+    /// The snapshot that stays on the screen while the user has frozen it.
     frozen: Option<TimedSnapshot>,
-    /// Nothing new has come for a while.
-    is_old: bool,
+    /// No snapshot has come for a while.
+    is_stale: bool,
     pub(super) list: List,
-    /// The mark on the first page.
-    mark: Mark,
-    /// What `Enter` has opened, the last one on top.
+    /// The selection on the first page.
+    selection: Selection,
+    /// The stack of the pages that `Enter` has opened. The last one is on the screen.
     opened: Vec<Opened>,
     pub(super) footer: Footer,
-    /// What the last line says until the next key, instead of the keys.
+    /// What the footer says in place of the list of keys, until the next key is pressed.
     pub(super) message: Option<String>,
 }
 
@@ -41,71 +41,71 @@ pub(super) struct TimedSnapshot {
 /// The tables of the first page.
 #[derive(Debug)]
 pub(super) struct List {
+    /// The table that the keys apply to.
     pub(super) table: Table,
     pub(super) filter: String,
-    /// How each table is sorted.
+    /// How each table is sorted, in the order of [`Table::ALL`].
     sorting: [Sorting; 3],
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Sorting {
-    /// `None`: first those with troubles, then by name.
+    /// Without a column, the rows are sorted by the level of their troubles, and then by name.
     column: Option<usize>,
     is_reversed: bool,
 }
 
+/// The page of an entity.
 #[derive(Debug)]
 struct Opened {
-    on: String,
-    mark: Mark,
+    path: String,
+    selection: Selection,
 }
 
 /// What the last line is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Footer {
-    /// It names the keys.
+    /// The line lists the keys, or shows a message.
     Keys,
     /// The user types a filter.
     Filter,
     /// The whole screen explains the keys.
     Help,
-    Question {
-        text: String,
-        action: Action,
-    },
+    /// The user is asked to confirm an action.
+    Question { text: String, action: Action },
 }
 
 impl State {
-    pub(super) fn new(news: TimedSnapshot, look: Capabilities) -> Self {
+    pub(super) fn new(first: TimedSnapshot, terminal: Capabilities) -> Self {
         let list =
             List { table: Table::Channels, filter: String::new(), sorting: Default::default() };
-        let (frozen, is_old, mark, opened, message) = Default::default();
+
         Self {
-            look,
-            newest: news,
-            frozen,
-            is_old,
+            terminal,
+            newest: first,
+            frozen: None,
+            is_stale: false,
             list,
-            mark,
-            opened,
+            selection: Selection::default(),
+            opened: Vec::new(),
             footer: Footer::Keys,
-            message,
+            message: None,
         }
     }
 
-    /// Shows news, unless the screen is frozen.
-    pub(super) fn update(&mut self, news: TimedSnapshot) {
-        self.newest = news;
-        self.is_old = false;
+    /// Takes a new snapshot, which is shown unless the screen is frozen.
+    pub(super) fn update(&mut self, newest: TimedSnapshot) {
+        self.newest = newest;
+        self.is_stale = false;
     }
 
-    /// Says from now on that the news are old.
-    pub(super) fn set_old(&mut self) {
-        self.is_old = true;
+    /// Makes the header warn of stale data, until the next [`update`](Self::update).
+    pub(super) fn set_stale(&mut self) {
+        self.is_stale = true;
     }
 
-    /// What is on the screen.
-    pub(super) fn news(&self) -> &TimedSnapshot {
+    /// The snapshot that is on the screen.
+    pub(super) fn shown(&self) -> &TimedSnapshot {
         self.frozen.as_ref().unwrap_or(&self.newest)
     }
 
@@ -113,11 +113,11 @@ impl State {
         self.frozen.is_some()
     }
 
-    pub(super) fn is_old(&self) -> bool {
-        self.is_old
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
     }
 
-    pub(super) fn freeze_or_go_on(&mut self) {
+    pub(super) fn toggle_freeze(&mut self) {
         self.frozen = if self.frozen.is_none() {
             Some(self.newest.clone())
         } else {
@@ -125,78 +125,95 @@ impl State {
         };
     }
 
-    /// The thing that is open: `channel/NAME`, `service/NAME` or `node/NAME`.
+    /// The path of the open entity. `None` on the first page.
     pub(super) fn opened(&self) -> Option<&str> {
-        self.opened.last().map(|opened| &*opened.on)
+        self.opened.last().map(|opened| opened.path.as_str())
     }
 
-    /// The thing that is open, unless it is gone.
-    pub(super) fn thing(&self) -> Option<Entity<'_>> {
-        Entity::find(&self.news().snapshot, self.opened()?)
+    /// The open entity, unless it is gone from the snapshot.
+    pub(super) fn entity(&self) -> Option<Entity<'_>> {
+        let path = self.opened()?;
+        Entity::find(&self.shown().snapshot, path)
     }
 
     /// What the screen shows between its first and its last line.
     pub(super) fn page(&self) -> Page<'_> {
-        let snapshot = &self.news().snapshot;
-        let Some(on) = self.opened() else {
+        let snapshot = &self.shown().snapshot;
+        let Some(path) = self.opened() else {
             return self.first_page(snapshot);
         };
-        let troubles = snapshot
-            .troubles
-            .iter()
-            .chain(&snapshot.hints)
-            .filter(|trouble| trouble.on.iter().any(|one| one == on));
-        let grids =
-            self.thing().map_or_else(Vec::new, |thing| thing.grids(snapshot, on, self.look));
+
+        let all_troubles = snapshot.troubles.iter().chain(&snapshot.hints);
+        let troubles = all_troubles.filter(|trouble| concerns(trouble, path)).collect();
+        let grids = match self.entity() {
+            Some(entity) => entity.grids(snapshot, path, self.terminal),
+            None => Vec::new(),
+        };
+
         let active = 0..grids.len();
-        Page { troubles: troubles.collect(), grids, active, on }
+        Page { troubles, grids, active, path }
     }
 
     fn first_page<'a>(&'a self, snapshot: &'a Snapshot) -> Page<'a> {
-        let found = |trouble: &&Trouble| is_found(trouble, &self.list.filter);
-        let troubles = snapshot.troubles.iter().chain(&snapshot.hints).filter(found).collect();
-        let grids = Table::ALL.iter().map(|table| self.list.grid(*table, snapshot, self.look));
+        let all_troubles = snapshot.troubles.iter().chain(&snapshot.hints);
+        let troubles = all_troubles
+            .filter(|trouble| matches_filter(trouble, &self.list.filter))
+            .collect();
+        let grids = Table::ALL
+            .iter()
+            .map(|table| self.list.grid(*table, snapshot, self.terminal))
+            .collect();
+
         let active = self.list.table as usize;
-        Page { troubles, grids: grids.collect(), active: active..active + 1, on: "" }
+        Page { troubles, grids, active: active..active + 1, path: "" }
     }
 
-    /// Which line of the page is marked.
-    pub(super) fn marked(&self, stops: &[Selectable]) -> usize {
-        self.opened.last().map_or(&self.mark, |opened| &opened.mark).find(stops)
+    /// The index of the selected line among the `selectables` of the current page.
+    pub(super) fn selected(&self, selectables: &[Selectable]) -> usize {
+        let selection = match self.opened.last() {
+            Some(opened) => &opened.selection,
+            None => &self.selection,
+        };
+        selection.find(selectables)
     }
 
-    /// What the marked line stands for.
+    /// What the selected line stands for.
     pub(super) fn target(&self) -> Option<Target> {
-        let stops = self.page().stops();
-        stops.get(self.marked(&stops))?.target.clone()
+        let selectables = self.page().selectables();
+        let index = self.selected(&selectables);
+        selectables.get(index)?.target.clone()
     }
 
-    /// Marks another line.
-    pub(super) fn mark(&mut self, at: usize) {
-        let stops = self.page().stops();
-        self.opened
-            .last_mut()
-            .map_or(&mut self.mark, |opened| &mut opened.mark)
-            .set(at, &stops);
+    /// Selects another line of the current page.
+    pub(super) fn select(&mut self, index: usize) {
+        let selectables = self.page().selectables();
+        let selection = match self.opened.last_mut() {
+            Some(opened) => &mut opened.selection,
+            None => &mut self.selection,
+        };
+        selection.set(index, &selectables);
     }
 
-    /// Opens a thing, and marks its first failed job.
-    pub(super) fn open(&mut self, on: String) {
-        self.opened.push(Opened { on, mark: Mark::default() });
-        let is_job = |stop: &Selectable| matches!(stop.target, Some(Target::Job(_)));
-        let job = self.page().stops().iter().position(is_job);
-        self.mark(job.unwrap_or(0));
+    /// Opens the page of an entity, and selects its first failed job or else its first line.
+    pub(super) fn open(&mut self, path: String) {
+        self.opened.push(Opened { path, selection: Selection::default() });
+
+        let selectables = self.page().selectables();
+        let first_failed_job =
+            selectables.iter().position(|line| matches!(line.target, Some(Target::Job(_))));
+        self.select(first_failed_job.unwrap_or(0));
     }
 
-    /// Returns to the page from which the last thing was opened. `false` if this is the first one.
-    pub(super) fn close(&mut self) -> bool {
-        self.opened.pop().is_some()
+    /// Returns to the page from which the current one was opened.
+    pub(super) fn close(&mut self) {
+        self.opened.pop();
     }
 }
 
 impl List {
-    fn grid(&self, table: Table, snapshot: &Snapshot, look: Capabilities) -> Grid {
-        let mut grid = table.grid(snapshot, &self.filter, look);
+    /// The rows of a table, filtered and sorted as the user has chosen.
+    fn grid(&self, table: Table, snapshot: &Snapshot, terminal: Capabilities) -> Grid {
+        let mut grid = table.grid(snapshot, &self.filter, terminal);
         let Sorting { column, is_reversed } = self.sorting[table as usize];
         if let Some(column) = column {
             grid.sort(column, is_reversed);
@@ -208,12 +225,13 @@ impl List {
     pub(super) fn sort_by_next(&mut self, columns: &[Column]) -> Option<Column> {
         let sorting = &mut self.sorting[self.table as usize];
         let next = sorting.column.map_or(0, |column| column + 1);
-        let column = (next..columns.len()).find(|at| columns[*at].rank != CHART_RANK);
+        let column = (next..columns.len()).find(|index| !columns[*index].is_chart());
+
         *sorting = Sorting { column, is_reversed: false };
-        column.map(|at| columns[at])
+        column.map(|index| columns[index])
     }
 
-    pub(super) fn sort_other_way_round(&mut self) {
+    pub(super) fn reverse_sorting(&mut self) {
         let sorting = &mut self.sorting[self.table as usize];
         sorting.is_reversed = !sorting.is_reversed;
     }

@@ -1,5 +1,7 @@
 //! The tables of the first page: channels, services and nodes.
 
+use std::cmp::Reverse;
+
 use dchan::overview::{
     ChannelRow, CopyState, NodeRow, ServiceRow, Snapshot,
     units::{millis, short, time},
@@ -9,63 +11,45 @@ use super::{
     chart::chart,
     grid::{CHART_RANK, Column, Grid},
     look::Capabilities,
-    row::{Cell, Row, Target, mark},
-    text::{Side, escaped},
+    row::{Cell, Row, mark},
+    text::escaped,
 };
 
 /// How wide a chart in a table is.
 const CHART_WIDTH: usize = 10;
-
-/// A column with a number.
-pub(super) const fn number(
-    head: &'static str,
-    field: &'static str,
-    width: usize,
-    rank: u8,
-) -> Column {
-    Column { head, field, width, side: Side::Right, rank }
-}
-
-/// A column with a text.
-pub(super) const fn text(
-    head: &'static str,
-    field: &'static str,
-    width: usize,
-    rank: u8,
-) -> Column {
-    Column { head, field, width, side: Side::Left, rank }
-}
+/// Separates the words that a filter finds a row by. Nobody can type it, so no filter matches across two words.
+const WORD_SEPARATOR: &str = "\n";
 
 const CHANNELS: [Column; 9] = [
-    number("in/s", "in", 4, 6),
-    number("out/s", "out", 5, 5),
-    number("waiting", "waiting", 7, 0),
-    text("last hour", "past", CHART_WIDTH, CHART_RANK),
-    number("oldest", "oldest", 6, 3),
-    number("running", "running", 7, 7),
-    number("later", "later", 5, 4),
-    number("failed", "failed", 6, 1),
-    number("workers", "workers", 7, 8),
+    Column::number("in/s", "in", 4, 6),
+    Column::number("out/s", "out", 5, 5),
+    Column::number("waiting", "waiting", 7, 0),
+    Column::text("last hour", "past", CHART_WIDTH, CHART_RANK),
+    Column::number("oldest", "oldest", 6, 3),
+    Column::number("running", "running", 7, 7),
+    Column::number("later", "later", 5, 4),
+    Column::number("failed", "failed", 6, 1),
+    Column::number("workers", "workers", 7, 8),
 ];
 
 pub(super) const SERVICES: [Column; 6] = [
-    number("calls/s", "rate", 7, 1),
-    number("p50", "p50", 7, 4),
-    number("p99", "p99", 7, 0),
-    text("last hour", "past", CHART_WIDTH, CHART_RANK),
-    number("busy", "busy", 9, 2),
-    number("errors/s", "errors", 8, 3),
+    Column::number("calls/s", "rate", 7, 1),
+    Column::number("p50", "p50", 7, 4),
+    Column::number("p99", "p99", 7, 0),
+    Column::text("last hour", "past", CHART_WIDTH, CHART_RANK),
+    Column::number("busy", "busy", 9, 2),
+    Column::number("errors/s", "errors", 8, 3),
 ];
 
-/// The last two columns are only shown if the cluster has replicated queues, and singletons.
+/// The column `queues` is shown only if the cluster has replicated queues, and `singletons` only if it also has singletons.
 const NODES: [Column; 7] = [
-    text("state", "silent", 13, 0),
-    text("role", "leads", 6, 2),
-    number("round trip", "trip", 10, 3),
-    number("seen by", "hears", 8, 1),
-    number("version", "version", 7, 4),
-    text("queues", "copy", 14, 1),
-    text("singletons", "singletons", 16, 1),
+    Column::text("state", "silent", 13, 0),
+    Column::text("role", "leads", 6, 2),
+    Column::number("round trip", "trip", 10, 3),
+    Column::number("seen by", "hears", 8, 1),
+    Column::number("version", "version", 7, 4),
+    Column::text("queues", "copy", 14, 1),
+    Column::text("singletons", "singletons", 16, 1),
 ];
 
 /// One of the three tables.
@@ -87,135 +71,149 @@ impl Table {
         }
     }
 
-    pub(super) fn columns(self, of: &Snapshot) -> &'static [Column] {
+    pub(super) fn columns(self, snapshot: &Snapshot) -> &'static [Column] {
         match self {
             Self::Channels => &CHANNELS,
             Self::Services => &SERVICES,
-            Self::Nodes if of.copies.is_empty() => &NODES[..NODES.len() - 2],
-            Self::Nodes if of.singletons.is_empty() => &NODES[..NODES.len() - 1],
+            Self::Nodes if snapshot.copies.is_empty() => &NODES[..NODES.len() - 2],
+            Self::Nodes if snapshot.singletons.is_empty() => &NODES[..NODES.len() - 1],
             Self::Nodes => &NODES,
         }
     }
 
     /// The rows, each with the words that a filter finds it by.
-    fn rows(self, of: &Snapshot, look: Capabilities) -> Vec<(Row, String)> {
+    fn rows(self, snapshot: &Snapshot, terminal: Capabilities) -> Vec<(Row, String)> {
         match self {
-            Self::Channels => of
+            Self::Channels => snapshot
                 .channels
                 .iter()
-                .map(|one| (channel(one, look), words_of_channel(one)))
+                .map(|row| (channel(row, terminal), words_of_channel(row)))
                 .collect(),
-            Self::Services => of
+            Self::Services => snapshot
                 .services
                 .iter()
-                .map(|one| (service(one, look), words_of_service(one)))
+                .map(|row| (service(row, terminal), words_of_service(row)))
                 .collect(),
-            Self::Nodes => {
-                of.nodes.iter().map(|one| (node(of, one, look), one.name.clone())).collect()
-            }
+            Self::Nodes => snapshot
+                .nodes
+                .iter()
+                .map(|row| (node(snapshot, row, terminal), row.name.clone()))
+                .collect(),
         }
     }
 
     /// The table with the rows that contain `filter`: first those with troubles, then by name.
-    pub(super) fn grid(self, of: &Snapshot, filter: &str, look: Capabilities) -> Grid {
-        let mut rows = self.rows(of, look);
-        let count = rows.len();
-        rows.retain(|(_, words)| contains(words, filter));
-        let mut rows: Vec<Row> = rows.into_iter().map(|(row, _)| row).collect();
-        for row in &mut rows {
-            let on = row.target.key().to_owned();
-            mark(row, self.columns(of), &of.troubles, &[&on]);
+    pub(super) fn grid(self, snapshot: &Snapshot, filter: &str, terminal: Capabilities) -> Grid {
+        let columns = self.columns(snapshot);
+        let all_rows = self.rows(snapshot, terminal);
+        let total = all_rows.len();
+
+        let mut rows = Vec::new();
+        for (mut row, words) in all_rows {
+            if contains(&words, filter) {
+                let path = row.target.key().to_owned();
+                mark(&mut row, columns, &snapshot.troubles, &[&path]);
+                rows.push(row);
+            }
         }
-        rows.sort_by_key(|row| std::cmp::Reverse(row.level));
-        let found = if rows.len() < count {
-            format!("{} of ", rows.len())
+        // The snapshot is sorted by name, and this stable sort keeps that order within a level.
+        rows.sort_by_key(|row| Reverse(row.level));
+
+        let name = self.title().to_uppercase();
+        let title = if rows.len() < total {
+            format!("{name} {} of {total}", rows.len())
         } else {
-            String::new()
+            format!("{name} {total}")
         };
-        Grid::new(format!("{} {found}{count}", self.title().to_uppercase()), self.columns(of), rows)
+        Grid::new(title, columns, rows)
     }
 }
 
-/// Whether a text contains the filter, in capitals or not.
+/// Whether a text contains the filter, regardless of case.
 pub(super) fn contains(text: &str, filter: &str) -> bool {
     text.to_lowercase().contains(&filter.to_lowercase())
 }
 
 /// What a filter finds a channel by: its name, its nodes, and why jobs have failed.
 fn words_of_channel(channel: &ChannelRow) -> String {
-    let workers = channel.workers.iter().flat_map(|worker| [&worker.node, &worker.reason]);
-    let reasons = channel.reasons.iter().map(|failed| &failed.reason);
-    join([&channel.name].into_iter().chain(workers).chain(reasons))
+    let mut words = vec![channel.name.as_str()];
+    for worker in &channel.workers {
+        words.extend([worker.node.as_str(), worker.reason.as_str()]);
+    }
+    words.extend(channel.reasons.iter().map(|failed| failed.reason.as_str()));
+
+    words.join(WORD_SEPARATOR)
 }
 
+/// What a filter finds a service by: its name and its nodes.
 fn words_of_service(service: &ServiceRow) -> String {
-    join(
-        [&service.name]
-            .into_iter()
-            .chain(service.servers.iter().map(|server| &server.node)),
-    )
+    let mut words = vec![service.name.as_str()];
+    words.extend(service.servers.iter().map(|server| server.node.as_str()));
+
+    words.join(WORD_SEPARATOR)
 }
 
-/// Joins words by a character that nobody types.
-fn join<'a>(words: impl Iterator<Item = &'a String>) -> String {
-    words.map(String::as_str).collect::<Vec<_>>().join("\n")
-}
-
-fn channel(channel: &ChannelRow, look: Capabilities) -> Row {
+fn channel(channel: &ChannelRow, terminal: Capabilities) -> Row {
     let mut running = Cell::optional(channel.running.map(|running| running as f64), short);
     if channel.paused {
         running.text = "paused".into();
     }
+    // A full bar stands for a backlog of at least ten seconds of work, so that a busy channel does not look overloaded.
+    let min_top = 10.0 * channel.done + 10.0;
+
     let cells = vec![
         Cell::number(channel.arrived, short),
         Cell::number(channel.done, short),
-        job_count(channel, channel.waiting, look),
-        Cell::text(chart(&channel.past, 10.0 * channel.done + 10.0, CHART_WIDTH)),
+        job_count(channel, channel.waiting, terminal),
+        Cell::text(chart(&channel.past, min_top, CHART_WIDTH)),
         Cell::optional(channel.oldest, time),
         running,
         Cell::optional(channel.later.map(|later| later as f64), short),
-        job_count(channel, channel.failed, look),
+        job_count(channel, channel.failed, terminal),
         Cell::number(channel.workers.len() as f64, short),
     ];
-    let target = Target::Entity(format!("channel/{}", channel.name));
-    Row { name: escaped(&channel.name, look), cells, level: 0, target }
+    Row::of_entity("channel", &channel.name, cells, terminal)
 }
 
-fn service(service: &ServiceRow, look: Capabilities) -> Row {
+fn service(service: &ServiceRow, terminal: Capabilities) -> Row {
+    // The usual latency reaches at most half of the chart's height.
+    let min_top = 2.0 * service.usual.unwrap_or_default();
+
     let cells = vec![
         Cell::number(service.rate, short),
-        known(service.p50, millis, look),
-        known(service.p99, millis, look),
-        Cell::text(chart(&service.past, 2.0 * service.usual.unwrap_or_default(), CHART_WIDTH)),
+        known(service.p50, millis, terminal),
+        known(service.p99, millis, terminal),
+        Cell::text(chart(&service.past, min_top, CHART_WIDTH)),
         busy(service.busy, service.places),
         Cell::number(service.errors, short),
     ];
-    let target = Target::Entity(format!("service/{}", service.name));
-    Row { name: escaped(&service.name, look), cells, level: 0, target }
+    Row::of_entity("service", &service.name, cells, terminal)
 }
 
-fn node(of: &Snapshot, node: &NodeRow, look: Capabilities) -> Row {
-    let heard =
-        Cell { number: node.hears as f64, ..Cell::text(format!("{}/{}", node.hears, node.of)) };
+fn node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) -> Row {
+    // These two cells show a text, but are sorted by a number.
     let state = Cell { number: node.silent, ..Cell::text(state(node)) };
+    let seen_by =
+        Cell { number: node.hears as f64, ..Cell::text(format!("{}/{}", node.hears, node.of)) };
+
     let cells = vec![
         state,
         Cell::text(role(node)),
-        known(node.trip, millis, look),
-        heard,
-        Cell::text(escaped(&node.version, look)),
-        Cell::text(copy(of, node)),
-        Cell::text(escaped(&singletons(of, node), look)),
+        known(node.trip, millis, terminal),
+        seen_by,
+        Cell::text(escaped(&node.version, terminal)),
+        Cell::text(copy(snapshot, node)),
+        Cell::text(escaped(&singletons(snapshot, node), terminal)),
     ];
-    let target = Target::Entity(format!("node/{}", node.name));
-    Row { name: escaped(&node.name, look), cells, level: 0, target }
+    Row::of_entity("node", &node.name, cells, terminal)
 }
 
 /// Since when a node is up or silent.
 pub(super) fn state(node: &NodeRow) -> String {
-    match node.silent {
-        0.0 => format!("up {}", time(node.up)),
-        silent => format!("silent {}", time(silent)),
+    if node.silent == 0.0 {
+        format!("up {}", time(node.up))
+    } else {
+        format!("silent {}", time(node.silent))
     }
 }
 
@@ -228,9 +226,9 @@ pub(super) fn role(node: &NodeRow) -> &'static str {
     }
 }
 
-/// How far a node's copy of the replicated queues is. Empty if it has none.
-pub(super) fn copy(of: &Snapshot, node: &NodeRow) -> String {
-    match of.copies.iter().find(|copy| copy.node == node.name) {
+/// The state of a node's copy of the replicated queues. Empty if the node has none.
+pub(super) fn copy(snapshot: &Snapshot, node: &NodeRow) -> String {
+    match snapshot.copies.iter().find(|copy| copy.node == node.name) {
         Some(copy) if copy.leads => format!("{}, leads", copy.state),
         // Operators wait for "in step" before they give up another copy, which is safe only once this one votes.
         Some(copy) if copy.state == CopyState::InStep && !copy.votes => "no vote yet".into(),
@@ -240,24 +238,31 @@ pub(super) fn copy(of: &Snapshot, node: &NodeRow) -> String {
 }
 
 /// The names of the singletons that a node holds.
-fn singletons(of: &Snapshot, node: &NodeRow) -> String {
-    let held = of.singletons.iter().filter(|singleton| singleton.node == node.name);
-    Vec::from_iter(held.map(|singleton| singleton.name.as_str())).join(", ")
+fn singletons(snapshot: &Snapshot, node: &NodeRow) -> String {
+    let held = snapshot.singletons.iter().filter(|singleton| singleton.node == node.name);
+    let names: Vec<_> = held.map(|singleton| singleton.name.as_str()).collect();
+    names.join(", ")
 }
 
-/// A number that may be unknown.
-pub(super) fn known(number: Option<f64>, format: fn(f64) -> String, look: Capabilities) -> Cell {
-    number.map_or_else(|| Cell::text(look.spell("–")), |number| Cell::number(number, format))
+/// A number, or a dash if it is unknown.
+pub(super) fn known(
+    number: Option<f64>,
+    format: fn(f64) -> String,
+    terminal: Capabilities,
+) -> Cell {
+    number.map_or_else(|| Cell::text(terminal.spell("–")), |number| Cell::number(number, format))
 }
 
 /// A number of jobs. A queue whose jobs cannot be counted must not look empty.
-pub(super) fn job_count(channel: &ChannelRow, count: u64, look: Capabilities) -> Cell {
-    known((count > 0 || !channel.incomplete).then_some(count as f64), short, look)
+pub(super) fn job_count(channel: &ChannelRow, count: u64, terminal: Capabilities) -> Cell {
+    let is_unknown = count == 0 && channel.incomplete;
+    let number = if is_unknown { None } else { Some(count as f64) };
+    known(number, short, terminal)
 }
 
 /// How many calls run, and how many can.
-pub(super) fn busy(busy: u64, places: u64) -> Cell {
-    let text = format!("{}/{}", short(busy as f64), short(places as f64));
+pub(super) fn busy(busy: u64, slots: u64) -> Cell {
+    let text = format!("{}/{}", short(busy as f64), short(slots as f64));
     Cell { number: busy as f64, ..Cell::text(text) }
 }
 

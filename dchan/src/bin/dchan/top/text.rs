@@ -5,40 +5,48 @@ use ratatui::{buffer::CellWidth, style::Style, text::Span};
 use super::look::Capabilities;
 use crate::escape::Escaped;
 
-/// Makes a text of a user one that cannot command a terminal.
-pub(super) fn escaped(text: &str, look: Capabilities) -> String {
-    look.spell(&Escaped(text).to_string())
+/// Prepares a text from the cluster for the terminal. Control characters are escaped, so that it cannot command the terminal.
+pub(super) fn escaped(text: &str, terminal: Capabilities) -> String {
+    terminal.spell(&Escaped(text).to_string())
 }
 
 /// How many columns a text takes.
 pub(super) fn width(text: &str) -> usize {
-    let text = Span::raw(text);
-    text.styled_graphemes(Style::new())
-        .map(|one| usize::from(one.symbol.cell_width()))
+    let span = Span::raw(text);
+    span.styled_graphemes(Style::new())
+        .map(|grapheme| usize::from(grapheme.symbol.cell_width()))
         .sum()
 }
 
 /// Returns a text as it is or, if it is too wide, its beginning with `…`.
-pub(super) fn cut(text: &str, most: usize, look: Capabilities) -> String {
-    if width(text) <= most {
+pub(super) fn cut(text: &str, max_width: usize, terminal: Capabilities) -> String {
+    if width(text) <= max_width {
         return text.into();
     }
-    let end = look.spell("…");
-    let Some(room) = most.checked_sub(width(&end)) else {
-        return take(text, most);
-    };
-    take(text, room) + &end
+
+    let ellipsis = terminal.spell("…");
+    match max_width.checked_sub(width(&ellipsis)) {
+        Some(width_left) => take(text, width_left) + &ellipsis,
+        // Not even the ellipsis fits.
+        None => take(text, max_width),
+    }
 }
 
-/// The beginning of a text that takes at most so many columns.
-fn take(text: &str, most: usize) -> String {
-    let mut taken = 0;
-    let text = Span::raw(text);
-    let fits = text.styled_graphemes(Style::new()).take_while(|one| {
-        taken += usize::from(one.symbol.cell_width());
-        taken <= most
-    });
-    fits.map(|one| one.symbol).collect()
+/// The longest beginning of a text that takes at most `max_width` columns.
+fn take(text: &str, max_width: usize) -> String {
+    let span = Span::raw(text);
+    let mut taken = String::new();
+    let mut taken_width = 0;
+
+    for grapheme in span.styled_graphemes(Style::new()) {
+        taken_width += usize::from(grapheme.symbol.cell_width());
+        if taken_width > max_width {
+            break;
+        }
+        taken.push_str(grapheme.symbol);
+    }
+
+    taken
 }
 
 /// On which side of its column a text is.
@@ -48,11 +56,14 @@ pub(super) enum Side {
     Right,
 }
 
-/// Returns a text that takes exactly so many columns.
-pub(super) fn fill(text: &str, columns: usize, side: Side, look: Capabilities) -> String {
-    let text = cut(text, columns, look);
-    let rest = " ".repeat(columns - width(&text));
-    if side == Side::Left { text + &rest } else { rest + &text }
+/// Cuts or pads a text, so that it takes exactly so many columns.
+pub(super) fn fill(text: &str, columns: usize, side: Side, terminal: Capabilities) -> String {
+    let text = cut(text, columns, terminal);
+    let padding = " ".repeat(columns - width(&text));
+    match side {
+        Side::Left => text + &padding,
+        Side::Right => padding + &text,
+    }
 }
 
 #[cfg(test)]

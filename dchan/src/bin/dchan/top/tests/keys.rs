@@ -181,7 +181,7 @@ fn a_frozen_screen_stays_as_it_is() {
     let frozen = text(&state, 80, 24);
     assert!(frozen[0].ends_with("frozen  16:49:30 UTC"), "{}", frozen[0]);
     state.update(news(Default::default()));
-    state.set_old();
+    state.set_stale();
     assert_eq!(text(&state, 80, 24), frozen);
     type_keys(&mut state, "f");
     assert!(text(&state, 80, 24)[0].starts_with("!! Stale data"));

@@ -128,7 +128,7 @@ fn what_users_write_stays_text_and_moves_no_column() {
 #[test]
 fn old_news_are_called_old() {
     let mut state = shop();
-    state.set_old();
+    state.set_stale();
     let shown = screen(&state, 80, 24);
     assert!(text(&state, 80, 24)[0].starts_with("!! Stale data: no update since 16:49:30 UTC"));
     assert!((0..80).all(|x| shown[(x, 0)].modifier.contains(Modifier::REVERSED)));

@@ -13,8 +13,8 @@ fn the_marked_line_is_on_a_screen_of_any_size() {
     let mut state = shop();
     for on in [None, Some("channel/pictures"), Some("node/web1:7000")] {
         on.into_iter().for_each(|on| state.open(on.into()));
-        for at in 0..state.page().stops().len() {
-            state.mark(at);
+        for at in 0..state.page().selectables().len() {
+            state.select(at);
             for (columns, lines) in [(1, 12), (20, 12), (80, 24), (120, 40), (300, 100)] {
                 assert!(has_mark(&state, columns, lines), "{on:?} {at} {columns}x{lines}");
             }
