@@ -62,7 +62,8 @@ fn find_shell(words: &[OsString]) -> Option<&'static str> {
     let mut args = args.iter();
     let mut has_option_c = false;
     while let Some(arg) = args.next() {
-        let Some(options) = arg.as_encoded_bytes().strip_prefix(b"-") else {
+        // A `+` switches options off, as in `+x`.
+        let [b'-' | b'+', options @ ..] = arg.as_encoded_bytes() else {
             // After `-c`, the first operand is the script. Later words are the script's arguments, where a job is safe.
             let is_script_with_job = has_option_c && contains_job(arg);
             return is_script_with_job.then_some(shell);
@@ -72,6 +73,10 @@ fn find_shell(words: &[OsString]) -> Option<&'static str> {
         if options.starts_with(b"-") {
             if options.starts_with(b"-command=") && contains_job(arg) {
                 return Some(shell);
+            }
+            if options == b"-rcfile" || options == b"-init-file" {
+                // The option's value is no operand.
+                args.next();
             }
             continue;
         }
@@ -160,6 +165,8 @@ mod tests {
             (&["sh", "-c", "echo {}"][..], "sh"),
             (&["/bin/bash", "-euo", "pipefail", "-c", "echo {}"], "bash"),
             (&["nice", "-n", "5", "dash", "-ec", "x={}"], "dash"),
+            (&["bash", "+x", "+o", "history", "-c", "echo {}"], "bash"),
+            (&["bash", "--rcfile", "f", "-c", "echo {}"], "bash"),
             (&["fish", "--command=echo {}"], "fish"),
             (&["flock", "l", "-c", "echo {}"], "flock"),
             (&["flock", "-w", "5", "l", "-c", "echo {}"], "flock"),
