@@ -147,7 +147,13 @@ impl Supervisor {
                     }
                 }
                 Err(error) => {
-                    error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error)
+                    error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error);
+
+                    // The command may never start again, and other workers could run these tasks.
+                    self.release_waiting();
+                    for task in mem::take(&mut self.waiting) {
+                        task.settle(Outcome::Unread);
+                    }
                 }
             }
 
