@@ -24,27 +24,28 @@ use crate::{
     wait_report::report_while_waiting,
 };
 
-/// How long servers that are on the list may take until they can be asked.
+/// How long `--all` waits until it can reach the servers that are in the view.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a server may take to end a cancelled call.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a call says that is stopped before any server has the request.
+/// The error of a call that is stopped before any server has the request.
 const EARLY_STOP: &str = "stopped before a server was asked; the request has not run";
-/// What a call says that is stopped after that.
+/// The error of a call that is stopped when a server may have the request.
 const LATE_STOP: &str = "stopped before the answer came; the request may have run";
 
-/// The form in which an answer comes.
+/// A type that an answer is decoded as: bytes, or one of the forms of JSON.
 trait IntoAnswer: Into<Answer> + DeserializeOwned + Send + 'static {}
 impl<A: Into<Answer> + DeserializeOwned + Send + 'static> IntoAnswer for A {}
 
 /// Runs `dchan call`.
 pub(crate) async fn run(args: CallArgs, stop: Stop) -> Result<Exit, Failure> {
-    let request = read_request(Format::new(args.json, false), &stop).await?;
+    let bytes = read_request(Format::new(args.json, false), &stop).await?;
     if !args.json {
-        return run_as::<Answer>(args, Payload::Bytes(request), stop).await;
+        return run_as::<Answer>(args, Payload::Bytes(bytes), stop).await;
     }
-    let request = Payload::json(&request, None)
+
+    let request = Payload::json(&bytes, None)
         .map_err(|why| Failure::new(Exit::Usage, anyhow!("the request {}", Escaped(&why))))?;
     if args.forms.text_forms {
         return run_as::<WithTextForms<JsonAnswer>>(args, request, stop).await;
@@ -58,14 +59,16 @@ async fn run_as<A: IntoAnswer>(
     request: Payload,
     stop: Stop,
 ) -> Result<Exit, Failure> {
-    let starting = timeout(args.within, start(&args.node, &stop)).await;
-    let node = starting.unwrap_or_else(|_| {
+    let Ok(started) = timeout(args.within, start(&args.node, &stop)).await else {
         let error = anyhow!("no cluster in {:?}; the request has not run", args.within);
-        Err(Failure::new(Exit::Start, error))
-    })?;
+        return Err(Failure::new(Exit::Start, error));
+    };
+    let node = started?;
+
     let done = open_and_call::<A>(&node, &args, request, &stop).await;
-    // Before the node has stopped, which can take a while.
+    // A failure is printed before the shutdown, which can take a while.
     let exit = done.unwrap_or_else(|failure| failure.report());
+
     shut_down(node).await;
     Ok(exit)
 }
@@ -75,10 +78,14 @@ async fn read_request(format: Format, stop: &Stop) -> Result<Bytes, Failure> {
     let limit = largest_payload();
     let reading = async {
         let mut input = Source::Files(vec!["-".into()]).read(format, limit, |_| {})?;
-        let read = input.recv().await.unwrap_or_else(|| Ok(Vec::new()))?;
-        read.into_iter().next().ok_or_else(|| anyhow!("nothing was read from stdin"))
+        let messages = input.recv().await.unwrap_or_else(|| Ok(Vec::new()))?;
+        messages
+            .into_iter()
+            .next()
+            .ok_or_else(|| anyhow!("nothing was read from stdin"))
     };
     let reading = report_while_waiting(reading, || "reads the request from stdin".into());
+
     match stop.unless_requested(reading).await? {
         Ok((_, Line::Whole(request))) => Ok(request),
         Ok((_, Line::TooLong(size))) => {
@@ -102,13 +109,15 @@ async fn open_and_call<A: IntoAnswer>(
         .unless_requested(opening)
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
+
     let done = if args.all {
         call_all(node, &client, args, request, stop).await
     } else {
         call_one(&client, args, request, stop).await
     };
+
     if done.as_ref().is_err_and(|failure| failure.exit == Exit::Interrupted) {
-        // The node would take the cancellation with it.
+        // The dropped call sends a cancellation to its servers, which would be lost if the node stopped at once.
         let _late = timeout(CANCEL_TIMEOUT, wait_until_settled(node, &args.service)).await;
     }
     done
@@ -133,10 +142,12 @@ async fn call_one<A: IntoAnswer>(
     if args.idempotent {
         call = call.idempotent();
     }
+
     let name = Quoted(args.service.as_str());
     let call = report_while_waiting(call, || format!("no answer of {name} yet"));
-    let answer = bytes_of(unless_stopped(call, stop, LATE_STOP).await?)?;
-    write_to_stdout(answer, stop).await?;
+    let answer = stop.interrupt(call, LATE_STOP).await?;
+
+    write_to_stdout(bytes_of(answer)?, stop).await?;
     if args.json {
         write_to_stdout("\n", stop).await?;
     }
@@ -151,64 +162,70 @@ async fn call_all<A: IntoAnswer>(
     request: Payload,
     stop: &Stop,
 ) -> Result<Exit, Failure> {
-    let listed = || nodes_of_servers(&node.view().borrow(), &args.service);
-    let connecting = client.wait_for_servers(listed().len().max(1));
-    // A server that cannot be asked by then is reported below.
-    let _late = unless_stopped(timeout(CONNECT_TIMEOUT, connecting), stop, EARLY_STOP).await?;
-    let mut missing = listed();
+    let listed_nodes = || nodes_of_servers(&node.view().borrow(), &args.service);
+    let connecting = client.wait_for_servers(listed_nodes().len().max(1));
+    // A server that cannot be reached in time is reported at the end.
+    let _late = stop.interrupt(timeout(CONNECT_TIMEOUT, connecting), EARLY_STOP).await?;
+
+    // Each answer or error removes its node from this list, which leaves the nodes that were not asked.
+    let mut unheard = listed_nodes();
     let mut answers = client.call_all(request).within(args.within);
-    if missing.is_empty() && answers.servers() == 0 {
+    if unheard.is_empty() && answers.servers() == 0 {
         return Err(call_failure(&CallError::NoServer { name: client.name().into() }));
     }
+
     let end = if args.null { 0 } else { b'\n' };
-    let (mut output, mut exit) = (Output::new(Destination::Stdout { end }), Exit::Done);
-    let mut left = answers.servers();
-    let report = |from, mut failure: Failure| {
-        failure.error = failure.error.context(addr_of(node, from));
-        failure.report()
-    };
+    let mut output = Output::new(Destination::Stdout { end });
+    let mut exit = Exit::Done;
+    let mut pending = answers.servers();
     loop {
-        let next = report_while_waiting(answers.next(), || match left {
+        let next = report_while_waiting(answers.next(), || match pending {
             1 => "waits for 1 answer".into(),
             count => format!("waits for {count} answers"),
         });
-        let Some((from, answer)) = unless_stopped(next, stop, LATE_STOP).await? else {
+        let Some((from, answer)) = stop.interrupt(next, LATE_STOP).await? else {
             break;
         };
-        left = left.saturating_sub(1);
-        missing.retain(|node| *node != from);
+        pending = pending.saturating_sub(1);
+        unheard.retain(|id| *id != from);
+
         match bytes_of(answer) {
             Ok(mut answer) => {
+                // The output ends each answer with a newline, so the answer's own would make an empty line.
                 if !args.null && answer.ends_with(b"\n") {
                     answer.truncate(answer.len() - 1);
                 }
                 output.write(&[answer], stop).await?;
             }
-            Err(failure) => exit = exit.max(report(from, failure)),
+            Err(failure) => {
+                let code = report_server_failure(node, from, failure);
+                exit = exit.max(code);
+            }
         }
     }
-    missing.dedup();
-    for from in missing {
+
+    // The list is sorted, and has a node once for each of its servers.
+    unheard.dedup();
+    for id in unheard {
         let error = anyhow!("the server cannot be reached; the request has not run");
-        exit = exit.max(report(from, Failure::new(Exit::NotCalled, error)));
+        let code = report_server_failure(node, id, Failure::new(Exit::NotCalled, error));
+        exit = exit.max(code);
     }
     Ok(exit)
 }
 
-/// Waits for servers. If this process is told to stop before, returns a failure that says `stopped`.
-async fn unless_stopped<T>(
-    servers: impl IntoFuture<Output = T>,
-    stop: &Stop,
-    stopped: &'static str,
-) -> Result<T, Failure> {
-    let waited = stop.unless_requested(servers).await;
-    waited.map_err(|failure| Failure::new(failure.exit, anyhow!(stopped)))
+/// Prints the failure of the server on the node `server` under that node's address, and returns its exit code.
+fn report_server_failure(node: &Node, server: NodeId, mut failure: Failure) -> Exit {
+    failure.error = failure.error.context(addr_of(node, server));
+    failure.report()
 }
 
 /// The bytes that a server has answered, or why there are none.
 fn bytes_of(answer: Result<impl IntoAnswer, CallError>) -> Result<Bytes, Failure> {
-    answer.map_err(|error| call_failure(&error))?.into().map_err(|reason| {
-        // The lines of a command that has failed stay lines, and command no terminal.
+    let answer: Answer = answer.map_err(|error| call_failure(&error))?.into();
+    answer.map_err(|reason| {
+        // The reason has the stderr of a failed command. Its line breaks are kept, and other control characters are
+        // escaped, so that they cannot act on the terminal.
         let lines: Vec<_> = reason.lines().map(|line| Escaped(line).to_string()).collect();
         Failure::new(Exit::CallFailed, anyhow!(lines.join("\n")))
     })
@@ -216,15 +233,16 @@ fn bytes_of(answer: Result<impl IntoAnswer, CallError>) -> Result<Bytes, Failure
 
 /// The failure to report for a call without an answer. It says whether the request may have run.
 fn call_failure(error: &CallError) -> Failure {
-    let (exit, ran) = if error.may_have_run() {
-        (Exit::NoAnswer, "the request may have run")
-    } else {
-        (Exit::NotCalled, "the request has not run")
-    };
     let exit = match error {
         CallError::Unencodable { .. } => Exit::Usage,
         CallError::NodeStopped { .. } => Exit::Broken,
-        _ => exit,
+        _ if error.may_have_run() => Exit::NoAnswer,
+        _ => Exit::NotCalled,
+    };
+    let ran = if error.may_have_run() {
+        "the request may have run"
+    } else {
+        "the request has not run"
     };
     Failure::new(exit, anyhow!("{error}; {ran}"))
 }
@@ -233,9 +251,10 @@ fn call_failure(error: &CallError) -> Failure {
 fn addr_of(node: &Node, id: NodeId) -> String {
     let view = node.view();
     let view = view.borrow();
-    view.nodes
-        .get(&id)
-        .map_or_else(|| format!("node {id}"), |entry| entry.addr.to_string())
+    match view.nodes.get(&id) {
+        Some(entry) => entry.addr.to_string(),
+        None => format!("node {id}"),
+    }
 }
 
 #[cfg(test)]

@@ -25,10 +25,13 @@ impl DeadLetterSender {
     pub(crate) async fn wait_until_taken(&self, count: u64, node: &Node) {
         let stalls = StallReporter::new(node.clone(), self.0.namespace().clone(), Arc::default());
         let _stalls = AbortOnDropHandle::new(tokio::spawn(stalls.run()));
-        // The ledger counts a failed message a moment before its dead letter is accepted.
+
+        // `count` comes from the other sender's ledger, which counts a failed job a moment before its dead letter is
+        // accepted. A flush before that would not wait for the dead letter.
         while self.0.ledger().accepted < count {
             sleep(Duration::from_millis(1)).await;
         }
+
         // Lost dead letters are reported at the end.
         let _lost = self.0.flush().await;
     }

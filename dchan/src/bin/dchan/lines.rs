@@ -1,13 +1,17 @@
+//! Splits a stream of bytes into lines, without buffering those that are too long.
+
 use bytes::{Bytes, BytesMut};
 
 /// Splits a stream of bytes into lines, which end with a newline or another byte.
 #[derive(Debug)]
 pub(crate) struct LineSplitter {
+    /// The byte that ends a line.
     end: u8,
+    /// The length of the longest line that is kept.
     limit: u64,
     /// The beginning of a line whose end has not arrived.
     partial: BytesMut,
-    /// How many bytes of a line that is too long were skipped.
+    /// The length so far of an unfinished line that is too long, and otherwise 0. `partial` is empty while this is set.
     skipped_len: u64,
 }
 
@@ -37,8 +41,15 @@ impl LineSplitter {
 
     /// Returns the rest of the stream as a line, unless the stream ended with `end`.
     pub(crate) fn finish(mut self) -> Option<Line> {
-        let partial = self.skipped_len > 0 || !self.partial.is_empty();
-        partial.then(|| self.finish_line(Bytes::new()))
+        if !self.has_partial() {
+            return None;
+        }
+        Some(self.finish_line(Bytes::new()))
+    }
+
+    /// Returns whether a line has begun whose end has not arrived.
+    fn has_partial(&self) -> bool {
+        self.skipped_len > 0 || !self.partial.is_empty()
     }
 
     /// Adds a part to the line whose end has not arrived. If the line is longer than the limit, only its length is
@@ -55,9 +66,11 @@ impl LineSplitter {
 
     /// Completes a line with its last part. Of a line above the limit, only the length is returned.
     fn finish_line(&mut self, rest: Bytes) -> Line {
-        if self.partial.is_empty() && self.skipped_len == 0 && rest.len() as u64 <= self.limit {
+        // A line that lies within one chunk is not copied.
+        if !self.has_partial() && rest.len() as u64 <= self.limit {
             return Line::Whole(rest);
         }
+
         self.append_partial(&rest);
         match std::mem::take(&mut self.skipped_len) {
             0 => Line::Whole(self.partial.split().freeze()),

@@ -14,16 +14,19 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(12);
 #[derive(Debug, Default)]
 pub(crate) struct MissedReport {
     unreported: u64,
-    next: Option<Instant>,
+    /// The earliest time for the next report. `None` before the first.
+    next_report: Option<Instant>,
 }
 
 impl MissedReport {
+    /// Counts missed messages, and logs all unreported ones if a report is due. Adding 0 only does the latter.
     pub(crate) fn add(&mut self, missed: u64) {
         self.unreported = self.unreported.saturating_add(missed);
+
         let now = Instant::now();
-        if self.unreported > 0 && self.next.is_none_or(|next| next <= now) {
+        if self.unreported > 0 && self.next_report.is_none_or(|next| next <= now) {
             self.report();
-            self.next = Some(now + REPORT_INTERVAL);
+            self.next_report = Some(now + REPORT_INTERVAL);
         }
     }
 

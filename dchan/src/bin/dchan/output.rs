@@ -1,3 +1,5 @@
+//! Writes messages and results to stdout or to files, on a blocking thread, so that a full pipe cannot stall the node.
+
 use std::{
     collections::VecDeque,
     fs::File,
@@ -20,6 +22,10 @@ use crate::{
 /// How long a write may delay the end of a command that is to stop.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The permission bit that lets all users read a file.
+#[cfg(unix)]
+const WORLD_READABLE: u32 = 0o004;
+
 /// Where messages are written.
 #[derive(Clone, Debug)]
 pub(crate) enum Destination {
@@ -33,13 +39,14 @@ pub(crate) enum Destination {
 #[derive(Debug)]
 pub(crate) struct Output {
     destination: Destination,
+    /// The bytes of the last write to stdout, kept for their allocation.
     buffer: Vec<u8>,
 }
 
 /// Why not all messages were written.
 #[derive(Debug)]
 pub(crate) enum WriteError {
-    /// `written` messages were, then writing to `to` failed.
+    /// The first `written` messages were written, and then writing to `to` failed.
     Failed { written: usize, to: PathBuf, error: io::Error },
     /// The output is not read. It is unknown how many messages were written.
     Stuck,
@@ -61,8 +68,11 @@ impl Output {
 
     /// Whether all messages are written to files. Stdout counts as one if it is redirected to a file.
     pub(crate) fn is_file(&self) -> bool {
-        !self.uses_stdout()
-            || stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|known| known.is_file())
+        if !self.uses_stdout() {
+            return true;
+        }
+        let metadata = stdout().and_then(|stdout| stdout.metadata());
+        metadata.is_ok_and(|metadata| metadata.is_file())
     }
 
     fn uses_stdout(&self) -> bool {
@@ -118,18 +128,9 @@ impl Output {
                 self.write_to_stdout(messages, end, stop).await
             }
             Destination::Files(files) => {
-                let files: Vec<_> =
-                    files.drain(..messages.len()).zip(messages.iter().cloned()).collect();
-                let writing = move || {
-                    for (written, (to, message)) in files.into_iter().enumerate() {
-                        if let Err(error) = write_file(&to, message.as_ref()) {
-                            let to = if is_standard(&to) { "stdout".into() } else { to };
-                            return Err(WriteError::Failed { written, to, error });
-                        }
-                    }
-                    Ok(())
-                };
-                write_blocking(writing, stop).await?
+                let paths = files.drain(..messages.len());
+                let contents: Vec<_> = paths.zip(messages.iter().cloned()).collect();
+                write_blocking(move || write_files(contents), stop).await?
             }
         }
     }
@@ -147,25 +148,30 @@ impl Output {
             buffer.extend_from_slice(message.as_ref());
             buffer.push(end);
         }
+
+        // The buffer moves to the writing thread, and comes back with the outcome.
         let writing = move || {
-            let (written, result) = match stdout() {
+            let outcome = match stdout() {
                 Ok(to) => write_counted(Blocking(to), &buffer),
                 Err(error) => (0, Err(error)),
             };
-            (buffer, written, result)
+            (buffer, outcome)
         };
-        let (buffer, written, result) = write_blocking(writing, stop).await?;
+        let (buffer, outcome) = write_blocking(writing, stop).await?;
         self.buffer = buffer;
+
+        let (bytes_written, result) = outcome;
         result.map_err(|error| WriteError::Failed {
-            written: count_complete(messages, written),
+            written: count_complete(messages, bytes_written),
             to: "stdout".into(),
             error,
         })
     }
 }
 
-/// Writes this to stdout, as it is.
+/// Writes a text to stdout as it is.
 pub(crate) async fn write_to_stdout(text: impl Into<Bytes>, stop: &Stop) -> Result<(), Failure> {
+    // The file `-` is stdout, and gets its message without a byte at the end.
     let mut stdout = Output::new(Destination::Files(["-".into()].into()));
     Ok(stdout.write(&[text.into()], stop).await?)
 }
@@ -176,13 +182,13 @@ async fn write_blocking<T: Send + 'static>(
     writing: impl FnOnce() -> T + Send + 'static,
     stop: &Stop,
 ) -> Result<T, WriteError> {
-    let late = async {
+    let timed_out = async {
         stop.requested().await;
         tokio::time::sleep(WRITE_TIMEOUT).await;
     };
     tokio::select! {
         done = tokio::task::spawn_blocking(writing) => done.map_err(|_| WriteError::Stuck),
-        () = late => Err(WriteError::Stuck),
+        () = timed_out => Err(WriteError::Stuck),
     }
 }
 
@@ -196,9 +202,22 @@ pub(crate) async fn stdout_closed() {
             let _ended = sender.send(());
         }
     });
+
+    // Without the thread, or if it cannot tell, a closed stdout shows only when a write fails.
     if watching.is_err() || closed.await.is_err() {
         std::future::pending::<()>().await;
     }
+}
+
+/// Writes each message to its file, and stops at the first error.
+fn write_files(contents: Vec<(PathBuf, impl AsRef<[u8]>)>) -> Result<(), WriteError> {
+    for (written, (path, message)) in contents.into_iter().enumerate() {
+        if let Err(error) = write_file(&path, message.as_ref()) {
+            let to = if is_standard(&path) { "stdout".into() } else { path };
+            return Err(WriteError::Failed { written, to, error });
+        }
+    }
+    Ok(())
 }
 
 /// Writes a message as the whole content of a file, or to stdout if the path is `-`.
@@ -212,18 +231,19 @@ fn write_file(to: &Path, message: &[u8]) -> io::Result<()> {
 /// Returns stdout without the buffer of [`io::Stdout`], whose content would count as written when a later write fails.
 pub(crate) fn stdout() -> io::Result<File> {
     #[cfg(unix)]
-    let own = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned();
+    let duplicate = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned();
     #[cfg(windows)]
-    let own = std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned();
-    own.map(File::from)
+    let duplicate = std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned();
+    duplicate.map(File::from)
 }
 
-/// Warns if stdout is a file that every user of the machine can read. Its mode is the choice of whoever has created it.
+/// Warns if stdout is a file that every user of the machine can read. The mode is left as it is, because it is the
+/// choice of whoever created the file.
 pub(crate) fn warn_if_stdout_is_public() {
     #[cfg(unix)]
     if let Ok(file) = stdout().and_then(|stdout| stdout.metadata())
         && file.is_file()
-        && std::os::unix::fs::MetadataExt::mode(&file) & 0o004 != 0
+        && std::os::unix::fs::MetadataExt::mode(&file) & WORLD_READABLE != 0
     {
         crate::stderr::print(
             "warning: the jobs go to a file that all users may read: run `chmod 600` on it, or `umask 077` first\n",
@@ -245,14 +265,16 @@ fn write_counted(mut to: impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
     (written, Ok(()))
 }
 
-/// How many messages are complete in the first `bytes` bytes, with a byte behind each.
-fn count_complete<M: AsRef<[u8]>>(messages: &[M], mut bytes: usize) -> usize {
-    let fits = |message: &&M| {
-        let rest = bytes.checked_sub(message.as_ref().len() + 1);
-        bytes = rest.unwrap_or(0);
-        rest.is_some()
-    };
-    messages.iter().take_while(fits).count()
+/// Returns how many messages lie wholly within the first `bytes` bytes of the output, in which a byte ends each message.
+fn count_complete<M: AsRef<[u8]>>(messages: &[M], bytes: usize) -> usize {
+    let mut end = 0;
+    for (index, message) in messages.iter().enumerate() {
+        end += message.as_ref().len() + 1;
+        if end > bytes {
+            return index;
+        }
+    }
+    messages.len()
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! The messages that the commands send: bytes, or JSON.
+
 use bytes::Bytes;
 use dchan_report::internal::Json;
 use serde::Serialize;
@@ -6,9 +8,9 @@ use serde::Serialize;
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Payload {
-    /// As it was read.
+    /// The message as it was read.
     Bytes(Bytes),
-    /// For receivers and servers of any type that fits.
+    /// A value that receivers and servers deserialize into their own types.
     Json(Json),
 }
 
@@ -22,7 +24,8 @@ impl Payload {
         }
     }
 
-    /// Reads a message as JSON. `key`: a field that it must have. An error says why it cannot be sent.
+    /// Parses a message as JSON, which must have the field `key` if that is given. An error says why the message cannot
+    /// be sent, in words that follow its name, such as `line 3`.
     pub(crate) fn json(message: &[u8], key: Option<&str>) -> Result<Self, String> {
         let json = Json::read(message).map_err(|why| format!("is no JSON: {why}"))?;
         match key {

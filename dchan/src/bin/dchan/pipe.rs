@@ -1,7 +1,7 @@
 //! Pipes that another process may have made non-blocking.
 //!
-//! `O_NONBLOCK` is a property of the pipe's end, which several processes can share. If one of them sets it, reads and
-//! writes of all fail instead of waiting.
+//! `O_NONBLOCK` is a property of the pipe's end, which several processes can share. If one of them sets it, the reads
+//! and writes of all these processes fail instead of waiting.
 
 use std::io::{self, Read, Write};
 
@@ -56,14 +56,11 @@ enum Ready {
 fn wait(pipe: &impl Handle, ready: Ready) -> io::Result<()> {
     use rustix::event::PollFlags;
 
-    poll(
-        pipe,
-        match ready {
-            Ready::ToRead => PollFlags::IN,
-            Ready::ToWrite => PollFlags::OUT,
-        },
-    )
-    .map(drop)
+    let events = match ready {
+        Ready::ToRead => PollFlags::IN,
+        Ready::ToWrite => PollFlags::OUT,
+    };
+    poll(pipe, events).map(drop)
 }
 
 /// Waits a moment, after which the caller tries again.
@@ -73,7 +70,7 @@ fn wait(_pipe: &impl Handle, _ready: Ready) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for one of these events, or for an error or the end of the pipe.
+/// Waits for one of these events, or for an error or the end of the pipe. Returns the events that have occurred.
 #[cfg(unix)]
 fn poll(
     pipe: &impl Handle,
@@ -94,6 +91,7 @@ fn poll(
 pub(crate) fn wait_until_unread(pipe: &impl Handle) -> bool {
     use rustix::event::PollFlags;
 
+    // `poll` reports these two events even if it is asked for none.
     let ends = PollFlags::ERR | PollFlags::HUP;
     poll(pipe, PollFlags::empty()).is_ok_and(|events| events.intersects(ends))
 }

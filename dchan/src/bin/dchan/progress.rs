@@ -1,3 +1,5 @@
+//! Shows on the terminal how many messages or jobs a command has handled, and at what rate.
+
 use std::{
     collections::VecDeque,
     sync::{
@@ -16,20 +18,23 @@ use crate::{input::Source, status_line::StatusLine, stderr, terminal};
 
 /// How often the line is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// How many updates rates are taken from: those of 10 s.
+/// The number of updates over which rates are averaged, which makes 10 s.
 const RATE_SAMPLES: usize = 40;
+/// The number of characters between the brackets of the bar.
+const BAR_WIDTH: usize = 20;
 
 /// Counts messages, and shows the count in a line on stderr if that is a terminal. Dropping this clears the line.
 #[derive(Debug)]
 pub(crate) struct Progress {
     counts: Arc<Counts>,
+    /// `None` if no line is shown.
     shown: Option<Shown>,
 }
 
 /// The line, and the task that updates it.
 #[derive(Debug)]
 struct Shown {
-    /// `None` after the end, as an update may still come.
+    /// `None` once the line is cleared for good. An aborted task may still finish an update, which must not show it again.
     line: Arc<Mutex<Option<StatusLine>>>,
     _updates: AbortOnDropHandle<()>,
 }
@@ -39,22 +44,22 @@ struct Shown {
 pub(crate) struct Counts {
     messages: AtomicU64,
     bytes: AtomicU64,
-    /// The number of all messages, or 0 if that is unknown.
-    all: AtomicU64,
+    /// The number of messages at which the bar is full. It is 0 if that is unknown, and then there is no bar.
+    total_messages: AtomicU64,
 }
 
+/// The name of what is counted, in the singular and in the plural.
 type Unit = [&'static str; 2];
 
 const MESSAGES: Unit = ["message", "messages"];
 
-/// What the line says.
+/// Computes the text of the line from samples of the counts.
 #[derive(Debug)]
-struct Display {
-    /// The name of what is counted: for one, and for several.
+struct Meter {
     unit: Unit,
     /// How many bytes there are in all, if that is known.
-    total: Option<u64>,
-    /// The last counts, and when they were so, the newest last.
+    total_bytes: Option<u64>,
+    /// The last [`RATE_SAMPLES`] samples, oldest first.
     recent: VecDeque<Sample>,
 }
 
@@ -66,50 +71,60 @@ struct Sample {
 }
 
 impl Progress {
-    /// Shows the count from now on, if stderr is a terminal. `has_terminal` is `false` if something else is written
-    /// there: then the count is not shown.
-    pub(crate) fn new(has_terminal: bool) -> Self {
-        let line = has_terminal.then_some(StatusLine::Inline { is_shown: false });
-        Self::with_line(MESSAGES, line, None)
+    /// Shows the count from now on, if stderr is a terminal. `may_show` must be `false` if other output could go to that
+    /// terminal.
+    pub(crate) fn new(may_show: bool) -> Self {
+        if !may_show {
+            return Self::hidden();
+        }
+        Self::with_line(MESSAGES, StatusLine::Inline { is_shown: false }, None)
     }
 
     /// Shows how much of the input is sent, and how long the rest takes, unless messages are typed on the terminal.
     pub(crate) fn of_input(source: &Source) -> Self {
-        let line = (!source.is_typed()).then_some(StatusLine::Inline { is_shown: false });
-        Self::with_line(MESSAGES, line, source.size())
+        if source.is_typed() {
+            return Self::hidden();
+        }
+        Self::with_line(MESSAGES, StatusLine::Inline { is_shown: false }, source.size())
     }
 
     /// Shows how many jobs are done, below what their commands write.
     #[cfg(unix)]
     pub(crate) fn of_jobs() -> Self {
-        let has_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-        Self::with_line(
-            ["job done", "jobs done"],
-            has_terminal.then_some(StatusLine::Last { shown: None }),
-            None,
-        )
+        if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            return Self::hidden();
+        }
+        Self::with_line(["job done", "jobs done"], StatusLine::Last { shown: None }, None)
     }
 
     /// Shows a bar for the jobs of a backup.
     pub(crate) fn of_backup() -> Self {
-        Self::with_line(["job", "jobs"], Some(StatusLine::Inline { is_shown: false }), None)
+        Self::with_line(["job", "jobs"], StatusLine::Inline { is_shown: false }, None)
     }
 
-    fn with_line(unit: Unit, line: Option<StatusLine>, total: Option<u64>) -> Self {
+    /// Counts without showing a line.
+    fn hidden() -> Self {
+        Self { counts: Arc::default(), shown: None }
+    }
+
+    /// Starts the task that updates `line`, if stderr can show such a line.
+    fn with_line(unit: Unit, line: StatusLine, total_bytes: Option<u64>) -> Self {
+        if !terminal::understands_escapes() {
+            return Self::hidden();
+        }
+
         let counts = Arc::new(Counts::default());
-        let shown = line.filter(|_| terminal::understands_escapes()).map(|line| {
-            let line = Arc::new(Mutex::new(Some(line)));
-            let display = Display { unit, total, recent: VecDeque::new() };
-            let updates = tokio::spawn(show(counts.clone(), line.clone(), display));
-            Shown { line, _updates: AbortOnDropHandle::new(updates) }
-        });
-        Self { counts, shown }
+        let line = Arc::new(Mutex::new(Some(line)));
+        let meter = Meter { unit, total_bytes, recent: VecDeque::new() };
+        let updates = tokio::spawn(show(counts.clone(), line.clone(), meter));
+        let shown = Shown { line, _updates: AbortOnDropHandle::new(updates) };
+        Self { counts, shown: Some(shown) }
     }
 
-    /// Sets the count, and the one at which the bar is full.
-    pub(crate) fn set(&self, messages: u64, all: u64) {
+    /// Sets the number of messages so far, and the number at which the bar is full.
+    pub(crate) fn set(&self, messages: u64, total_messages: u64) {
         self.counts.messages.store(messages, Ordering::Relaxed);
-        self.counts.all.store(all, Ordering::Relaxed);
+        self.counts.total_messages.store(total_messages, Ordering::Relaxed);
     }
 
     /// Counts messages, and their bytes.
@@ -117,7 +132,7 @@ impl Progress {
         self.counts.add(messages, bytes);
     }
 
-    /// The counts, for tasks that may end later than this.
+    /// Returns the counts, for tasks that may outlive this `Progress`.
     #[cfg(unix)]
     pub(crate) fn counts(&self) -> Arc<Counts> {
         self.counts.clone()
@@ -126,9 +141,15 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if let Some(mut line) = self.shown.take().and_then(|shown| shown.line.lock().take()) {
+        let Some(shown) = self.shown.take() else {
+            return;
+        };
+        let line = shown.line.lock().take();
+        drop(shown);
+
+        if let Some(mut line) = line {
             line.clear();
-            // The process may end at once.
+            // The process may end right after this, and must not leave the line on the terminal.
             stderr::flush();
         }
     }
@@ -142,43 +163,55 @@ impl Counts {
 }
 
 /// Updates the line for ever.
-async fn show(counts: Arc<Counts>, line: Arc<Mutex<Option<StatusLine>>>, mut display: Display) {
+async fn show(counts: Arc<Counts>, line: Arc<Mutex<Option<StatusLine>>>, mut meter: Meter) {
     let mut ticks = tokio::time::interval(UPDATE_INTERVAL);
     loop {
         ticks.tick().await;
+
         let messages = counts.messages.load(Ordering::Relaxed);
         let bytes = counts.bytes.load(Ordering::Relaxed);
-        let bar = bar(messages, counts.all.load(Ordering::Relaxed)).unwrap_or_default();
-        let text = bar + &display.update(Sample { at: Instant::now(), messages, bytes });
+        let total_messages = counts.total_messages.load(Ordering::Relaxed);
+
+        let mut text = bar(messages, total_messages).unwrap_or_default();
+        text += &meter.update(Sample { at: Instant::now(), messages, bytes });
         if let Some(line) = &mut *line.lock() {
             line.show(&text);
         }
     }
 }
 
-fn bar(done: u64, all: u64) -> Option<String> {
-    let percent = done.saturating_mul(100).checked_div(all)?.min(100);
-    Some(format!("[{:<20}] {percent:3}%  ", "#".repeat(percent as usize / 5)))
+/// Draws the bar and its percentage. Returns `None` if `total` is 0.
+fn bar(done: u64, total: u64) -> Option<String> {
+    let percent = done.saturating_mul(100).checked_div(total)?.min(100);
+    let filled = "#".repeat(percent as usize * BAR_WIDTH / 100);
+    Some(format!("[{filled:<BAR_WIDTH$}] {percent:3}%  "))
 }
 
-impl Display {
-    /// Returns the text for these counts.
+impl Meter {
+    /// Adds a sample, and returns the text for it.
     fn update(&mut self, now: Sample) -> String {
         self.recent.push_back(now);
         if self.recent.len() > RATE_SAMPLES {
             self.recent.pop_front();
         }
-        let before = self.recent[0];
-        let seconds = (now.at - before.at).as_secs_f64().max(1e-9);
-        let rate = now.messages.saturating_sub(before.messages) as f64 / seconds;
-        let bytes = (now.bytes - before.bytes) as f64 / seconds;
-        let unit = self.unit[usize::from(now.messages != 1)];
-        let mut text = format!("{} {unit}, {}/s", now.messages, short(rate));
+
+        // The first sample is also the oldest. The lower bound on the time makes its rates 0 instead of NaN.
+        let oldest = self.recent[0];
+        let seconds = (now.at - oldest.at).as_secs_f64().max(1e-9);
+        let message_rate = now.messages.saturating_sub(oldest.messages) as f64 / seconds;
+        let byte_rate = (now.bytes - oldest.bytes) as f64 / seconds;
+
+        let [singular, plural] = self.unit;
+        let unit = if now.messages == 1 { singular } else { plural };
+        let mut text = format!("{} {unit}, {}/s", now.messages, short(message_rate));
         if now.bytes > 0 {
-            text += &format!(", {:.1} MB/s", bytes / 1e6);
+            text += &format!(", {:.1} MB/s", byte_rate / 1e6);
         }
-        if let Some(total) = self.total.filter(|_| bytes > 0.0) {
-            text += &format!(", {} left", time(total.saturating_sub(now.bytes) as f64 / bytes));
+        if let Some(total_bytes) = self.total_bytes
+            && byte_rate > 0.0
+        {
+            let seconds_left = total_bytes.saturating_sub(now.bytes) as f64 / byte_rate;
+            text += &format!(", {} left", time(seconds_left));
         }
         text
     }
@@ -192,7 +225,7 @@ mod tests {
     fn the_time_left_follows_from_the_rate_of_the_last_seconds() {
         let start = Instant::now();
         let mut display =
-            Display { unit: MESSAGES, total: Some(40_000_000), recent: VecDeque::new() };
+            Meter { unit: MESSAGES, total_bytes: Some(40_000_000), recent: VecDeque::new() };
         let mut at = |seconds: u64, messages| {
             let at = start + Duration::from_secs(seconds);
             display.update(Sample { at, messages, bytes: messages * 1000 })
@@ -208,7 +241,7 @@ mod tests {
     #[test]
     fn jobs_have_no_size() {
         let mut display =
-            Display { unit: ["job done", "jobs done"], total: None, recent: VecDeque::new() };
+            Meter { unit: ["job done", "jobs done"], total_bytes: None, recent: VecDeque::new() };
         let start = Instant::now();
         display.update(Sample { at: start, messages: 0, bytes: 0 });
         let mut later = |seconds, messages| {

@@ -1,9 +1,9 @@
 //! `dchan push`: enqueues the input as jobs.
+//!
+//! A *message* is one unit of the input, such as a line or a file. Messages are numbered from 1, so that the command
+//! can name those that did not become jobs.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::anyhow;
 use bytes::Bytes;
@@ -40,139 +40,142 @@ use crate::{
 
 /// The maximum number of concurrent pushes. They can share one fsync (group commit).
 const MAX_IN_FLIGHT: usize = 256;
-/// A replicated queue may take a job of this size in parts, so that later jobs could overtake it. It is pushed alone.
+/// A replicated queue may take a job above this size in parts, so that later jobs could overtake it. They wait instead.
 const LARGE_JOB: usize = 128 << 10;
 /// How long the id of an imported job stays taken after its end, unless `--remember` is given.
 const REMEMBER_IMPORTED: Duration = Duration::from_secs(3600);
-/// How long a keeper may take to say what attempts the queue has, which only a warning needs.
+/// How long to wait for the queue's present limit of attempts, which is needed only for a warning.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
+/// The highest limit of attempts that a local queue supports.
 const MAX_LOCAL_ATTEMPTS: u8 = 15;
 
 /// Runs `dchan push`.
 pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
-    if args.attempts > Some(MAX_LOCAL_ATTEMPTS.into()) && !(args.replicated || args.import) {
-        return Err(Failure::new(
-            Exit::Usage,
-            anyhow!("--attempts above {MAX_LOCAL_ATTEMPTS} needs --replicated"),
-        ));
+    let is_above_local_limit =
+        args.attempts.is_some_and(|attempts| attempts > u32::from(MAX_LOCAL_ATTEMPTS));
+    if is_above_local_limit && !args.replicated && !args.import {
+        let error = anyhow!("--attempts above {MAX_LOCAL_ATTEMPTS} needs --replicated");
+        return Err(Failure::new(Exit::Usage, error));
     }
+
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let _watching = give_up_when_cut_off(&node, &stop);
-    let queue = match open(&node, &args).await {
-        Ok(queue) => queue,
+    let target = match open(&node, &args).await {
+        Ok(target) => target,
         Err(error) => {
             shut_down(node).await;
             return Err(open_failure(error));
         }
     };
-    let is_replicated = !matches!(queue, Target::Own(_));
-    // A replicated queue warns by itself.
-    if !is_replicated {
-        for doubt in push_warnings(args.unique.as_deref(), Duration::ZERO, None) {
-            warn!(target: TARGET, "{doubt}");
+
+    if !target.is_replicated() {
+        // A replicated queue logs these warnings by itself.
+        for warning in push_warnings(args.unique.as_deref(), Duration::ZERO, None) {
+            warn!(target: TARGET, "{warning}");
+        }
+        if has_disk(&node) {
+            warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
         }
     }
-    if has_disk(&node) && !is_replicated {
-        warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
-    }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
+
     let source = Source::new(args.files.clone(), args.null);
-    let counts = Arc::new(InputCounts::default());
-    let counted = counts.clone();
-    let count = move |read| _ = counted.read.fetch_add(read, Ordering::Relaxed);
     let format = Format::new(args.json || args.import, args.text);
     let limit = if args.import {
         job_line::longest_line()
     } else {
         largest_message()
     };
-    let mut pushing = Pushing {
-        queue,
+    let mut session = PushSession {
+        target,
         args,
         headers,
         source: source.clone(),
-        number: 0,
+        last_number: 0,
         pushed: 0,
         known: 0,
         left_out: Vec::new(),
         unconfirmed: Vec::new(),
         is_input_over: false,
-        has_warned: false,
+        has_warned_of_failed_job: false,
     };
-    let done = match source.read(format, limit, count) {
-        Ok(input) => pushing.push_all(input, &stop).await,
+
+    let counts = Arc::new(InputCounts::default());
+    let reader_counts = counts.clone();
+    let reading = source.read(format, limit, move |messages| reader_counts.add_read(messages));
+    let result = match reading {
+        Ok(input) => session.push_all(input, &stop).await,
         Err(error) => Err(error.into()),
     };
+
     shut_down(node).await;
-    let Pushing { pushed, known, .. } = pushing;
-    let returned = counts.read.load(Ordering::Relaxed).saturating_sub(pushed + known);
-    if pushing.args.import && pushing.is_input_over && pushing.number == 0 {
-        warn!(target: TARGET, "the input has no jobs: check that its export has succeeded");
-    }
-    let account = pushing.account();
-    if !account.is_empty() {
-        stderr::print(&account);
-    }
-    stderr::print_last(&format!("pushed={pushed} known={known} returned={returned}\n"));
-    match done {
-        Ok(()) if returned == 0 => Ok(Exit::Done),
-        Ok(()) => Ok(Exit::NotAllTaken),
-        Err(error) if is_replicated && !pushing.unconfirmed.is_empty() => {
-            Err(Failure::new(Exit::NoAnswer, error))
-        }
-        Err(error) => Err(Failure::new(Exit::Broken, error)),
-    }
+    session.report(counts.read(), result)
 }
 
 /// Opens the queue with the settings of the arguments.
-#[expect(deprecated, reason = "copies go on working")]
 async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
-    let name = args.queue.as_str();
     if args.replicated || args.import {
-        let mut opening = node.jobs(name);
+        let mut opening = node.jobs(args.queue.as_str());
         if let Some(attempts) = args.attempts {
             warn_of_other_attempts(vec![QueueStore::replicated(node)], args, attempts).await;
             opening = opening.attempts(attempts);
         }
         let queue = opening.await?;
-        return Ok(if args.import {
-            Target::Import(node.clone())
-        } else {
-            Target::Replicated(queue)
-        });
+
+        // An import pushes through the node. Opening has created the queue, and has applied `--attempts`.
+        if args.import {
+            return Ok(Target::Import(node.clone()));
+        }
+        return Ok(Target::Replicated(queue));
     }
-    let opening = || {
-        args.copies
-            .into_iter()
-            .fold(node.queue(name), |opening, copies| opening.copies(copies))
-    };
-    let queue = opening().await?;
+
+    // The queue is first opened without `--attempts`, because it reports its present limit only while it is open.
+    let unchanged = open_local(node, args, None).await?;
     let Some(attempts) = args.attempts else {
-        return Ok(Target::Own(queue));
+        return Ok(Target::Local(unchanged));
     };
-    let homes = match has_disk(node) {
-        true => vec![QueueStore::local(node, node.id())],
-        false => node
-            .nodes_with_queues()
+
+    let homes = if has_disk(node) {
+        vec![QueueStore::local(node, node.id())]
+    } else {
+        node.nodes_with_queues()
             .into_iter()
-            .map(|at| QueueStore::Local(node.queues_at(at)))
-            .collect(),
+            .map(|keeper| QueueStore::Local(node.queues_at(keeper)))
+            .collect()
     };
     warn_of_other_attempts(homes, args, attempts).await;
-    opening()
-        .attempts(attempts.try_into().unwrap_or(MAX_LOCAL_ATTEMPTS))
-        .await
-        .map(Target::Own)
+
+    let attempts = u8::try_from(attempts).unwrap_or(MAX_LOCAL_ATTEMPTS);
+    let queue = open_local(node, args, Some(attempts)).await?;
+    Ok(Target::Local(queue))
 }
 
-/// Reports that the queue did not open. Without a majority, that is like a push that no keeper takes.
+/// Opens the local queue, and sets its limit of attempts if one is given.
+#[expect(deprecated, reason = "copies go on working")]
+async fn open_local(
+    node: &Node,
+    args: &PushArgs,
+    attempts: Option<u8>,
+) -> Result<Queue<Payload>, OpenQueueError> {
+    let mut opening = node.queue(args.queue.as_str());
+    if let Some(copies) = args.copies {
+        opening = opening.copies(copies);
+    }
+    if let Some(attempts) = attempts {
+        opening = opening.attempts(attempts);
+    }
+    opening.await
+}
+
+/// Returns the failure for a queue that did not open. A missing quorum is reported like a push that no keeper takes:
+/// with the summary, and with the same exit code.
 fn open_failure(error: OpenQueueError) -> Failure {
     let OpenQueueError::NoQuorum(_) = error else {
         return Failure::new(Exit::Start, error);
     };
+
     stderr::print("not in the queue: all of the input\n");
     stderr::print_last("pushed=0 known=0 returned=0\n");
     Failure::new(Exit::Broken, anyhow!("{error}; no job is stored"))
@@ -183,18 +186,31 @@ fn has_disk(node: &Node) -> bool {
     node.nodes_with_queues().contains(&node.id())
 }
 
-/// Warns if `attempts` changes those of jobs that are in the queue already.
+/// Warns if `attempts` changes the limit for jobs that are in the queue already. `homes` are where the queue may be.
 async fn warn_of_other_attempts(homes: Vec<QueueStore<'_>>, args: &PushArgs, attempts: u32) {
-    // A keeper that does not answer gets no job either.
-    let ask = async |home: QueueStore<'_>| timeout(STATUS_TIMEOUT, home.status()).await.ok()?.ok();
-    let all = join_all(homes.into_iter().map(ask)).await.into_iter().flatten().flatten();
-    let (mut jobs, mut before) = (0, 0);
-    for status in all.filter(|status| status.name == args.queue) {
-        if let Some(other) = status.attempts.filter(|other| *other != attempts) {
-            jobs += status.jobs.waiting + status.jobs.delayed + status.jobs.running;
-            before = other;
+    let asking = homes
+        .into_iter()
+        .map(|home| async move { timeout(STATUS_TIMEOUT, home.status()).await });
+    let answers = join_all(asking).await;
+
+    let mut jobs = 0;
+    let mut before = 0;
+    for answer in answers {
+        // A keeper that does not answer gets no job either, so its limit does not change.
+        let Ok(Ok(statuses)) = answer else {
+            continue;
+        };
+        for status in statuses {
+            if status.name == args.queue
+                && let Some(present) = status.attempts
+                && present != attempts
+            {
+                jobs += status.jobs.waiting + status.jobs.delayed + status.jobs.running;
+                before = present;
+            }
         }
     }
+
     if jobs > 0 {
         warn!(target: TARGET, "--attempts is a setting of the whole queue: it goes from {before} to {attempts}, also for the {} in it", count_jobs(jobs));
     }
@@ -202,35 +218,45 @@ async fn warn_of_other_attempts(homes: Vec<QueueStore<'_>>, args: &PushArgs, att
 
 /// Where the jobs go.
 enum Target {
-    /// The own queues of keepers, or of this node.
-    Own(Queue<Payload>),
+    /// The local queue on a keeper, or on the disk of this node.
+    Local(Queue<Payload>),
     Replicated(ReplicatedQueue<Payload>),
     /// The replicated queue, for jobs that were exported.
     Import(Node),
 }
 
-struct Pushing {
-    queue: Target,
+impl Target {
+    fn is_replicated(&self) -> bool {
+        !matches!(self, Self::Local(_))
+    }
+}
+
+/// Pushes the messages of the input, and reports what became of them.
+struct PushSession {
+    target: Target,
     args: PushArgs,
     headers: Headers,
     source: Source,
-    /// The number of the message that was read last, from 1.
-    number: u64,
+    /// The number of the message that was read last, or 0 before the first.
+    last_number: u64,
+    /// How many messages became jobs.
     pushed: u64,
-    /// Messages that were not pushed, as a job with the unique key or the id is in the queue.
+    /// How many messages were skipped, because the queue has a job with their unique key or id.
     known: u64,
-    /// The numbers of the messages that are not in the queue.
+    /// The numbers of the messages that are certainly not in the queue.
     left_out: Vec<u64>,
-    /// Those that may have been stored without an answer.
+    /// The numbers of the messages that may have been stored, although no answer has confirmed it.
     unconfirmed: Vec<u64>,
     is_input_over: bool,
-    /// The command has said that a failed job has the unique key.
-    has_warned: bool,
+    /// Whether the log has said that a failed job holds the unique key.
+    has_warned_of_failed_job: bool,
 }
 
-/// What has become of a message that was on its way.
-struct Answered {
+/// A push that has ended, with or without success.
+struct FinishedPush {
+    /// The number of its message.
     number: u64,
+    /// The bytes of input that its message took, including the end of the line.
     len: u64,
     outcome: Result<PushOutcome, NotPushed>,
 }
@@ -239,7 +265,7 @@ struct Answered {
 struct NotPushed {
     reason: String,
     may_be_stored: bool,
-    /// Other jobs may still succeed.
+    /// Whether the job is too large. This is the only error after which the command goes on.
     is_too_large: bool,
 }
 
@@ -253,37 +279,44 @@ impl<T> From<PushError<T>> for NotPushed {
     }
 }
 
-/// The messages that are on their way.
-type Open = FuturesUnordered<BoxFuture<'static, Answered>>;
+/// The pushes that have begun, and whose outcomes have not been counted.
+type InFlight = FuturesUnordered<BoxFuture<'static, FinishedPush>>;
 
-impl Pushing {
-    /// Pushes all messages of the input, or those until the command is to stop. Waits for those that are on their way, also
-    /// after an error.
+impl PushSession {
+    /// Pushes the messages of the input until its end, the first error or a stop. Then waits for the pushes in flight, so
+    /// that each is accounted for. Returns the first error.
     async fn push_all(&mut self, input: Input, stop: &Stop) -> anyhow::Result<()> {
         let progress = Progress::of_input(&self.source);
-        let mut open = Open::new();
-        let mut done = self.push_input(input, &mut open, &progress, stop).await;
-        while let Some(answered) = open.next().await {
-            done = done.and(self.settle(answered, &progress));
+        let mut in_flight = InFlight::new();
+        let mut result = self.push_input(input, &mut in_flight, &progress, stop).await;
+
+        while let Some(finished) = in_flight.next().await {
+            let settled = self.settle(finished, &progress);
+            if result.is_ok() {
+                result = settled;
+            }
         }
-        done
+        result
     }
 
+    /// Begins a push for each message of the input. Some pushes may still be in flight when this returns.
     async fn push_input(
         &mut self,
         mut input: Input,
-        open: &mut Open,
+        in_flight: &mut InFlight,
         progress: &Progress,
         stop: &Stop,
     ) -> anyhow::Result<()> {
         let stopped = stop.requested();
         tokio::pin!(stopped);
+
         loop {
             let messages = tokio::select! {
                 biased;
                 () = &mut stopped => return Ok(()),
-                Some(answered) = open.next(), if !open.is_empty() => {
-                    self.settle(answered, progress)?;
+                // Pushes advance only while they are polled, so they must not wait for more input.
+                Some(finished) = in_flight.next(), if !in_flight.is_empty() => {
+                    self.settle(finished, progress)?;
                     continue;
                 }
                 messages = input.recv() => messages,
@@ -292,97 +325,155 @@ impl Pushing {
                 self.is_input_over = true;
                 return Ok(());
             };
-            for (number, message) in messages? {
-                self.number = number;
-                let is_large =
-                    matches!(&message, Line::Whole(message) if message.len() > LARGE_JOB);
-                let is_alone = is_large && !matches!(self.queue, Target::Own(_));
-                open.extend(self.begin(message));
-                // Until a keeper has answered, pushes may be repeated, which mixes up their order.
-                let at_once = if is_alone || self.pushed + self.known == 0 {
-                    1
-                } else {
-                    MAX_IN_FLIGHT
-                };
-                while open.len() >= at_once
-                    && let Some(answered) = open.next().await
+
+            for (number, line) in messages? {
+                self.last_number = number;
+                let window = self.window_for(&line);
+                if let Some(push) = self.begin(line) {
+                    in_flight.push(push);
+                }
+
+                while in_flight.len() >= window
+                    && let Some(finished) = in_flight.next().await
                 {
-                    self.settle(answered, progress)?;
+                    self.settle(finished, progress)?;
                 }
             }
         }
     }
 
-    /// Begins to push the message that was read last. `None`: it cannot be pushed, and the log says why.
-    fn begin(&mut self, message: Line) -> Option<BoxFuture<'static, Answered>> {
-        let why = match message {
-            Line::Whole(message) => {
-                let (number, len) = (self.number, message.len() as u64 + 1);
-                match self.push(message) {
-                    Ok(push) => {
-                        return Some(
-                            push.map(move |outcome| Answered { number, len, outcome }).boxed(),
-                        );
-                    }
-                    Err(why) => format!("{}; it is not pushed", Escaped(&why)),
-                }
-            }
-            Line::TooLong(size) => format!("{}; it is not pushed", describe_excess(size)),
-        };
-        error!(target: TARGET, "{} {why}", self.source.name(self.number));
-        self.left_out.push(self.number);
-        None
+    /// Returns the number of pushes in flight at which the message after `line` has to wait.
+    fn window_for(&self, line: &Line) -> usize {
+        // Until a keeper has answered, pushes may be repeated, which would mix up their order.
+        if self.pushed + self.known == 0 {
+            return 1;
+        }
+
+        match line {
+            Line::Whole(message) if message.len() > LARGE_JOB && self.target.is_replicated() => 1,
+            _ => MAX_IN_FLIGHT,
+        }
     }
 
-    /// An error says why the message is no job.
+    /// Begins to push the message that was read last. If it cannot become a job, logs why and returns `None`.
+    fn begin(&mut self, line: Line) -> Option<BoxFuture<'static, FinishedPush>> {
+        let message = match line {
+            Line::Whole(message) => message,
+            Line::TooLong(size) => {
+                self.leave_out(&describe_excess(size));
+                return None;
+            }
+        };
+
+        let number = self.last_number;
+        let len = message.len() as u64 + 1;
+        match self.push(message) {
+            Ok(push) => {
+                Some(push.map(move |outcome| FinishedPush { number, len, outcome }).boxed())
+            }
+            Err(why) => {
+                self.leave_out(&Escaped(&why).to_string());
+                None
+            }
+        }
+    }
+
+    /// Logs and records that the message that was read last is not pushed.
+    fn leave_out(&mut self, why: &str) {
+        error!(target: TARGET, "{} {why}; it is not pushed", self.source.name(self.last_number));
+        self.left_out.push(self.last_number);
+    }
+
+    /// Returns the future that pushes a message, or why the message is no job.
     fn push(
         &self,
         message: Bytes,
     ) -> Result<BoxFuture<'static, Result<PushOutcome, NotPushed>>, String> {
-        let PushArgs { json, after, ref unique, id, remember, .. } = self.args;
-        Ok(match &self.queue {
-            Target::Own(queue) => {
-                let push =
-                    queue.push(Payload::read(message, json, None)?).headers(self.headers.clone());
-                let push = after.into_iter().fold(push, Push::after);
-                let push = unique.iter().fold(push, Push::unique);
-                let push = id.into_iter().fold(push, Push::id);
-                async move { Ok(push.with_outcome().await?) }.boxed()
+        match &self.target {
+            Target::Local(queue) => {
+                let job = Payload::read(message, self.args.json, None)?;
+                let push = self.local_push(queue, job);
+                Ok(async move { push.with_outcome().await.map_err(NotPushed::from) }.boxed())
             }
             Target::Replicated(queue) => {
-                let push =
-                    queue.push(Payload::read(message, json, None)?).headers(self.headers.clone());
-                let push = after.into_iter().fold(push, ReplicatedPush::after);
-                let push = unique.iter().fold(push, ReplicatedPush::unique);
-                let push = id.into_iter().fold(push, ReplicatedPush::id);
-                let push = remember.into_iter().fold(push, ReplicatedPush::remember);
-                let PushArgs { priority, ref group, expires_after, replace, .. } = self.args;
-                let push = push.priority(priority.map(Into::into).unwrap_or_default());
-                let push = group.iter().fold(push, ReplicatedPush::group);
-                let push = expires_after.into_iter().fold(push, ReplicatedPush::expires_after);
-                let push = self.args.at.into_iter().fold(push, ReplicatedPush::at);
-                let push = self.args.job_attempts.into_iter().fold(push, ReplicatedPush::attempts);
-                let push =
-                    self.args.retry_after.iter().cloned().fold(push, ReplicatedPush::retry_after);
-                let push = if replace { push.replace() } else { push };
-                async move { Ok(push.await?) }.boxed()
+                let job = Payload::read(message, self.args.json, None)?;
+                let push = self.replicated_push(queue, job);
+                Ok(async move { push.await.map_err(NotPushed::from) }.boxed())
             }
             Target::Import(node) => {
                 let job =
                     job_line::read(&message).map_err(|why| format!("is no exported job: {why}"))?;
-                let (node, queue) = (node.clone(), self.args.queue.clone());
-                let remember = remember.unwrap_or(REMEMBER_IMPORTED);
-                async move { Ok(internal::import(&node, &queue, job, remember).await?) }.boxed()
+                let node = node.clone();
+                let queue = self.args.queue.clone();
+                let remember = self.args.remember.unwrap_or(REMEMBER_IMPORTED);
+                let import = async move {
+                    internal::import(&node, &queue, job, remember).await.map_err(NotPushed::from)
+                };
+                Ok(import.boxed())
             }
-        })
+        }
     }
 
-    /// Counts a message that was pushed, or logs why it was not. Fails if others have no better chance.
-    fn settle(
-        &mut self,
-        Answered { number, len, outcome }: Answered,
-        progress: &Progress,
-    ) -> anyhow::Result<()> {
+    /// Builds a push to a local queue, with the options of the command.
+    fn local_push(&self, queue: &Queue<Payload>, job: Payload) -> Push<Payload> {
+        let mut push = queue.push(job).headers(self.headers.clone());
+        if let Some(delay) = self.args.after {
+            push = push.after(delay);
+        }
+        if let Some(key) = &self.args.unique {
+            push = push.unique(key);
+        }
+        if let Some(id) = self.args.id {
+            push = push.id(id);
+        }
+        push
+    }
+
+    /// Builds a push to a replicated queue, with the options of the command.
+    fn replicated_push(
+        &self,
+        queue: &ReplicatedQueue<Payload>,
+        job: Payload,
+    ) -> ReplicatedPush<Payload> {
+        let args = &self.args;
+        let mut push = queue.push(job).headers(self.headers.clone());
+        if let Some(delay) = args.after {
+            push = push.after(delay);
+        }
+        if let Some(key) = &args.unique {
+            push = push.unique(key);
+        }
+        if let Some(id) = args.id {
+            push = push.id(id);
+        }
+        if let Some(time) = args.remember {
+            push = push.remember(time);
+        }
+        push = push.priority(args.priority.map(Into::into).unwrap_or_default());
+        if let Some(group) = &args.group {
+            push = push.group(group);
+        }
+        if let Some(time) = args.expires_after {
+            push = push.expires_after(time);
+        }
+        if let Some(time) = args.at {
+            push = push.at(time);
+        }
+        if let Some(attempts) = args.job_attempts {
+            push = push.attempts(attempts);
+        }
+        if let Some(delays) = &args.retry_after {
+            push = push.retry_after(delays.clone());
+        }
+        if args.replace {
+            push = push.replace();
+        }
+        push
+    }
+
+    /// Counts the outcome of a push. Fails if the push had an error that later pushes would have, too.
+    fn settle(&mut self, finished: FinishedPush, progress: &Progress) -> anyhow::Result<()> {
+        let FinishedPush { number, len, outcome } = finished;
         let NotPushed { reason: error, may_be_stored, is_too_large } = match outcome {
             Ok(outcome) => {
                 self.count(outcome);
@@ -391,10 +482,13 @@ impl Pushing {
             }
             Err(error) => error,
         };
-        match may_be_stored {
-            true => self.unconfirmed.push(number),
-            false => self.left_out.push(number),
+
+        if may_be_stored {
+            self.unconfirmed.push(number);
+        } else {
+            self.left_out.push(number);
         }
+
         if is_too_large {
             error!(target: TARGET, "{}: {error}", self.source.name(number));
             return Ok(());
@@ -402,43 +496,83 @@ impl Pushing {
         Err(anyhow!("{}: {error}", self.source.name(number)))
     }
 
+    /// Counts a push that the queue has answered. Warns once if a failed job keeps messages out.
     fn count(&mut self, outcome: PushOutcome) {
         let PushOutcome::Known { id, state } = outcome else {
             self.pushed += 1;
             return;
         };
         self.known += 1;
-        // A repeated import finds its own failed jobs.
+
+        // A repeated import finds the failed jobs that it has imported before, which needs no warning.
         let is_blocked = state == Some(JobState::Failed) && !self.args.import;
-        if is_blocked && !std::mem::replace(&mut self.has_warned, true) {
+        if is_blocked && !self.has_warned_of_failed_job {
+            self.has_warned_of_failed_job = true;
             warn!(target: TARGET, "job {id} has failed and still has the key, so nothing is pushed with it: free the key by `dchan jobs NAME --retry {id}` or `--discard {id}`");
         }
     }
 
-    /// Says which messages are not in the queue, and which may be.
-    fn account(&mut self) -> String {
+    /// Prints what became of the `read` messages of the input, and returns how the command ends.
+    fn report(&mut self, read: u64, result: anyhow::Result<()>) -> Result<Exit, Failure> {
+        // An export that fails at once leaves the import at the other end of the pipe with an empty input.
+        if self.args.import && self.is_input_over && self.last_number == 0 {
+            warn!(target: TARGET, "the input has no jobs: check that its export has succeeded");
+        }
+
+        let missing = self.describe_missing();
+        if !missing.is_empty() {
+            stderr::print(&missing);
+        }
+
+        let pushed = self.pushed;
+        let known = self.known;
+        let returned = read.saturating_sub(pushed + known);
+        stderr::print_last(&format!("pushed={pushed} known={known} returned={returned}\n"));
+
+        match result {
+            Ok(()) if returned == 0 => Ok(Exit::Done),
+            Ok(()) => Ok(Exit::NotAllTaken),
+            Err(error) if self.target.is_replicated() && !self.unconfirmed.is_empty() => {
+                Err(Failure::new(Exit::NoAnswer, error))
+            }
+            Err(error) => Err(Failure::new(Exit::Broken, error)),
+        }
+    }
+
+    /// Says which messages are not in the queue, and which may be. The text is empty if all are there.
+    fn describe_missing(&mut self) -> String {
         let mut left_out = name_runs(&self.source, &mut self.left_out);
         if !self.is_input_over {
-            left_out.push(match self.number {
+            let unread = match self.last_number {
                 0 => "all of the input".into(),
                 last => format!("all after {}", self.source.name(last)),
-            });
+            };
+            left_out.push(unread);
         }
         let unconfirmed = name_runs(&self.source, &mut self.unconfirmed);
-        let lines = [("not in the queue", left_out), ("perhaps in the queue", unconfirmed)];
-        let lines = lines.into_iter().filter(|(_, names)| !names.is_empty());
-        lines
-            .map(|(what, names)| format!("{what}: {}\n", Escaped(&names.join(", "))))
-            .collect()
+
+        let mut text = String::new();
+        if !left_out.is_empty() {
+            text += &format!("not in the queue: {}\n", Escaped(&left_out.join(", ")));
+        }
+        if !unconfirmed.is_empty() {
+            text += &format!("perhaps in the queue: {}\n", Escaped(&unconfirmed.join(", ")));
+        }
+        text
     }
 }
 
-/// Names the messages with these numbers, such as `line 3` and `line 7 to line 9`.
+/// Sorts the numbers of messages, and names each run of consecutive ones, such as `line 3` and `line 7 to line 9`.
 fn name_runs(source: &Source, numbers: &mut [u64]) -> Vec<String> {
     numbers.sort_unstable();
-    let name = |run: &[u64]| match run {
-        [first, .., last] => format!("{} to {}", source.name(*first), source.name(*last)),
-        _ => run.iter().map(|number| source.name(*number)).collect(),
-    };
-    numbers.chunk_by(|before, number| before + 1 == *number).map(name).collect()
+
+    let mut names = Vec::new();
+    for run in numbers.chunk_by(|previous, next| previous + 1 == *next) {
+        let name = match run {
+            [first, .., last] => format!("{} to {}", source.name(*first), source.name(*last)),
+            _ => source.name(run[0]),
+        };
+        names.push(name);
+    }
+    names
 }

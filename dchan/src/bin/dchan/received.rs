@@ -25,10 +25,11 @@ impl Printable for Text {
     }
 
     fn to_text(&self) -> String {
-        match self.is_json() {
-            // It is escaped, and to escape it again would make another text of it.
-            true => String::from_utf8_lossy(self).into_owned(),
-            false => EscapedBytes(self).to_string(),
+        if self.is_json() {
+            // JSON is escaped already, and escaping it again would change its value.
+            String::from_utf8_lossy(self).into_owned()
+        } else {
+            EscapedBytes(self).to_string()
         }
     }
 }
@@ -50,20 +51,20 @@ impl Printable for DeadLetter<Text> {
 #[derive(Debug)]
 pub(crate) struct Received<T> {
     messages: Vec<T>,
-    /// The headers of the only message. `None` if headers are not written.
+    /// The headers of the message. `None` if headers are not written; otherwise messages are received one at a time.
     headers: Option<Headers>,
-    /// How many others the receiver has missed before these.
+    /// How many messages the receiver has missed just before these.
     missed: u64,
 }
 
 impl<T: Printable> Received<T> {
-    /// No messages yet. `with_headers`: their headers are written, too.
+    /// Creates an empty batch. With `with_headers`, the headers of each message are written before it.
     pub(crate) fn new(with_headers: bool) -> Self {
         Self { messages: Vec::new(), headers: with_headers.then(Headers::default), missed: 0 }
     }
 
-    /// Waits for messages, which replace the last ones: up to `limit`, and with headers one. Returns their number, which
-    /// is 0 when the receiver is closed.
+    /// Waits for the next messages, which replace the previous ones: at most `limit`, or only one if headers are written.
+    /// Returns their number, which is 0 when the receiver is closed.
     ///
     /// # Cancel safety
     ///
@@ -74,11 +75,13 @@ impl<T: Printable> Received<T> {
         limit: usize,
     ) -> Result<usize, RecvError> {
         self.messages.clear();
+
         let Some(headers) = &mut self.headers else {
             let count = from.recv_many(&mut self.messages, limit).await?;
             self.missed = from.take_missed();
             return Ok(count);
         };
+
         let Some(delivery) = from.recv_delivery().await? else {
             return Ok(0);
         };
@@ -88,23 +91,23 @@ impl<T: Printable> Received<T> {
         Ok(1)
     }
 
-    /// How many others the receiver has missed before these.
+    /// Returns how many messages the receiver has missed just before these.
     pub(crate) fn missed(&self) -> u64 {
         self.missed
     }
 
     /// The messages in the form in which they are written.
     pub(crate) fn to_lines(&self) -> Cow<'_, [Text]> {
-        match &self.headers {
-            None => T::to_lines(&self.messages),
-            Some(headers) => {
-                let line = |message: &T| (to_fields(headers) + &message.to_text()).into();
-                self.messages.iter().map(line).collect()
-            }
-        }
+        let Some(headers) = &self.headers else {
+            return T::to_lines(&self.messages);
+        };
+        self.messages
+            .iter()
+            .map(|message| Text::from(to_fields(headers) + &message.to_text()))
+            .collect()
     }
 
-    /// Returns the messages from the given one on.
+    /// Returns the messages from the index `from` on.
     pub(crate) fn into_rest(mut self, from: usize) -> Vec<T> {
         self.messages.split_off(from)
     }
@@ -112,11 +115,12 @@ impl<T: Printable> Received<T> {
 
 /// Each header as `KEY=VALUE`, with a tab after it.
 fn to_fields(headers: &Headers) -> String {
-    headers.iter().fold(String::new(), |mut fields, (key, value)| {
+    let mut fields = String::new();
+    for (key, value) in headers.iter() {
         // Writing to a string cannot fail.
         let _written = write!(fields, "{}={}\t", Escaped(key), Escaped(value));
-        fields
-    })
+    }
+    fields
 }
 
 #[cfg(test)]

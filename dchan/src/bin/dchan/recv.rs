@@ -1,3 +1,5 @@
+//! `dchan recv` and `dchan tap`: write the messages of a channel to stdout or to files.
+
 use std::{
     fs::OpenOptions,
     io,
@@ -29,24 +31,32 @@ use crate::{
     wait_report::{REPORT_AFTER, report_while_waiting},
 };
 
-/// How many messages are written at once, at most: a frame of empty ones.
+/// The most messages that are written at once. A frame holds this many if they are empty.
 const MAX_BATCH: usize = 16 * 1024;
+
+/// How often a receiver with `--may-miss` checks for missed messages while none arrive.
+const MISSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `dchan recv`.
 pub(crate) async fn run(mut args: RecvArgs, stop: Stop) -> Result<Exit, Failure> {
     args.node.broadcasts.relay = !args.no_relay;
     check_files(&args.files)?;
+
+    // Only the first style that is set has an effect, so this comes before `--text-forms`.
     if !args.json && !args.dead_letters {
         Text::set_style(Style::OnlyTexts);
     }
     args.forms.apply();
+
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let done = if args.dead_letters {
         open_and_receive::<DeadLetter<Text>>(&node, &args, &stop).await
     } else {
         open_and_receive::<Text>(&node, &args, &stop).await
     };
-    // This also removes the receiver from the membership, within a time limit: without a quorum that cannot succeed.
+
+    // The shutdown also removes the receiver from the view. It has a time limit, because that cannot succeed without a
+    // quorum.
     shut_down(node).await;
     done
 }
@@ -64,9 +74,9 @@ async fn open_and_receive<T: Printable>(
 /// Checks that the files can be written. Creates none, as their messages may never come.
 fn check_files(files: &[PathBuf]) -> Result<(), Failure> {
     for path in files.iter().filter(|path| !is_standard(path)) {
-        let checked =
-            check_file(path).with_context(|| format!("cannot write to {}", path.display()));
-        checked.map_err(|error| Failure::new(Exit::Usage, error))?;
+        check_file(path)
+            .with_context(|| format!("cannot write to {}", path.display()))
+            .map_err(|error| Failure::new(Exit::Usage, error))?;
     }
     Ok(())
 }
@@ -74,13 +84,14 @@ fn check_files(files: &[PathBuf]) -> Result<(), Failure> {
 /// Checks that a file can be written, or created in its directory.
 fn check_file(path: &Path) -> io::Result<()> {
     match path.metadata() {
-        // To open a pipe would wait until another process reads it.
-        Ok(known) if known.is_file() => OpenOptions::new().write(true).open(path).map(drop),
-        Ok(known) if known.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        Ok(metadata) if metadata.is_file() => OpenOptions::new().write(true).open(path).map(drop),
+        Ok(metadata) if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        // Opening a named pipe as a test would wait until another process reads it.
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let above = path.parent().filter(|above| !above.as_os_str().is_empty());
-            check_can_create(above.unwrap_or(Path::new(".")))
+            // The parent of a bare file name is the empty path.
+            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+            check_can_create(parent.unwrap_or(Path::new(".")))
         }
         Err(error) => Err(error),
     }
@@ -112,6 +123,7 @@ async fn open_receiver<T: Printable>(
     } else {
         node.receiver(name)
     };
+    // A message is acknowledged only by the next receive, which comes after the message has been written.
     let mut opening = opening.settle_on_next();
     if args.may_miss {
         opening = opening.may_miss();
@@ -123,7 +135,8 @@ async fn open_receiver<T: Printable>(
         }
         opening = opening.capacity(capacity.min(most) as usize);
     }
-    // Without a quorum, this waits until there is one.
+
+    // Opening waits until the cluster has a quorum.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the receiver cannot be opened yet"));
     let mut receiver = stop
@@ -133,6 +146,7 @@ async fn open_receiver<T: Printable>(
     if args.until_done {
         receiver.close_when_done();
     }
+
     info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, "ready");
     if !args.dead_letters && !args.is_tap {
         report_other_receivers(node, &receiver);
@@ -140,9 +154,10 @@ async fn open_receiver<T: Printable>(
     Ok(receiver)
 }
 
-/// Logs that other receivers would have got the messages. The membership view does not tell which of them are workers.
+/// Logs that this receiver competes with others for the messages. The view does not tell which of those are workers.
 fn report_other_receivers<T: Printable>(node: &Node, receiver: &Receiver<T>) {
-    let (view, name) = (node.view(), receiver.namespace());
+    let view = node.view();
+    let name = receiver.namespace();
     let others = view.borrow().receivers_of(name).filter(|(id, _)| *id != receiver.id()).count();
     if others > 0 {
         let name = Quoted(name.as_str());
@@ -172,16 +187,23 @@ async fn write_messages<T: Printable>(
     stop: &Stop,
 ) -> Result<Exit, Failure> {
     let mut output = Output::new(destination(args));
-    let mut left = output.remaining_files().or(args.count).unwrap_or(u64::MAX);
-    let (mut broken, mut closed) = (pin!(wait_until_broken(node)), pin!(output.closed()));
-    let (mut nothing_comes, mut waits) = (pin!(sleep(REPORT_AFTER)), true);
+    let mut remaining = output.remaining_files().or(args.count).unwrap_or(u64::MAX);
+    let mut node_broken = pin!(wait_until_broken(node));
+    let mut stdout_closed = pin!(output.closed());
+
+    // If nothing arrives at first, the log says so once.
+    let mut silence = pin!(sleep(REPORT_AFTER));
+    let mut reports_silence = true;
+
     let mut messages = Received::new(args.headers);
     let progress = Progress::new(output.is_file());
-    let (mut exit, mut missed) = (Exit::Done, MissedReport::default());
-    let mut idle = interval(Duration::from_secs(1));
-    while left > 0 {
-        let limit = usize::try_from(left).unwrap_or(MAX_BATCH).min(MAX_BATCH);
-        let got = tokio::select! {
+    let mut exit = Exit::Done;
+    let mut missed = MissedReport::default();
+    let mut missed_checks = interval(MISSED_CHECK_INTERVAL);
+
+    while remaining > 0 {
+        let limit = usize::try_from(remaining).unwrap_or(MAX_BATCH).min(MAX_BATCH);
+        let received = tokio::select! {
             biased;
             () = stop.requested() => {
                 // A script that asked for all messages must notice that some may be missing.
@@ -190,22 +212,24 @@ async fn write_messages<T: Printable>(
                 }
                 break;
             }
-            failure = &mut broken => return Err(failure),
-            () = &mut closed => return Err(write_failure("stdout", io::ErrorKind::BrokenPipe.into())),
-            got = messages.receive(&mut receiver, limit) => got,
-            () = &mut nothing_comes, if waits => {
+            failure = &mut node_broken => return Err(failure),
+            () = &mut stdout_closed => return Err(write_failure("stdout", io::ErrorKind::BrokenPipe.into())),
+            received = messages.receive(&mut receiver, limit) => received,
+            () = &mut silence, if reports_silence => {
                 info!(target: TARGET, "no message on {} yet", Quoted(args.namespace.as_str()));
-                waits = false;
+                reports_silence = false;
                 continue;
             }
-            // No message may follow the last ones that were missed.
-            _ = idle.tick(), if args.may_miss => {
+            // Missed messages are counted with the next message that arrives, but there may be none.
+            _ = missed_checks.tick(), if args.may_miss => {
                 missed.add(receiver.take_missed());
                 continue;
             }
         };
-        waits = false;
-        match got {
+        reports_silence = false;
+
+        match received {
+            // The receiver has closed, because its senders are done.
             Ok(0) => {
                 if let Some(file) = output.next_file() {
                     error!(target: TARGET, "the senders have ended, and nothing came for {}", file.display());
@@ -214,7 +238,7 @@ async fn write_messages<T: Printable>(
                 break;
             }
             Ok(count) => {
-                left -= count as u64;
+                remaining -= count as u64;
                 missed.add(messages.missed());
             }
             Err(error) => {
@@ -222,12 +246,17 @@ async fn write_messages<T: Printable>(
                 continue;
             }
         }
-        if let Err((written, failure)) = write_batch(&messages, &mut output, &progress, stop).await
-        {
-            drop(receiver.hand_back_with(messages.into_rest(written)));
+
+        let outcome = write_batch(&messages, &mut output, &progress, stop).await;
+        if let Err((written, failure)) = outcome {
+            // The call itself hands the unwritten messages back. Its future would only wait for the receiver's removal
+            // from the view, which goes on in the background.
+            let unwritten = messages.into_rest(written);
+            drop(receiver.hand_back_with(unwritten));
             return Err(failure);
         }
     }
+
     missed.add(receiver.take_missed());
     Ok(exit)
 }
@@ -254,8 +283,8 @@ async fn write_batch<T: Printable>(
     }
 }
 
-/// Ends the process abruptly while a write is stuck. Some messages may have been written: their sender counts them as
-/// unknown, and would not after a shutdown.
+/// Ends the process abruptly while a write is stuck. Some of the messages may have been written, so their sender must
+/// count them as unknown, which it would not do after a graceful shutdown.
 fn exit_with_unknown_fate() -> ! {
     let reason = anyhow!("stdout takes nothing: what was being written has an unknown fate");
     error!(target: TARGET, "{reason}");

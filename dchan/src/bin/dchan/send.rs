@@ -1,7 +1,9 @@
+//! `dchan send`: sends each message of the input to a channel, and prints the ledger.
+
 use std::{
     fs::File,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
@@ -37,17 +39,17 @@ const NO_JSON: &str = "a receiver runs dchan 0.2 or earlier, which takes no JSON
 /// Runs `dchan send`.
 pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure> {
     args.node.broadcasts.tree = !args.no_tree;
+
     let limit = largest_message();
     check_files(&args.files, limit)?;
     if args.dead_letters.as_ref() == Some(&args.namespace) {
-        let error = anyhow!(
-            "--dead-letters needs another channel than {}",
-            Quoted(args.namespace.as_str())
-        );
+        let name = Quoted(args.namespace.as_str());
+        let error = anyhow!("--dead-letters needs another channel than {name}");
         return Err(Failure::new(Exit::Usage, error));
     }
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
+
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let _watching = give_up_when_cut_off(&node, &stop);
     let (sender, dead_letters) = match open_sender(&node, &args).await {
@@ -58,39 +60,48 @@ pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure>
         }
     };
     info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, "ready");
+
     let source = Source::new(args.files, args.null);
     let counts = Arc::new(InputCounts::default());
     let stalls = StallReporter::new(node.clone(), args.namespace, counts.clone());
-    let mut sending = SendSession {
+    let mode = if args.broadcast {
+        Mode::Broadcast { reached: 0 }
+    } else {
+        Mode::OneReceiver
+    };
+    let mut session = SendSession {
         sender,
         headers,
         is_json: args.json,
-        keyed: args.keyed,
-        broadcast: args.broadcast.then_some(0),
+        key_field: args.keyed,
+        mode,
         dead_letters,
         source: source.clone(),
-        number: 0,
+        last_number: 0,
         counts: counts.clone(),
         progress: Progress::of_input(&source),
         stalls: AbortOnDropHandle::new(tokio::spawn(stalls.run())),
     };
-    let count = move |read| _ = counts.read.fetch_add(read, Ordering::Relaxed);
-    let copied = match source.read(Format::new(args.json, args.text), limit, count) {
-        Ok(input) => sending.send_all(input, limit, &stop).await,
+
+    let format = Format::new(args.json, args.text);
+    let input_end = match source.read(format, limit, move |messages| counts.add_read(messages)) {
+        Ok(input) => session.send_all(input, limit, &stop).await,
         Err(error) => Err(error.into()),
     };
-    // Also if the rest of the input cannot be read: that is no reason to give up what was sent.
-    if !matches!(copied, Ok(InputRead::Part)) {
+
+    // Only a stop skips this wait. An error in the rest of the input is no reason to give up what was sent.
+    if !matches!(input_end, Ok(InputEnd::Stopped)) {
         tokio::select! {
-            () = sending.wait_until_taken(&node) => {}
+            () = session.wait_until_taken(&node) => {}
             () = stop.requested() => {}
         }
     }
-    Ok(sending.report_and_exit(node, copied).await)
+
+    Ok(session.report_and_exit(node, input_end).await)
 }
 
-/// Opens the sender. If its dead letters go to a channel, opens a second one, which only watches that channel until
-/// they are taken.
+/// Opens the sender. With `--dead-letters`, also opens a sender of that channel, which only watches whether the dead
+/// letters are taken.
 async fn open_sender(
     node: &Node,
     args: &SendArgs,
@@ -105,55 +116,72 @@ async fn open_sender(
     if let Some(attempts) = args.attempts {
         opening = opening.attempts(attempts);
     }
+
     let Some(channel) = &args.dead_letters else {
         return Ok((opening.await?, None));
     };
     let sender = opening.dead_letters(channel.as_str()).await?;
-    Ok((sender, Some(DeadLetterSender::open(node, channel).await?)))
+    let dead_letters = DeadLetterSender::open(node, channel).await?;
+    Ok((sender, Some(dead_letters)))
 }
 
-/// Checks that all files can be sent, before the first one is.
+/// Checks that all files can be sent, before the first is sent.
 fn check_files(files: &[PathBuf], limit: u64) -> Result<(), Failure> {
-    let check = |path: &Path| {
-        let known = path.metadata()?;
-        ensure!(!known.is_dir(), "it is a directory, and a message is a file");
-        if known.is_file() {
-            // Not a pipe: to open and close it would end its writer.
-            File::open(path)?;
-            let size = known.len();
-            ensure!(size <= limit, "it has {size} bytes: expected at most {limit}");
-        }
-        Ok(())
-    };
     for path in files.iter().filter(|path| !is_standard(path)) {
-        let checked = check(path).with_context(|| format!("cannot send {}", path.display()));
-        checked.map_err(|error| Failure::new(Exit::Usage, error))?;
+        check_file(path, limit)
+            .with_context(|| format!("cannot send {}", path.display()))
+            .map_err(|error| Failure::new(Exit::Usage, error))?;
     }
     Ok(())
 }
 
-/// How much of the input was read.
+/// Checks that a file can be read, and has at most `limit` bytes.
+fn check_file(path: &Path, limit: u64) -> anyhow::Result<()> {
+    let metadata = path.metadata()?;
+    ensure!(!metadata.is_dir(), "it is a directory, and a message is a file");
+
+    // Only a regular file is opened as a test. Opening and closing a named pipe would end its writer.
+    if metadata.is_file() {
+        File::open(path)?;
+        let size = metadata.len();
+        ensure!(size <= limit, "it has {size} bytes: expected at most {limit}");
+    }
+    Ok(())
+}
+
+/// Why no more input is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum InputRead {
-    All,
-    Part,
+enum InputEnd {
+    /// All of the input was read.
+    Exhausted,
+    /// The command was told to stop.
+    Stopped,
+}
+
+/// Which receivers get a message.
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    OneReceiver,
+    Broadcast {
+        /// The number of messages that were sent to at least one receiver. The ledger counts copies instead.
+        reached: u64,
+    },
 }
 
 /// Sends the messages of the input, and reports what became of them.
 struct SendSession {
     sender: Sender<Payload>,
-    /// Those of each message.
+    /// The headers of each message.
     headers: Headers,
     /// Whether messages are JSON.
     is_json: bool,
     /// The field of each message that chooses its receiver.
-    keyed: Option<String>,
-    /// How many messages have reached a receiver, if each goes to all. `None`: each goes to one.
-    broadcast: Option<u64>,
+    key_field: Option<String>,
+    mode: Mode,
     dead_letters: Option<DeadLetterSender>,
     source: Source,
     /// The number of the message that was read last, from 1.
-    number: u64,
+    last_number: u64,
     counts: Arc<InputCounts>,
     progress: Progress,
     stalls: AbortOnDropHandle<()>,
@@ -166,48 +194,52 @@ impl SendSession {
         mut input: Input,
         limit: u64,
         stop: &Stop,
-    ) -> anyhow::Result<InputRead> {
+    ) -> anyhow::Result<InputEnd> {
         let stopped = stop.requested();
         tokio::pin!(stopped);
+
         loop {
             let messages = tokio::select! {
                 biased;
-                () = &mut stopped => return Ok(InputRead::Part),
+                () = &mut stopped => return Ok(InputEnd::Stopped),
                 messages = input.recv() => messages,
             };
             let Some(messages) = messages else {
-                return Ok(InputRead::All);
+                return Ok(InputEnd::Exhausted);
             };
-            for (number, message) in messages? {
-                self.number = number;
-                let message = match message {
-                    Line::Whole(message) => message,
+
+            for (number, line) in messages? {
+                self.last_number = number;
+                let bytes = match line {
+                    Line::Whole(bytes) => bytes,
                     Line::TooLong(size) => {
                         self.report_too_large(size, limit);
                         continue;
                     }
                 };
-                let len = message.len() as u64 + 1;
-                let message = match Payload::read(message, self.is_json, self.keyed.as_deref()) {
+                // The size of the input, which the progress line counts towards, includes the end of each message.
+                let len = bytes.len() as u64 + 1;
+                let message = match Payload::read(bytes, self.is_json, self.key_field.as_deref()) {
                     Ok(message) => message,
                     Err(why) => {
                         self.report_unsendable(&why);
                         continue;
                     }
                 };
+
                 let sent = tokio::select! {
                     biased;
                     sent = self.send(message) => sent,
-                    () = &mut stopped => return Ok(InputRead::Part),
+                    () = &mut stopped => return Ok(InputEnd::Stopped),
                 };
                 match sent {
                     Ok(()) => self.progress.add(1, len),
                     Err(SendError::TooLarge { size, limit, .. }) => {
                         self.report_too_large(size, limit)
                     }
-                    // Other receivers can get any JSON.
+                    // JSON fails to encode only for a receiver that is too old for it.
                     Err(SendError::Encode { .. }) if self.is_json => {
-                        let name = self.source.name(self.number);
+                        let name = self.source.name(self.last_number);
                         return Err(anyhow!("cannot send {name}: {NO_JSON}"));
                     }
                     Err(error) => return Err(error.without_value().into()),
@@ -219,13 +251,16 @@ impl SendSession {
     /// Sends a message to one receiver, or to all.
     async fn send(&mut self, message: Payload) -> Result<(), SendError<Payload>> {
         let headers = self.headers.clone();
-        let Some(reached) = &mut self.broadcast else {
+        let Mode::Broadcast { reached } = &mut self.mode else {
             return self.sender.send_with(headers, message).await;
         };
-        // As for other messages, wait for the first receiver. If the node stops, the next call says so.
+
+        // Wait for the first receiver, as a plain send does. If the node stops, the broadcast reports that.
         let _closed = self.sender.wait_for_receivers(1).await;
         let copies = self.sender.broadcast_with(headers, message).await?;
-        *reached += u64::from(copies > 0);
+        if copies > 0 {
+            *reached += 1;
+        }
         Ok(())
     }
 
@@ -237,11 +272,13 @@ impl SendSession {
         let listed = node.view().borrow().receivers_of(self.sender.namespace()).count();
         // A receiver that cannot be reached does not delay the end for long.
         let _late = timeout(RECEIVER_TIMEOUT, self.sender.wait_for_receivers(listed)).await;
+
         // Lost messages are in the ledger.
         let _lost = self.sender.flush().await;
         if let Some(dead_letters) = &self.dead_letters {
             // This process keeps the dead letters until they are taken.
-            dead_letters.wait_until_taken(self.sender.ledger().dropped.failed, node).await;
+            let failed_jobs = self.sender.ledger().dropped.failed;
+            dead_letters.wait_until_taken(failed_jobs, node).await;
         }
     }
 
@@ -251,39 +288,45 @@ impl SendSession {
 
     /// Logs and counts that the message that was read last cannot be sent.
     fn report_unsendable(&self, why: &str) {
-        self.counts.unsendable.fetch_add(1, Ordering::Relaxed);
-        let name = self.source.name(self.number);
+        self.counts.add_unsendable();
+        let name = self.source.name(self.last_number);
         error!(target: TARGET, "{name} {}; it is not sent", Escaped(why));
     }
 
     /// Stops the node, prints what became of the messages, and returns the exit code.
-    async fn report_and_exit(self, node: Node, copied: anyhow::Result<InputRead>) -> Exit {
-        drop((self.progress, self.stalls));
+    async fn report_and_exit(self, node: Node, input_end: anyhow::Result<InputEnd>) -> Exit {
+        drop(self.progress);
+        drop(self.stalls);
         shut_down(node).await;
+
         let ledger = self.sender.ledger();
-        let read = self.counts.read.load(Ordering::Relaxed);
-        let returned = read.saturating_sub(self.broadcast.unwrap_or(ledger.accepted));
-        // A receiver that leaves takes the copies for it along.
-        let left = ledger.dropped.left;
-        if left > 0 {
-            warn!(target: TARGET, copies = left, "copies were dropped, because their receivers have closed or were removed from the view");
+        let sent = match self.mode {
+            Mode::OneReceiver => ledger.accepted,
+            Mode::Broadcast { reached } => reached,
+        };
+        let returned = self.counts.read().saturating_sub(sent);
+
+        // The copies of a broadcast for a receiver that has left are dropped. That does not fail the command.
+        let dropped_copies = ledger.dropped.left;
+        if dropped_copies > 0 {
+            warn!(target: TARGET, copies = dropped_copies, "copies were dropped, because their receivers have closed or were removed from the view");
         }
-        let all_taken = ledger.taken + left == ledger.accepted && returned == 0;
-        let exit = match copied {
-            Ok(InputRead::All) if all_taken => Exit::Done,
+
+        let all_taken = ledger.taken + dropped_copies == ledger.accepted && returned == 0;
+        let exit = match input_end {
+            Ok(InputEnd::Exhausted) if all_taken => Exit::Done,
             Ok(_) => Exit::NotAllTaken,
             Err(error) => {
                 stderr::print(&format!("error: {error:#}\n"));
                 Exit::Broken
             }
         };
-        if let Some(lost) = self
-            .dead_letters
-            .map(|dead_letters| dead_letters.untaken())
-            .filter(|lost| *lost > 0)
-        {
+
+        let lost = self.dead_letters.map_or(0, |dead_letters| dead_letters.untaken());
+        if lost > 0 {
             stderr::print(&format!("{lost} dead letters were not taken, and are lost\n"));
         }
+
         let given_up = match ledger.dropped.failed {
             0 => String::new(),
             count => format!(" given-up={count}"),
