@@ -31,31 +31,33 @@ use crate::{
     stop::Stop,
 };
 
+/// What a successful restore tells the operator.
 const NEXT_STEP: &str = "Jobs that were done since then will run again.\n\
     The queues and their schedules are paused until `dchan restore --resume`.";
 
 /// Runs `dchan backup`.
 pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
     if !is_standard(&args.file) {
-        let text = take(&args.node, &args.file, &stop).await?;
+        let text = write_backup(&args.node, &args.file, &stop).await?;
         return report_done(text, &stop).await;
     }
 
     if io::stdout().is_terminal() {
-        return Err(Failure::new(
-            Exit::Usage,
-            anyhow!("stdout is a terminal: expected a pipe or a file"),
-        ));
+        let error = anyhow!("stdout is a terminal: expected a pipe or a file");
+        return Err(Failure::new(Exit::Usage, error));
     }
     warn_if_stdout_is_public();
 
-    // A backup begins anew if the leader changes, and a pipe cannot take back what it has got.
-    let whole = temporary_file()?;
-    let text = take(&args.node, &whole, &stop).await?;
-    let mut file = File::open(&whole).map_err(|error| file_failure(error.into(), &whole))?;
-    drop(whole);
+    // The backup goes to a file first, because it begins anew if the leader changes, and a pipe cannot be rewound.
+    let temporary = temporary_file()?;
+    let text = write_backup(&args.node, &temporary, &stop).await?;
 
-    let copying = blocking(move || io::copy(&mut file, &mut Blocking(stdout()?)));
+    // The file is removed once it is open, so that a process that is killed during the copy leaves nothing behind.
+    let mut file =
+        File::open(&temporary).map_err(|error| file_failure(error.into(), &temporary))?;
+    drop(temporary);
+
+    let copying = copy_on_thread(move || io::copy(&mut file, &mut Blocking(stdout()?)));
     let copied = stop.interrupt(copying, "stopped: the backup is cut off").await?;
     copied.map_err(|error| write_failure("stdout", error))?;
     stderr::print(&text);
@@ -63,43 +65,44 @@ pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
 }
 
 /// Writes a backup to a file, and describes it.
-async fn take(args: &NodeArgs, file: &Path, stop: &Stop) -> Result<String, Failure> {
+async fn write_backup(args: &NodeArgs, file: &Path, stop: &Stop) -> Result<String, Failure> {
     with_node(args, stop, "stopped: no backup is written", async |node| {
         warn_of_local_queues(node).await;
-        Ok(format!("backed up {}\n", transfer(node.backup(file), file).await?))
+        let contents = transfer(node.backup(file), file).await?;
+        Ok(format!("backed up {contents}\n"))
     })
     .await
 }
 
 /// Names the local queues that have jobs, because no backup contains those.
 async fn warn_of_local_queues(node: &Node) {
-    let statuses = node
+    let asking = node
         .nodes_with_queues()
         .into_iter()
-        .map(async |at| internal::own_queues(node, at).try_status().await);
-    let (statuses, stranded) = join(join_all(statuses), node.stranded_jobs()).await;
+        .map(async |id| internal::own_queues(node, id).try_status().await);
+    let (statuses, stranded) = join(join_all(asking), node.stranded_jobs()).await;
 
     let mut names = BTreeSet::new();
-    let mut unknown = None;
+    let mut last_error = None;
     for status in statuses {
         match status {
             Ok(mut queues) => {
-                // The jobs of a closed queue are not counted.
+                // A closed queue may have jobs, although its counts are 0.
                 queues.retain(|queue| queue.is_closed || queue.jobs != JobCounts::default());
                 names.extend(queues.into_iter().map(|queue| queue.name));
             }
-            Err(error) => unknown = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
     match stranded {
         Ok(stranded) => names.extend(stranded.into_iter().map(|jobs| jobs.queue)),
-        Err(error) => unknown = Some(error),
+        Err(error) => last_error = Some(error),
     }
 
     if !names.is_empty() {
         warn!(target: TARGET, "the backup lacks the jobs of the local queues {}: `dchan jobs NAME --replicate` includes one in later backups", quoted(&names));
     }
-    if let Some(error) = unknown {
+    if let Some(error) = last_error {
         warn!(target: TARGET, "it is unknown whether the cluster has local queues that the backup lacks: {}", Escaped(&error.to_string()));
     }
 }
@@ -108,12 +111,13 @@ async fn warn_of_local_queues(node: &Node) {
 pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failure> {
     const IF_STOPPED: &str = "stopped: repeat the command to finish it";
 
+    // Without a file, the command is `dchan restore --resume`.
     let Some(given) = &args.file else {
         let text = with_node(&args.node, &stop, IF_STOPPED, resume).await?;
         return report_done(text, &stop).await;
     };
 
-    // A restore reads the backup twice, as it checks all of it first.
+    // A restore reads the backup twice, because it checks all of it first. A pipe can be read only once.
     let copy = stop.interrupt(copy_if_pipe(given), "stopped: nothing is restored").await??;
     let file = copy.as_deref().unwrap_or(given);
     let name = if is_standard(given) { Path::new("stdin") } else { given };
@@ -122,6 +126,7 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
         let checking = internal::check_backup(file.into(), args.queues);
         let checked = stop.interrupt(checking, "stopped before it was done").await?;
         let (summary, queues) = checked.map_err(|error| file_failure(error, name))?;
+
         let mut text = format!("the backup is whole: {}\n", describe(&summary));
         for queue in queues {
             text += &format!("  {}\n", Escaped(queue.as_str()));
@@ -138,6 +143,7 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
     report_done(text, &stop).await
 }
 
+/// Resumes the queues and schedules that a restore has left paused.
 async fn resume(node: &Node) -> Result<String, Failure> {
     match node.resume_restored().await.map_err(change_failure)? {
         0 => Err(Failure::new(Exit::NotAllTaken, anyhow!("no restore waits to be resumed"))),
@@ -158,20 +164,21 @@ async fn copy_if_pipe(given: &Path) -> Result<Option<TempPath>, Failure> {
         return Ok(None);
     }
     if !is_pipe && io::stdin().is_terminal() {
-        return Err(Failure::new(
-            Exit::Usage,
-            anyhow!("stdin is a terminal: expected a pipe or a file"),
-        ));
+        let error = anyhow!("stdin is a terminal: expected a pipe or a file");
+        return Err(Failure::new(Exit::Usage, error));
     }
 
     let copy = temporary_file()?;
     let mut to = File::create(&copy).map_err(|error| file_failure(error.into(), &copy))?;
     let from = given.to_owned();
-    let copied = blocking(move || match is_pipe {
-        true => io::copy(&mut File::open(from)?, &mut to),
-        false => io::copy(&mut Blocking(io::stdin()), &mut to),
+    let copying = copy_on_thread(move || {
+        if is_pipe {
+            io::copy(&mut File::open(from)?, &mut to)
+        } else {
+            io::copy(&mut Blocking(io::stdin()), &mut to)
+        }
     });
-    copied.await.map_err(|error| {
+    copying.await.map_err(|error| {
         let context = format!("cannot copy the backup to {}", copy.display());
         Failure::new(Exit::Broken, anyhow!(error).context(context))
     })?;
@@ -188,11 +195,14 @@ fn temporary_file() -> Result<TempPath, Failure> {
     Ok(file.into_temp_path())
 }
 
-async fn blocking(copy: impl FnOnce() -> io::Result<u64> + Send + 'static) -> io::Result<u64> {
+/// Runs a copy that blocks, and returns the number of bytes copied.
+async fn copy_on_thread(
+    copy: impl FnOnce() -> io::Result<u64> + Send + 'static,
+) -> io::Result<u64> {
     spawn_blocking(copy).await?
 }
 
-/// Joins the cluster, and returns what `work` does. `if_stopped` says what holds after a signal.
+/// Joins the cluster for the time of `work`, and returns its text. `if_stopped` is the error if a signal interrupts it.
 async fn with_node(
     args: &NodeArgs,
     stop: &Stop,
@@ -205,7 +215,8 @@ async fn with_node(
     text?
 }
 
-/// Prints what has been done. That has succeeded, even if stdout is closed or full.
+/// Prints what has been done. The command has succeeded even if stdout is closed or full, so the text then goes to
+/// stderr.
 async fn report_done(text: String, stop: &Stop) -> Result<Exit, Failure> {
     if let Err(failure) = write_to_stdout(text.clone(), stop).await {
         stderr::print(&format!("warning: {:#}\n{text}", failure.error));
@@ -217,10 +228,12 @@ async fn report_done(text: String, stop: &Stop) -> Result<Exit, Failure> {
 /// Writes or restores a backup with a progress bar, and describes its contents.
 async fn transfer(backup: Backup, name: &Path) -> Result<String, Failure> {
     let progress = Progress::of_backup();
-    let summary = backup.on_progress(move |jobs, all| progress.set(jobs, all)).await;
-    Ok(describe(&summary.map_err(|error| file_failure(error, name))?))
+    let result = backup.on_progress(move |jobs, all| progress.set(jobs, all)).await;
+    let summary = result.map_err(|error| file_failure(error, name))?;
+    Ok(describe(&summary))
 }
 
+/// Returns the failure for a backup or restore of the file with this name.
 fn file_failure(error: BackupError, name: &Path) -> Failure {
     let exit = match error {
         BackupError::Invalid(_) | BackupError::Queues(QueueError::Refused(_)) => Exit::NotAllTaken,

@@ -1,3 +1,5 @@
+//! `dchan certs`: creates the certificate authority of a cluster, and issues the certificates for mutual TLS.
+
 use std::{
     fs::{self, OpenOptions},
     io::{self, Write},
@@ -20,21 +22,31 @@ use crate::{
 /// The name of the authority's files, without their extension.
 const AUTHORITY_NAME: &str = "ca";
 
+/// The permissions of a file with a key, which only its owner may read.
+const SECRET_MODE: u32 = 0o600;
+/// The permissions of a certificate, which all users may read.
+const PUBLIC_MODE: u32 = 0o644;
+
 /// Runs `dchan certs`.
 pub(crate) async fn run(command: &CertsCommand, stop: &Stop) -> Result<Exit, Failure> {
-    let next = match command {
+    let result = match command {
         CertsCommand::Init { dir } => init(&dir.path),
         CertsCommand::Issue { any_host: true, cluster, dir, .. } => {
-            issue_identity(&chosen_cluster(cluster.as_deref())?, &dir.path)
+            let cluster = chosen_cluster(cluster.as_deref())?;
+            issue_identity(&cluster, &dir.path)
         }
         CertsCommand::Issue { hosts, dir, .. } => issue(hosts, &dir.path),
     };
-    let next = next.map_err(|error| {
-        let is_wrong_host = matches!(error.downcast_ref(), Some(AuthorityError::Host { .. }));
-        Failure::new(if is_wrong_host { Exit::Usage } else { Exit::Start }, error)
+    let next_steps = result.map_err(|error| {
+        let exit = match error.downcast_ref::<AuthorityError>() {
+            Some(AuthorityError::Host { .. }) => Exit::Usage,
+            _ => Exit::Start,
+        };
+        Failure::new(exit, error)
     })?;
-    // The files are written, even if stdout is closed.
-    let _closed = write_to_stdout(next, stop).await;
+
+    // The files are written, so the command has succeeded even if stdout is closed.
+    let _closed = write_to_stdout(next_steps, stop).await;
     Ok(Exit::Done)
 }
 
@@ -42,10 +54,13 @@ pub(crate) async fn run(command: &CertsCommand, stop: &Stop) -> Result<Exit, Fai
 fn init(dir: &Path) -> anyhow::Result<String> {
     let files = KeyPairFiles::new(dir, AUTHORITY_NAME);
     files.check_absent()?;
+
     let authority = Authority::new()?;
     create_dir(dir).with_context(|| format!("cannot make {}", dir.display()))?;
     files.write(authority.certificate_pem(), &authority.key_pem())?;
-    let KeyPairFiles { certificate, key } = files.display();
+
+    let certificate = files.certificate.display();
+    let key = files.key.display();
     let dir = dir.display();
     Ok(format!(
         "{certificate}  the certificate of the authority, good for ten years: every node needs it\n\
@@ -61,13 +76,17 @@ fn init(dir: &Path) -> anyhow::Result<String> {
 /// Makes a certificate for the hosts of a node. The authority must be in `dir`, where the certificate is written, too.
 /// Returns a text that says what to do next.
 fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
-    let ca = KeyPairFiles::new(dir, AUTHORITY_NAME);
-    let issued = read_authority(&ca)?.issue(hosts)?;
-    // `issue` has checked that this is a host, so it has no `/`.
+    let authority_files = KeyPairFiles::new(dir, AUTHORITY_NAME);
+    let issued = read_authority(&authority_files)?.issue(hosts)?;
+
+    // The files are named after the first host. `Authority::issue` has checked that it is a host, so it has no `/`.
     let files = KeyPairFiles::new(dir, hosts.first().map_or("", String::as_str));
     files.check_absent()?;
     files.write(issued.certificate_pem(), issued.key_pem())?;
-    let (KeyPairFiles { certificate, key }, ca) = (files.display(), ca.display().certificate);
+
+    let certificate = files.certificate.display();
+    let key = files.key.display();
+    let ca = authority_files.certificate.display();
     Ok(format!(
         "{certificate}  a certificate for {hosts}, good for a year\n\
          {key}  its key: for this node alone\n\
@@ -85,14 +104,18 @@ fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
 fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
     let authority = read_authority(&KeyPairFiles::new(dir, AUTHORITY_NAME))?;
     let identity = authority.identity_pem(&authority.issue_for_any_host(cluster)?);
+
+    // The identities of several clusters can share a directory. The example command needs `--cluster` for all but the
+    // default.
     let (name, option) = if cluster == DEFAULT_CLUSTER {
         ("identity.pem".to_owned(), String::new())
     } else {
-        let name = cluster.replace(|char: char| !char.is_alphanumeric() && char != '-', "_");
-        (format!("identity-{name}.pem"), format!(" --cluster {cluster:?}"))
+        let safe_name = cluster.replace(|char: char| !char.is_alphanumeric() && char != '-', "_");
+        (format!("identity-{safe_name}.pem"), format!(" --cluster {cluster:?}"))
     };
     let path = dir.join(&name);
-    create(&path, &identity, 0o600)?;
+    create(&path, &identity, SECRET_MODE)?;
+
     Ok(format!(
         "{path}  the identity of the cluster {cluster:?}, good for a year: its holder can act as any node, so keep it \
          secret\n\
@@ -118,27 +141,25 @@ fn chosen_cluster(given: Option<&str>) -> Result<String, Failure> {
 }
 
 fn read_authority(files: &KeyPairFiles) -> anyhow::Result<Authority> {
-    let read = |path: &Path| {
-        let hint = "`dchan certs init` makes it";
-        fs::read_to_string(path).with_context(|| format!("cannot read {}; {hint}", path.display()))
-    };
-    Ok(Authority::from_pem(&read(&files.certificate)?, &read(&files.key)?)?)
+    let certificate = read_authority_file(&files.certificate)?;
+    let key = read_authority_file(&files.key)?;
+    Ok(Authority::from_pem(&certificate, &key)?)
+}
+
+fn read_authority_file(path: &Path) -> anyhow::Result<String> {
+    fs::read_to_string(path)
+        .with_context(|| format!("cannot read {}; `dchan certs init` makes it", path.display()))
 }
 
 /// The files of a certificate and its key.
-struct KeyPairFiles<P = PathBuf> {
-    certificate: P,
-    key: P,
+struct KeyPairFiles {
+    certificate: PathBuf,
+    key: PathBuf,
 }
 
 impl KeyPairFiles {
     fn new(dir: &Path, name: &str) -> Self {
-        let file = |kind| dir.join(format!("{name}.{kind}"));
-        Self { certificate: file("pem"), key: file("key") }
-    }
-
-    fn display(&self) -> KeyPairFiles<std::path::Display<'_>> {
-        KeyPairFiles { certificate: self.certificate.display(), key: self.key.display() }
+        Self { certificate: dir.join(format!("{name}.pem")), key: dir.join(format!("{name}.key")) }
     }
 
     /// Fails if one of the files exists: a certificate is of no use without its key.
@@ -152,10 +173,14 @@ impl KeyPairFiles {
         Ok(())
     }
 
-    /// Writes both, or none.
+    /// Writes both files, or neither.
     fn write(&self, certificate: &str, key: &str) -> anyhow::Result<()> {
-        create(&self.key, key, 0o600)?;
-        create(&self.certificate, certificate, 0o644).inspect_err(|_| remove(&self.key))
+        create(&self.key, key, SECRET_MODE)?;
+        if let Err(error) = create(&self.certificate, certificate, PUBLIC_MODE) {
+            remove(&self.key);
+            return Err(error);
+        }
+        Ok(())
     }
 }
 
@@ -167,6 +192,7 @@ fn create(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
     #[cfg(not(unix))]
     let _unused = mode;
+
     let mut file = match options.open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -174,15 +200,19 @@ fn create(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
         }
         Err(error) => return Err(write_error(path, error)),
     };
+
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(|error| {
+    if let Err(error) = written {
+        // Nothing is ever overwritten, so a partial file would make the next attempt fail.
         remove(path);
-        write_error(path, error)
-    })
+        return Err(write_error(path, error));
+    }
+    Ok(())
 }
 
+/// Removes a file after a failed write.
 fn remove(path: &Path) {
-    // The caller returns the first error.
+    // The caller reports the error of the write, which matters more than one of this removal.
     let _left = fs::remove_file(path);
 }
 

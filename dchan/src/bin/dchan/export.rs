@@ -43,7 +43,8 @@ impl<'a> Exporter<'a> {
         Self { state, stop, buffer: String::new(), written: 0, skipped: 0 }
     }
 
-    /// Writes the jobs of one queue. The inner error is that of the queue, and the outer one that of stdout.
+    /// Writes the jobs of one queue. The outer error is a failure of stdout, which ends the command. The inner error is
+    /// the queue's, after which other queues can still be exported.
     pub(crate) async fn export(
         &mut self,
         store: &QueueStore<'_>,
@@ -52,14 +53,17 @@ impl<'a> Exporter<'a> {
         let mut export = Export::new(store.export_source(), queue);
         loop {
             let mut page = match export.next_page().await {
-                Ok(page) if !page.is_empty() => page,
-                end => return Ok(end.map(drop)),
+                Ok(page) if page.is_empty() => return Ok(Ok(())),
+                Ok(page) => page,
+                Err(error) => return Ok(Err(error)),
             };
             page.retain(|job| self.is_wanted(job.state));
+
             let mut jobs = pin!(export.read(page));
             while let Some((id, job)) = jobs.next().await {
                 match job {
                     Ok(Some(job)) => self.write(job).await?,
+                    // The job has ended since it was listed.
                     Ok(None) => {}
                     Err(QueueError::Refused(why) | QueueError::Unreadable(why)) => {
                         self.skip(id, &why)
@@ -76,15 +80,22 @@ impl<'a> Exporter<'a> {
         dir: &Path,
         queue: &Namespace,
     ) -> Result<Exit, Failure> {
+        // Reading the files blocks, so a thread does it and passes the jobs on one by one.
         let (sender, mut jobs) = mpsc::channel(1);
-        let (dir, queue) = (dir.to_owned(), queue.clone());
+        let dir = dir.to_owned();
+        let queue = queue.clone();
         let reading = spawn_blocking(move || {
             let queues = open(&dir, &queue)?;
-            // An error means that stdout has failed, which is reported instead.
-            let _closed =
-                queues.jobs(&queue).try_for_each(|job| sender.blocking_send(job).map_err(drop));
+            for job in queues.jobs(&queue) {
+                let sent = sender.blocking_send(job);
+                if sent.is_err() {
+                    // The export was stopped, or stdout has failed. That is reported instead.
+                    break;
+                }
+            }
             Ok::<_, Failure>(queues.damage().map(String::from))
         });
+
         while let Some((id, job)) = jobs.recv().await {
             match job {
                 Ok(job) if self.is_wanted(job.state) => self.write(job).await?,
@@ -92,32 +103,34 @@ impl<'a> Exporter<'a> {
                 Err(error) => self.skip(id, &error.to_string()),
             }
         }
+
         let damage = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
         self.finish(damage.is_none()).await?;
         let Some(damage) = damage else {
             return Ok(Exit::Done);
         };
-        Err(Failure::new(
-            Exit::Broken,
-            anyhow!("the copy was read up to its damage, so later changes are missing: {damage}"),
-        ))
+        let error =
+            anyhow!("the copy was read up to its damage, so later changes are missing: {damage}");
+        Err(Failure::new(Exit::Broken, error))
     }
 
-    /// Writes the remaining lines and a summary. Fails if jobs were skipped.
+    /// Writes the remaining lines, and a summary to stderr. `is_complete` says whether all queues could be read. Fails
+    /// if jobs were skipped.
     pub(crate) async fn finish(mut self, is_complete: bool) -> Result<(), Failure> {
         self.flush().await?;
+
         let note = if is_complete && self.skipped == 0 {
             ""
         } else {
             ", but the export is incomplete"
         };
         stderr::print(&format!("{} exported{note}\n", count_jobs(self.written)));
-        match self.skipped {
-            0 => Ok(()),
-            jobs => {
-                Err(Failure::new(Exit::Broken, anyhow!("{} could not be read", count_jobs(jobs))))
-            }
+
+        if self.skipped > 0 {
+            let error = anyhow!("{} could not be read", count_jobs(self.skipped));
+            return Err(Failure::new(Exit::Broken, error));
         }
+        Ok(())
     }
 
     fn is_wanted(&self, state: JobState) -> bool {
@@ -128,14 +141,14 @@ impl<'a> Exporter<'a> {
         self.buffer += &job_line::write(job);
         self.buffer.push('\n');
         self.written += 1;
+
         if self.buffer.len() >= BUFFER_SIZE {
-            self.flush().await
-        } else {
-            Ok(())
+            self.flush().await?;
         }
+        Ok(())
     }
 
-    /// Leaves a damaged job out, which must not keep all later ones from their export.
+    /// Logs and counts a damaged job. The export goes on, so that one such job does not hold up all later ones.
     fn skip(&mut self, job: JobId, why: &str) {
         error!(target: TARGET, "job {job} is not exported: {}", Escaped(why));
         self.skipped += 1;
@@ -146,16 +159,18 @@ impl<'a> Exporter<'a> {
     }
 }
 
-/// Reads the copy in `dir`, which must have this queue. Blocks.
+/// Reads a founder's copy of the replicated queues from `dir`, and checks that it has this queue. Blocks.
 fn open(dir: &Path, queue: &Namespace) -> Result<StoppedQueues, Failure> {
     let queues = StoppedQueues::open(dir).map_err(|error| {
         let context = format!("cannot read the replicated queues in {}", dir.display());
         Failure::new(Exit::Broken, anyhow!(error).context(context))
     })?;
+
     let names = queues.names();
     if names.contains(queue) {
         return Ok(queues);
     }
+
     let names: Vec<_> = names.iter().map(|name| Quoted(name.as_str()).to_string()).collect();
     let others = if names.is_empty() {
         "none".into()

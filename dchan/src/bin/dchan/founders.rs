@@ -1,4 +1,7 @@
 //! `dchan founders`: lists and changes the Raft voters.
+//!
+//! The founders also replicate the queues. The list ends with the state of each founder's *copy* of them, and a change
+//! is complete only when the queues have moved to the new founders.
 
 use std::time::Duration;
 
@@ -23,35 +26,55 @@ use crate::{
 /// How often a change checks whether there is a leader again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// What the command prints.
+struct Listing {
+    founders: Vec<Founder>,
+    has_leader: bool,
+    /// The copies of the replicated queues. The founders are listed even if these are unknown.
+    copies: Result<Vec<CopyRow>, QueueError>,
+}
+
 /// Runs `dchan founders`, which ends with the list of founders after any change.
 pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure> {
-    let (change, within) = (args.change()?, args.within);
-    // Beyond this, the addition could overflow.
+    let change = args.change()?;
+    let within = args.within;
+    // A longer time could overflow the addition.
     let deadline = Instant::now() + within.min(Duration::from_secs(u32::MAX.into()));
+
+    // Without a quorum, the node must start well before the deadline, so that the command can report what is wrong.
     let builder = viewer(&args.node)?.raft(|raft| {
         raft.start_without_quorum_after = raft.start_without_quorum_after.min(Some(within / 2));
     });
-    let started = timeout_at(deadline, start_built(builder, &args.node, &stop)).await;
-    let node = started.map_err(|_| {
-        Failure::new(Exit::Start, anyhow!("no founder responded within {within:?}"))
-    })??;
-    let done = async {
+    let Ok(started) = timeout_at(deadline, start_built(builder, &args.node, &stop)).await else {
+        return Err(Failure::new(Exit::Start, anyhow!("no founder responded within {within:?}")));
+    };
+    let node = started?;
+
+    let changing_and_listing = async {
         if let Some(change) = change.clone() {
             make_change(&node, change, deadline, within).await?;
         }
-        let (founders, has_leader) = list(&node).await?;
-        Ok::<_, Failure>((founders, has_leader, copies(&node, has_leader).await))
+        list(&node).await
     };
-    let done = stop.unless_requested(done).await;
+    let finished = stop.unless_requested(changing_and_listing).await;
     shut_down(node).await;
-    let (founders, has_leader, copies) = done??;
-    write_to_stdout(rows(&founders) + &copies_table(copies.as_deref().unwrap_or_default()), &stop)
-        .await?;
+
+    let Listing { founders, has_leader, copies } = finished??;
+    let mut text = founders_table(&founders);
+    if let Ok(copies) = &copies {
+        text += &copies_table(copies);
+    }
+    write_to_stdout(text, &stop).await?;
+
+    // A change that was made is a success, even if the list after it is incomplete.
     if change.is_some() {
         stderr::print(&advice(&founders));
-    } else if !has_leader {
+        return Ok(Exit::Done);
+    }
+    if !has_leader {
         return Err(Failure::new(Exit::NotAllTaken, anyhow!(NO_LEADER)));
-    } else if let Err(error) = copies {
+    }
+    if let Err(error) = copies {
         return Err(Failure::new(Exit::NotAllTaken, error));
     }
     Ok(Exit::Done)
@@ -71,6 +94,8 @@ async fn make_change(
         }
         sleep(POLL_INTERVAL).await;
     }
+
+    // If it is unknown whether the change has happened, `reason` says why.
     let reason = match timeout_at(deadline, node.change_founders(change.clone())).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error @ MembershipError::FoundersNotChanged(_))) => {
@@ -78,9 +103,8 @@ async fn make_change(
         }
         Ok(Err(error @ MembershipError::QueuesNotMoved(_))) => return Err(not_moved(&error)),
         Err(_) if is_moving(node, &change).await => {
-            return Err(not_moved(&MembershipError::QueuesNotMoved(format!(
-                "{within:?} have passed"
-            ))));
+            let error = MembershipError::QueuesNotMoved(format!("{within:?} have passed"));
+            return Err(not_moved(&error));
         }
         Ok(Err(MembershipError::Unknown(refusal))) => {
             format!("one attempt got no response, and the next was refused ({refusal})")
@@ -92,16 +116,24 @@ async fn make_change(
     Err(Failure::new(Exit::NoAnswer, error))
 }
 
-/// Returns whether the founders have changed, so that only the replicated queues can have been waited for.
+/// Returns whether a change that has timed out was only waiting for the replicated queues to move, because the founders
+/// themselves have changed.
 async fn is_moving(node: &Node, change: &FounderChange) -> bool {
     let Ok(founders) = node.founders().await else {
         return false;
     };
-    let has = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
-    let is_made = change.added.iter().all(has) && !change.removed.iter().any(has);
-    is_made && internal::has_replicated_queues(node).await != Ok(false)
+
+    let is_founder = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
+    let is_made = change.added.iter().all(is_founder) && !change.removed.iter().any(is_founder);
+    if !is_made {
+        return false;
+    }
+
+    // If the question fails, the cluster may have such queues.
+    internal::has_replicated_queues(node).await.unwrap_or(true)
 }
 
+/// Returns the failure for a change whose founders are in place, but whose replicated queues have not moved to them.
 fn not_moved(error: &MembershipError) -> Failure {
     let error = anyhow!(
         "{error}. Keep any former founder running until `dchan founders` succeeds and no longer names it"
@@ -109,14 +141,12 @@ fn not_moved(error: &MembershipError) -> Failure {
     Failure::new(Exit::NoAnswer, error)
 }
 
-/// Returns the copies of the replicated queues. If the cluster has no leader, they are not waited for.
-async fn copies(node: &Node, has_leader: bool) -> Result<Vec<CopyRow>, QueueError> {
-    let copies = if has_leader {
-        internal::copies(node).await?
-    } else {
-        None
-    };
-    Ok(copies.map(|(_, copies)| copies).unwrap_or_default())
+/// Returns the copies of the replicated queues. There are none if the cluster has never had such queues.
+async fn copies(node: &Node) -> Result<Vec<CopyRow>, QueueError> {
+    match internal::copies(node).await? {
+        Some((_leader, copies)) => Ok(copies),
+        None => Ok(Vec::new()),
+    }
 }
 
 /// The copies of the replicated queues as a table, after an empty line. It is empty if there are none.
@@ -124,6 +154,7 @@ pub(crate) fn copies_table(copies: &[CopyRow]) -> String {
     if copies.is_empty() {
         return String::new();
     }
+
     let mut rows = vec![["COPY OF THE QUEUES", "STATE", ""].map(str::to_owned)];
     rows.extend(copies.iter().map(|copy| {
         let note = match copy {
@@ -138,13 +169,16 @@ pub(crate) fn copies_table(copies: &[CopyRow]) -> String {
     format!("\n{}", table(&rows))
 }
 
-/// Returns the founders, and whether they have a leader. Without one the view is outdated, so the founders are asked.
-async fn list(node: &Node) -> Result<(Vec<Founder>, bool), Failure> {
-    let founders = node.founders().await;
-    let mut founders = founders.map_err(|error| Failure::new(Exit::NotAllTaken, error))?;
+/// Finds out who the founders are, and in what state they and their copies are.
+async fn list(node: &Node) -> Result<Listing, Failure> {
+    let mut founders =
+        node.founders().await.map_err(|error| Failure::new(Exit::NotAllTaken, error))?;
     if has_quorum(node) {
-        return Ok((founders, true));
+        let copies = copies(node).await;
+        return Ok(Listing { founders, has_leader: true, copies });
     }
+
+    // Without a leader the view is outdated. The overview asks the nodes themselves, so it shows which founders respond.
     let nodes = node.overview().next().await.nodes;
     for founder in &mut founders {
         founder.leads = false;
@@ -152,11 +186,12 @@ async fn list(node: &Node) -> Result<(Vec<Founder>, bool), Failure> {
             .iter()
             .any(|row| row.name == founder.addr.as_str() && row.votes && row.silent == 0.0);
     }
-    Ok((founders, false))
+
+    // The copies are left out, because asking for them would wait for a leader.
+    Ok(Listing { founders, has_leader: false, copies: Ok(Vec::new()) })
 }
 
-/// The founders as a table.
-fn rows(founders: &[Founder]) -> String {
+fn founders_table(founders: &[Founder]) -> String {
     let mut rows = vec![["FOUNDER", "ID", ""].map(str::to_owned)];
     rows.extend(founders.iter().map(|founder| {
         let note = match founder {

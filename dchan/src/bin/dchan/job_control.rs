@@ -16,44 +16,50 @@ use crate::{
     wait_report::report_while_waiting,
 };
 
-/// Does what the arguments ask for, and returns the text to print. `None` if they have none of these options.
+/// The error for an id that the queue does not know.
+const UNKNOWN_JOB: &str =
+    "no such job, or it has been over for so long that its outcome is forgotten";
+
+/// Does what the arguments ask for, and returns the text to print. Returns `None` if the caller has to handle the
+/// arguments, because they have none of these options, or only list a group.
 pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, Failure>> {
     let queue = args.queue.as_ref()?;
-    if args.group.is_none()
-        && args.cancel.is_none()
-        && args.job.or(args.wait).is_none()
-        && !args.limits.is_set()
-    {
+    let needs_replicated_queue = args.group.is_some()
+        || args.cancel.is_some()
+        || args.job.is_some()
+        || args.wait.is_some()
+        || args.limits.is_set();
+    if !needs_replicated_queue {
         return None;
     }
-    if let Err(failure) = limits_of(node, queue).await {
+
+    // The queue must exist. Setting a limit would otherwise create it.
+    if let Err(failure) = status_of(node, queue).await {
         return Some(Err(failure));
     }
+
     if let Some(job) = args.job {
-        let shown = job_view::show(node, queue, job, args.json).await.map_err(broken);
-        return Some(shown.and_then(|text| text.ok_or_else(|| refusal(UNKNOWN))));
+        return Some(show(node, queue, job, args.json).await);
     }
     if let Some(group) = &args.group {
-        let group = internal::unopened(node, queue).group(group);
-        let (changed, done) = match (args.cancel, args.retry) {
-            (Some(_), _) => (group.cancel().await, "cancelled"),
-            (_, Some(_)) => (group.retry_failed().await, "requeued"),
-            _ => return None,
-        };
-        return Some(changed.map(|jobs| format!("{} {done}\n", count_jobs(jobs))).map_err(broken));
+        return change_group(node, queue, group, args).await;
     }
-    Some(match (args.cancel, args.wait) {
-        (Some(Cancelled::One(job)), _) => cancel(node, queue, job).await,
-        (_, Some(job)) => wait(node, queue, job).await,
-        _ => limit(node, queue, &args.limits).await,
-    })
+    if let Some(Cancelled::One(job)) = args.cancel {
+        return Some(cancel(node, queue, job).await);
+    }
+    if let Some(job) = args.wait {
+        return Some(wait(node, queue, job).await);
+    }
+    Some(set_limits(node, queue, &args.limits).await)
 }
 
-/// Returns the limits of a replicated queue in words. Fails if there is no such queue.
-async fn limits_of(node: &Node, queue: &Namespace) -> Result<String, Failure> {
-    if let Some(status) = replicated_queues(node).await?.into_iter().find(|it| it.name == *queue) {
-        return Ok(status.limits);
+/// Returns the status of a replicated queue. Fails if there is no such queue.
+async fn status_of(node: &Node, queue: &Namespace) -> Result<QueueStatus, Failure> {
+    let statuses = replicated_statuses(node).await?;
+    if let Some(status) = statuses.into_iter().find(|status| status.name == *queue) {
+        return Ok(status);
     }
+
     let name = Quoted(queue.as_str());
     Err(refusal(&format!(
         "there is no replicated queue {name}: `dchan jobs NAME --replicate` makes one"
@@ -61,73 +67,110 @@ async fn limits_of(node: &Node, queue: &Namespace) -> Result<String, Failure> {
 }
 
 /// Returns the status of all replicated queues. It needs no leader if the cluster has never had any.
-pub(crate) async fn replicated_queues(node: &Node) -> Result<Vec<QueueStatus>, Failure> {
-    if !internal::has_replicated_queues(node).await.map_err(broken)? {
+pub(crate) async fn replicated_statuses(node: &Node) -> Result<Vec<QueueStatus>, Failure> {
+    if !internal::has_replicated_queues(node).await.map_err(queue_failure)? {
         return Ok(Vec::new());
     }
-    QueueStore::replicated(node).status().await.map_err(broken)
+    QueueStore::replicated(node).status().await.map_err(queue_failure)
+}
+
+async fn show(
+    node: &Node,
+    queue: &Namespace,
+    job: JobId,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let text = job_view::show(node, queue, job, as_json).await.map_err(queue_failure)?;
+    text.ok_or_else(|| refusal(UNKNOWN_JOB))
+}
+
+/// Cancels the jobs of a group, or retries its failed ones. Returns `None` if the arguments ask for neither.
+async fn change_group(
+    node: &Node,
+    queue: &Namespace,
+    name: &str,
+    args: &JobsArgs,
+) -> Option<Result<String, Failure>> {
+    let group = internal::unopened(node, queue).group(name);
+    let (changed, done) = if args.cancel.is_some() {
+        (group.cancel().await, "cancelled")
+    } else if args.retry.is_some() {
+        (group.retry_failed().await, "requeued")
+    } else {
+        return None;
+    };
+
+    let text = changed.map(|jobs| format!("{} {done}\n", count_jobs(jobs)));
+    Some(text.map_err(queue_failure))
 }
 
 async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
-    match internal::unopened(node, queue).cancel(job).await.map_err(broken)? {
+    match internal::unopened(node, queue).cancel(job).await.map_err(queue_failure)? {
         JobStatus::Cancelled => Ok("cancelled\n".into()),
         JobStatus::Running => Ok("cancelled while running: its worker is told to stop it\n".into()),
         JobStatus::Done => Err(refusal("the job is done already")),
         JobStatus::Expired => Err(refusal("the job has expired already")),
-        _ => Err(refusal(UNKNOWN)),
+        _ => Err(refusal(UNKNOWN_JOB)),
     }
 }
 
-const UNKNOWN: &str = "no such job, or it has been over for so long that its outcome is forgotten";
-
+/// Waits for the end of a job. Fails unless the job is done.
 async fn wait(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
-    let waiting = || "waits for the end of the job".into();
-    match report_while_waiting(internal::unopened(node, queue).outcome(job), waiting)
-        .await
-        .map_err(broken)?
-    {
+    let queue = internal::unopened(node, queue);
+    let end =
+        report_while_waiting(queue.outcome(job), || "waits for the end of the job".into()).await;
+
+    match end.map_err(queue_failure)? {
         JobEnd::Done => Ok("done\n".into()),
         JobEnd::Failed(reason) => {
             Err(refusal(&format!("the job has failed: {}", Escaped(&reason))))
         }
         JobEnd::Cancelled => Err(refusal("the job was cancelled")),
         JobEnd::Expired => Err(refusal("the job has expired")),
-        _ => Err(refusal(UNKNOWN)),
+        _ => Err(refusal(UNKNOWN_JOB)),
     }
 }
 
-async fn limit(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Result<String, Failure> {
-    let opening = node.jobs::<()>(queue.as_str());
-    let opening = if limits.clear_limits {
-        opening.clear_limits()
-    } else {
-        opening
-    };
-    let opening = limits.at_once.into_iter().fold(opening, |it, jobs| it.at_once(jobs));
-    let opening = limits
-        .at_once_per_group
-        .into_iter()
-        .fold(opening, |it, jobs| it.at_once_per_group(jobs));
-    let opening = limits.rate.into_iter().fold(opening, |it, (jobs, per)| it.rate(jobs, per));
-    let opening = limits
-        .rate_per_group
-        .into_iter()
-        .fold(opening, |it, (jobs, per)| it.rate_per_group(jobs, per));
-    let opening = limits.at_most.into_iter().fold(opening, |it, bound| it.at_most(bound.0));
+/// Sets the given limits, and describes all that the queue has afterwards.
+async fn set_limits(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Result<String, Failure> {
+    // Limits are settings that a queue gets when it is opened. No job is pushed, so the type of the jobs does not matter.
+    let mut opening = node.jobs::<()>(queue.as_str());
+    if limits.clear_limits {
+        opening = opening.clear_limits();
+    }
+    if let Some(jobs) = limits.at_once {
+        opening = opening.at_once(jobs);
+    }
+    if let Some(jobs) = limits.at_once_per_group {
+        opening = opening.at_once_per_group(jobs);
+    }
+    if let Some((jobs, period)) = limits.rate {
+        opening = opening.rate(jobs, period);
+    }
+    if let Some((jobs, period)) = limits.rate_per_group {
+        opening = opening.rate_per_group(jobs, period);
+    }
+    if let Some(bound) = limits.at_most {
+        opening = opening.at_most(bound.0);
+    }
     opening.await.map_err(|error| match error {
         OpenQueueError::Limit(_) => Failure::new(Exit::Usage, error),
         error => Failure::new(Exit::Broken, error),
     })?;
-    Ok(match &*limits_of(node, queue).await? {
-        "" => "no limits\n".into(),
-        limits => format!("limits: {}\n", Escaped(limits)),
-    })
+
+    let status = status_of(node, queue).await?;
+    if status.limits.is_empty() {
+        return Ok("no limits\n".into());
+    }
+    Ok(format!("limits: {}\n", Escaped(&status.limits)))
 }
 
+/// Returns the failure for a request that the queue has answered, but not as the user wanted.
 fn refusal(text: &str) -> Failure {
     Failure::new(Exit::NotAllTaken, anyhow!("{text}"))
 }
 
-pub(crate) fn broken(error: QueueError) -> Failure {
+/// Returns the failure for a queue that could not be asked. The text is escaped, because it may come from another node.
+pub(crate) fn queue_failure(error: QueueError) -> Failure {
     Failure::new(Exit::Broken, anyhow!("{}", Escaped(&error.to_string())))
 }

@@ -23,6 +23,11 @@ use crate::{
 /// The latest time of a push that a queue can store, in seconds since 1970.
 const MAX_PUSHED_AT: u64 = u32::MAX as u64;
 
+/// The bytes that a line may have for everything but the encoded job.
+const MAX_METADATA_LEN: u64 = 1 << 20;
+
+/// One exported job.
+///
 /// An unknown field is an error, because the job would lose what a later version has exported in it.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
@@ -47,7 +52,7 @@ struct JobLine {
     /// The first and the longest delay of the job's own backoff.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<(u64, u64)>,
-    /// In RFC 3339.
+    /// The time of the push, in RFC 3339.
     pushed_at: String,
     headers: BTreeMap<String, String>,
     /// The description of the job's type, in Base64.
@@ -58,104 +63,117 @@ struct JobLine {
 
 /// Returns the length of the longest line that can hold a job.
 pub(crate) fn longest_line() -> u64 {
-    largest_message() / 3 * 4 + (1 << 20)
+    // Base64 writes three bytes as four.
+    largest_message() / 3 * 4 + MAX_METADATA_LEN
 }
 
 /// Returns the line for a job, without its end.
 pub(crate) fn write(job: ExportedJob) -> String {
-    let ExportedJob { id, state, attempts, pushed_at, due_in, reason, unique, headers, .. } = job;
-    let ExportedJob { priority, group, expires_in, message, .. } = job;
-    let millis =
-        |time: Duration| time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX);
-    let pushed_at = pushed_at.clamp(UNIX_EPOCH, UNIX_EPOCH + Duration::from_secs(MAX_PUSHED_AT));
-    let line = JobLine {
-        id: id.to_string(),
-        state,
-        attempts,
-        reason,
-        due_in_ms: millis(due_in),
-        unique,
-        priority: match priority {
-            Priority::High => Some(PriorityArg::High),
-            Priority::Normal => None,
-            Priority::Low => Some(PriorityArg::Low),
-        },
-        group,
-        expires_in_ms: expires_in.map(millis),
-        max_attempts: job.retries.attempts,
-        retry_after_ms: job
-            .retries
-            .backoff
-            .map(|(first, longest)| (millis(first), millis(longest))),
-        pushed_at: humantime::format_rfc3339_seconds(pushed_at).to_string(),
-        headers: headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
-        schema: BASE64_STANDARD.encode(message.schema),
-        value: BASE64_STANDARD.encode(message.value),
+    // An import accepts only times in this range.
+    let latest = UNIX_EPOCH + Duration::from_secs(MAX_PUSHED_AT);
+    let pushed_at = job.pushed_at.clamp(UNIX_EPOCH, latest);
+    let priority = match job.priority {
+        Priority::High => Some(PriorityArg::High),
+        Priority::Normal => None,
+        Priority::Low => Some(PriorityArg::Low),
     };
+    let retry_after_ms = job
+        .retries
+        .backoff
+        .map(|(first, longest)| (to_millis(first), to_millis(longest)));
+
+    let line = JobLine {
+        id: job.id.to_string(),
+        state: job.state,
+        attempts: job.attempts,
+        reason: job.reason,
+        due_in_ms: to_millis(job.due_in),
+        unique: job.unique,
+        priority,
+        group: job.group,
+        expires_in_ms: job.expires_in.map(to_millis),
+        max_attempts: job.retries.attempts,
+        retry_after_ms,
+        pushed_at: humantime::format_rfc3339_seconds(pushed_at).to_string(),
+        headers: job.headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
+        schema: BASE64_STANDARD.encode(job.message.schema),
+        value: BASE64_STANDARD.encode(job.message.value),
+    };
+
     // Texts and numbers can always be written.
     serde_json::to_string(&line).unwrap_or_default()
 }
 
 /// Reads a line. An error says why it is no job.
-pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
-    if line.trim_ascii_start().starts_with(b"[") {
+pub(crate) fn read(text: &[u8]) -> Result<ExportedJob, String> {
+    if text.trim_ascii_start().starts_with(b"[") {
         return Err(
             "it is an array: expected one object for each job, as from `jq -c '.[]'`".into()
         );
     }
-    let line: JobLine = serde_json::from_slice(line).map_err(|error| without_place(&error))?;
-    let JobLine { state, attempts, reason, due_in_ms, unique, .. } = line;
+    let line: JobLine = serde_json::from_slice(text).map_err(|error| without_position(&error))?;
+
     let id = job_id(&line.id).map_err(|why| format!("`id`: {why}"))?;
     let pushed_at = parse_time(&line.pushed_at).ok_or(
         "`pushed_at`: expected a time in RFC 3339 from 1970 to 2105, such as 2026-01-31T12:00:00Z",
     )?;
+
     let backoff = line
         .retry_after_ms
         .map(|(first, longest)| (Duration::from_millis(first), Duration::from_millis(longest)));
     let retries = Retries::new(line.max_attempts, backoff);
     retries.check()?;
-    if due_in_ms > 0 && state != JobState::Delayed {
+
+    if line.due_in_ms > 0 && line.state != JobState::Delayed {
         return Err("`due_in_ms` is not 0, although the job is not delayed".into());
     }
-    if let Some(len) = unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN) {
-        return Err(format!("`unique` has {len} bytes: expected at most {MAX_TEXT_LEN}"));
+    if let Some(key) = &line.unique
+        && key.len() > MAX_TEXT_LEN
+    {
+        return Err(format!("`unique` has {} bytes: expected at most {MAX_TEXT_LEN}", key.len()));
     }
-    line.group
-        .as_deref()
-        .map(short_name)
-        .transpose()
-        .map_err(|why| format!("`group`: {why}"))?;
+    if let Some(group) = &line.group {
+        short_name(group).map_err(|why| format!("`group`: {why}"))?;
+    }
+
     let headers: Headers = line.headers.into_iter().collect();
     headers.check().map_err(|error| format!("`headers`: {error}"))?;
+
     let message = StoredMessage {
         schema: decode("schema", &line.schema)?,
         value: decode("value", &line.value)?,
     };
+    // Decoding into `IgnoredAny` walks the whole value by its schema, without knowing the job's type.
     message
         .read::<IgnoredAny>()
         .map_err(|error| format!("`value` does not fit `schema`: {error}"))?;
-    let due_in = Duration::from_millis(due_in_ms);
-    let (priority, group) = (line.priority.map(Into::into).unwrap_or_default(), line.group);
-    let expires_in = line.expires_in_ms.map(Duration::from_millis);
+
     Ok(ExportedJob {
         id,
-        state,
-        attempts,
+        state: line.state,
+        attempts: line.attempts,
         pushed_at,
-        due_in,
-        reason,
-        unique,
-        priority,
-        group,
-        expires_in,
+        due_in: Duration::from_millis(line.due_in_ms),
+        reason: line.reason,
+        unique: line.unique,
+        priority: line.priority.map(Into::into).unwrap_or_default(),
+        group: line.group,
+        expires_in: line.expires_in_ms.map(Duration::from_millis),
         retries,
         headers,
         message,
     })
 }
 
+/// Converts a duration to milliseconds, rounded up.
+fn to_millis(time: Duration) -> u64 {
+    time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
+}
+
+/// Parses a time in RFC 3339. Returns `None` also if it is before 1970 or after [`MAX_PUSHED_AT`].
 fn parse_time(text: &str) -> Option<SystemTime> {
-    let seconds = u32::try_from(text.parse::<jiff::Timestamp>().ok()?.as_second()).ok()?;
+    let time = text.parse::<jiff::Timestamp>().ok()?;
+    let seconds = u32::try_from(time.as_second()).ok()?;
     Some(UNIX_EPOCH + Duration::from_secs(seconds.into()))
 }
 
@@ -164,9 +182,9 @@ fn decode(field: &str, text: &str) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-/// Returns the message of an error without its line number, which counts from the beginning of the job.
-fn without_place(error: &serde_json::Error) -> String {
-    let (text, place) =
-        (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
-    text.strip_suffix(&place).unwrap_or(&text).into()
+/// Returns the message of an error without its position, which counts from the beginning of the job instead of the input.
+fn without_position(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    text.strip_suffix(&position).unwrap_or(&text).into()
 }

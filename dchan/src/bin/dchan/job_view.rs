@@ -11,13 +11,13 @@ use serde::Serialize;
 
 use crate::{
     escape::{Escaped, Lines},
-    jobs::{age, json, time},
+    jobs::{format_seconds, seconds_since, to_json},
     table::table,
 };
 
 /// A job in JSON, with the names that a list of jobs has. Fields are never renamed or removed, as programs read them.
 #[derive(Serialize)]
-struct Shown {
+struct ShownJob {
     id: String,
     queue: String,
     state: JobStatus,
@@ -26,7 +26,7 @@ struct Shown {
     details: Option<Details>,
 }
 
-/// Times are in seconds.
+/// What the queue knows of a job that is not over. Times are in seconds.
 #[derive(Serialize)]
 struct Details {
     attempts: u32,
@@ -51,29 +51,36 @@ pub(crate) async fn show(
     id: JobId,
     as_json: bool,
 ) -> Result<Option<String>, QueueError> {
-    // In this order, a job that ends in between is shown as ended.
+    // The content is read before the state, so that a job that ends in between is shown as ended, and not as a job
+    // without content.
     let content = internal::read_job(node, queue, id).await?;
     let Some(found) = internal::find_job(node, queue, id).await? else {
         return Ok(None);
     };
+
     let mut details = found.view.map(Details::from);
-    if let Some((details, (headers, message))) = details.as_mut().zip(content) {
+    if let Some(details) = &mut details
+        && let Some((headers, message)) = content
+    {
         details.headers = headers.iter().map(|(key, value)| (key.into(), value.into())).collect();
         details.text =
             message.read::<Text>().ok().map(|text| String::from_utf8_lossy(&text).into());
     }
-    let shown =
-        Shown { id: id.to_string(), queue: queue.as_str().into(), state: found.status, details };
-    Ok(Some(if as_json { json(&shown) } else { shown.to_text() }))
+
+    let job =
+        ShownJob { id: id.to_string(), queue: queue.as_str().into(), state: found.status, details };
+    let text = if as_json { to_json(&job) } else { job.to_text() };
+    Ok(Some(text))
 }
 
-impl Shown {
+impl ShownJob {
     fn to_text(&self) -> String {
         let state = self.state.to_string();
         let mut rows = vec![row("job", &self.id), row("queue", &self.queue), row("state", &state)];
         let Some(details) = &self.details else {
             return table(&rows);
         };
+
         rows.extend(details.rows());
         let mut text = table(&rows);
         text += &section("content", details.text.as_deref().unwrap_or("(it cannot be shown)"));
@@ -85,26 +92,41 @@ impl Shown {
 }
 
 impl Details {
-    fn rows(&self) -> impl Iterator<Item = [String; 2]> {
-        let most = self.max_attempts.map_or("unlimited".into(), |most| most.to_string());
-        let ago = |seconds| format!("{} ago", time(seconds));
-        let facts = [
-            ("attempts", Some(format!("{} of {most}", self.attempts))),
-            ("priority", Some(self.priority.clone())),
-            ("group", self.group.clone()),
-            ("unique key", self.unique.clone()),
-            ("pushed", Some(ago(self.age))),
-            ("due in", (self.due_in > 0).then(|| time(self.due_in))),
-            ("runtime", self.runtime.map(time)),
-            ("failed", self.failed_ago.map(ago)),
-            ("expires in", self.expires_in.map(time)),
+    /// Returns a row of the table for each detail that the job has.
+    fn rows(&self) -> Vec<[String; 2]> {
+        let limit = match self.max_attempts {
+            Some(limit) => limit.to_string(),
+            None => "unlimited".into(),
+        };
+        let mut rows = vec![
+            row("attempts", &format!("{} of {limit}", self.attempts)),
+            row("priority", &self.priority),
         ];
-        let headers =
-            self.headers.iter().map(|(key, value)| row("header", &format!("{key}={value}")));
-        facts
-            .into_iter()
-            .filter_map(|(name, value)| Some(row(name, &value?)))
-            .chain(headers)
+        if let Some(group) = &self.group {
+            rows.push(row("group", group));
+        }
+        if let Some(key) = &self.unique {
+            rows.push(row("unique key", key));
+        }
+
+        rows.push(row("pushed", &format!("{} ago", format_seconds(self.age))));
+        if self.due_in > 0 {
+            rows.push(row("due in", &format_seconds(self.due_in)));
+        }
+        if let Some(seconds) = self.runtime {
+            rows.push(row("runtime", &format_seconds(seconds)));
+        }
+        if let Some(seconds) = self.failed_ago {
+            rows.push(row("failed", &format!("{} ago", format_seconds(seconds))));
+        }
+        if let Some(seconds) = self.expires_in {
+            rows.push(row("expires in", &format_seconds(seconds)));
+        }
+
+        for (key, value) in &self.headers {
+            rows.push(row("header", &format!("{key}={value}")));
+        }
+        rows
     }
 }
 
@@ -116,7 +138,7 @@ impl From<JobView> for Details {
             priority: job.priority.to_string(),
             group: job.group,
             unique: job.unique,
-            age: age(job.pushed_at),
+            age: seconds_since(job.pushed_at),
             due_in: job.due_in.as_secs(),
             runtime: runtime.map(|time| time.as_secs()),
             failed_ago: failed_ago.map(|time| time.as_secs()),
@@ -132,7 +154,7 @@ fn row(name: &str, value: &str) -> [String; 2] {
     [name.into(), Escaped(value).to_string()]
 }
 
-/// The lines are indented, so that none can pass for a fact or a title.
+/// Formats a text under a title. Its lines are indented, so that none can pass for a row of the table or for a title.
 fn section(title: &str, text: &str) -> String {
     let lines: String = text.lines().map(|line| format!("  {}\n", Lines(line))).collect();
     format!("\n{title}:\n{lines}")

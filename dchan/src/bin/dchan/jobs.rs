@@ -1,4 +1,9 @@
 //! `dchan jobs`: lists the cluster's queues and their jobs, and retries, discards, exports, pauses or deletes them.
+//!
+//! One name can stand for several queues: a *local* queue on the disk of each of several nodes, and the *replicated*
+//! queue of the founders. The command works with those that it can reach, prints the result, and then fails if any
+//! could not be asked. *Stranded* jobs are in the local queues of nodes that have left the cluster; users know them as
+//! out of reach.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -29,56 +34,69 @@ use crate::{
     wait_report::report_while_waiting,
 };
 
+/// The beginning of the reason that a queue gives for a job that no worker could read.
+const UNREADABLE_REASON: &str = "no free worker can read it";
+
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     args.check().map_err(|reason| Failure::new(Exit::Usage, anyhow!(reason)))?;
     Text::set_style(Style::TextForms);
-    let if_stopped = match args.export {
-        true => "stopped: the export is incomplete",
-        false => "stopped before it was done",
+    let if_stopped = if args.export {
+        "stopped: the export is incomplete"
+    } else {
+        "stopped before it was done"
     };
+
+    // An export from files needs no cluster.
     if let (Some(dir), Some(queue)) = (&args.from, &args.queue) {
         let exporter = Exporter::new(args.state.map(Into::into), &stop);
         return stop.interrupt(exporter.export_files(dir, queue), if_stopped).await?;
     }
+
     let node = start_viewer(&args.node, &stop).await?;
     if !has_quorum(&node) {
         warn!(target: TARGET, "{NO_LEADER}");
     }
-    let mut asking = QueueQuery::new(&node);
-    let shown = stop.interrupt(asking.show(&args, &stop), if_stopped).await;
-    let failure = asking.failure();
+
+    let mut query = QueueQuery::new(&node);
+    let finished = stop.interrupt(query.run(&args, &stop), if_stopped).await;
+    let incomplete = query.into_failure();
     shut_down(node).await;
-    let shown = shown?;
-    if let Ok(text) = &shown {
+
+    let result = finished?;
+    if let Ok(text) = &result {
         write_to_stdout(text.clone(), &stop).await?;
     }
-    // What was not found may be on a node that has not answered.
-    failure.map_or(shown.map(|_| Exit::Done), Err)
+
+    // This failure takes precedence, because a queue or job that was not found may be on a node that has not answered.
+    if let Some(failure) = incomplete {
+        return Err(failure);
+    }
+    result.map(|_| Exit::Done)
 }
 
 /// Asks the nodes that have queues, and collects their errors.
 struct QueueQuery<'a> {
     node: &'a Node,
-    /// The addresses of the nodes, as a silent one may leave the view.
+    /// The addresses of the nodes. They are copied at the start, because a node that does not answer may leave the view.
     addrs: BTreeMap<NodeId, String>,
     /// The first error of each node.
     errors: BTreeMap<NodeId, QueueError>,
-    /// What else is missing: the queues that are damaged or not open, and the stranded jobs if they are unknown.
+    /// The other reasons why the result is incomplete, such as damaged queues and errors of the replicated queues.
     faults: Vec<String>,
     /// The queues on nodes that have left the cluster.
     stranded: Vec<StrandedJobs>,
 }
 
-/// The own queue of a node, or a replicated queue.
-struct Found {
-    /// The node with the queue, or its leader.
+/// The local queue of one node, or a replicated queue.
+struct FoundQueue {
+    /// The node that stores the local queue, or the leader of the replicated queues.
     node: NodeId,
     addr: String,
     status: QueueStatus,
 }
 
-/// The jobs of a queue in JSON. Fields are never renamed or removed, as programs read them.
+/// A queue and its job counts, in the table and in JSON. Fields are never renamed or removed, as programs read them.
 #[derive(Serialize)]
 struct QueueRow {
     queue: String,
@@ -91,7 +109,7 @@ struct QueueRow {
     out_of_reach: bool,
     /// The founders replicate the queue, and the node is its leader.
     replicated: bool,
-    /// In words, such as `4 at once`.
+    /// The limits in words, such as `4 at once`.
     #[serde(skip_serializing_if = "String::is_empty")]
     limits: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,6 +123,7 @@ struct QueueRow {
     jobs: JobCounts,
 }
 
+/// A job, in the table and in JSON. Times are in seconds.
 #[derive(Serialize)]
 struct JobRow {
     id: String,
@@ -113,7 +132,6 @@ struct JobRow {
     replicated: bool,
     state: JobState,
     attempts: u32,
-    /// In seconds.
     age: u64,
     due_in: u64,
     reason: Option<String>,
@@ -136,19 +154,50 @@ impl<'a> QueueQuery<'a> {
         Self { node, addrs, errors: BTreeMap::new(), faults: Vec::new(), stranded: Vec::new() }
     }
 
-    /// Makes the changes that the arguments ask for, and returns what is to be shown.
-    async fn show(&mut self, args: &JobsArgs, stop: &Stop) -> Result<String, Failure> {
-        let (node, queue) = (self.node, args.queue.as_ref());
+    /// Does what the arguments ask for, and returns the text to print.
+    async fn run(&mut self, args: &JobsArgs, stop: &Stop) -> Result<String, Failure> {
+        // These options need no search for the queues.
         if let Some(addr) = &args.forget {
-            return forget(node, addr, queue).await;
+            return forget(self.node, addr, args.queue.as_ref()).await;
         }
-        if let Some(queue) = queue.filter(|_| args.replicate) {
-            return replicate(node, queue).await;
+        if args.replicate
+            && let Some(name) = &args.queue
+        {
+            return replicate(self.node, name).await;
         }
-        if let Some(done) = job_control::run(node, args).await {
-            return done;
+        if let Some(result) = job_control::run(self.node, args).await {
+            return result;
         }
-        let (mut found, stranded) = join(self.find(queue), find_stranded(node, queue)).await;
+
+        let found = self.find_with_stranded(args).await;
+        self.judge_absent_nodes(args, &found).await;
+
+        let Some(name) = &args.queue else {
+            return Ok(self.overview(&found, args.json));
+        };
+        if found.is_empty() {
+            return Err(self.not_found(name));
+        }
+
+        if args.delete {
+            return Ok(self.delete(name, &found).await);
+        }
+        if args.export {
+            let exporter = Exporter::new(args.state.map(Into::into), stop);
+            return self.export(name, &found, exporter).await;
+        }
+        if let Some(change) = requested_change(args) {
+            return self.change(name, &found, &change).await;
+        }
+        self.show_jobs(name, found, args).await
+    }
+
+    /// Finds the open queues that the arguments name, and records their stranded jobs.
+    async fn find_with_stranded(&mut self, args: &JobsArgs) -> Vec<FoundQueue> {
+        let node = self.node;
+        let only = args.queue.as_ref();
+        let (found, stranded) = join(self.find(only), find_stranded(node, only)).await;
+
         match stranded {
             Ok(stranded) => self.stranded = stranded,
             Err(error) => {
@@ -156,120 +205,97 @@ impl<'a> QueueQuery<'a> {
                     "cannot ask any founder or keeper whether jobs are out of reach: {error}"
                 );
                 // A list is then incomplete, but a change is judged by the nodes that confirm it.
-                if args.delete || change(args).is_some() {
+                if args.delete || requested_change(args).is_some() {
                     warn!(target: TARGET, "{text}");
                 } else {
                     self.faults.push(text);
                 }
             }
         }
-        let down = self.founders_down().await;
-        let is_replicated = queue.is_some() && found.iter().any(|at| at.status.is_replicated);
-        if is_replicated {
-            self.excuse_silent_nodes();
-        } else if args.delete || args.export {
-            self.errors
-                .extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
-        } else if change(args).is_none() || found.is_empty() {
-            for addr in down.into_iter().map(|founder| self.addr(founder)) {
-                warn!(target: TARGET, "the founder {addr} is down: if it stores queues, their jobs are not included");
-            }
-        }
-        let Some(queue) = &args.queue else {
-            return Ok(self.overview(&found, args.json));
-        };
-        if found.is_empty() {
-            let queue = Quoted(queue.as_str());
-            return Err(match self.stranded.is_empty() {
-                true => Failure::new(Exit::NotAllTaken, anyhow!("no node has a queue {queue}")),
-                false => Failure::new(
-                    Exit::Broken,
-                    anyhow!("the queue {queue} is only on nodes that are out of reach"),
-                ),
-            });
-        }
-        if args.delete {
-            return Ok(self.delete(queue, &found).await);
-        }
-        if args.export {
-            return self
-                .export(queue, &found, Exporter::new(args.state.map(Into::into), stop))
-                .await;
-        }
-        if let Some(change) = change(args) {
-            let changed = match is_replicated {
-                true => self.change_found(&found, &change).await?,
-                false => self.change_everywhere(queue, &change).await,
-            };
-            return self.describe_change(&change, changed);
-        }
-        if let Some(group) = &args.group {
-            self.stranded.clear();
-            found.retain(|at| at.status.is_replicated);
-            for at in &mut found {
-                at.status.jobs = internal::unopened(node, queue)
-                    .group(group)
-                    .counts()
-                    .await
-                    .map_err(job_control::broken)?;
-            }
-        }
-        let mut rows = Vec::new();
-        for at in &found {
-            let listed = self.list(at, args).await;
-            rows.extend(self.note_of(at, listed).unwrap_or_default());
-        }
-        explain_unreadable(node, queue, &mut rows).await;
-        if args.json {
-            return Ok(json(&rows));
-        }
-        let mut text = self.overview(&found, false);
-        if !rows.is_empty() {
-            text.push('\n');
-            text += &jobs_table(&rows);
-        }
-        Ok(text)
+        found
     }
 
-    /// Finds open queues: all, or those with this name. Notes those that are damaged or not open.
-    async fn find(&mut self, queue: Option<&Namespace>) -> Vec<Found> {
+    /// Finds the open queues: all, or `only` those with one name. Records a fault for each that is damaged or not open.
+    async fn find(&mut self, only: Option<&Namespace>) -> Vec<FoundQueue> {
         let node = self.node;
-        let ask = async |id| (id, internal::own_queues(node, id).try_status().await);
-        let own = join_all(node.nodes_with_queues().into_iter().map(ask));
-        let (mut all, replicated) = join(own, find_replicated(node)).await;
-        all.extend(
-            self.note_replicated(replicated)
-                .flatten()
-                .map(|(leader, queues)| (leader, Ok(queues))),
-        );
+        let asking = node.nodes_with_queues().into_iter().map(|id| async move {
+            let answer = internal::own_queues(node, id).try_status().await;
+            (id, answer)
+        });
+        let (mut answers, replicated) = join(join_all(asking), find_replicated(node)).await;
+
+        // The replicated queues are listed under their leader.
+        let replicated = self.record_replicated(replicated).flatten();
+        if let Some((leader, statuses)) = replicated {
+            answers.push((leader, Ok(statuses)));
+        }
+
         let mut found = Vec::new();
-        for (id, queues) in all {
-            let queues = self.note(id, queues).unwrap_or_default().into_iter();
-            for status in queues.filter(|status| queue.is_none_or(|name| status.name == *name)) {
+        for (id, answer) in answers {
+            let statuses = self.record_local(id, answer).unwrap_or_default();
+            for status in statuses {
+                if only.is_some_and(|name| status.name != *name) {
+                    continue;
+                }
+
                 if let Some(fault) = &status.fault {
-                    let (addr, name) = (self.addr(id), Quoted(status.name.as_str()));
+                    let addr = self.addr(id);
+                    let name = Quoted(status.name.as_str());
                     self.faults.push(format!("node {addr}: queue {name}: {}", Escaped(fault)));
                 }
                 if !status.is_closed {
-                    found.push(Found { node: id, addr: self.addr(id), status });
+                    found.push(FoundQueue { node: id, addr: self.addr(id), status });
                 }
             }
         }
+
         found.sort_by(|a, b| (&a.status.name, &a.addr).cmp(&(&b.status.name, &b.addr)));
         found
     }
 
-    /// The founders that have left the view. Most founders keep queues, and of other nodes nothing is known then.
+    /// Decides whether the nodes that are down or silent make the command fail, or only cause a warning.
+    async fn judge_absent_nodes(&mut self, args: &JobsArgs, found: &[FoundQueue]) {
+        let founders_down = self.founders_down().await;
+
+        if args.queue.is_some() && includes_replicated(found) {
+            self.excuse_silent_nodes();
+            return;
+        }
+
+        // A deletion or an export would miss the local queue that such a founder may have.
+        if args.delete || args.export {
+            for founder in founders_down {
+                self.errors.insert(founder, QueueError::FounderDown);
+            }
+            return;
+        }
+
+        // For a change that is going to be made, `Node::change_queue` decides whether these founders matter.
+        if requested_change(args).is_some() && !found.is_empty() {
+            return;
+        }
+
+        for founder in founders_down {
+            let addr = self.addr(founder);
+            warn!(target: TARGET, "the founder {addr} is down: if it stores queues, their jobs are not included");
+        }
+    }
+
+    /// Returns the founders that have left the view, and records the addresses of all founders.
+    ///
+    /// Founders are the only nodes that are known while they are down, and most of them store queues.
     async fn founders_down(&mut self) -> Vec<NodeId> {
-        // A membership without votes has none.
+        // An error means that the membership has no voters, or that the node has stopped.
         let founders = self.node.founders().await.unwrap_or_default();
-        self.addrs
-            .extend(founders.iter().map(|founder| (founder.id, founder.addr.to_string())));
-        founders
-            .iter()
-            .filter(|founder| !founder.listed)
-            .map(|founder| founder.id)
-            .collect()
+
+        let mut down = Vec::new();
+        for founder in founders {
+            self.addrs.insert(founder.id, founder.addr.to_string());
+            if !founder.listed {
+                down.push(founder.id);
+            }
+        }
+        down
     }
 
     /// Turns the errors of nodes that do not answer into warnings, as a replicated queue must be usable without them.
@@ -281,114 +307,199 @@ impl<'a> QueueQuery<'a> {
         self.errors.retain(|_, error| !is_silent(error));
     }
 
+    /// Returns the failure for a name of which no open queue was found.
+    fn not_found(&self, name: &Namespace) -> Failure {
+        let name = Quoted(name.as_str());
+        if self.stranded.is_empty() {
+            return Failure::new(Exit::NotAllTaken, anyhow!("no node has a queue {name}"));
+        }
+
+        let error = anyhow!("the queue {name} is only on nodes that are out of reach");
+        Failure::new(Exit::Broken, error)
+    }
+
+    /// Returns whether no error or fault has been recorded so far.
     fn is_complete(&self) -> bool {
         self.errors.is_empty() && self.faults.is_empty()
     }
 
-    fn overview(&self, found: &[Found], as_json: bool) -> String {
+    /// Lists the queues that were found and those that are stranded, with their job counts.
+    fn overview(&self, found: &[FoundQueue], as_json: bool) -> String {
         let stranded = self.stranded.iter().map(QueueRow::from);
         let mut rows: Vec<_> = found.iter().map(QueueRow::from).chain(stranded).collect();
         rows.sort_by(|a, b| (&a.queue, &a.addr).cmp(&(&b.queue, &b.addr)));
-        match &rows[..] {
-            _ if as_json => json(&rows),
-            [] if self.is_complete() => "No node has a queue.\n".into(),
-            [] => String::new(),
-            rows => queues_table(rows),
+
+        if as_json {
+            to_json(&rows)
+        } else if !rows.is_empty() {
+            queues_table(&rows)
+        } else if self.is_complete() {
+            "No node has a queue.\n".into()
+        } else {
+            // A node that has not answered may have a queue.
+            String::new()
         }
     }
 
-    /// The jobs of a queue on one node. The table needs only their beginnings.
-    async fn list(&self, at: &Found, args: &JobsArgs) -> Result<Vec<JobRow>, QueueError> {
-        let store = at.store(self.node);
-        let queue = &at.status.name;
+    /// Lists the jobs of the queues that were found. As text, the list follows the job counts of these queues.
+    async fn show_jobs(
+        &mut self,
+        name: &Namespace,
+        mut found: Vec<FoundQueue>,
+        args: &JobsArgs,
+    ) -> Result<String, Failure> {
+        if let Some(group) = &args.group {
+            // Only a replicated queue has groups. The group's counts are shown in place of the queue's.
+            self.stranded.clear();
+            found.retain(|queue| queue.status.is_replicated);
+            for queue in &mut found {
+                let counts = internal::unopened(self.node, name).group(group).counts().await;
+                queue.status.jobs = counts.map_err(job_control::queue_failure)?;
+            }
+        }
+
         let mut rows = Vec::new();
+        for queue in &found {
+            let answer = self.job_rows(queue, args).await;
+            if let Some(listed) = self.record(queue, answer) {
+                rows.extend(listed);
+            }
+        }
+        explain_unreadable(self.node, name, &mut rows).await;
+
+        if args.json {
+            return Ok(to_json(&rows));
+        }
+        let mut text = self.overview(&found, false);
+        if !rows.is_empty() {
+            text.push('\n');
+            text += &jobs_table(&rows);
+        }
+        Ok(text)
+    }
+
+    /// Lists the jobs of one queue with their payloads.
+    async fn job_rows(
+        &self,
+        queue: &FoundQueue,
+        args: &JobsArgs,
+    ) -> Result<Vec<JobRow>, QueueError> {
+        let store = queue.store(self.node);
+        let name = &queue.status.name;
         let states = match args.state {
             Some(state) => vec![state.into()],
             None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
         };
+
+        let mut rows = Vec::new();
         for state in states {
-            let mut jobs = Vec::new();
-            while jobs.len() < args.count {
-                let most = args.count - jobs.len();
-                let page = match &args.group {
-                    Some(group) => {
-                        internal::unopened(self.node, queue)
-                            .group(group)
-                            .jobs(state, jobs.last(), most)
-                            .await?
-                    }
-                    None => store.jobs(queue, state, jobs.last(), most).await?,
-                };
-                if page.is_empty() {
-                    break;
-                }
-                jobs.extend(page);
-            }
+            let jobs = self.jobs_in_state(&store, name, state, args).await?;
             for job in jobs {
-                let text = if args.json {
-                    let read = store.read(queue, job.id).await;
-                    let text = |text: Text| String::from_utf8_lossy(&text).into_owned();
-                    read.map(|message| message?.read::<Text>().ok().map(text))
+                // The table shows only the beginning of a payload.
+                let payload = if args.json {
+                    read_payload(&store, name, &job).await
                 } else {
-                    store.excerpt(queue, job.id).await
+                    store.excerpt(name, job.id).await
                 };
-                // A damaged job is listed with its reason.
-                let text = match text {
+                let text = match payload {
+                    Ok(text) => text,
+                    // A damaged job cannot be read. It is listed without its payload, and has its reason.
                     Err(QueueError::Refused(_)) if job.state == JobState::Failed => None,
-                    text => text?,
+                    Err(error) => return Err(error),
                 };
-                rows.push(row(at, job, text));
+                rows.push(JobRow::new(queue, job, text));
             }
         }
         Ok(rows)
     }
 
-    /// Changes a queue on all nodes that may have it.
-    async fn change_everywhere(
-        &mut self,
-        queue: &Namespace,
-        change: &QueueChange,
-    ) -> Option<usize> {
-        let mut changed = 0;
-        for (id, made) in self.node.change_queue(queue, change.clone()).await {
-            // What counts is whether it has confirmed the change.
-            self.errors.remove(&id);
-            changed += self.note(id, made).unwrap_or_default();
+    /// Fetches up to `--count` jobs in one state, page by page.
+    async fn jobs_in_state(
+        &self,
+        store: &QueueStore<'_>,
+        name: &Namespace,
+        state: JobState,
+        args: &JobsArgs,
+    ) -> Result<Vec<QueueJob>, QueueError> {
+        let mut jobs = Vec::new();
+        while jobs.len() < args.count {
+            let after = jobs.last();
+            let most = args.count - jobs.len();
+            let page = match &args.group {
+                Some(group) => {
+                    internal::unopened(self.node, name)
+                        .group(group)
+                        .jobs(state, after, most)
+                        .await?
+                }
+                None => store.jobs(name, state, after, most).await?,
+            };
+            if page.is_empty() {
+                break;
+            }
+            jobs.extend(page);
         }
-        Some(changed)
+        Ok(jobs)
     }
 
-    /// Changes the queues that were found. Returns `None` if none has confirmed the change. Fails if a restore
-    /// refuses it before any has.
+    /// Makes a change, and says what it has done.
+    async fn change(
+        &mut self,
+        name: &Namespace,
+        found: &[FoundQueue],
+        change: &QueueChange,
+    ) -> Result<String, Failure> {
+        if !includes_replicated(found) {
+            let changed = self.change_everywhere(name, change).await;
+            return self.describe_change(change, changed);
+        }
+
+        match self.change_found(found, change).await? {
+            Some(changed) => self.describe_change(change, changed),
+            // The recorded errors say why no queue has confirmed the change.
+            None => Ok(String::new()),
+        }
+    }
+
+    /// Changes a queue on all nodes that may have it, and returns the number of jobs that have changed.
+    async fn change_everywhere(&mut self, name: &Namespace, change: &QueueChange) -> usize {
+        let mut changed = 0;
+        for (id, answer) in self.node.change_queue(name, change.clone()).await {
+            // Only the node's answer to the change counts, so its error from the search is dropped.
+            self.errors.remove(&id);
+            if let Some(jobs) = self.record_local(id, answer) {
+                changed += jobs;
+            }
+        }
+        changed
+    }
+
+    /// Changes the queues that were found, and returns the number of jobs that have changed, or `None` if no queue has
+    /// confirmed the change. Fails if a queue that is being restored refuses the change before another has made it.
     async fn change_found(
         &mut self,
-        found: &[Found],
+        found: &[FoundQueue],
         change: &QueueChange,
     ) -> Result<Option<usize>, Failure> {
         let mut changed = None;
-        for at in found {
-            let made = at.store(self.node).change(&at.status.name, change.clone()).await;
-            if let Err(refusal @ QueueError::Refused(_)) = &made
-                && at.status.restore.is_some()
+        for queue in found {
+            let answer = queue.store(self.node).change(&queue.status.name, change.clone()).await;
+            if let Err(refusal @ QueueError::Refused(_)) = &answer
+                && queue.status.restore.is_some()
                 && changed.is_none()
             {
                 return Err(change_failure(refusal.clone()));
             }
-            if let Some(jobs) = self.note_of(at, made) {
-                *changed.get_or_insert(0) += jobs;
+
+            if let Some(jobs) = self.record(queue, answer) {
+                changed = Some(changed.unwrap_or(0) + jobs);
             }
         }
         Ok(changed)
     }
 
-    fn describe_change(
-        &self,
-        change: &QueueChange,
-        changed: Option<usize>,
-    ) -> Result<String, Failure> {
-        let Some(changed) = changed else {
-            return Ok(String::new());
-        };
+    /// Says what a change of `changed` jobs has done. Fails if the change was for one job, and did not find it.
+    fn describe_change(&self, change: &QueueChange, changed: usize) -> Result<String, Failure> {
         let done = match change {
             QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
                 let error = anyhow!("no such job, or the job is running");
@@ -399,51 +510,60 @@ impl<'a> QueueQuery<'a> {
             QueueChange::Resume => "resumed".into(),
             _ => format!("{} discarded", count_jobs(changed)),
         };
-        Ok(self.line(&done))
+        Ok(self.summary(&done))
     }
 
-    async fn delete(&mut self, queue: &Namespace, found: &[Found]) -> String {
-        let (mut jobs, mut is_deleted) = (0, false);
-        for at in found {
-            let deleted = at.store(self.node).delete(queue).await;
-            if let Some(deleted) = self.note_of(at, deleted) {
-                (jobs, is_deleted) = (jobs + deleted, true);
+    /// Deletes the queues that were found, and says what was done. The text is empty if no queue has confirmed.
+    async fn delete(&mut self, name: &Namespace, found: &[FoundQueue]) -> String {
+        let mut discarded = 0;
+        let mut is_any_deleted = false;
+        for queue in found {
+            let answer = queue.store(self.node).delete(name).await;
+            if let Some(jobs) = self.record(queue, answer) {
+                discarded += jobs;
+                is_any_deleted = true;
             }
         }
-        if is_deleted {
-            self.line(&format!("queue deleted, {} discarded", count_jobs(jobs)))
-        } else {
-            String::new()
+
+        if !is_any_deleted {
+            return String::new();
         }
+        self.summary(&format!("queue deleted, {} discarded", count_jobs(discarded)))
     }
 
-    /// Exports the own queues of nodes first. A job that moves from one of them meanwhile is then in the replicated queue.
+    /// Writes the jobs of all queues with this name to stdout. There is nothing else to print, so the text is empty.
     async fn export(
         &mut self,
-        queue: &Namespace,
-        found: &[Found],
+        name: &Namespace,
+        found: &[FoundQueue],
         mut exporter: Exporter<'_>,
     ) -> Result<String, Failure> {
-        for at in found.iter().filter(|at| !at.status.is_replicated) {
-            let exported = exporter.export(&at.store(self.node), queue).await?;
-            self.note(at.node, exported);
+        // The local queues come first, so that a job that moves to the replicated queue meanwhile is not missed.
+        for queue in found.iter().filter(|queue| !queue.status.is_replicated) {
+            let exported = exporter.export(&queue.store(self.node), name).await?;
+            self.record_local(queue.node, exported);
         }
-        let is_in_use = internal::has_replicated_queues(self.node).await;
-        if self.note_replicated(is_in_use) == Some(true) {
-            let exported = exporter.export(&QueueStore::replicated(self.node), queue).await?;
-            self.note_replicated(exported);
+
+        // Such a move may have created the replicated queue since the search, so `found` does not decide this.
+        let answer = internal::has_replicated_queues(self.node).await;
+        let has_replicated_queues = self.record_replicated(answer).unwrap_or(false);
+        if has_replicated_queues {
+            let exported = exporter.export(&QueueStore::replicated(self.node), name).await?;
+            self.record_replicated(exported);
         }
+
         let stranded = self.stranded.iter().map(StrandedJobs::count).fold(0, usize::saturating_add);
         if stranded > 0 {
-            self.faults
-                .push(format!("the export lacks {} (out of reach)", count_jobs(stranded)));
+            let fault = format!("the export lacks {} (out of reach)", count_jobs(stranded));
+            self.faults.push(fault);
         }
+
         exporter.finish(self.is_complete()).await?;
         Ok(String::new())
     }
 
     /// Says what was done, and whether that holds for all nodes.
-    fn line(&self, done: &str) -> String {
+    fn summary(&self, done: &str) -> String {
         if self.is_complete() {
             format!("{done}\n")
         } else {
@@ -451,41 +571,79 @@ impl<'a> QueueQuery<'a> {
         }
     }
 
-    /// Keeps the error of a node.
-    fn note<T>(&mut self, node: NodeId, answer: Result<T, QueueError>) -> Option<T> {
-        answer.map_err(|error| _ = self.errors.entry(node).or_insert(error)).ok()
-    }
-
-    /// Keeps an error of the replicated queues, which belongs to no node.
-    fn note_replicated<T>(&mut self, answer: Result<T, QueueError>) -> Option<T> {
-        answer
-            .map_err(|error| self.faults.push(Escaped(&error.to_string()).to_string()))
-            .ok()
-    }
-
-    fn note_of<T>(&mut self, at: &Found, answer: Result<T, QueueError>) -> Option<T> {
-        if at.status.is_replicated {
-            self.note_replicated(answer)
-        } else {
-            self.note(at.node, answer)
+    /// Returns the answer of a node, or records its error unless the node has an error already.
+    fn record_local<T>(&mut self, node: NodeId, answer: Result<T, QueueError>) -> Option<T> {
+        match answer {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.errors.entry(node).or_insert(error);
+                None
+            }
         }
     }
 
+    /// Returns an answer of the replicated queues, or records its error as a fault, because it belongs to no single node.
+    fn record_replicated<T>(&mut self, answer: Result<T, QueueError>) -> Option<T> {
+        match answer {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.faults.push(Escaped(&error.to_string()).to_string());
+                None
+            }
+        }
+    }
+
+    /// Returns the answer of a queue of either kind, or records its error.
+    fn record<T>(&mut self, queue: &FoundQueue, answer: Result<T, QueueError>) -> Option<T> {
+        if queue.status.is_replicated {
+            self.record_replicated(answer)
+        } else {
+            self.record_local(queue.node, answer)
+        }
+    }
+
+    /// Returns the address of a node, or its id if the address is unknown.
     fn addr(&self, node: NodeId) -> String {
         self.addrs.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 
-    /// Names the nodes that have not answered, or have refused.
-    fn failure(self) -> Option<Failure> {
-        let said = |(node, error): (&NodeId, &QueueError)| match error {
-            QueueError::NoAnswer(error) => {
-                format!("node {} did not answer: {error}", self.addr(*node))
-            }
-            error => format!("node {}: {}", self.addr(*node), Escaped(&error.to_string())),
-        };
-        let lines: Vec<_> = self.errors.iter().map(said).chain(self.faults.clone()).collect();
-        (!lines.is_empty()).then(|| Failure::new(Exit::Broken, anyhow!(lines.join("\nerror: "))))
+    /// Returns a failure with all recorded errors and faults, or `None` if there are none.
+    fn into_failure(self) -> Option<Failure> {
+        if self.is_complete() {
+            return None;
+        }
+
+        let mut lines = Vec::new();
+        for (node, error) in &self.errors {
+            let addr = self.addr(*node);
+            let line = match error {
+                QueueError::NoAnswer(error) => format!("node {addr} did not answer: {error}"),
+                error => format!("node {addr}: {}", Escaped(&error.to_string())),
+            };
+            lines.push(line);
+        }
+        lines.extend(self.faults);
+
+        // `Failure::report` puts `error: ` only before the first line.
+        Some(Failure::new(Exit::Broken, anyhow!(lines.join("\nerror: "))))
     }
+}
+
+fn includes_replicated(found: &[FoundQueue]) -> bool {
+    found.iter().any(|queue| queue.status.is_replicated)
+}
+
+/// Reads the whole payload of a job as text. Returns `None` if the job is gone, or cannot be shown as text.
+async fn read_payload(
+    store: &QueueStore<'_>,
+    name: &Namespace,
+    job: &QueueJob,
+) -> Result<Option<String>, QueueError> {
+    let Some(message) = store.read(name, job.id).await? else {
+        return Ok(None);
+    };
+    let text = message.read::<Text>().ok();
+    Ok(text.map(|text| String::from_utf8_lossy(&text).into_owned()))
 }
 
 /// Returns the leader of the replicated queues and their status, if the cluster has any.
@@ -493,7 +651,8 @@ async fn find_replicated(node: &Node) -> Result<Option<(NodeId, Vec<QueueStatus>
     let Some((leader, _)) = internal::copies(node).await? else {
         return Ok(None);
     };
-    Ok(Some((leader, QueueStore::replicated(node).status().await?)))
+    let statuses = QueueStore::replicated(node).status().await?;
+    Ok(Some((leader, statuses)))
 }
 
 /// Finds the jobs on nodes that have left the cluster, of all queues or of one, and warns of them.
@@ -503,26 +662,32 @@ async fn find_stranded(
 ) -> Result<Vec<StrandedJobs>, QueueError> {
     let mut stranded = node.stranded_jobs().await?;
     stranded.retain(|jobs| queue.is_none_or(|name| jobs.queue == *name));
-    let mut nodes = BTreeMap::<&str, usize>::new();
+
+    // The log has one warning for each node, however many queues it has.
+    let mut jobs_by_addr = BTreeMap::<&str, usize>::new();
     for jobs in &stranded {
-        let sum = nodes.entry(jobs.addr.as_str()).or_default();
+        let sum = jobs_by_addr.entry(jobs.addr.as_str()).or_default();
         *sum = sum.saturating_add(jobs.count());
     }
-    for (addr, jobs) in nodes {
-        let (addr, jobs) = (Escaped(addr), count_jobs(jobs));
+    for (addr, count) in jobs_by_addr {
+        let addr = Escaped(addr);
+        let jobs = count_jobs(count);
         warn!(target: TARGET, "the node {addr} has left the cluster, with {jobs} out of reach: start it again, or give up with `dchan jobs --forget {addr}`");
     }
+
     Ok(stranded)
 }
 
+/// Runs `--replicate`: moves the jobs of the local queues with this name into the replicated queue.
 async fn replicate(node: &Node, queue: &Namespace) -> Result<String, Failure> {
-    let waiting = || "waits for running jobs to end, and for the others to move".into();
-    match report_while_waiting(node.replicate_queue(queue), waiting).await {
-        Ok(jobs) => Ok(format!("replicated, {} moved\n", count_jobs(jobs))),
-        Err(error) => Err(Failure::new(Exit::Broken, anyhow!("{}", Escaped(&error.to_string())))),
-    }
+    let moving = report_while_waiting(node.replicate_queue(queue), || {
+        "waits for running jobs to end, and for the others to move".into()
+    });
+    let jobs = moving.await.map_err(job_control::queue_failure)?;
+    Ok(format!("replicated, {} moved\n", count_jobs(jobs)))
 }
 
+/// Runs `--forget`: makes the cluster stop reporting the stranded jobs of the node at `addr`.
 async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<String, Failure> {
     match node.forget_stranded_jobs(addr, queue).await {
         Ok(0) => {
@@ -537,7 +702,8 @@ async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<S
     }
 }
 
-impl Found {
+impl FoundQueue {
+    /// Returns the handle through which this queue is asked.
     fn store<'a>(&self, node: &'a Node) -> QueueStore<'a> {
         if self.status.is_replicated {
             QueueStore::replicated(node)
@@ -547,8 +713,8 @@ impl Found {
     }
 }
 
-impl From<&Found> for QueueRow {
-    fn from(found: &Found) -> Self {
+impl From<&FoundQueue> for QueueRow {
+    fn from(found: &FoundQueue) -> Self {
         Self {
             queue: found.status.name.as_str().into(),
             node: found.node.to_string(),
@@ -585,89 +751,119 @@ impl From<&StrandedJobs> for QueueRow {
     }
 }
 
+impl QueueRow {
+    /// Returns the cells of this queue's row in [`queues_table`].
+    fn cells(&self) -> [String; 7] {
+        let node = if self.replicated {
+            "replicated"
+        } else {
+            self.addr.as_str()
+        };
+
+        let mut notes = Vec::new();
+        if self.out_of_reach {
+            notes.push("out of reach");
+        } else if self.restoring {
+            notes.push("restore unfinished");
+        } else if self.paused {
+            notes.push("paused");
+        }
+        if !self.limits.is_empty() {
+            notes.push(self.limits.as_str());
+        }
+
+        [
+            Escaped(&self.queue).to_string(),
+            node.to_owned(),
+            self.jobs.waiting.to_string(),
+            self.jobs.delayed.to_string(),
+            self.jobs.running.to_string(),
+            self.jobs.failed.to_string(),
+            Escaped(&notes.join(", ")).to_string(),
+        ]
+    }
+}
+
 fn queues_table(queues: &[QueueRow]) -> String {
     let head = ["QUEUE", "NODE", "WAITING", "DELAYED", "RUNNING", "FAILED", ""];
     let mut rows = vec![head.map(str::to_owned)];
-    rows.extend(queues.iter().map(|row| {
-        let JobCounts { waiting, delayed, running, failed, .. } = row.jobs;
-        let [waiting, delayed, running, failed] =
-            [waiting, delayed, running, failed].map(|count| count.to_string());
-        let note = match row {
-            QueueRow { out_of_reach: true, .. } => "out of reach",
-            QueueRow { restoring: true, .. } => "restore unfinished",
-            QueueRow { paused: true, .. } => "paused",
-            _ => "",
-        };
-        let notes = [note, &row.limits].into_iter().filter(|note| !note.is_empty());
-        let note = Escaped(&notes.collect::<Vec<_>>().join(", ")).to_string();
-        let name = Escaped(&row.queue).to_string();
-        let node = if row.replicated {
-            "replicated".into()
-        } else {
-            row.addr.clone()
-        };
-        [name, node, waiting, delayed, running, failed, note]
-    }));
+    rows.extend(queues.iter().map(QueueRow::cells));
     table(&rows)
 }
 
-fn row(at: &Found, job: QueueJob, text: Option<String>) -> JobRow {
-    let age = age(job.pushed_at);
-    JobRow {
-        id: job.id.to_string(),
-        queue: at.status.name.as_str().into(),
-        node: at.node.to_string(),
-        replicated: at.status.is_replicated,
-        state: job.state,
-        attempts: job.attempts,
-        age,
-        due_in: job.due_in.as_secs(),
-        reason: job.reason,
-        unique: job.unique,
-        priority: (job.priority != Priority::Normal).then(|| job.priority.to_string()),
-        group: job.group,
-        expires_in: job.expires_in.map(|time| time.as_secs()),
-        text,
+impl JobRow {
+    fn new(queue: &FoundQueue, job: QueueJob, text: Option<String>) -> Self {
+        let priority = match job.priority {
+            Priority::Normal => None,
+            priority => Some(priority.to_string()),
+        };
+
+        Self {
+            id: job.id.to_string(),
+            queue: queue.status.name.as_str().into(),
+            node: queue.node.to_string(),
+            replicated: queue.status.is_replicated,
+            state: job.state,
+            attempts: job.attempts,
+            age: seconds_since(job.pushed_at),
+            due_in: job.due_in.as_secs(),
+            reason: job.reason,
+            unique: job.unique,
+            priority,
+            group: job.group,
+            expires_in: job.expires_in.map(|time| time.as_secs()),
+            text,
+        }
+    }
+
+    /// Returns the cells of this job's row in [`jobs_table`].
+    fn cells(&self) -> [String; 8] {
+        let state = match self.state {
+            JobState::Delayed => format!("in {}", format_seconds(self.due_in)),
+            state => format!("{state:?}").to_lowercase(),
+        };
+        let payload = match &self.text {
+            Some(text) => Excerpt(text.as_bytes()).to_string(),
+            None => String::new(),
+        };
+
+        [
+            self.id.clone(),
+            state,
+            Escaped(self.priority.as_deref().unwrap_or("normal")).to_string(),
+            Escaped(self.group.as_deref().unwrap_or_default()).to_string(),
+            self.attempts.to_string(),
+            format_seconds(self.age),
+            payload,
+            Escaped(self.reason.as_deref().unwrap_or_default()).to_string(),
+        ]
     }
 }
 
-/// How long ago that was, in seconds.
+fn jobs_table(jobs: &[JobRow]) -> String {
+    let head = ["JOB", "STATE", "PRIORITY", "GROUP", "ATTEMPTS", "AGE", "PAYLOAD", "REASON"];
+    let mut rows = vec![head.map(str::to_owned)];
+    rows.extend(jobs.iter().map(JobRow::cells));
+    if jobs.iter().any(|job| job.priority.is_some() || job.group.is_some()) {
+        return table(&rows);
+    }
+
+    // No job has a priority or a group, so those two columns are left out.
+    let mut narrow_rows = Vec::new();
+    for [id, state, _priority, _group, attempts, age, payload, reason] in rows {
+        narrow_rows.push([id, state, attempts, age, payload, reason]);
+    }
+    table(&narrow_rows)
+}
+
+/// Returns the seconds since `then`, or 0 if that is in the future.
 #[expect(clippy::disallowed_methods, reason = "another process has read the same clock")]
-pub(crate) fn age(then: SystemTime) -> u64 {
+pub(crate) fn seconds_since(then: SystemTime) -> u64 {
     SystemTime::now().duration_since(then).unwrap_or_default().as_secs()
 }
 
-fn jobs_table(rows: &[JobRow]) -> String {
-    let head = ["JOB", "STATE", "ATTEMPTS", "AGE", "PAYLOAD", "REASON"].map(str::to_owned);
-    let lines = rows.iter().map(|row| {
-        let state = match row.state {
-            JobState::Delayed => format!("in {}", time(row.due_in)),
-            state => format!("{state:?}").to_lowercase(),
-        };
-        let reason = Escaped(row.reason.as_deref().unwrap_or_default()).to_string();
-        let text = row.text.as_ref().map(|text| Excerpt(text.as_bytes()).to_string());
-        let (id, attempts) = (row.id.clone(), row.attempts.to_string());
-        [id, state, attempts, time(row.age), text.unwrap_or_default(), reason]
-    });
-    let lines: Vec<_> = [head].into_iter().chain(lines).collect();
-    if rows.iter().all(|row| row.priority.is_none() && row.group.is_none()) {
-        return table(&lines);
-    }
-    let options = rows.iter().map(|row| {
-        [row.priority.as_deref().unwrap_or("normal"), row.group.as_deref().unwrap_or_default()]
-    });
-    let options = [["PRIORITY", "GROUP"]].into_iter().chain(options);
-    let lines = lines.into_iter().zip(options).map(
-        |([id, state, attempts, age, text, reason], options)| {
-            let [priority, group] = options.map(|text| Escaped(text).to_string());
-            [id, state, priority, group, attempts, age, text, reason]
-        },
-    );
-    table(&lines.collect::<Vec<_>>())
-}
-
-/// A time in its largest unit.
-pub(crate) fn time(seconds: u64) -> String {
+/// Formats a duration in the largest unit of which it has at least two, such as `90s` or `3h`.
+pub(crate) fn format_seconds(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds}s"),
         120..7200 => format!("{}m", seconds / 60),
@@ -676,19 +872,23 @@ pub(crate) fn time(seconds: u64) -> String {
     }
 }
 
-/// The change that the arguments ask for.
-fn change(args: &JobsArgs) -> Option<QueueChange> {
-    let which = |jobs: &WhichJobs| match jobs {
-        WhichJobs::AllFailed => None,
-        WhichJobs::One(id) => Some(*id),
-    };
+/// Returns the change that the arguments ask for, if any.
+fn requested_change(args: &JobsArgs) -> Option<QueueChange> {
     match (&args.retry, &args.discard) {
-        (Some(jobs), _) => Some(QueueChange::Retry(which(jobs))),
-        (_, Some(Discarded::Jobs(jobs))) => Some(QueueChange::Discard(which(jobs))),
+        (Some(jobs), _) => Some(QueueChange::Retry(job_id(jobs))),
+        (_, Some(Discarded::Jobs(jobs))) => Some(QueueChange::Discard(job_id(jobs))),
         (_, Some(Discarded::All(state))) => Some(QueueChange::DiscardAll(*state)),
         _ if args.pause => Some(QueueChange::Pause),
         _ if args.resume => Some(QueueChange::Resume),
         _ => None,
+    }
+}
+
+/// Returns the job as a [`QueueChange`] names it, where `None` stands for all failed jobs.
+fn job_id(jobs: &WhichJobs) -> Option<dchan::JobId> {
+    match jobs {
+        WhichJobs::AllFailed => None,
+        WhichJobs::One(id) => Some(*id),
     }
 }
 
@@ -697,7 +897,8 @@ pub(crate) fn count_jobs(count: usize) -> String {
     plural::count(count as u64, "job")
 }
 
-pub(crate) fn json(value: &impl Serialize) -> String {
+/// Formats a value as indented JSON that ends with a newline.
+pub(crate) fn to_json(value: &impl Serialize) -> String {
     // Texts and numbers can always be written.
     serde_json::to_string_pretty(value).unwrap_or_default() + "\n"
 }
@@ -713,20 +914,28 @@ impl From<ShownState> for JobState {
     }
 }
 
-/// Replaces the reason of jobs that no worker can read by what a worker reports. The queue itself does not learn that.
+/// Gives the jobs that no worker can read a more precise reason. The queue does not learn why a worker cannot read a job,
+/// but the worker reports that to the overview.
 async fn explain_unreadable(node: &Node, queue: &Namespace, rows: &mut [JobRow]) {
-    let reasons = rows.iter_mut().filter_map(|row| row.reason.as_mut());
-    let mut vague = reasons
-        .filter(|reason| reason.starts_with("no free worker can read it"))
-        .peekable();
-    if vague.peek().is_none() {
+    let vague_reasons: Vec<&mut String> = rows
+        .iter_mut()
+        .filter_map(|row| row.reason.as_mut())
+        .filter(|reason| reason.starts_with(UNREADABLE_REASON))
+        .collect();
+    if vague_reasons.is_empty() {
         return;
     }
+
     let troubles = node.overview().next().await.troubles;
     let channel = format!("channel/{}", queue.as_str());
-    if let Some(trouble) =
-        troubles.iter().find(|it| it.kind == "unreadable" && it.on.contains(&channel))
-    {
-        vague.for_each(|reason| reason.clone_from(&trouble.why));
+    let trouble = troubles
+        .iter()
+        .find(|trouble| trouble.kind == "unreadable" && trouble.on.contains(&channel));
+    let Some(trouble) = trouble else {
+        return;
+    };
+
+    for reason in vague_reasons {
+        reason.clone_from(&trouble.why);
     }
 }

@@ -29,24 +29,34 @@ const TAP_PREFIX: &str = "\u{1}tap/";
 /// Runs `dchan list`.
 pub(crate) async fn run(args: ListArgs, stop: Stop) -> Result<Exit, Failure> {
     let node = start_viewer(&args.node, &stop).await?;
+
     // An error means that no node votes.
     let founders = node.founders().await.unwrap_or_default();
-    let votes = founders.iter().map(|founder| founder.id).collect();
-    let mut cluster = Cluster::new(&node.view().borrow(), node.id(), &args.with, &votes);
+    let founder_ids = founders.iter().map(|founder| founder.id).collect();
+    let mut cluster = Cluster::new(&node.view().borrow(), node.id(), &args.with, &founder_ids);
+
     // A leader that has lost its quorum stays in the view as the leader.
-    let has_leader = has_quorum(&node);
-    cluster.nodes.iter_mut().for_each(|listed| listed.leader &= has_leader);
+    if !has_quorum(&node) {
+        for listed in &mut cluster.nodes {
+            listed.leader = false;
+        }
+    }
+
+    // The statistics are those of the whole cluster, so they do not fit a list of only some nodes.
     if args.with.is_empty() {
         let mut overview = node.overview();
-        cluster.seen = Some(stop.unless_requested(overview.next()).await?.into());
+        let snapshot = stop.unless_requested(overview.next()).await?;
+        cluster.statistics = Some(snapshot.into());
     }
     shut_down(node).await;
+
     let text = if args.json {
-        serde_json::to_string_pretty(&cluster).map(|text| text + "\n")
+        let json = serde_json::to_string_pretty(&cluster)
+            .map_err(|error| Failure::new(Exit::Broken, error))?;
+        json + "\n"
     } else {
-        Ok(cluster.to_string())
+        cluster.to_string()
     };
-    let text = text.map_err(|error| Failure::new(Exit::Broken, error))?;
     write_to_stdout(text, &stop).await?;
     Ok(Exit::Done)
 }
@@ -60,10 +70,10 @@ struct Cluster {
     servers: Vec<Server>,
     /// `None` if only some nodes are listed.
     #[serde(flatten)]
-    seen: Option<Statistics>,
+    statistics: Option<Statistics>,
 }
 
-/// What `dchan top --json` shows, too.
+/// The parts of the overview that the list includes. `dchan top --json` shows them, too.
 #[derive(Debug, Serialize)]
 struct Statistics {
     troubles: Vec<Trouble>,
@@ -102,7 +112,7 @@ struct Server {
     at: Location,
 }
 
-/// Which receiver or server it is, and where.
+/// The id of a receiver or server, and its node.
 #[derive(Debug, Serialize)]
 struct Location {
     id: String,
@@ -112,38 +122,56 @@ struct Location {
 }
 
 impl Cluster {
-    /// The nodes with all of these tags, and what runs on them. Without the node of this command, `me`. `votes`: the
-    /// founders.
-    fn new(view: &View, me: NodeId, tags: &[(String, String)], votes: &BTreeSet<NodeId>) -> Self {
-        let is_shown = |id: &NodeId| {
-            let has_all =
-                |entry: &NodeEntry| tags.iter().all(|(key, value)| entry.has_tag(key, value));
-            *id != me && view.nodes.get(id).is_some_and(has_all)
-        };
-        let nodes = view.nodes.iter().filter(|(id, _)| is_shown(id)).map(|(id, entry)| Node {
-            id: id.to_string(),
-            addr: entry.addr.to_string(),
-            leader: view.leader == Some(*id),
-            votes: votes.contains(id),
-            tags: shown_tags(entry),
-        });
-        let nodes = nodes.collect();
-        let mut cluster =
-            Self { nodes, receivers: vec![], taps: vec![], servers: vec![], seen: None };
-        for ((channel, id), node) in view.receivers.iter().filter(|(_, node)| is_shown(node)) {
-            let addr =
-                view.nodes.get(node).map_or_else(String::new, |entry| entry.addr.to_string());
-            let at = Location { id: id.to_string(), node: node.to_string(), addr };
+    /// Lists the nodes that have all of these tags, and what runs on them. Leaves out `me`, the node of this command.
+    fn new(
+        view: &View,
+        me: NodeId,
+        tags: &[(String, String)],
+        founders: &BTreeSet<NodeId>,
+    ) -> Self {
+        let mut shown = BTreeMap::new();
+        let mut nodes = Vec::new();
+        for (id, entry) in view.nodes.iter() {
+            let has_all_tags = tags.iter().all(|(key, value)| entry.has_tag(key, value));
+            if *id == me || !has_all_tags {
+                continue;
+            }
+
+            shown.insert(*id, entry);
+            nodes.push(Node {
+                id: id.to_string(),
+                addr: entry.addr.to_string(),
+                leader: view.leader == Some(*id),
+                votes: founders.contains(id),
+                tags: shown_tags(entry),
+            });
+        }
+        nodes.sort_by(|a, b| a.addr.cmp(&b.addr));
+
+        // In the view, servers and taps are receivers too. The names of their channels tell them apart.
+        let mut receivers = Vec::new();
+        let mut taps = Vec::new();
+        let mut servers = Vec::new();
+        for ((channel, id), node) in view.receivers.iter() {
+            let Some(entry) = shown.get(node) else {
+                continue;
+            };
+
+            let at = Location {
+                id: id.to_string(),
+                node: node.to_string(),
+                addr: entry.addr.to_string(),
+            };
             if let Some(service) = service_of(channel) {
-                cluster.servers.push(Server { service: service.into(), at });
+                servers.push(Server { service: service.into(), at });
             } else if let Some(tapped) = channel.as_str().strip_prefix(TAP_PREFIX) {
-                cluster.taps.push(Receiver { channel: tapped.into(), at });
+                taps.push(Receiver { channel: tapped.into(), at });
             } else {
-                cluster.receivers.push(Receiver { channel: channel.as_str().into(), at });
+                receivers.push(Receiver { channel: channel.as_str().into(), at });
             }
         }
-        cluster.nodes.sort_by(|a, b| a.addr.cmp(&b.addr));
-        cluster
+
+        Self { nodes, receivers, taps, servers, statistics: None }
     }
 }
 
@@ -155,76 +183,101 @@ fn shown_tags(entry: &NodeEntry) -> BTreeMap<String, String> {
 
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rows = vec![["NODE", "ID", ""].map(str::to_owned)];
-        rows.extend(self.nodes.iter().map(|node| {
-            let tags = node
-                .tags
-                .iter()
-                .map(|(key, value)| format!("{}={}", Escaped(key), Escaped(value)));
-            let role = match node {
-                Node { leader: true, .. } => Some("leader"),
-                Node { votes: true, .. } => Some("votes"),
-                _ => None,
-            };
-            let notes = role.map(str::to_owned).into_iter().chain(tags);
-            [node.addr.clone(), node.id.clone(), notes.collect::<Vec<_>>().join(" ")]
-        }));
-        f.write_str(&table(&rows))?;
+        f.write_str(&nodes_table(&self.nodes))?;
+
         f.write_char('\n')?;
-        let channels = self.receivers.iter().map(|one| (&*one.channel, &*one.at.addr));
         if self.receivers.is_empty() {
             writeln!(f, "No channel has a receiver.")?;
         } else {
-            f.write_str(&table(&by_name(["CHANNEL", "RECEIVERS", "AT"], channels)))?;
+            let receivers =
+                self.receivers.iter().map(|receiver| (receiver.channel.as_str(), &receiver.at));
+            f.write_str(&table_by_name(["CHANNEL", "RECEIVERS", "AT"], receivers))?;
         }
+
         if !self.taps.is_empty() {
             f.write_char('\n')?;
-            let taps = self.taps.iter().map(|one| (&*one.channel, &*one.at.addr));
-            f.write_str(&table(&by_name(["CHANNEL", "TAPS", "AT"], taps)))?;
+            let taps = self.taps.iter().map(|tap| (tap.channel.as_str(), &tap.at));
+            f.write_str(&table_by_name(["CHANNEL", "TAPS", "AT"], taps))?;
         }
+
         if !self.servers.is_empty() {
             f.write_char('\n')?;
-            let services = self.servers.iter().map(|one| (&*one.service, &*one.at.addr));
-            f.write_str(&table(&by_name(["SERVICE", "SERVERS", "AT"], services)))?;
+            let servers = self.servers.iter().map(|server| (server.service.as_str(), &server.at));
+            f.write_str(&table_by_name(["SERVICE", "SERVERS", "AT"], servers))?;
         }
-        if let Some(seen) = &self.seen {
-            f.write_str(&copies_table(&seen.copies))?;
-            f.write_str(&replicated_table(&seen.channels))?;
+
+        let Some(Statistics { copies, channels, troubles, hints, .. }) = &self.statistics else {
+            return Ok(());
+        };
+        f.write_str(&copies_table(copies))?;
+        f.write_str(&replicated_table(channels))?;
+
+        if !troubles.is_empty() || !hints.is_empty() {
+            f.write_char('\n')?;
         }
-        let troubles = self.seen.iter().flat_map(|seen| seen.troubles.iter().chain(&seen.hints));
-        troubles.enumerate().try_for_each(|(at, trouble)| {
-            let Trouble { what, todo, .. } = trouble;
-            f.write_str(if at == 0 { "\n" } else { "" })?;
-            writeln!(f, "{}: {}", Escaped(what), Escaped(todo))
-        })
+        for trouble in troubles.iter().chain(hints) {
+            writeln!(f, "{}: {}", Escaped(&trouble.what), Escaped(&trouble.todo))?;
+        }
+        Ok(())
     }
+}
+
+/// The nodes as a table, with their roles and tags in the last column.
+fn nodes_table(nodes: &[Node]) -> String {
+    let mut rows = vec![["NODE", "ID", ""].map(str::to_owned)];
+    for node in nodes {
+        let mut notes = Vec::new();
+        if node.leader {
+            notes.push("leader".to_owned());
+        } else if node.votes {
+            notes.push("votes".to_owned());
+        }
+        for (key, value) in &node.tags {
+            notes.push(format!("{}={}", Escaped(key), Escaped(value)));
+        }
+
+        rows.push([node.addr.clone(), node.id.clone(), notes.join(" ")]);
+    }
+    table(&rows)
 }
 
 /// The replicated queues as a table, after an empty line. It is empty if there are none.
 fn replicated_table(channels: &[ChannelRow]) -> String {
-    let mut rows =
-        vec![["REPLICATED QUEUE", "WAITING", "DELAYED", "RUNNING", "FAILED"].map(str::to_owned)];
-    rows.extend(channels.iter().filter(|row| row.replicated).map(|row| {
-        let counts = [row.waiting, row.later.unwrap_or(0), row.running.unwrap_or(0), row.failed];
-        let [waiting, delayed, running, failed] = counts.map(|count| count.to_string());
-        [Escaped(&row.name).to_string(), waiting, delayed, running, failed]
-    }));
-    if rows.len() == 1 {
-        String::new()
-    } else {
-        format!("\n{}", table(&rows))
+    if !channels.iter().any(|channel| channel.replicated) {
+        return String::new();
     }
+
+    let head = ["REPLICATED QUEUE", "WAITING", "DELAYED", "RUNNING", "FAILED"];
+    let mut rows = vec![head.map(str::to_owned)];
+    for queue in channels.iter().filter(|channel| channel.replicated) {
+        rows.push([
+            Escaped(&queue.name).to_string(),
+            queue.waiting.to_string(),
+            queue.later.unwrap_or(0).to_string(),
+            queue.running.unwrap_or(0).to_string(),
+            queue.failed.to_string(),
+        ]);
+    }
+    format!("\n{}", table(&rows))
 }
 
-/// A row for each name, with how many there are of it, and their addresses.
-fn by_name<'a>(head: [&str; 3], all: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<[String; 3]> {
-    let mut names = BTreeMap::<&str, Vec<&str>>::new();
-    all.for_each(|(name, addr)| names.entry(name).or_default().push(addr));
-    let rows = names.into_iter().map(|(name, mut at)| {
-        at.sort_unstable();
-        let count = at.len().to_string();
-        at.dedup();
-        [Escaped(name).to_string(), count, at.join(" ")]
-    });
-    [head.map(str::to_owned)].into_iter().chain(rows).collect()
+/// A table with a row for each name of a channel or service: the name, the number of its locations, and their addresses.
+fn table_by_name<'a>(
+    head: [&str; 3],
+    locations: impl Iterator<Item = (&'a str, &'a Location)>,
+) -> String {
+    let mut addrs_by_name = BTreeMap::<&str, Vec<&str>>::new();
+    for (name, location) in locations {
+        addrs_by_name.entry(name).or_default().push(&location.addr);
+    }
+
+    let mut rows = vec![head.map(str::to_owned)];
+    for (name, mut addrs) in addrs_by_name {
+        // Several locations on one node all count, but its address is shown once.
+        let count = addrs.len();
+        addrs.sort_unstable();
+        addrs.dedup();
+        rows.push([Escaped(name).to_string(), count.to_string(), addrs.join(" ")]);
+    }
+    table(&rows)
 }

@@ -1,4 +1,6 @@
 //! `dchan recover`: makes a stopped founder the only founder of its cluster.
+//!
+//! That founder is the *survivor*: what is left of a cluster that has lost a majority of its founders for good.
 
 use std::{
     io::{self, IsTerminal},
@@ -63,18 +65,21 @@ pub(crate) struct RecoverArgs {
 /// Runs `dchan recover`.
 pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> {
     if args.dry_run {
-        show(&Recovery::inspect(&args.data).await.map_err(failure)?, &stop).await?;
+        let survivor = Recovery::inspect(&args.data).await.map_err(recovery_failure)?;
+        show(&survivor, &stop).await?;
         return Ok(Exit::Done);
     }
 
     check_owner(&args.data)?;
-    let recovery = Recovery::open(&args.data).await.map_err(failure)?;
+    let recovery = Recovery::open(&args.data).await.map_err(recovery_failure)?;
     show(recovery.survivor(), &stop).await?;
     if !args.yes {
         confirm(&stop).await?;
     }
+
     let addr = recovery.survivor().addr.clone();
-    recovery.run().await.map_err(failure)?;
+    recovery.run().await.map_err(recovery_failure)?;
+
     let text = format!(
         "\nRecovered: {addr} is the only founder. Start it as before, and then add new founders \
          with `dchan founders add`.\n"
@@ -83,6 +88,7 @@ pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
+/// Prints what the survivor has, and what a recovery from it would mean.
 async fn show(survivor: &Survivor, stop: &Stop) -> Result<(), Failure> {
     let text = describe(survivor) + CONSEQUENCES + queue_consequences(&survivor.queues);
     write_to_stdout(text, stop).await
@@ -156,22 +162,21 @@ async fn confirm(stop: &Stop) -> Result<(), Failure> {
         let error = anyhow!("nothing has changed: stdin is not a terminal, so confirm with --yes");
         return Err(Failure::new(Exit::Usage, error));
     }
+
     stderr::print("\nType yes to recover:\n");
     let reading = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
-    let answer = stop.unless_requested(reading).await?.map_err(io::Error::other);
-    match answer
-        .and_then(|line| line)
-        .map_err(|error| Failure::new(Exit::Broken, error))?
-    {
-        Some(line) if line.trim().eq_ignore_ascii_case("yes") => Ok(()),
-        _ => Err(Failure::new(
-            Exit::NotAllTaken,
-            anyhow!("nothing has changed: the answer was not yes"),
-        )),
+    let joined = stop.unless_requested(reading).await?;
+    let read = joined.unwrap_or_else(|error| Err(io::Error::other(error)));
+    let answer = read.map_err(|error| Failure::new(Exit::Broken, error))?;
+
+    // The end of the input counts as no.
+    if answer.is_some_and(|line| line.trim().eq_ignore_ascii_case("yes")) {
+        return Ok(());
     }
+    Err(Failure::new(Exit::NotAllTaken, anyhow!("nothing has changed: the answer was not yes")))
 }
 
-fn failure(error: RecoveryError) -> Failure {
+fn recovery_failure(error: RecoveryError) -> Failure {
     match error {
         RecoveryError::DataDir(DataDirError::InUse { path, holder }) => {
             let error =

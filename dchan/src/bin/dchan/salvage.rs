@@ -43,72 +43,82 @@ pub(crate) struct SalvageArgs {
     dir: PathBuf,
 }
 
+/// What became of one local queue, or of the replicated queues.
+struct Report {
+    text: String,
+    exit: Exit,
+}
+
 /// Runs `dchan salvage`. A queue that cannot be salvaged does not stop the others.
 pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> {
-    let dirs = salvage::queue_dirs(&args.dir).map_err(failure)?;
+    let dirs = salvage::queue_dirs(&args.dir).map_err(local_failure)?;
     let has_replicated = StoppedQueues::exist_in(&args.dir);
     if dirs.is_empty() && !has_replicated {
         write_to_stdout(format!("{}: there are no queues\n", args.dir.display()), &stop).await?;
     }
+
     let mut worst = Exit::Done;
     for dir in dirs {
         let salvaging = tokio::task::spawn_blocking({
             let dir = dir.clone();
-            move || salvage::queue(dir)
+            move || salvage_local(&dir)
         });
-        let salvaged = tokio::select! {
-            salvaged = salvaging => salvaged.map_err(|error| Failure::new(Exit::Broken, error))?,
+        let outcome = tokio::select! {
+            joined = salvaging => joined.map_err(|error| Failure::new(Exit::Broken, error))?,
             () = stop.requested() => {
                 let error = anyhow!("stopped at {}: run the command again", dir.display());
                 return Err(Failure::new(Exit::Interrupted, error));
             }
         };
-        let (text, exit) = match salvaged {
-            Ok(None) => (format!("{}: intact\n", dir.display()), Exit::Done),
-            Ok(Some(salvaged)) => report(&dir, &salvaged),
-            Err(error) => {
-                worst = worst.max(failure(error).report());
-                continue;
-            }
-        };
-        write_to_stdout(text, &stop).await?;
+        let exit = print_outcome(outcome, &stop).await?;
         worst = worst.max(exit);
     }
+
     if has_replicated {
-        let salvaging = tokio::task::spawn_blocking(move || replicated(&args.dir));
-        match stop
-            .unless_requested(salvaging)
-            .await?
-            .map_err(|error| Failure::new(Exit::Broken, error))?
-        {
-            Ok((text, exit)) => {
-                write_to_stdout(text, &stop).await?;
-                worst = worst.max(exit);
-            }
-            Err(failure) => worst = worst.max(failure.report()),
-        }
+        let salvaging = tokio::task::spawn_blocking(move || salvage_replicated(&args.dir));
+        let joined = stop.unless_requested(salvaging).await?;
+        let outcome = joined.map_err(|error| Failure::new(Exit::Broken, error))?;
+        let exit = print_outcome(outcome, &stop).await?;
+        worst = worst.max(exit);
     }
+
     Ok(worst)
 }
 
+/// Prints a report to stdout or a failure to stderr, and returns its exit code. Fails only if stdout does.
+async fn print_outcome(outcome: Result<Report, Failure>, stop: &Stop) -> Result<Exit, Failure> {
+    match outcome {
+        Ok(report) => {
+            write_to_stdout(report.text, stop).await?;
+            Ok(report.exit)
+        }
+        Err(failure) => Ok(failure.report()),
+    }
+}
+
+/// Rebuilds the local queue in `dir` if it is damaged. Blocks.
+fn salvage_local(dir: &Path) -> Result<Report, Failure> {
+    match salvage::queue(dir).map_err(local_failure)? {
+        Some(salvaged) => Ok(describe_rebuilt(dir, &salvaged)),
+        None => Ok(Report { text: format!("{}: intact\n", dir.display()), exit: Exit::Done }),
+    }
+}
+
 /// Rebuilds the copy of the replicated queues in a data directory if it is damaged. Blocks.
-fn replicated(data: &Path) -> Result<(String, Exit), Failure> {
+fn salvage_replicated(data: &Path) -> Result<Report, Failure> {
     check_owner(data)?;
+
     let name = format!("the replicated queues in {}", data.display());
-    let failure = |error: std::io::Error| {
-        let exit = if error.kind() == ErrorKind::ResourceBusy {
-            Exit::Start
-        } else {
-            Exit::Broken
-        };
-        Failure::new(exit, anyhow!(error).context(format!("cannot salvage {name}")))
-    };
-    let queues = StoppedQueues::open(data).map_err(failure)?;
+    let queues = StoppedQueues::open(data).map_err(|error| replicated_failure(error, &name))?;
     let Some(damage) = queues.find_damage() else {
-        return Ok((format!("{name}: intact\n"), Exit::Done));
+        return Ok(Report { text: format!("{name}: intact\n"), exit: Exit::Done });
     };
+
+    // Damage in the log cuts off all later changes, so the lost jobs cannot be counted. Other damage loses only the
+    // contents of single jobs.
     let is_cut = queues.damage().is_some();
-    let lost = queues.salvage().map_err(failure)?;
+    let lost = queues.salvage().map_err(|error| replicated_failure(error, &name))?;
+
     let count = if is_cut { "unknown".into() } else { lost.to_string() };
     let mut text = format!(
         "{name}: rebuilt: lost={count}\n  The damage: {damage}.\n  \
@@ -120,10 +130,11 @@ fn replicated(data: &Path) -> Result<(String, Exit), Failure> {
     if lost > 0 {
         text += "  The jobs whose content is lost fail when it is their turn.\n";
     }
-    Ok((text, Exit::NotAllTaken))
+    Ok(Report { text, exit: Exit::NotAllTaken })
 }
 
-fn report(dir: &Path, salvaged: &Salvaged) -> (String, Exit) {
+/// Describes a local queue that was rebuilt.
+fn describe_rebuilt(dir: &Path, salvaged: &Salvaged) -> Report {
     let Salvaged {
         damage, jobs, guessed, lost, unreadable_bytes, missing_files, set_aside, ..
     } = salvaged;
@@ -134,6 +145,7 @@ fn report(dir: &Path, salvaged: &Salvaged) -> (String, Exit) {
         dir.display(),
         set_aside.display()
     );
+
     let is_complete = *lost + *guessed + *missing_files == 0 && *unreadable_bytes == 0;
     if !is_complete {
         text += "  More jobs may be lost than could be counted, and jobs whose outcomes were lost run again.\n";
@@ -143,14 +155,25 @@ fn report(dir: &Path, salvaged: &Salvaged) -> (String, Exit) {
             "  The type of {guessed} jobs was lost, so they are kept as failed ones: check them with `dchan jobs`, then retry them.\n"
         );
     }
-    (text, if is_complete { Exit::Done } else { Exit::NotAllTaken })
+
+    let exit = if is_complete { Exit::Done } else { Exit::NotAllTaken };
+    Report { text, exit }
 }
 
-fn failure(error: SalvageError) -> Failure {
+fn local_failure(error: SalvageError) -> Failure {
     let exit = match error {
         SalvageError::NotAQueue { .. } | SalvageError::OtherOwner { .. } => Exit::Usage,
         SalvageError::InUse { .. } => Exit::Start,
         _ => Exit::Broken,
     };
     Failure::new(exit, error)
+}
+
+fn replicated_failure(error: std::io::Error, name: &str) -> Failure {
+    let exit = match error.kind() {
+        // A running node has the queues open.
+        ErrorKind::ResourceBusy => Exit::Start,
+        _ => Exit::Broken,
+    };
+    Failure::new(exit, anyhow!(error).context(format!("cannot salvage {name}")))
 }

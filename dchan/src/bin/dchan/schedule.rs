@@ -16,8 +16,8 @@ use crate::{
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
     input::{Format, Source, describe_excess, largest_message},
-    job_control::{broken, replicated_queues},
-    jobs::json,
+    job_control::{queue_failure, replicated_statuses},
+    jobs::to_json,
     lines::Line,
     log::TARGET,
     node::{shut_down, start_viewer},
@@ -27,8 +27,9 @@ use crate::{
     table::table,
 };
 
-/// How long the leader may take to plan the first tick of a schedule, and how often it is asked.
+/// How long the leader may take to plan the first tick of a schedule.
 const PLANNING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the leader is asked whether it has planned the first tick.
 const PLANNING_CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 /// A schedule in JSON. Fields are never renamed or removed, as programs read them.
@@ -37,7 +38,7 @@ struct ScheduleRow {
     queue: String,
     name: String,
     timing: String,
-    /// In RFC 3339.
+    /// The time of the next tick, in RFC 3339.
     next: Option<String>,
     last_job: Option<String>,
     last_status: Option<String>,
@@ -48,129 +49,172 @@ struct ScheduleRow {
     zone_rules: Option<String>,
 }
 
+/// What the user gives to declare a schedule.
+struct Declaration {
+    timing: Timing,
+    job: Payload,
+}
+
 /// Runs `dchan schedule`.
 pub(crate) async fn run(args: ScheduleArgs, stop: Stop) -> Result<Exit, Failure> {
-    let declared = match timing(&args)? {
-        Some(timing) => Some((timing, stop.unless_requested(read_job(&args)).await??)),
+    // Only a declaration has a timing, and only a declaration reads stdin.
+    let declaration = match timing(&args)? {
+        Some(timing) => {
+            let job = stop.unless_requested(read_job(&args)).await??;
+            Some(Declaration { timing, job })
+        }
         None => None,
     };
+
     let node = start_viewer(&args.node, &stop).await?;
-    let asking = async {
-        match (args.queue.as_ref().zip(args.name.as_deref()), declared) {
-            (Some((queue, name)), Some(declared)) => {
-                declare(&node, queue, name, declared, &args).await
-            }
-            (Some((queue, name)), None) => change(&node, queue, name, &args).await,
-            (None, _) => list(&node, args.queue.as_ref(), args.json).await,
-        }
-    };
-    let text = stop.unless_requested(asking).await;
+    let finished = stop.unless_requested(execute(&node, &args, declaration)).await;
     shut_down(node).await;
-    write_to_stdout(text??, &stop).await?;
+
+    let text = finished??;
+    write_to_stdout(text, &stop).await?;
     Ok(Exit::Done)
 }
 
+/// Declares, changes or lists schedules, and returns the text to print.
+async fn execute(
+    node: &Node,
+    args: &ScheduleArgs,
+    declaration: Option<Declaration>,
+) -> Result<String, Failure> {
+    let (Some(queue), Some(name)) = (&args.queue, &args.name) else {
+        return list(node, args.queue.as_ref(), args.json).await;
+    };
+
+    match declaration {
+        Some(declaration) => declare(node, queue, name, declaration, args).await,
+        None => change(node, queue, name, args).await,
+    }
+}
+
+/// Returns the timing that `--cron` or `--every` gives, if any.
 fn timing(args: &ScheduleArgs) -> Result<Option<Timing>, Failure> {
     let Some(cron) = args.cron.clone() else {
         return Ok(args.every.map(every));
     };
-    let cron = cron.zone(args.zone.as_deref().map_or("UTC", str::trim));
-    Ok(Some(cron.map_err(|error| Failure::new(Exit::Usage, error))?.into()))
+
+    let zone = args.zone.as_deref().map_or("UTC", str::trim);
+    let cron = cron.zone(zone).map_err(|error| Failure::new(Exit::Usage, error))?;
+    Ok(Some(cron.into()))
 }
 
 /// Reads the only message of stdin.
 async fn read_job(args: &ScheduleArgs) -> Result<Payload, Failure> {
-    let usage = |why: &str| Failure::new(Exit::Usage, anyhow!("the job on stdin {}", Escaped(why)));
-    let (source, format) = (Source::new(Vec::new(), false), Format::new(args.json, args.text));
-    let input = source.read(format, largest_message(), |_| ());
-    let mut input = input.map_err(|error| Failure::new(Exit::Broken, error))?;
+    let stdin = Source::new(Vec::new(), false);
+    let format = Format::new(args.json, args.text);
+    let mut input = stdin
+        .read(format, largest_message(), |_| ())
+        .map_err(|error| Failure::new(Exit::Broken, error))?;
+
+    // Stdin is read to its end, so that a second job is noticed.
     let mut job = None;
     while let Some(messages) = input.recv().await {
-        for (_, message) in messages.map_err(|error| Failure::new(Exit::Broken, error))? {
-            if job.replace(message).is_some() {
-                return Err(usage("is followed by another one: a schedule has one job"));
+        let messages = messages.map_err(|error| Failure::new(Exit::Broken, error))?;
+        for (_, message) in messages {
+            if job.is_some() {
+                return Err(invalid_job("is followed by another one: a schedule has one job"));
             }
+            job = Some(message);
         }
     }
+
     match job {
-        Some(Line::Whole(job)) => Payload::read(job, args.json, None).map_err(|why| usage(&why)),
-        Some(Line::TooLong(size)) => Err(usage(&describe_excess(size))),
-        None => Err(usage("is missing: expected one line, as from `echo report |`")),
+        Some(Line::Whole(job)) => {
+            Payload::read(job, args.json, None).map_err(|why| invalid_job(&why))
+        }
+        Some(Line::TooLong(size)) => Err(invalid_job(&describe_excess(size))),
+        None => Err(invalid_job("is missing: expected one line, as from `echo report |`")),
     }
 }
 
+fn invalid_job(why: &str) -> Failure {
+    Failure::new(Exit::Usage, anyhow!("the job on stdin {}", Escaped(why)))
+}
+
+/// Stores a schedule, and says when it ticks next. Creates the queue if necessary.
 async fn declare(
     node: &Node,
     queue: &Namespace,
     name: &str,
-    (timing, job): (Timing, Payload),
+    declaration: Declaration,
     args: &ScheduleArgs,
 ) -> Result<String, Failure> {
     let queue = node.jobs(queue.as_str()).await.map_err(|error| match error {
         OpenQueueError::NoQuorum(_) => Failure::new(Exit::Broken, error),
         error => Failure::new(Exit::Start, error),
     })?;
-    let schedule = queue
-        .schedule(name, timing, job)
+
+    let mut schedule = queue
+        .schedule(name, declaration.timing, declaration.job)
         .priority(args.priority.map(Into::into).unwrap_or_default());
-    let schedule = args.group.iter().fold(schedule, |schedule, group| schedule.group(group));
-    if args.allow_overlap {
-        schedule.allow_overlap()
-    } else {
-        schedule
+    if let Some(group) = &args.group {
+        schedule = schedule.group(group);
     }
-    .await
-    .map_err(change_failure)?;
-    Ok(match first_tick(&queue, name).await {
-        Ok(next) => format!("scheduled, {next}\n"),
+    if args.allow_overlap {
+        schedule = schedule.allow_overlap();
+    }
+    schedule.await.map_err(change_failure)?;
+
+    match first_tick(&queue, name).await {
+        Ok(next) => Ok(format!("scheduled, {next}\n")),
         Err(why) => {
             warn!(target: TARGET, "the schedule is stored, but its next time is unknown: {}", Escaped(&why));
-            "scheduled\n".into()
+            Ok("scheduled\n".into())
         }
-    })
+    }
 }
 
-/// Says when a new schedule ticks next. For a cron expression, the leader first compares the founders' clocks.
+/// Says when a new schedule ticks next, or why that is unknown.
+///
+/// The leader may need a moment to plan the tick, because for a cron expression it first compares the founders' clocks.
 async fn first_tick(queue: &ReplicatedQueue<Payload>, name: &str) -> Result<String, String> {
     let deadline = Instant::now() + PLANNING_TIMEOUT;
-    loop {
+    let schedule = loop {
         let listed = queue.schedules().await.map_err(|error| error.to_string())?;
-        let schedule = listed
-            .into_iter()
-            .find(|it| it.name == name)
-            .ok_or("it has been removed since")?;
+        let Some(schedule) = listed.into_iter().find(|schedule| schedule.name == name) else {
+            return Err("it has been removed since".into());
+        };
+
+        // Declaring a paused schedule again does not resume it.
         if schedule.is_paused {
             return Ok("and still paused".into());
         }
         if schedule.next.is_some() || Instant::now() >= deadline {
-            return schedule
-                .next
-                .and_then(rfc_3339)
-                .map(|time| format!("next at {time}"))
-                .ok_or_else(|| schedule.problem.unwrap_or("it is after the year 9999".into()));
+            break schedule;
         }
         sleep(PLANNING_CHECK_PERIOD).await;
+    };
+
+    match schedule.next.and_then(rfc_3339) {
+        Some(time) => Ok(format!("next at {time}")),
+        None => Err(schedule.problem.unwrap_or("it is after the year 9999".into())),
     }
 }
 
+/// Runs, pauses, resumes or removes a schedule, and returns the text to print.
 async fn change(
     node: &Node,
     queue: &Namespace,
     name: &str,
     args: &ScheduleArgs,
 ) -> Result<String, Failure> {
-    if internal::has_replicated_queues(node).await.map_err(broken)?
-        && let Some(text) = try_change(&internal::unopened(node, queue), name, args)
-            .await
-            .map_err(change_failure)?
-    {
-        return Ok(text + "\n");
+    // A cluster that has never had replicated queues has no leader for them that could be asked.
+    if internal::has_replicated_queues(node).await.map_err(queue_failure)? {
+        let changed = try_change(&internal::unopened(node, queue), name, args).await;
+        if let Some(text) = changed.map_err(change_failure)? {
+            return Ok(text + "\n");
+        }
     }
+
     let error = anyhow!("{} has no schedule {}", Quoted(queue.as_str()), Quoted(name));
     Err(Failure::new(Exit::NotAllTaken, error))
 }
 
-/// Returns the line to print, or `None` if there is no such schedule.
+/// Makes the change that the arguments ask for. Returns the line to print, or `None` if there is no such schedule.
 async fn try_change(
     queue: &ReplicatedQueue<()>,
     name: &str,
@@ -184,6 +228,7 @@ async fn try_change(
             added => Ok(added.map(|job| job.id().to_string())),
         };
     }
+
     let (is_found, done) = if args.pause {
         (queue.pause_schedule(name).await?, "paused")
     } else if args.resume {
@@ -191,19 +236,27 @@ async fn try_change(
     } else {
         (queue.unschedule(name).await?, "removed")
     };
-    Ok(is_found.then(|| done.into()))
+    if !is_found {
+        return Ok(None);
+    }
+    Ok(Some(done.into()))
 }
 
+/// Lists the schedules of all replicated queues, or `only` of one.
 async fn list(node: &Node, only: Option<&Namespace>, as_json: bool) -> Result<String, Failure> {
-    let mut queues = replicated_queues(node).await?;
+    let mut queues = replicated_statuses(node).await?;
     queues.retain(|queue| only.is_none_or(|name| queue.name == *name));
-    if let Some(name) = only.filter(|_| queues.is_empty()) {
+    if let Some(name) = only
+        && queues.is_empty()
+    {
         let error = anyhow!("there is no replicated queue {}", Quoted(name.as_str()));
         return Err(Failure::new(Exit::NotAllTaken, error));
     }
+
     let mut rows = Vec::new();
     for queue in queues.iter().filter(|queue| queue.schedules > 0) {
-        let schedules = internal::unopened(node, &queue.name).schedules().await.map_err(broken)?;
+        let schedules =
+            internal::unopened(node, &queue.name).schedules().await.map_err(queue_failure)?;
         rows.extend(schedules.into_iter().map(|schedule| ScheduleRow {
             queue: queue.name.as_str().into(),
             next: schedule.next.and_then(rfc_3339),
@@ -217,51 +270,60 @@ async fn list(node: &Node, only: Option<&Namespace>, as_json: bool) -> Result<St
             zone_rules: schedule.zone_rules,
         }));
     }
-    Ok(match &rows[..] {
-        _ if as_json => json(&rows),
-        [] => "There is no schedule.\n".into(),
-        rows => {
-            let rules = rows.iter().find_map(|row| row.zone_rules.as_deref());
-            let note = rules.map(|rules| {
-                format!("\nTime zones follow the rules of IANA {}.\n", Escaped(rules))
-            });
-            schedules_table(rows) + &note.unwrap_or_default()
-        }
-    })
+
+    if as_json {
+        return Ok(to_json(&rows));
+    }
+    if rows.is_empty() {
+        return Ok("There is no schedule.\n".into());
+    }
+
+    let mut text = schedules_table(&rows);
+    if let Some(rules) = rows.iter().find_map(|row| row.zone_rules.as_deref()) {
+        text += &format!("\nTime zones follow the rules of IANA {}.\n", Escaped(rules));
+    }
+    Ok(text)
 }
 
-fn schedules_table(rows: &[ScheduleRow]) -> String {
-    let head = ["QUEUE", "SCHEDULE", "TIMING", "NEXT", "LAST JOB", ""].map(str::to_owned);
-    let rows = rows.iter().map(|row| {
-        let note = match (&row.problem, row.skipped) {
+fn schedules_table(schedules: &[ScheduleRow]) -> String {
+    let head = ["QUEUE", "SCHEDULE", "TIMING", "NEXT", "LAST JOB", ""];
+    let mut rows = vec![head.map(str::to_owned)];
+    for schedule in schedules {
+        let next = if schedule.paused {
+            "paused"
+        } else {
+            schedule.next.as_deref().unwrap_or_default()
+        };
+        let last = schedule.last_status.as_deref().unwrap_or_default();
+        let note = match (&schedule.problem, schedule.skipped) {
             (Some(problem), _) => problem.clone(),
             (None, 0) => String::new(),
             (None, ticks) => format!("{ticks} skipped: its last job is not over"),
         };
-        let next = if row.paused {
-            "paused"
-        } else {
-            row.next.as_deref().unwrap_or_default()
-        };
-        let last = row.last_status.as_deref().unwrap_or_default();
-        [&*row.queue, &row.name, &row.timing, next, last, &note]
-            .map(|text| Escaped(text).to_string())
-    });
-    table(&[head].into_iter().chain(rows).collect::<Vec<_>>())
+
+        let cells: [&str; 6] =
+            [&schedule.queue, &schedule.name, &schedule.timing, next, last, &note];
+        rows.push(cells.map(|text| Escaped(text).to_string()));
+    }
+    table(&rows)
 }
 
-/// Returns a time in RFC 3339, which ends with the year 9999.
+/// Formats a time in RFC 3339. Returns `None` after the year 9999, which that format cannot express.
 pub(crate) fn rfc_3339(time: SystemTime) -> Option<String> {
-    let mut text = String::new();
+    // Formatting fails for such a time, and `to_string` would panic.
     let time = humantime::format_rfc3339_seconds(time);
-    std::fmt::write(&mut text, format_args!("{time}")).ok().map(|()| text)
+    let mut text = String::new();
+    std::fmt::write(&mut text, format_args!("{time}")).ok()?;
+    Some(text)
 }
 
+/// Returns the failure for a change to a replicated queue. A refusal has its own exit code, because nothing has
+/// changed.
 pub(crate) fn change_failure(error: QueueError) -> Failure {
     let exit = if matches!(error, QueueError::Refused(_)) {
         Exit::NotAllTaken
     } else {
         Exit::Broken
     };
-    Failure { exit, ..broken(error) }
+    Failure { exit, ..queue_failure(error) }
 }

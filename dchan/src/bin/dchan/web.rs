@@ -12,18 +12,21 @@ use crate::{
 
 /// Runs `dchan web`.
 pub(crate) async fn run(args: WebArgs, stop: Stop) -> Result<Exit, Failure> {
-    let page = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
-    let builder = viewer(&args.node)?.http(page);
+    let requested_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
+    let builder = viewer(&args.node)?.http(requested_addr);
     let node = start_built(builder, &args.node, &stop).await?;
-    let page = node.http_addr().unwrap_or(page);
-    let done = async {
-        write_to_stdout(format!("http://{page}/\n"), &stop).await?;
+
+    // If port 0 was requested, only the node knows the real port.
+    let addr = node.http_addr().unwrap_or(requested_addr);
+    let serving = async {
+        write_to_stdout(format!("http://{addr}/\n"), &stop).await?;
         tokio::select! {
             () = stop.requested() => Ok(Exit::Done),
             failure = wait_until_broken(&node) => Err(failure),
         }
     };
-    let done = done.await;
+    let done = serving.await;
+
     shut_down(node).await;
     done
 }
