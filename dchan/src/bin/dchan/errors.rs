@@ -10,8 +10,8 @@ use crate::{
     log::{LIMIT, TARGET, warn_limited},
 };
 
-/// Logs that a message is missing, and returns the exit code for that. Returns a failure if no further message can
-/// come.
+/// Logs that messages were lost, and returns the exit code that the command should end with later. Returns a failure if
+/// the receiver cannot go on.
 pub(crate) fn report_recv_error(error: RecvError) -> Result<Exit, Failure> {
     match error {
         RecvError::Undecodable { .. } => warn_limited("undecodable", format_args!("{error}")),

@@ -18,12 +18,13 @@ pub(crate) struct Escaped<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `escape_debug` knows all characters that do not print, such as marks that change the direction of a text.
-        // Quotes, which it escapes, too, are left as they are.
+        // `escape_debug` knows all characters that do not print, such as marks that change the direction of a text. It
+        // also escapes quotes, which should stay as they are, so it gets only the text between them.
         let is_quote = |char| matches!(char, '\'' | '"');
         for part in self.0.split_inclusive(is_quote) {
             let text = part.trim_end_matches(is_quote);
-            write!(f, "{}{}", text.escape_debug(), &part[text.len()..])?;
+            let quote = &part[text.len()..];
+            write!(f, "{}{quote}", text.escape_debug())?;
         }
         Ok(())
     }
@@ -35,11 +36,14 @@ pub(crate) struct Lines<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Lines<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.chars().try_for_each(|char| match char {
-            '\n' | '\t' => write!(f, "{char}"),
-            _ if char.is_control() => write!(f, "{}", char.escape_debug()),
-            _ => write!(f, "{char}"),
-        })
+        for char in self.0.chars() {
+            match char {
+                '\n' | '\t' => write!(f, "{char}")?,
+                _ if char.is_control() => write!(f, "{}", char.escape_debug())?,
+                _ => write!(f, "{char}")?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -51,24 +55,28 @@ impl fmt::Display for EscapedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for part in self.0.utf8_chunks() {
             write!(f, "{}", Escaped(part.valid()))?;
-            part.invalid().iter().try_for_each(|byte| write!(f, "\\x{byte:02x}"))?;
+            for byte in part.invalid() {
+                write!(f, "\\x{byte:02x}")?;
+            }
         }
         Ok(())
     }
 }
 
-/// Shows a message in quotes, and of a long one only the beginning.
+/// Shows a message in quotes. A long message is cut off.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Excerpt<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Display for Excerpt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const MAX_BYTES: usize = 80;
-        let Some(mut part) = self.0.get(..MAX_BYTES).filter(|part| part.len() < self.0.len())
-        else {
+
+        if self.0.len() <= MAX_BYTES {
             return write!(f, "'{}'", EscapedBytes(self.0));
-        };
-        // Does not split a character.
+        }
+
+        // An error without a length means that the cut has split a character, which is then left out.
+        let mut part = &self.0[..MAX_BYTES];
         if let Err(error) = str::from_utf8(part)
             && error.error_len().is_none()
         {

@@ -1,16 +1,18 @@
+//! How a command ends: its exit code, and the error that it prints.
+
 use std::process::ExitCode;
 
 use crate::stderr;
 
-/// The exit codes, which `--help` lists, too.
+/// The exit codes, which `--help` lists, too. A command with several outcomes ends with the highest code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
     /// The command has done everything.
     Done = 0,
-    /// Some messages were not taken, or did not arrive; what was to be changed has not changed.
+    /// Some messages were not taken or did not arrive, or a requested change was not made.
     NotAllTaken = 1,
-    /// The arguments are wrong, or something else that another start does not change: supervisors should not restart
-    /// the command. clap reports most such errors itself.
+    /// The arguments are wrong, or there is another error that a restart would not cure, so supervisors should not
+    /// restart the command. clap reports most such errors itself.
     Usage = 2,
     /// The node did not start, or the channel did not open.
     Start = 3,
@@ -22,7 +24,7 @@ pub(crate) enum Exit {
     NotCalled = 6,
     /// A call, a push to a replicated queue or a change of the founders has no answer, and may still take effect.
     NoAnswer = 7,
-    /// A signal stopped the command before it was ready, or a second one at once.
+    /// A signal stopped the command before it was ready, or a second signal ended it at once.
     Interrupted = 130,
 }
 

@@ -36,7 +36,8 @@ pub(crate) async fn leave_founder_alone(command: &mut Command) {
 
 /// Adapts a command that inspects or administers the cluster.
 async fn adapt_viewer(args: &mut NodeArgs) {
-    // Whoever types a founder's directory, and has its address, means to run that founder.
+    // A user who has a founder's address and passes `--data` explicitly, and not through the environment, means to run
+    // that founder.
     if args.is_founder() && args.data.is_some() && variable("DCHAN_DATA").is_none() {
         return;
     }
@@ -53,7 +54,8 @@ async fn adapt_viewer(args: &mut NodeArgs) {
     }
 }
 
-/// Adapts a command that may be a founder itself, but not at a port that changes each time.
+/// Adapts a command that sends. It may be a founder itself, but not if it listens at a free port, because a founder's
+/// address must stay the same.
 async fn adapt_sender(args: &mut NodeArgs) {
     if args.addr().port() == 0
         && let Some(dir) = &args.data
@@ -67,6 +69,7 @@ async fn adapt_sender(args: &mut NodeArgs) {
 /// Who else needs a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Owner {
+    /// The directory holds the data of a founder.
     Founder,
     /// A node that is running, and may be a founder.
     Running,
@@ -74,7 +77,7 @@ enum Owner {
 }
 
 async fn owner(dir: &Path) -> Owner {
-    // This spares reading all jobs.
+    // Only a founder has replicated queues. This check spares `Recovery::inspect`, which would read all their jobs.
     if StoppedQueues::exist_in(dir) {
         return Owner::Founder;
     }

@@ -26,7 +26,7 @@ pub(crate) static LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
 /// Starts logging to stderr. `verbose` is the number of `-v` flags. Without any, `RUST_LOG` applies if it is set.
 pub(crate) fn init(verbose: u8) {
-    let default = match verbose {
+    let for_verbosity = match verbose {
         0 => DEFAULT_FILTER,
         1 => "warn,dchan=info",
         2 => "info,dchan=debug",
@@ -34,13 +34,14 @@ pub(crate) fn init(verbose: u8) {
     };
     let filter = match EnvFilter::try_from_default_env() {
         Ok(filter) if verbose == 0 => filter,
-        _ => EnvFilter::new(default),
+        _ => EnvFilter::new(for_verbosity),
     };
-    let lines = tracing_subscriber::fmt::layer()
+
+    let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| LogWriter)
         .with_ansi(terminal::shows_colour())
         .with_filter(filter);
-    tracing_subscriber::registry().with(lines).init();
+    tracing_subscriber::registry().with(layer).init();
 }
 
 /// Logs a warning about one job, call or message. Beyond the rate limit of its kind, the line has the level `debug`.
@@ -66,6 +67,7 @@ async fn report_periodically() {
     }
 }
 
+/// Logs how many lines of each kind were suppressed.
 fn report(counts: Vec<(&'static str, u64)>) {
     for (kind, suppressed) in counts {
         warn!(target: TARGET, kind, suppressed, "similar log lines were suppressed");

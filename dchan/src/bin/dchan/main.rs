@@ -70,21 +70,29 @@ use crate::{
     stop::Stop,
 };
 
+/// How long the end of the process waits for the runtime's blocking threads.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
+
 fn main() -> ExitCode {
     let _flush = match stderr::start() {
         Ok(flush) => flush,
         Err(error) => {
-            // Nothing runs yet that a blocked write could hold up. stderr may be closed.
+            // A direct write is harmless here, because nothing runs yet that it could hold up. If stderr is closed,
+            // only the exit code reports the error.
             let _closed = writeln!(std::io::stderr(), "error: cannot start a thread: {error}");
             return Exit::Start.into();
         }
     };
+
     #[cfg(unix)]
     if container_init::is_needed() {
-        return container_init::run()
-            .unwrap_or_else(|error| Failure::new(Exit::Start, error).report().into());
+        return match container_init::run() {
+            Ok(code) => code,
+            Err(error) => Failure::new(Exit::Start, error).report().into(),
+        };
     }
-    // `dchan work` and `dchan serve` start this process themselves. Users do not.
+
+    // The watchdog is a hidden subcommand, which `dchan work` and `dchan serve` start themselves.
     #[cfg(unix)]
     if std::env::args_os()
         .nth(1)
@@ -92,39 +100,50 @@ fn main() -> ExitCode {
     {
         return block_on(subprocess::watchdog::run());
     }
+
     let args = Args::read();
     log::init(args.verbose);
+
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if matches!(args.command, Command::Node(_)) {
         malloc::restart_with_fixed_threshold();
     }
     #[cfg(unix)]
     open_files::raise_limit(&args.command);
+
     block_on(log::reporting_suppressed(run(args.command)))
 }
 
 /// Runs a command to its end, and returns the exit code of the process.
-fn block_on(done: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
+fn block_on(command: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::new(Exit::Start, error).report().into(),
     };
-    let exit = runtime.block_on(done).unwrap_or_else(|failure| failure.report());
-    // A thread that reads a terminal, or writes to a pipe that is not read, cannot be stopped.
-    runtime.shutdown_timeout(Duration::from_millis(100));
+    let exit = runtime.block_on(command).unwrap_or_else(|failure| failure.report());
+
+    // A thread that reads a terminal, or writes to a pipe that is not read, cannot be stopped. Dropping the runtime
+    // would wait for it for ever.
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     exit.into()
 }
 
+/// Runs a command until it ends, or until a signal or its `--timeout` stops it.
 async fn run(command: Command) -> Result<Exit, Failure> {
     let stop = Stop::on_signals().map_err(|error| Failure::new(Exit::Start, error))?;
     let exit = match command.timeout() {
-        Some(timeout) => stop.within(timeout, run_until(command, stop.clone())).await?,
-        None => run_until(command, stop.clone()).await?,
+        Some(timeout) => stop.within(timeout, dispatch(command, stop.clone())).await?,
+        None => dispatch(command, stop.clone()).await?,
     };
-    Ok(if stop.has_given_up() { Exit::Broken } else { exit })
+
+    // A command that has given up ends as it does after a signal, so its own exit code does not show the failure.
+    if stop.has_given_up() {
+        return Ok(Exit::Broken);
+    }
+    Ok(exit)
 }
 
-async fn run_until(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
+async fn dispatch(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
     guest::leave_founder_alone(&mut command).await;
 
     match command {

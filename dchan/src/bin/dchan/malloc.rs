@@ -1,9 +1,11 @@
 //! Makes glibc return the memory of large jobs to the system.
 //!
-//! After a large block is freed, glibc serves blocks of that size from its heaps, and keeps them. A fixed threshold
-//! prevents that. glibc also has a heap for each thread, and none can use what another has freed, so a founder would exceed
-//! its memory after a drain and a refill. Without unsafe code, only the environment at the start of a process can change
-//! either.
+//! Two habits of glibc keep that memory. After a large block is freed, glibc raises its `mmap` threshold, so that later
+//! blocks of that size come from its heaps and stay there. It also has a heap (an arena) for each thread, and no thread can
+//! use what another has freed, so a founder would exceed its memory after a drain and a refill.
+//!
+//! A fixed threshold and a single heap prevent both. Without unsafe code, these can be set only through the environment
+//! with which a process starts.
 
 use std::{env, os::unix::process::CommandExt, process::Command};
 
@@ -20,13 +22,19 @@ const PAD_VARIABLE: &str = "MALLOC_TOP_PAD_";
 const PAD: &str = "16777216";
 
 const HEAPS_VARIABLE: &str = "MALLOC_ARENA_MAX";
+/// The number of heaps, which all threads share.
+const HEAPS: &str = "1";
 
-/// Replaces the process by itself with the variables set. Returns if the user has set a threshold, or if that fails.
+/// Executes this program again in the same process, with the variables set. Returns only if a threshold is set already,
+/// or if the restart fails.
 pub(crate) fn restart_with_fixed_threshold() {
+    // The restarted process finds the variable too, so it does not restart again.
     let is_tuned = env::var("GLIBC_TUNABLES").is_ok_and(|all| all.contains("mmap_threshold"));
     if is_tuned || env::var_os(VARIABLE).is_some() {
         return;
     }
+
+    // `exec` returns only with an error.
     let mut args = env::args_os();
     let error = match env::current_exe() {
         Ok(program) => Command::new(program)
@@ -34,7 +42,7 @@ pub(crate) fn restart_with_fixed_threshold() {
             .args(args)
             .env(VARIABLE, THRESHOLD)
             .env(PAD_VARIABLE, env::var_os(PAD_VARIABLE).unwrap_or(PAD.into()))
-            .env(HEAPS_VARIABLE, env::var_os(HEAPS_VARIABLE).unwrap_or("1".into()))
+            .env(HEAPS_VARIABLE, env::var_os(HEAPS_VARIABLE).unwrap_or(HEAPS.into()))
             .exec(),
         Err(error) => error,
     };

@@ -33,31 +33,36 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 /// What a command that only observes the cluster says if it finds no quorum.
 pub(crate) const NO_LEADER: &str = "no-leader: the cluster has no leader with a quorum of founders";
 
+/// After this many of the longest election timeouts, a command that only observes the cluster starts without a quorum. A
+/// normal election takes about two.
+const ELECTION_TIMEOUTS_TO_WAIT: u32 = 4;
+
 /// The variable with the token of the HTTP API. There is no option for it, as all users can read a command line.
 pub(crate) const HTTP_TOKEN: &str = "DCHAN_HTTP_TOKEN";
 
 /// Runs `dchan node`.
-pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure> {
-    let PlainNodeArgs { http, max_memory, proxy, node: args } = args;
-    let dir = state_dir::default_dir(&args.cluster);
-    let args = with_defaults(args, dir);
+pub(crate) async fn run(command: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure> {
+    let PlainNodeArgs { http, max_memory, proxy, node: given } = command;
+    let default_dir = state_dir::default_dir(&given.cluster);
+    let args = with_defaults(given, default_dir);
+
     let mut builder = args.plain_node_builder()?;
     if let Some(limit) = max_memory {
         builder = builder.max_memory(limit.0);
     }
-    let builder = if args.data.is_some() {
-        builder.keep_queues()
-    } else {
-        builder
-    };
+    if args.data.is_some() {
+        builder = builder.keep_queues();
+    }
+
     let node = start_serving(builder, http.as_ref(), proxy, &args, &stop).await?;
     match &args.data {
         Some(data) => info!(target: TARGET, addr = %node.addr(), data = %data.display(), "ready"),
         None => info!(target: TARGET, addr = %node.addr(), "ready"),
     }
+
     let done = tokio::select! {
         () = stop.requested() => Ok(Exit::Done),
-        // It has no channels that would go on working.
+        // Other commands go on while their node needs a restart, for the sake of their channels. This one has none.
         failure = wait_for_health(&node, |health| health.needs_restart) => Err(failure),
     };
     shut_down(node).await;
@@ -70,6 +75,7 @@ fn with_defaults(args: NodeArgs, dir: Option<PathBuf>) -> NodeArgs {
     if !args.has_no_addrs() {
         return args;
     }
+
     let mut args = args.or_default_node();
     if args.data.is_none()
         && let Some(dir) = dir
@@ -107,6 +113,7 @@ pub(crate) fn give_up_when_cut_off(node: &Node, stop: &Stop) -> AbortOnDropHandl
     }))
 }
 
+/// Waits until the node's health satisfies `is_broken`, and returns the failure that describes it.
 async fn wait_for_health(node: &Node, is_broken: impl Fn(&Health) -> bool) -> Failure {
     loop {
         let health = node.health();
@@ -148,7 +155,7 @@ pub(crate) async fn start_with_http(
 
 /// Like [`start_built`], and serves HTTP if there is an address for that.
 async fn start_serving(
-    builder: Builder,
+    mut builder: Builder,
     http: Option<&Addr>,
     proxy: ProxyArgs,
     args: &NodeArgs,
@@ -157,16 +164,18 @@ async fn start_serving(
     let Some(http) = http else {
         return start_built(builder, args, stop).await;
     };
-    let builder = match variable(HTTP_TOKEN) {
-        Some(token) => builder.http(http).http_token(token.to_string_lossy()),
-        None => builder.http(http),
-    };
-    let builder = if proxy.http_behind_proxy {
-        builder.http_behind_proxy()
-    } else {
-        builder
-    };
-    let builder = proxy.http_connections.into_iter().fold(builder, Builder::http_connections);
+
+    builder = builder.http(http);
+    if let Some(token) = variable(HTTP_TOKEN) {
+        builder = builder.http_token(token.to_string_lossy());
+    }
+    if proxy.http_behind_proxy {
+        builder = builder.http_behind_proxy();
+    }
+    if let Some(connections) = proxy.http_connections {
+        builder = builder.http_connections(connections);
+    }
+
     let node = start_built(builder, args, stop).await?;
     if let Some(http) = node.http_addr() {
         info!(target: TARGET, addr = %http, "answers over HTTP");
@@ -182,10 +191,10 @@ pub(crate) async fn start_viewer(args: &NodeArgs, stop: &Stop) -> Result<Node, F
 /// Returns the builder for a command that only observes the cluster. Its tag hides the node from other observers,
 /// and it starts even if the cluster has no quorum.
 pub(crate) fn viewer(args: &NodeArgs) -> Result<Builder, Failure> {
-    // A normal election takes about twice the timeout.
-    let unless_elected =
-        |raft: &mut RaftConfig| raft.start_without_quorum_after = Some(raft.times.election_max * 4);
-    Ok(args.builder()?.tag(SHOWS_TAG, "cluster").raft(unless_elected))
+    let builder = args.builder()?.tag(SHOWS_TAG, "cluster").raft(|raft: &mut RaftConfig| {
+        raft.start_without_quorum_after = Some(raft.times.election_max * ELECTION_TIMEOUTS_TO_WAIT);
+    });
+    Ok(builder)
 }
 
 /// Like [`start`], with a `builder` that was already configured from `args`.
@@ -205,7 +214,7 @@ fn startup_wait(args: &NodeArgs, status: &StartStatus) -> String {
     let founders = join_addrs(&args.founders());
     let specific = match status {
         StartStatus::Connecting | StartStatus::Started => Some(format!("waits for {founders}")),
-        // Lost data is logged as an error, which the user sees in any case.
+        // The line need not mention lost data, because that is logged as an error, which the user sees in any case.
         StartStatus::Registering | StartStatus::NoQuorum(QuorumLoss::DataLost { .. }) => {
             Some(format!("waits for a majority of the founders: {founders}"))
         }
@@ -225,7 +234,8 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
     if unreachable.is_empty() || missing.values().any(has_other_cause) {
         return None;
     }
-    let more = if args.is_founder() {
+
+    let hint = if args.is_founder() {
         ": founding waits for all founders"
     } else if args.joins_default_node() {
         ": `dchan node` starts one"
@@ -234,10 +244,10 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
     } else {
         ""
     };
-    Some(format!("no node answers at {} yet{more}", join_addrs(&unreachable)))
+    Some(format!("no node answers at {} yet{hint}", join_addrs(&unreachable)))
 }
 
-/// Returns whether a founder may be running, and the clocks or the name servers keep this node from it.
+/// Returns whether the founder may well be running, because the error comes from the clocks or from a DNS lookup.
 fn has_other_cause(error: &FounderError) -> bool {
     matches!(error, FounderError::CertificateNotYetValid(_))
         || error.to_string().contains(DNS_LOOKUP)

@@ -9,11 +9,11 @@ use crate::{args::Command, log::TARGET};
 const PORTABLE_LIMIT: u64 = 10_240;
 /// The files that `work` and `serve` need for their node.
 const FILES_PER_NODE: u64 = 256;
-/// The files that they need for each running command: its stdin, stdout and stderr.
+/// The files that `work` and `serve` need for each running command: its stdin, stdout and stderr.
 const FILES_PER_COMMAND: u64 = 3;
 
-/// Raises the soft limit to the hard one. The commands of `work` and `serve` inherit the limit, so these raise it only as far
-/// as `--at-once` requires.
+/// Raises the soft limit to the hard limit. `work` and `serve` raise it only as far as `--at-once` requires, because
+/// the commands that they run inherit it.
 pub(crate) fn raise_limit(command: &Command) {
     let for_commands = |at_once| FILES_PER_NODE + FILES_PER_COMMAND * u64::from(at_once);
     let wanted = match command {
@@ -21,15 +21,18 @@ pub(crate) fn raise_limit(command: &Command) {
         Command::Serve(args) => for_commands(args.at_once),
         _ => u64::MAX,
     };
+
     // `None` is unlimited.
     let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else {
         return;
     };
+
+    // If the system refuses the wanted limit, the portable one is tried.
     let wanted = wanted.min(maximum.unwrap_or(u64::MAX));
-    for limit in [wanted, wanted.min(PORTABLE_LIMIT)]
-        .into_iter()
-        .filter(|limit| *limit > current)
-    {
+    for limit in [wanted, wanted.min(PORTABLE_LIMIT)] {
+        if limit <= current {
+            return;
+        }
         match setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }) {
             Ok(()) => return,
             Err(error) => {

@@ -14,22 +14,29 @@ pub(crate) fn default_dir(cluster: &str) -> Option<PathBuf> {
 
 /// [`default_dir`], where `variable` looks up an environment variable.
 fn dir_of(cluster: &str, variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    let at =
-        |name: &str| resolve_path(variable(name)?.into()).ok().filter(|path| path.is_absolute());
-    let state = if cfg!(windows) {
-        at("LOCALAPPDATA")
+    let state_dir = if cfg!(windows) {
+        absolute_path(variable("LOCALAPPDATA"))?
+    } else if let Some(state_home) = absolute_path(variable("XDG_STATE_HOME")) {
+        state_home
     } else {
-        at("XDG_STATE_HOME").or_else(|| at("HOME").map(|home| home.join(".local/state")))
+        absolute_path(variable("HOME"))?.join(".local/state")
     };
-    Some(state?.join("dchan").join(file_name(cluster)))
+    Some(state_dir.join("dchan").join(file_name(cluster)))
 }
 
-/// The name of a cluster as a file name: a `.` at the beginning, and other bytes than letters, digits, `.`, `_` and
-/// `-`, are written as `%` and two hexadecimal digits.
+/// Returns the path in the value of a variable. A relative path is ignored, as the XDG specification demands.
+fn absolute_path(value: Option<OsString>) -> Option<PathBuf> {
+    let path = resolve_path(value?.into()).ok()?;
+    path.is_absolute().then_some(path)
+}
+
+/// Turns the name of a cluster into a file name by percent-encoding a leading `.`, and all bytes other than letters,
+/// digits, `.`, `_` and `-`.
 fn file_name(cluster: &str) -> String {
     let mut name = String::new();
     for (at, byte) in cluster.bytes().enumerate() {
         match byte {
+            // The names `.` and `..` would stand for other directories.
             b'.' if at == 0 => name.push_str("%2e"),
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'.' | b'_' | b'-' => name.push(byte.into()),
             // Writing to a string cannot fail.

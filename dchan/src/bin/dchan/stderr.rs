@@ -2,6 +2,10 @@
 //!
 //! A write blocks while nothing reads the pipe behind stderr, or after Ctrl-S on a terminal. On a thread of the
 //! runtime, it would stop the node.
+//!
+//! Everything is therefore appended to one queue. What happens when that queue is long depends on the kind of text: results
+//! and errors are always added, log lines are dropped and counted, the output of child processes waits, and updates of the
+//! progress line are skipped.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -18,7 +22,7 @@ use crate::pipe::Blocking;
 
 /// How many bytes of log lines may wait, apart from those that are being written.
 const MAX_WAITING: usize = 1 << 20;
-/// While so many bytes wait, the output of commands is held back. The rest of the room is for log lines.
+/// While this many bytes wait, the output of child processes is held back. The rest of the queue is for log lines.
 #[cfg(unix)]
 const MAX_FORWARDED: usize = MAX_WAITING / 4;
 /// How long a blocked stderr may delay the end of the process.
@@ -50,8 +54,8 @@ pub(crate) fn print(text: &str) {
     QUEUE.push(text.as_bytes());
 }
 
-/// Prints the last lines of a command, as scripts read them. The log ends with them, although parts of the node may still
-/// stop.
+/// Prints the summary of a command, which scripts expect as the last line. Later log lines are dropped, because parts
+/// of the node may still log while they stop.
 pub(crate) fn print_last(text: &str) {
     QUEUE.push_last(text.as_bytes());
 }
@@ -61,12 +65,15 @@ pub(crate) fn print_if_idle(text: &str) {
     QUEUE.push_if_idle(text.as_bytes());
 }
 
-/// Prints the output of a command, and waits for room if stderr is slow or blocked. Cancel safe: nothing is printed then.
+/// Prints the output of a child process, and waits first if stderr is slow or blocked. If the future is dropped,
+/// nothing is printed.
 #[cfg(unix)]
 pub(crate) async fn forward(output: &[u8]) {
     loop {
+        // The future is created before the attempt, so that it cannot miss a notification that comes right after it.
         let taken = QUEUE.taken.notified();
-        if QUEUE.try_forward(output) {
+        let is_queued = QUEUE.try_forward(output);
+        if is_queued {
             return;
         }
         taken.await;
@@ -78,7 +85,7 @@ pub(crate) fn print_if_room(lines: &[u8]) {
     QUEUE.push_if_room(lines);
 }
 
-/// Holds back all texts until the result is dropped, as the terminal shows something else. Before that, waits as
+/// Holds back all texts until the result is dropped, for a command that uses the whole terminal. Before that, waits as
 /// [`flush`] does.
 pub(crate) fn hold_back() -> HeldBack {
     flush();
@@ -125,6 +132,7 @@ fn print_panic(panic: &PanicHookInfo<'_>) {
     if backtrace.status() == BacktraceStatus::Captured {
         text += &format!("stack backtrace:\n{backtrace}");
     }
+
     print(&text);
     flush();
 }
@@ -132,20 +140,22 @@ fn print_panic(panic: &PanicHookInfo<'_>) {
 /// Texts that wait to be written, in order.
 struct Queue {
     waiting: Mutex<Waiting>,
+    /// Wakes the writing thread when there is text, and callers of `flush` when that thread has finished a write.
     changed: Condvar,
-    /// Notified when the thread has taken what waited.
+    /// Wakes the tasks that forward output when the writing thread has emptied the queue.
     taken: Notify,
 }
 
+/// The state of the queue, under its lock.
 struct Waiting {
     text: Vec<u8>,
-    /// How many log lines had no room after `text`.
+    /// How many log lines were dropped after the end of `text`.
     lost: usize,
-    /// Further log lines are left out.
+    /// Whether the summary has been printed, after which log lines are dropped.
     has_log_ended: bool,
-    /// The thread is writing what waited before.
+    /// Whether the thread is writing the text that it took last.
     is_writing: bool,
-    /// The thread writes nothing.
+    /// Whether a [`HeldBack`] keeps the thread from taking text.
     is_held: bool,
 }
 
@@ -165,7 +175,7 @@ impl Queue {
         self.push_to(&mut self.waiting.lock(), text);
     }
 
-    /// Adds the end of all texts: no log line follows it.
+    /// Adds a text after which no log line is accepted.
     fn push_last(&self, text: &[u8]) {
         let mut waiting = self.waiting.lock();
         self.push_to(&mut waiting, text);
@@ -186,7 +196,7 @@ impl Queue {
         }
     }
 
-    /// Adds the output of a command if few bytes wait. Returns whether it has.
+    /// Adds the output of a child process, unless too many bytes wait. Returns whether it was added.
     #[cfg(unix)]
     fn try_forward(&self, output: &[u8]) -> bool {
         let mut waiting = self.waiting.lock();
@@ -197,13 +207,15 @@ impl Queue {
         has_room
     }
 
-    /// Adds log lines, or counts them as lost: if there is no room, and until the thread has taken what waits. That
-    /// keeps the lines in order.
+    /// Adds log lines, or counts them as lost if the queue is full.
     fn push_if_room(&self, lines: &[u8]) {
         let mut waiting = self.waiting.lock();
         if waiting.has_log_ended {
             return;
         }
+
+        // Once a line is lost, later ones are dropped too until the loss is reported, so that the report stands where
+        // the lines are missing. An empty queue accepts lines of any size.
         let has_room = waiting.lost == 0 && waiting.text.len() + lines.len() <= MAX_WAITING;
         if has_room || waiting.text.is_empty() {
             waiting.text.extend_from_slice(lines);
@@ -213,7 +225,7 @@ impl Queue {
         }
     }
 
-    /// Waits until everything is written, up to this time, unless texts are held back.
+    /// Waits until everything is written, for at most `within`. Does not wait for texts that are held back.
     fn flush(&self, within: Duration) {
         let mut waiting = self.waiting.lock();
         let is_busy = |waiting: &mut Waiting| !waiting.is_idle() && !waiting.is_held;
@@ -225,7 +237,7 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Writes all texts, for ever. What cannot be written, as stderr is closed, is dropped.
+    /// Writes all texts, for ever. If stderr is closed, they are dropped.
     fn run(&self, mut to: impl Write) {
         let mut text = Vec::new();
         loop {
@@ -235,11 +247,14 @@ impl Queue {
         }
     }
 
-    /// Waits for texts, and moves them to `text`, which is empty. What was taken before counts as written.
+    /// Waits for texts, and moves them into the empty buffer `text`.
     fn take(&self, text: &mut Vec<u8>) {
         let mut waiting = self.waiting.lock();
+
+        // The text that was taken before has been written, which a flush may be waiting for.
         waiting.is_writing = false;
         self.changed.notify_all();
+
         self.changed
             .wait_while(&mut waiting, |waiting| waiting.text.is_empty() || waiting.is_held);
         waiting.report_lost();
@@ -254,7 +269,7 @@ impl Waiting {
         self.text.is_empty() && !self.is_writing
     }
 
-    /// Adds how many lines were lost, in their place.
+    /// Appends a line that says how many log lines were lost, if any were.
     fn report_lost(&mut self) {
         match std::mem::take(&mut self.lost) {
             0 => {}

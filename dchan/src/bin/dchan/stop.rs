@@ -1,3 +1,5 @@
+//! Stops a command after a signal or its `--timeout`: first gracefully, and at once if the user insists.
+
 use anyhow::anyhow;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -9,17 +11,19 @@ use crate::{
     log::TARGET,
 };
 
-/// How long a command may take to stop in good order after its `--timeout`.
+/// How long a command may take to stop gracefully after its `--timeout`.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Tells a command when to stop in good order, and when at once.
+/// Tells a command when to stop gracefully, and when at once. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop {
+    /// Cancelled when the command is to stop gracefully.
     requested: CancellationToken,
+    /// Cancelled by the second signal, just before the process exits.
     at_once: CancellationToken,
-    /// The stop was requested because the command cannot go on.
+    /// Cancelled if the stop was requested because the command cannot go on.
     given_up: CancellationToken,
-    /// What the process waits for before it ends at once.
+    /// The tokens of [`delay_exit`](Self::delay_exit), which the process waits for after the second signal.
     delays: TaskTracker,
 }
 
@@ -30,13 +34,17 @@ impl Stop {
     pub(crate) fn on_signals() -> std::io::Result<Self> {
         let mut signals = Signals::new()?;
         let stop = Self::default();
+
         let Self { requested, at_once, delays, .. } = stop.clone();
         tokio::spawn(async move {
             signals.wait_for_first().await;
             info!(target: TARGET, "stopping; once more to stop at once");
             requested.cancel();
+
             signals.wait_for_next().await;
             at_once.cancel();
+
+            // A tracker's `wait` returns only after it is closed. A third signal cuts the wait short.
             delays.close();
             tokio::select! {
                 () = delays.wait() => {}
@@ -44,6 +52,7 @@ impl Stop {
             }
             std::process::exit(Exit::Interrupted as i32);
         });
+
         Ok(stop)
     }
 
@@ -84,6 +93,9 @@ impl Stop {
         if let Ok(ended) = timeout(time, &mut command).await {
             return ended;
         }
+
+        // The command gets some time to stop gracefully. Its own error is added, unless that only says that it was
+        // stopped.
         self.requested.cancel();
         let cause = match timeout(GRACE, command).await {
             Ok(Err(failure)) if failure.exit != Exit::Interrupted => {
@@ -91,16 +103,15 @@ impl Stop {
             }
             _ => String::new(),
         };
+
         let time = humantime::format_duration(time);
-        Err(Failure::new(
-            Exit::NoAnswer,
-            anyhow!(
-                "--timeout: not done after {time}, and what was begun may still take effect{cause}"
-            ),
-        ))
+        let error = anyhow!(
+            "--timeout: not done after {time}, and what was begun may still take effect{cause}"
+        );
+        Err(Failure::new(Exit::NoAnswer, error))
     }
 
-    /// Waits for a step of starting. Returns a failure if a stop is requested before.
+    /// Waits for a step of the command's start. Fails with [`Exit::Interrupted`] if a stop is requested first.
     pub(crate) async fn unless_requested<T>(
         &self,
         starting: impl IntoFuture<Output = T>,
@@ -108,7 +119,8 @@ impl Stop {
         self.interrupt(starting, "stopped before it was ready").await
     }
 
-    /// Waits for `work`. Returns a failure with this message if a stop is requested before.
+    /// Waits for `work`. If a stop is requested first, drops `work`, and fails with [`Exit::Interrupted`] and this
+    /// message.
     pub(crate) async fn interrupt<T>(
         &self,
         work: impl IntoFuture<Output = T>,
@@ -121,10 +133,12 @@ impl Stop {
     }
 }
 
+/// The signals that stop a command.
 #[cfg(unix)]
 struct Signals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
+    /// `None` if SIGHUP stays ignored.
     hang_up: Option<tokio::signal::unix::Signal>,
 }
 
@@ -133,11 +147,15 @@ impl Signals {
     /// Handles the signals from now on, instead of letting them end the process.
     fn new() -> std::io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hang_up: handles_hangup().then(|| signal(SignalKind::hangup())).transpose()?,
-        })
+
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
+        let hang_up = if handles_hangup() {
+            Some(signal(SignalKind::hangup())?)
+        } else {
+            None
+        };
+        Ok(Self { interrupt, terminate, hang_up })
     }
 
     /// Waits for any of the signals.
@@ -164,12 +182,15 @@ impl Signals {
     }
 }
 
-/// Whether to handle SIGHUP. Not if the process ignores it, as `nohup` makes it do, or if that cannot be found out.
+/// Returns whether to handle SIGHUP. A handler would undo `nohup`, so the answer is `false` if the process ignores the
+/// signal, or if that cannot be found out.
 #[cfg(unix)]
 pub(crate) fn handles_hangup() -> bool {
+    const HANGUP_BIT: u64 = 1;
+
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     match ignored_signals(&status) {
-        Some(ignored) => ignored & 1 == 0,
+        Some(ignored) => ignored & HANGUP_BIT == 0,
         None => dies_of_hangup(std::process::Command::new("/bin/sh")),
     }
 }
@@ -194,6 +215,7 @@ fn ignored_signals(status: &str) -> Option<u64> {
     u64::from_str_radix(mask.trim(), 16).ok()
 }
 
+/// Ctrl-C, the only signal that stops a command on this platform.
 #[cfg(not(unix))]
 struct Signals;
 
@@ -204,7 +226,9 @@ impl Signals {
     }
 
     async fn wait_for_first(&mut self) {
-        if tokio::signal::ctrl_c().await.is_err() {
+        let received = tokio::signal::ctrl_c().await;
+        if received.is_err() {
+            // A handler that cannot be installed must not count as a signal.
             std::future::pending::<()>().await;
         }
     }

@@ -5,7 +5,8 @@ use std::{
     io::{self, IsTerminal},
 };
 
-/// Whether stderr is a terminal that understands escape sequences, unlike that of an editor.
+/// Whether stderr is a terminal that understands escape sequences. One that does not, such as an editor's, sets
+/// `TERM=dumb`.
 pub(crate) fn understands_escapes() -> bool {
     io::stderr().is_terminal() && env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
