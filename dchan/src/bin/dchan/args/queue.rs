@@ -206,6 +206,16 @@ impl JobsArgs {
             return Err("expected the id of a job or --group, not both");
         }
 
+        // `--state` does not narrow a discard, which would then delete jobs that were meant to stay.
+        if let Some(state) = self.state
+            && let Some(Discarded::All(discarded)) = self.discard
+            && discarded != Some(state.into())
+        {
+            return Err(
+                "--state only selects what is listed. Name the state instead, as in `--discard failed`",
+            );
+        }
+
         Ok(())
     }
 }
