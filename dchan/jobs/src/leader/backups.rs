@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::internal::environment;
-use dchan_report::bytes::ByteSize;
+use dchan_report::internal::ByteSize;
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -17,11 +17,11 @@ use tracing::warn;
 
 use super::Leader;
 use crate::{
-    budget::Budget,
     entry::backup::{Additions, Head, encode},
     protocol::{Answer, BackupRequest},
     state::{LaterTables, Snapshot, group_time},
     targets,
+    view::budget::Budget,
 };
 
 const MAX_BACKUPS: usize = 8;
