@@ -1,4 +1,6 @@
-//! Judges what would make a queue grow, while one entry is built.
+//! Admission control for one entry: decides which pushes, ticks and schedules the founders have memory and disk space for.
+//!
+//! [`Capacity`] has the rule for each of the two resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +13,16 @@ use crate::{
 };
 
 /// Replaces a reason for which there is no memory. It is so short that it takes the allocator's smallest block.
-const NO_ROOM_FOR_REASON: &str = "(not stored: low memory)";
+const REASON_NOT_STORED: &str = "(not stored: low memory)";
 
-/// Why the queues were refused that an entry has refused.
+/// For each queue that an entry has refused a command for, the reason that its client is told.
 pub(super) type Reasons = BTreeMap<Namespace, String>;
 
 pub(super) struct Admission<'a> {
     state: &'a State,
     /// Why no job is accepted, if the disks are too full.
     full: Option<&'a str>,
+    /// A resource whose size is unknown is `None`, and refuses nothing.
     memory: Option<Capacity<'a>>,
     disk: Option<Capacity<'a>>,
     /// The queues for which this entry has accepted a push so far. `None` stands for those that do not exist yet.
@@ -64,7 +67,8 @@ impl<'a> Admission<'a> {
             return Decision::Accept;
         }
 
-        // A job that takes the place of another one needs no more room, unless the disks cannot even hold both for a moment.
+        // A job that takes the place of another one does not make the queue grow. But full disks cannot even hold
+        // both for a moment.
         let holder = queue
             .zip(job.unique.as_deref())
             .and_then(|(queue, key)| self.state.jobs().by_key(queue, key));
@@ -75,6 +79,7 @@ impl<'a> Admission<'a> {
             return Decision::Accept;
         }
 
+        // A duplicate needs no space, and its client must learn that the job is there.
         self.refuse(name);
         if holder.is_some() || self.may_be_known(queue, job) {
             Decision::OnlyIfKnown
@@ -83,14 +88,18 @@ impl<'a> Admission<'a> {
         }
     }
 
+    /// Returns whether applying a push may find that its job is a duplicate.
     fn may_be_known(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
         let is_stored = queue.is_some_and(|queue| {
             self.state.jobs().by_id(queue, job.id).is_some()
                 || self.state.is_remembered(queue, job.id)
         });
-        // Keeping the ids and keys of the entry would cost each push. Few entries both accept and refuse jobs of one queue.
+
+        // Any push that this entry has accepted for the queue is taken for a possible original. Keeping their ids and keys
+        // would cost each push, and few entries both accept and refuse jobs of one queue.
         let may_be_in_entry = self.pushed_to.contains(&queue);
-        // A job from the disk of a node may have a receipt.
+
+        // A job from the disk of a node may have arrived before, which its receipt shows.
         is_stored || may_be_in_entry || job.arrival.is_some()
     }
 
@@ -109,12 +118,13 @@ impl<'a> Admission<'a> {
         if self.reasons.contains_key(name) {
             return;
         }
+
         let cause = match self.full {
             Some(reason) => reason.into(),
-            None => self
-                .lacking(self.state.number_of(name))
-                .map(Capacity::explain)
-                .unwrap_or_default(),
+            None => {
+                let queue = self.state.number_of(name);
+                self.lacking(queue).map(Capacity::explain).unwrap_or_default()
+            }
         };
         self.reasons.insert(
             name.clone(),
@@ -137,10 +147,11 @@ impl<'a> Admission<'a> {
         if memory.admits_reason(job.queue) {
             memory.take(Some(job.queue), usage::of_reason(reason));
         } else {
-            *reason = NO_ROOM_FOR_REASON.into();
+            *reason = REASON_NOT_STORED.into();
         }
     }
 
+    /// Returns the resource that does not let a queue grow, if there is one.
     fn lacking(&self, queue: Option<QueueNumber>) -> Option<&Capacity<'a>> {
         self.memory.iter().chain(&self.disk).find(|capacity| !capacity.admits(queue))
     }

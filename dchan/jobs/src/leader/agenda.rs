@@ -12,7 +12,7 @@ use dchan_core::{
 use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
-use super::{leases::Leases, lending::Lending, timetable::Timetable, watches::Watches};
+use super::{leases::SingletonLeases, lending::Lending, timetable::Timetable, watches::Watches};
 use crate::{
     entry::{JobNumber, Op, Return, millis},
     info::truncated,
@@ -22,31 +22,35 @@ use crate::{
     targets,
 };
 
-/// With more requests than the services have slots, some belong to calls that have ended.
+/// From this many waiting requests on, those whose calls have ended are dropped. The services admit fewer calls at a time.
 const MAX_REQUESTS: usize = 256;
 /// How long the outcome of a job waits for an entry that is needed anyway, unless a limit or a client waits for it.
 const OUTCOME_LINGER: Duration = Duration::from_millis(5);
+/// An upper bound for the bytes that an outcome adds to an entry, without its reason.
+const OUTCOME_WEIGHT: usize = 32;
 
+/// The work that waits for the next entries, and the leader's view of each queue. The leader's tasks share it under one lock.
 #[derive(Default)]
 pub(super) struct Agenda {
     pub(super) queues: BTreeMap<QueueNumber, Lending>,
     /// The queues that may need more lent jobs.
-    pub(super) hungry: BTreeSet<QueueNumber>,
+    pub(super) needing_loans: BTreeSet<QueueNumber>,
     /// The requests for the next entries.
     pub(super) requests: VecDeque<(Request, oneshot::Sender<Answer>)>,
     /// The outcomes of jobs for the next entries.
     pub(super) outcomes: VecDeque<Settlement>,
     pub(super) timetable: Timetable,
-    pub(super) leases: Leases,
+    pub(super) singleton_leases: SingletonLeases,
     pub(super) watches: Watches,
-    /// When the entry was proposed that is not committed yet.
+    /// When the entry in flight was proposed, if there is one.
     pub(super) proposed_at: Option<Instant>,
-    /// The jobs that this entry lends, and whose loans count as attempts.
+    /// The jobs that the entry in flight lends, and whose loans count as attempts.
     pub(super) proposed_counted_loans: Vec<JobNumber>,
-    /// A test has moved the clock of the group. Only an entry makes that survive a restart.
+    /// A test has moved the Raft time forward. Only an entry makes that survive a restart.
     pub(super) has_skipped: bool,
     /// No more jobs are lent or handed out in this term.
     pub(super) is_stopping: bool,
+    /// The term has ended, and no more requests are taken.
     is_closed: bool,
 }
 
@@ -54,26 +58,29 @@ pub(super) struct Agenda {
 pub(super) struct Settlement {
     pub(super) queue: QueueNumber,
     pub(super) job: JobNumber,
-    /// `None` if the job is done.
+    /// Why the job is back in its queue, or `None` if it is done.
     pub(super) back: Option<Return>,
-    /// When it is worth an entry of its own.
+    /// When this settlement is worth an entry of its own.
     pub(super) due: Instant,
 }
 
 impl Agenda {
-    /// `now` is the time of the group.
+    /// Returns the agenda of a leader whose term begins now.
     pub(super) fn new(state: &State, now: Duration) -> Self {
         let mut agenda = Self::default();
         for queue in state.queues_after(None) {
             agenda.queues.insert(queue, Lending::new(state, queue, now));
-            agenda.hungry.insert(queue);
+            agenda.needing_loans.insert(queue);
         }
+
         for key in state.schedules().keys() {
             agenda.timetable.update(state, key, group_time(now));
         }
+
         for name in state.singletons().holders.keys() {
-            agenda.leases.begin(name.clone());
+            agenda.singleton_leases.begin(name.clone());
         }
+
         agenda
     }
 
@@ -87,15 +94,22 @@ impl Agenda {
         let Some(lending) = self.queues.get_mut(&queue) else {
             return false;
         };
-        let rate = lending.groups.rate();
-        let has_more = lending.groups.update(state, queue, &mut lending.loans, now);
-        if lending.groups.rate() != rate {
+
+        let old_rate = lending.group_pacers.rate();
+        let has_more_to_lend = lending.group_pacers.update(state, queue, &mut lending.loans, now);
+        if lending.group_pacers.rate() != old_rate {
+            // The held jobs of groups were lent under the old rate.
             self.give_back(state, queue, |job| job.group.is_some());
         }
-        has_more && self.hungry.insert(queue)
+
+        if !has_more_to_lend {
+            return false;
+        }
+        // If the queue is in the set already, the proposer has been told.
+        self.needing_loans.insert(queue)
     }
 
-    /// Returns `None` if the term has ended.
+    /// Adds a request for one of the next entries. Returns `None` if the term has ended.
     pub(super) fn add_request(
         &mut self,
         request: Request,
@@ -107,6 +121,7 @@ impl Agenda {
         if self.is_closed {
             return None;
         }
+
         self.requests.push_back((request, answer));
         Some(())
     }
@@ -128,13 +143,16 @@ impl Agenda {
         lending.is_some_and(|lending| lending.loans.running_since(number).is_some())
     }
 
-    /// Notes that a job is done, or with `back`, why it is not. No worker gets it until that is committed.
+    /// Ends the loan of a job, which is done unless `back` says why it is not. No worker gets the job until that is committed.
     pub(super) fn settle(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
         let Some(lending) = self.queues.get_mut(&queue) else {
             return;
         };
+
         lending.loans.settle(job, lending.limits.per_group);
         self.outcomes.push_back(Settlement::new(queue, job, back, lending.limits));
+
+        // A client waits for the end of this job. The proposer looks only at the deadline of the first outcome.
         if self.watches.has(job) {
             self.outcomes[0].due = Instant::now();
         }
@@ -150,11 +168,12 @@ impl Agenda {
         let Some(lending) = self.queues.get_mut(&queue) else {
             return 0;
         };
+
         let limits = lending.limits;
         let jobs = lending.loans.give_back(state.jobs(), limits.per_group, is_unwanted);
         for &job in &jobs {
-            self.outcomes
-                .push_back(Settlement::new(queue, job, Some(Return::Unbegun), limits));
+            let settlement = Settlement::new(queue, job, Some(Return::Unbegun), limits);
+            self.outcomes.push_back(settlement);
         }
         jobs.len()
     }
@@ -173,6 +192,7 @@ impl Agenda {
         let Some(queue) = state.queue(job.queue) else {
             return;
         };
+
         let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_REASON_LEN);
         let policy = state.retry_policy(number, job);
@@ -180,6 +200,7 @@ impl Agenda {
             Retry::After(delay) if !policy.counts(failure, attempt) => {
                 Return::Snoozed { delay: millis(delay) }
             }
+            // Any return removes a cancelled job, so it is not reported as failed.
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
             Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
             Retry::GiveUp => {
@@ -187,18 +208,22 @@ impl Agenda {
                     Failure::Refused(_) => "job was refused: it stays in the queue",
                     _ => "job has failed: it stays in the queue",
                 };
-                if let Some(held) = log.pass(line) {
-                    warn!(target: targets::LEADER_AGENDA, queue = %queue.name, job = %job.id(), attempt, reason, suppressed = held.lines(), "{line}");
+                if let Some(suppressed) = log.pass(line) {
+                    warn!(target: targets::LEADER_AGENDA, queue = %queue.name, job = %job.id(), attempt, reason, suppressed = suppressed.lines(), "{line}");
                 }
                 Return::Fail { reason: reason.into() }
             }
         };
+
         self.settle(job.queue, number, Some(back));
     }
 
+    /// Lends and hands out no more jobs in this term, and gives back the held ones.
     pub(super) fn stop_feeding(&mut self, state: &State) {
         self.is_stopping = true;
-        for queue in Vec::from_iter(self.queues.keys().copied()) {
+
+        let queues: Vec<_> = self.queues.keys().copied().collect();
+        for queue in queues {
             self.give_back(state, queue, |_| true);
         }
         self.wake_feeders();
@@ -223,9 +248,10 @@ impl Agenda {
 
 impl Settlement {
     fn new(queue: QueueNumber, job: JobNumber, back: Option<Return>, limits: Limits) -> Self {
-        let is_awaited = limits.at_once.or(limits.per_group).is_some();
-        let due = Instant::now() + if is_awaited { Duration::ZERO } else { OUTCOME_LINGER };
-        Self { queue, job, back, due }
+        // Under these limits, the next job may be waiting for the commit of this outcome.
+        let is_awaited = limits.at_once.is_some() || limits.per_group.is_some();
+        let linger = if is_awaited { Duration::ZERO } else { OUTCOME_LINGER };
+        Self { queue, job, back, due: Instant::now() + linger }
     }
 
     pub(super) fn into_op(self) -> Op {
@@ -238,8 +264,10 @@ impl Settlement {
     /// Returns an upper bound for the bytes that this adds to an entry.
     pub(super) fn weight(&self) -> usize {
         match &self.back {
-            Some(Return::Retry { reason, .. } | Return::Fail { reason }) => 32 + reason.len(),
-            _ => 32,
+            Some(Return::Retry { reason, .. } | Return::Fail { reason }) => {
+                OUTCOME_WEIGHT + reason.len()
+            }
+            _ => OUTCOME_WEIGHT,
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::{
     view::budget::Budget,
 };
 
+/// The number of backups that a leader serves at a time.
 const MAX_BACKUPS: usize = 8;
 
 /// A backup that nobody reads for this time is dropped, because it keeps old files from being deleted.
@@ -32,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two measurements of the memory that a backup pins.
 const MEMORY_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// The index of a frame, and where to send it.
+/// A client's request for a frame: its index, and where to send it.
 type Read = (u64, oneshot::Sender<Answer>);
 
 /// The tasks of the backups, by their ids.
@@ -42,19 +43,20 @@ pub(super) type Backups = Mutex<BTreeMap<u64, mpsc::Sender<Read>>>;
 pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Option<Answer> {
     match request {
         BackupRequest::Begin | BackupRequest::Begin2 => {
+            // The snapshot must contain all that was committed before the request.
             leader.term.confirm().await.ok()?;
-            Some(match (begin(leader), request) {
-                (Err(reason), _) => Answer::Refused(reason),
-                (Ok((head, additions)), BackupRequest::Begin2) => {
-                    Answer::BackupBegun2(head, additions)
-                }
-                (Ok((head, additions)), _) => {
-                    if additions != Additions::default() {
-                        warn!(target: targets::BACKUP, "a program of dchan 0.5 takes a backup, which lacks the bounds of the queues: upgrade it");
-                    }
-                    Answer::BackupBegun(head)
-                }
-            })
+            let (head, additions) = match begin(leader) {
+                Ok(begun) => begun,
+                Err(reason) => return Some(Answer::Refused(reason)),
+            };
+
+            if matches!(request, BackupRequest::Begin2) {
+                return Some(Answer::BackupBegun2(head, additions));
+            }
+            if additions != Additions::default() {
+                warn!(target: targets::BACKUP, "a program of dchan 0.5 takes a backup, which lacks the bounds of the queues: upgrade it");
+            }
+            Some(Answer::BackupBegun(head))
         }
         BackupRequest::Frame { backup, index } => {
             Some(read(leader, backup, index).await.unwrap_or(Answer::BackupFrame(None)))
@@ -62,6 +64,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Opti
     }
 }
 
+/// Takes a snapshot, and starts the task that serves it.
 fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
     let mut backups = leader.backups.lock();
     backups.retain(|_, task| !task.is_closed());
@@ -70,9 +73,11 @@ fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
             "{MAX_BACKUPS} backups are being taken, or were given up in the last {IDLE_TIMEOUT:?}"
         ));
     }
-    let snapshot = take(leader)?;
+
+    let snapshot = take_snapshot(leader)?;
     let head = snapshot.head.clone();
     let additions = snapshot.additions.clone();
+
     let (task, reads) = mpsc::channel(1);
     backups.insert(head.id, task);
     let leader = leader.clone();
@@ -84,12 +89,14 @@ fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
             () = serve(&leader, snapshot, reads) => {}
         }
     }));
+
     Ok((head, additions))
 }
 
-fn take(leader: &Leader) -> Result<Snapshot, String> {
-    let now = group_time(leader.group.now());
+fn take_snapshot(leader: &Leader) -> Result<Snapshot, String> {
+    let now = group_time(leader.raft.now());
     let wall = leader.wall_clock.now();
+
     leader.with(|agenda, state| {
         if state.queues_after(None).any(|queue| state.is_restoring(queue)) {
             return Err(
@@ -97,18 +104,15 @@ fn take(leader: &Leader) -> Result<Snapshot, String> {
                     .into(),
             );
         }
-        let blobs = leader.group.pin_blobs().map_err(|error| error.to_string())?;
-        Ok(Snapshot::new(
-            state,
-            agenda.running().collect(),
-            blobs,
-            environment::unpredictable(),
-            now,
-            wall,
-        ))
+
+        let blobs = leader.raft.pin_blobs().map_err(|error| error.to_string())?;
+        let running = agenda.running().collect();
+        let id = environment::unpredictable();
+        Ok(Snapshot::new(state, running, blobs, id, now, wall))
     })
 }
 
+/// Asks the task of a backup for a frame. Returns `None` if there is no such task, or it does not have that frame.
 async fn read(leader: &Leader, backup: u64, index: u64) -> Option<Answer> {
     let task = leader.backups.lock().get(&backup)?.clone();
     let (reply, replied) = oneshot::channel();
@@ -116,12 +120,14 @@ async fn read(leader: &Leader, backup: u64, index: u64) -> Option<Answer> {
     replied.await.ok()
 }
 
+/// Answers the requests for the frames of one backup. An empty frame is the last.
 async fn serve(leader: &Leader, mut snapshot: Snapshot, mut reads: mpsc::Receiver<Read>) {
-    let mut next = 0_u64;
-    let mut frame = Bytes::new();
+    let mut next_index = 0_u64;
+    let mut last_frame = Bytes::new();
     let mut is_over = false;
     let mut idle_at = Instant::now() + IDLE_TIMEOUT;
     let mut check_at = Instant::now() + MEMORY_CHECK_PERIOD;
+
     while !is_over {
         if Instant::now() >= check_at {
             snapshot = match keep_if_it_fits(leader, snapshot).await {
@@ -133,11 +139,12 @@ async fn serve(leader: &Leader, mut snapshot: Snapshot, mut reads: mpsc::Receive
 
         let (index, reply) = match timeout_at(check_at, reads.recv()).await {
             Ok(Some(read)) => read,
+            // It is only time for the next measurement.
             Err(_) if Instant::now() < idle_at => continue,
             Ok(None) | Err(_) => return,
         };
 
-        if index == next {
+        if index == next_index {
             let reading = environment::spawn_reading(move || (snapshot.next_frame(), snapshot));
             // A failed read stops this replica, which logs the cause. The client begins anew with the next leader.
             let Ok((Ok(sections), rest)) = reading.await else {
@@ -145,12 +152,14 @@ async fn serve(leader: &Leader, mut snapshot: Snapshot, mut reads: mpsc::Receive
             };
             snapshot = rest;
             is_over = sections.is_empty();
-            frame = encode(&sections);
-            next += 1;
+            last_frame = encode(&sections);
+            next_index += 1;
         }
-        if Some(index) == next.checked_sub(1) {
+
+        // A client whose answer was lost asks for the last frame again. A request for any other frame is dropped.
+        if Some(index) == next_index.checked_sub(1) {
             // An error means that the client has stopped waiting.
-            let _ = reply.send(Answer::BackupFrame(Some(frame.clone())));
+            let _ = reply.send(Answer::BackupFrame(Some(last_frame.clone())));
         }
         idle_at = Instant::now() + IDLE_TIMEOUT;
     }
@@ -163,11 +172,14 @@ async fn keep_if_it_fits(leader: &Leader, snapshot: Snapshot) -> Result<Snapshot
         return Ok(snapshot);
     };
 
-    let (used, later) = leader.group.read(|state| {
-        let later = leader.group.pin_blobs().map(|blobs| LaterTables::new(state, blobs));
+    // What the snapshot still shares with the present state costs nothing.
+    let (used, later) = leader.raft.read(|state| {
+        let later = leader.raft.pin_blobs().map(|blobs| LaterTables::new(state, blobs));
         (state.total_usage().memory, later)
     });
     let later = later.map_err(|error| error.to_string())?;
+
+    // The backups share the memory that the queues leave, in equal parts.
     let backups = leader.backups.lock().values().filter(|task| !task.is_closed()).count();
     let share = budget.room_for_backups(used) / backups.max(1) as u64;
 

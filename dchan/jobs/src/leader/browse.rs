@@ -10,7 +10,7 @@ use crate::{
     entry::{JobNumber, Millis},
     info::listed::{FoundJob, JobList, JobView, MAX_COUNTED, Selection},
     protocol::Answer,
-    state::{Job, Phase, State, group_time},
+    state::{Job, Phase, QueueNumber, State, group_time},
 };
 
 /// The maximum number of jobs in one answer.
@@ -18,12 +18,13 @@ const PAGE_LEN: usize = 50;
 /// The time after which no more excerpts are read for a page.
 const READ_TIME: Duration = Duration::from_millis(50);
 
-/// Returns `None` if the runtime is shutting down.
+/// Answers with one page of jobs and their excerpts. Returns `None` if the runtime is shutting down.
 pub(super) async fn list(leader: Arc<Leader>, selection: &Selection) -> Option<Answer> {
-    let now = group_time(leader.group.now());
+    let now = group_time(leader.raft.now());
     let Some(mut list) = leader.with(|agenda, state| select(agenda, state, selection, now)) else {
         return Some(Answer::Browsed(None));
     };
+
     let reading = environment::spawn_reading(move || {
         add_excerpts(&leader, &mut list.jobs);
         Answer::Browsed(Some(list))
@@ -33,25 +34,42 @@ pub(super) async fn list(leader: Arc<Leader>, selection: &Selection) -> Option<A
 
 /// Looks for an id in one queue, or in all.
 pub(super) fn find(leader: &Leader, queue: Option<&Namespace>, id: JobId) -> Vec<FoundJob> {
-    let now = group_time(leader.group.now());
-    leader.with(|agenda, state| {
-        let look_in = |queue| {
-            let view = state.jobs().by_id(queue, id).and_then(|(number, _)| {
-                view(agenda.queues.entry(queue).or_default(), state, number, now)
-            });
-            let status = match &view {
-                Some(view) => view.job.state.into(),
-                None => state.end_of(queue, id, now)?.into(),
-            };
-            Some(FoundJob { queue: state.queue(queue)?.name.clone(), status, view })
-        };
-        match queue {
-            Some(name) => state.number_of(name).and_then(look_in).into_iter().collect(),
-            None => state.queues_after(None).filter_map(look_in).take(PAGE_LEN).collect(),
+    let now = group_time(leader.raft.now());
+    leader.with(|agenda, state| match queue {
+        Some(name) => {
+            let found =
+                state.number_of(name).and_then(|queue| find_in(agenda, state, queue, id, now));
+            Vec::from_iter(found)
         }
+        None => state
+            .queues_after(None)
+            .filter_map(|queue| find_in(agenda, state, queue, id, now))
+            .take(PAGE_LEN)
+            .collect(),
     })
 }
 
+/// Returns what a queue knows of an id: its unfinished job, or else how its last job has ended.
+fn find_in(
+    agenda: &mut Agenda,
+    state: &State,
+    queue: QueueNumber,
+    id: JobId,
+    now: Millis,
+) -> Option<FoundJob> {
+    let view = match state.jobs().by_id(queue, id) {
+        Some((number, _)) => view(agenda.queues.entry(queue).or_default(), state, number, now),
+        None => None,
+    };
+    let status = match &view {
+        Some(view) => view.job.state.into(),
+        None => state.end_of(queue, id, now)?.into(),
+    };
+
+    Some(FoundJob { queue: state.queue(queue)?.name.clone(), status, view })
+}
+
+/// Returns a page of jobs without their excerpts, or `None` if there is no such queue.
 fn select(
     agenda: &mut Agenda,
     state: &State,
@@ -62,17 +80,24 @@ fn select(
     let lending = agenda.queues.entry(queue).or_default();
     let first = selection.after.map_or(0, |after| after.saturating_add(1));
     let shown = [selection.state];
-    let numbers;
-    let counts;
-    if let Some(group) = &selection.group {
-        let of = |phase, first| state.jobs().of_group(queue, group, phase, first);
-        let counted = |phase| of(phase, 0).take(MAX_COUNTED);
-        numbers = lending.list_among(state, |phase| of(phase, first), &shown, PAGE_LEN + 1);
-        counts = lending.count_among(state, counted(Phase::Lent), |phase| counted(phase).count());
-    } else {
-        numbers = lending.list(state, queue, &shown, first, PAGE_LEN + 1);
-        counts = lending.counts(state, queue);
-    }
+
+    // One job more than a page tells whether another page follows.
+    let (numbers, counts) = match &selection.group {
+        Some(group) => {
+            let listed = |phase| state.jobs().of_group(queue, group, phase, first);
+            let numbers = lending.list_among(state, listed, &shown, PAGE_LEN + 1);
+
+            // The jobs of a group are counted one by one, under the locks, so the counts have a limit.
+            let counted = |phase| state.jobs().of_group(queue, group, phase, 0).take(MAX_COUNTED);
+            let counts =
+                lending.count_among(state, counted(Phase::Lent), |phase| counted(phase).count());
+            (numbers, counts)
+        }
+        None => {
+            (lending.list(state, queue, &shown, first, PAGE_LEN + 1), lending.counts(state, queue))
+        }
+    };
+
     let next = (numbers.len() > PAGE_LEN).then(|| numbers[PAGE_LEN - 1]);
     let jobs = numbers
         .into_iter()
@@ -84,6 +109,7 @@ fn select(
 fn view(lending: &Lending, state: &State, number: JobNumber, now: Millis) -> Option<JobView> {
     let job = state.jobs().get(number)?;
     let since = |time| Duration::from_millis(now.saturating_sub(time));
+
     Some(JobView {
         job: describe(state, number, job, lending.state_of(number, job), now),
         max_attempts: Some(state.retry_policy(number, job).attempts)
@@ -94,12 +120,19 @@ fn view(lending: &Lending, state: &State, number: JobNumber, now: Millis) -> Opt
     })
 }
 
-/// Blocks. It leaves out large jobs, whose excerpts cost as much as decoding them.
+/// Reads the excerpts of as many jobs as the time allows, and blocks for that. It leaves out large jobs, whose excerpts cost
+/// as much as decoding them.
 fn add_excerpts(leader: &Leader, views: &mut [JobView]) {
     let began = Instant::now();
-    for view in views.iter_mut().take_while(|_| began.elapsed() < READ_TIME) {
+    for view in views {
+        if began.elapsed() >= READ_TIME {
+            break;
+        }
+
         let number = view.job.number;
-        if !leader.group.read(|state| state.jobs().get(number).is_some_and(Job::has_parts)) {
+        let is_large =
+            leader.raft.read(|state| state.jobs().get(number).is_some_and(Job::has_parts));
+        if !is_large {
             view.excerpt = leader.excerpt(number).unwrap_or_else(|error| Some(error.to_string()));
         }
     }

@@ -8,97 +8,116 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobId, NodeId, internal::QueueHost};
+use dchan_core::{NodeId, internal::QueueHost};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::Leader;
+use super::{Leader, loans::LoanId};
 use crate::entry::JobNumber;
 
+/// The longest time between two rounds of questions, while any job is cancelled.
 const ROUND_PERIOD: Duration = Duration::from_millis(100);
-/// After this time, processes without a worker in the view are asked, too. One that is closing may have the job.
+/// For this time, only the processes are asked that have a worker for the job's queue in the view. Then all are asked,
+/// because a worker that is closing has left the view, and may have the job.
 const LISTED_TIME: Duration = Duration::from_millis(250);
-/// A job that no process has admitted to by then is looked for less often. Its worker may run release 0.3.
+/// A job that no process has admitted to after this time is looked for less often. Its worker may run release 0.3.
 const EAGER_TIME: Duration = Duration::from_secs(2);
+/// The shortest time between two questions for one job, during [`EAGER_TIME`].
+const EAGER_PAUSE: Duration = Duration::from_millis(50);
+/// The shortest time between two questions for one job, after [`EAGER_TIME`].
+const LATE_PAUSE: Duration = Duration::from_millis(500);
 
-/// A job's id and stamp.
-type Loan = (JobId, u64);
-
-/// A cancelled job.
-struct Sought {
-    loan: Loan,
+/// A cancelled job that a worker may still be running.
+struct Cancellation {
+    loan: LoanId,
+    /// When the canceller first saw the job.
     since: Instant,
-    next: Instant,
+    /// The job is not asked for before this time.
+    ask_at: Instant,
+    /// The process that has the job has been told to stop it.
     is_told: bool,
 }
 
+/// Looks for the workers of cancelled jobs, until the future is dropped.
 pub(super) async fn run(leader: &Leader) {
     let host = QueueHost(&leader.node);
     let fence = leader.term.fence();
-    let mut sought = BTreeMap::<JobNumber, Sought>::new();
+    let mut cancellations = BTreeMap::<JobNumber, Cancellation>::new();
+    // The nodes to which a question is under way. Each gets only one at a time.
     let mut busy = BTreeSet::new();
     let mut rounds = interval(ROUND_PERIOD);
     let mut asked = FuturesUnordered::new();
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
-        for (node, loans) in begin_round(leader, &mut sought) {
-            if busy.insert(node) {
+        for (node, loans) in begin_round(leader, &mut cancellations) {
+            let was_idle = busy.insert(node);
+            if was_idle {
                 asked.push(async move { (node, host.cancel_fenced(node, fence, &loans).await) });
             }
         }
+
         tokio::select! {
             biased;
             Some((node, told)) = asked.next() => {
                 busy.remove(&node);
                 // A process that has not answered is asked again.
                 let told = BTreeSet::from_iter(told.unwrap_or_default());
-                for job in sought.values_mut() {
-                    job.is_told |= told.contains(&job.loan);
+                for cancellation in cancellations.values_mut() {
+                    cancellation.is_told |= told.contains(&cancellation.loan);
                 }
             }
             () = leader.has_cancellations.notified() => {}
-            _ = rounds.tick(), if !sought.is_empty() => {}
+            _ = rounds.tick(), if !cancellations.is_empty() => {}
         }
     }
 }
 
-/// Updates the sought jobs from the state. Returns the nodes to ask now, each with its jobs.
+/// Updates the cancellations from the state. Returns the nodes to ask now, each with its jobs.
 fn begin_round(
     leader: &Leader,
-    sought: &mut BTreeMap<JobNumber, Sought>,
-) -> BTreeMap<NodeId, Vec<Loan>> {
+    cancellations: &mut BTreeMap<JobNumber, Cancellation>,
+) -> BTreeMap<NodeId, Vec<LoanId>> {
     let view = leader.node.view().borrow().clone();
     let now = Instant::now();
     let mut questions = BTreeMap::<_, Vec<_>>::new();
-    leader.group.read(|state| {
+
+    leader.raft.read(|state| {
         let cancelled = state.jobs().cancelled();
-        sought.retain(|number, _| cancelled.contains(number));
-        for (number, job) in cancelled.iter().filter_map(|it| Some((*it, state.jobs().get(*it)?))) {
-            let loan = (job.id(), job.stamp(number));
-            let it = sought.entry(number).or_insert(Sought {
-                loan,
-                since: now,
-                next: now,
-                is_told: false,
-            });
-            let Some(queue) = state.queue(job.queue).filter(|_| !it.is_told && it.next <= now)
-            else {
+        cancellations.retain(|number, _| cancelled.contains(number));
+
+        for &number in cancelled {
+            let Some(job) = state.jobs().get(number) else {
                 continue;
             };
-            it.next = now
-                + if now < it.since + EAGER_TIME {
-                    ROUND_PERIOD / 2
-                } else {
-                    EAGER_TIME / 4
-                };
-            let nodes: BTreeSet<NodeId> = match now < it.since + LISTED_TIME {
-                true => view.receivers_of(&queue.name).map(|(_, node)| node).collect(),
-                false => view.nodes.keys().copied().collect(),
+            let loan = (job.id(), job.stamp(number));
+            let cancellation = cancellations.entry(number).or_insert(Cancellation {
+                loan,
+                since: now,
+                ask_at: now,
+                is_told: false,
+            });
+            if cancellation.is_told || cancellation.ask_at > now {
+                continue;
+            }
+            let Some(queue) = state.queue(job.queue) else {
+                continue;
+            };
+
+            let age = now - cancellation.since;
+            let pause = if age < EAGER_TIME { EAGER_PAUSE } else { LATE_PAUSE };
+            cancellation.ask_at = now + pause;
+
+            let nodes: BTreeSet<NodeId> = if age < LISTED_TIME {
+                view.receivers_of(&queue.name).map(|(_, node)| node).collect()
+            } else {
+                view.nodes.keys().copied().collect()
             };
             for node in nodes {
                 questions.entry(node).or_default().push(loan);
             }
         }
     });
+
     questions
 }

@@ -1,7 +1,7 @@
 //! Decides which queues may grow when the founders' memory or disks get short (admission control).
 //!
-//! From seven eighths of the capacity on, the *large* queues are refused, which hold more than a sixteenth of it. The last
-//! eighth is for the small ones, so that a runaway producer stops only its own queue.
+//! From seven eighths of the capacity on, the *large* queues are refused: those that hold more than a sixteenth of it. The
+//! last eighth is the *reserve* of the small queues, so that a runaway producer stops only its own queue.
 
 use std::cmp::Reverse;
 
@@ -15,11 +15,18 @@ use crate::{
 /// The number of queues that a report names.
 const MAX_NAMED_QUEUES: usize = 3;
 
-/// What the founders have room for.
+/// The reserve of the small queues is one in so many parts of the capacity.
+const RESERVE_DIVISOR: u64 = 8;
+/// A queue is large if it holds more than one in so many parts of the capacity.
+const LARGE_QUEUE_DIVISOR: u64 = 16;
+/// The reasons of failed attempts may exceed the limits by one in so many parts of the capacity.
+const REASON_MARGIN_DIVISOR: u64 = 32;
+
+/// The memory and the disk space of the founders, as far as they are known.
 #[derive(Clone, Default)]
 pub(super) struct Resources {
     pub(super) budget: Option<Budget>,
-    /// The bytes that a majority of the disks has free beyond its reserve.
+    /// The bytes that a majority of the disks has free, beyond the minimum that Raft keeps free.
     pub(super) spare_disk: Option<u64>,
 }
 
@@ -30,7 +37,7 @@ pub(super) struct Capacity<'a> {
     /// In bytes, like `used`.
     pub(super) size: u64,
     used: u64,
-    /// What the small queues hold together. It is only counted once it can matter.
+    /// What the small queues hold together. It is only counted while the resource [is short](Self::is_short).
     used_by_small: u64,
 }
 
@@ -57,8 +64,9 @@ impl<'a> Capacity<'a> {
         let used = kind.of(state.total_usage());
         let mut capacity = Self { state, kind, size, used, used_by_small: 0 };
         if capacity.is_short() {
-            let all = state.queues_after(None).map(|queue| capacity.held_by(queue));
-            capacity.used_by_small = all.filter(|held| *held <= size / 16).sum();
+            let usages = state.queues_after(None).map(|queue| capacity.used_by(queue));
+            capacity.used_by_small =
+                usages.filter(|used| *used <= size / LARGE_QUEUE_DIVISOR).sum();
         }
         capacity
     }
@@ -68,21 +76,23 @@ impl<'a> Capacity<'a> {
         self.admits_with(queue, 0)
     }
 
-    /// Returns whether a job of a queue may gain a reason. That gets a little more room than pushes, because the reasons
+    /// Returns whether a job of a queue may gain a reason. Reasons get a little more space than pushes, because the reasons
     /// in a full queue are those that an operator needs most.
     pub(super) fn admits_reason(&self, queue: QueueNumber) -> bool {
-        self.admits_with(Some(queue), self.size / 32)
+        self.admits_with(Some(queue), self.size / REASON_MARGIN_DIVISOR)
     }
 
+    /// Returns whether a queue may grow, if the limits are raised by `extra` bytes.
     fn admits_with(&self, queue: Option<QueueNumber>, extra: u64) -> bool {
         let used = self.used.saturating_sub(extra);
-        if used < self.size / 8 * 7 {
+        if used < self.limit_for_large() {
             return true;
         }
 
-        // Retries and restores are never refused, so the large queues can exceed their share. The small ones keep theirs.
-        let has_own_share = self.used_by_small.saturating_sub(extra) < self.size / 8;
-        !self.is_large(queue) && (used < self.size || has_own_share)
+        // Retries and restores are never refused, so the large queues can exceed their share. The small queues keep their
+        // reserve even then.
+        let has_reserve = self.used_by_small.saturating_sub(extra) < self.size / RESERVE_DIVISOR;
+        !self.is_large(queue) && (used < self.size || has_reserve)
     }
 
     /// Counts what the entry that is being built adds to a queue.
@@ -95,14 +105,19 @@ impl<'a> Capacity<'a> {
 
     /// Returns whether the large queues are refused.
     fn is_short(&self) -> bool {
-        self.used >= self.size / 8 * 7
+        self.used >= self.limit_for_large()
+    }
+
+    /// Returns the usage of all queues together from which on the large ones are refused.
+    fn limit_for_large(&self) -> u64 {
+        self.size / RESERVE_DIVISOR * (RESERVE_DIVISOR - 1)
     }
 
     fn is_large(&self, queue: Option<QueueNumber>) -> bool {
-        queue.is_some_and(|queue| self.held_by(queue) > self.size / 16)
+        queue.is_some_and(|queue| self.used_by(queue) > self.size / LARGE_QUEUE_DIVISOR)
     }
 
-    fn held_by(&self, queue: QueueNumber) -> u64 {
+    fn used_by(&self, queue: QueueNumber) -> u64 {
         self.kind.of(self.state.usage(queue))
     }
 
@@ -121,6 +136,7 @@ impl<'a> Capacity<'a> {
         if self.used <= self.size / 2 {
             return None;
         }
+
         Some(ShortageReport {
             is_refusing: self.is_refusing(),
             usage: self.describe(),
@@ -145,7 +161,7 @@ impl<'a> Capacity<'a> {
         let largest: Vec<_> = self
             .largest()
             .into_iter()
-            .map(|(name, held)| format!("{name:?} holds {held}"))
+            .map(|(name, bytes)| format!("{name:?} holds {bytes}"))
             .collect();
         if !largest.is_empty() {
             text += &format!(" ({})", largest.join(", "));
@@ -170,14 +186,15 @@ impl<'a> Capacity<'a> {
     fn largest(&self) -> Vec<(&'a str, ByteSize)> {
         let mut all = Vec::new();
         for number in self.state.queues_after(None) {
-            let held = self.held_by(number);
-            if held > self.used / 100
+            let bytes = self.used_by(number);
+            if bytes > self.used / 100
                 && let Some(queue) = self.state.queue(number)
             {
-                all.push((queue.name.as_str(), ByteSize(held)));
+                all.push((queue.name.as_str(), ByteSize(bytes)));
             }
         }
-        all.sort_by_key(|(_, held)| Reverse(held.0));
+
+        all.sort_by_key(|(_, bytes)| Reverse(bytes.0));
         all.truncate(MAX_NAMED_QUEUES);
         all
     }

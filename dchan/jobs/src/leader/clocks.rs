@@ -1,13 +1,14 @@
 //! Finds the time of day for cron schedules: the time on which a majority of the founders' wall clocks agrees.
 //!
 //! A leader whose own clock is wrong thus ticks at the right time. Between two agreements, and if the clocks stop
-//! agreeing, the time follows the monotonic clock of the group.
+//! agreeing, the time follows the Raft time. So the time of day is kept as an *offset*: the milliseconds since 1970 less the
+//! Raft time.
 //!
 //! The proposer wakes this task when a schedule has changed. The task wakes the proposer after each agreement.
 
 use std::time::Duration;
 
-use dchan_core::NodeId;
+use dchan_core::{CallError, NodeId};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::sleep;
 use tracing::warn;
@@ -26,9 +27,9 @@ const TOLERANCE: u64 = 60_000;
 /// How often the clocks are compared, and how long a founder may take to answer.
 const PERIOD: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 enum Comparison {
-    /// The offset of the agreed time from that of the group.
+    /// A majority agrees on this offset.
     Agreed(i64),
     Disagreed,
     /// Too few founders have answered to tell.
@@ -38,22 +39,28 @@ enum Comparison {
 /// Compares the clocks for as long as any schedule needs them.
 pub(super) async fn run(leader: &Leader) {
     loop {
-        while !leader.group.read(has_cron) {
+        while !leader.raft.read(has_cron) {
             leader.has_schedules.notified().await;
         }
+
         let comparison = compare(leader).await;
-        if let Comparison::Agreed(offset) = comparison {
-            let now = group_time(leader.group.now());
-            leader.with(|agenda, state| agenda.timetable.set_offset(offset, state, now));
-            leader.has_news.notify_one();
-        } else if comparison == Comparison::Disagreed
-            && let Some(held) = leader.log.pass("clocks")
-        {
-            warn!(
-                target: targets::LEADER_CLOCKS, suppressed = held.lines(),
-                "no majority of the founders agrees on the time of day, which cron schedules need: set their clocks"
-            );
+        match comparison {
+            Comparison::Agreed(offset) => {
+                let now = group_time(leader.raft.now());
+                leader.with(|agenda, state| agenda.timetable.set_offset(offset, state, now));
+                leader.has_news.notify_one();
+            }
+            Comparison::Disagreed => {
+                if let Some(suppressed) = leader.log.pass("clocks") {
+                    warn!(
+                        target: targets::LEADER_CLOCKS, suppressed = suppressed.lines(),
+                        "no majority of the founders agrees on the time of day, which cron schedules need: set their clocks"
+                    );
+                }
+            }
+            Comparison::Unanswered => {}
         }
+
         sleep(PERIOD).await;
     }
 }
@@ -62,37 +69,52 @@ fn has_cron(state: &State) -> bool {
     state
         .schedules()
         .values()
-        .any(|it| matches!(it.recurring.timing.0, Rule::Cron { .. }))
+        .any(|schedule| matches!(schedule.recurring.timing.0, Rule::Cron { .. }))
 }
 
+/// Asks the founders for their wall clocks, until a majority agrees or all have answered.
 async fn compare(leader: &Leader) -> Comparison {
-    let offset = |wall: Millis| (wall as i64).wrapping_sub(group_time(leader.group.now()) as i64);
-    let ask = async |founder: NodeId| {
-        leader.node.ask_node(founder, WALL_CLOCK, (), PERIOD).await.map(offset)
-    };
     let Ok(founders) = leader.node.founders().await else {
         return Comparison::Unanswered;
     };
     let others = founders.iter().filter(|founder| founder.id != leader.node.id());
-    let mut asked: FuturesUnordered<_> = others.map(|founder| ask(founder.id)).collect();
-    let mut offsets = vec![offset(leader.wall_clock.now())];
+    let mut asked: FuturesUnordered<_> =
+        others.map(|founder| ask_offset(leader, founder.id)).collect();
+
+    // The leader's own clock comes first, so it is the one that is used if the majority agrees with it.
+    let mut offsets = vec![offset_of(leader, leader.wall_clock.now())];
     loop {
         if let Some(agreed) = agreed(&offsets, founders.len()) {
             return Comparison::Agreed(agreed);
         }
+
         match asked.next().await {
-            Some(answer) => offsets.extend(answer),
+            Some(Ok(offset)) => offsets.push(offset),
+            // A founder that does not answer supports no time.
+            Some(Err(_)) => {}
             None if offsets.len() > founders.len() / 2 => return Comparison::Disagreed,
             None => return Comparison::Unanswered,
         }
     }
 }
 
+async fn ask_offset(leader: &Leader, founder: NodeId) -> Result<i64, CallError> {
+    let wall: Millis = leader.node.ask_node(founder, WALL_CLOCK, (), PERIOD).await?;
+    Ok(offset_of(leader, wall))
+}
+
+/// Returns the offset of a wall clock that shows this time now.
+fn offset_of(leader: &Leader, wall: Millis) -> i64 {
+    let now = group_time(leader.raft.now());
+    (wall as i64).wrapping_sub(now as i64)
+}
+
 /// Returns the first of the offsets with which a majority of all founders agrees.
 fn agreed(offsets: &[i64], founders: usize) -> Option<i64> {
-    let support =
-        |offset: i64| offsets.iter().filter(|it| it.abs_diff(offset) <= TOLERANCE).count();
-    offsets.iter().copied().find(|offset| support(*offset) > founders / 2)
+    offsets.iter().copied().find(|offset| {
+        let agreeing = offsets.iter().filter(|other| other.abs_diff(*offset) <= TOLERANCE).count();
+        agreeing > founders / 2
+    })
 }
 
 #[cfg(test)]

@@ -1,20 +1,21 @@
-//! Describes what decides the next jobs of a queue: its priorities, groups, limits and schedules.
+//! Describes for the overview what decides the next jobs of a queue: its priorities, groups, limits and schedules.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, UNIX_EPOCH},
 };
 
+use dchan_core::JobId;
 use dchan_report::{Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow};
 
 use super::{
     Leader,
     agenda::Agenda,
-    lending::{Brake, Lending},
+    lending::{Lending, ReachedLimit},
     timetable::NO_JOB,
 };
 use crate::{
-    Priority, QueueJob, ScheduleStatus,
+    JobStatus, Priority, QueueJob, ScheduleStatus,
     entry::{JobNumber, Millis},
     info::listed::age,
     state::{QueueNumber, Schedule, ScheduleKey, State, group_time},
@@ -34,10 +35,12 @@ pub(super) struct Backlog {
 /// The waiting jobs of a queue, while a limit keeps all of them from beginning.
 pub(super) struct HeldBack {
     pub(super) jobs: u64,
+    /// The name of the option that sets the limit.
     limit: &'static str,
 }
 
 impl Leader {
+    /// Describes a queue, except for its running jobs. Returns `None` if the queue is deleted.
     pub(super) fn describe_dispatch(
         &self,
         agenda: &Agenda,
@@ -45,69 +48,57 @@ impl Leader {
         queue: QueueNumber,
     ) -> Option<Dispatch> {
         let lending = agenda.queues.get(&queue)?;
-        let now = self.group.now();
-        let jobs = state.jobs();
-        let priority_row = |priority: Priority| {
-            let Backlog { jobs, oldest } = lending.backlog(state, queue, priority, group_time(now));
-            let mut row = PriorityRow::default();
-            row.priority = priority.to_string();
-            row.waiting = jobs as u64;
-            row.oldest = oldest.as_secs_f64();
-            (jobs > 0).then_some(row)
-        };
-        let mut priorities = Priority::ALL.map(priority_row);
-        if let [None, normal, None] = &mut priorities {
-            *normal = None;
-        }
-        let group_row = |(size, group): (usize, _)| {
-            let name = jobs.options(jobs.ready().any_member(queue, group)?).group.as_deref()?;
-            let mut row = GroupRow::default();
-            row.group = name.into();
-            row.jobs = size as u64;
-            Some(row)
-        };
-        let schedule_row = |(key, schedule)| {
-            let ScheduleStatus {
-                name,
-                timing,
-                skipped,
-                problem,
-                is_paused,
-                last_job,
-                last_status,
-                ..
-            } = self.describe_schedule(agenda, state, key, schedule);
-            let due = agenda.timetable.due(key).ok().map(Duration::from_millis);
-            let mut row = ScheduleRow::default();
-            row.name = name;
-            row.timing = timing.to_string();
-            row.next = due.map(|due| due.saturating_sub(now).as_secs_f64());
-            row.skipped = skipped;
-            row.paused = is_paused;
-            row.last_job = last_job.map(|job| job.to_string()).unwrap_or_default();
-            row.last_status = last_status.map(|status| status.to_string()).unwrap_or_default();
-            row.problem = problem.unwrap_or_default();
-            row
-        };
-        let largest = jobs.ready().largest(queue, MAX_SHOWN_GROUPS);
-        let mut schedules: Vec<_> = state.schedules_of(queue).collect();
-        schedules.sort_by_key(|(_, schedule)| std::cmp::Reverse(schedule.skipped));
-        schedules.truncate(MAX_SHOWN_SCHEDULES);
-        schedules.sort_by_key(|(key, _)| *key);
+        let now = self.raft.now();
+
         let mut dispatch = Dispatch::default();
         dispatch.limits = state.describe_limits(queue);
         dispatch.at_most = state.bound(queue);
         dispatch.memory = state.usage(queue).memory;
         dispatch.disk = state.usage(queue).disk;
         dispatch.restored = state.restore(queue).map(|restore| restore.is_whole);
+
         if let Some(HeldBack { jobs, limit }) = lending.held_back(state, queue, now) {
             dispatch.held_back = jobs;
             dispatch.held_back_by = limit.into();
         }
-        dispatch.priorities = priorities.into_iter().flatten().collect();
-        dispatch.groups = largest.into_iter().filter_map(group_row).collect();
-        dispatch.schedules = schedules.into_iter().map(schedule_row).collect();
+
+        dispatch.priorities = priority_rows(lending, state, queue, group_time(now));
+        dispatch.groups = group_rows(state, queue);
+        dispatch.schedules = self.schedule_rows(agenda, state, queue, now);
         Some(dispatch)
+    }
+
+    /// Describes the schedules of a queue in the order of their names.
+    fn schedule_rows(
+        &self,
+        agenda: &Agenda,
+        state: &State,
+        queue: QueueNumber,
+        now: Duration,
+    ) -> Vec<ScheduleRow> {
+        // If there are too many, those that have skipped the most ticks are shown.
+        let mut schedules: Vec<_> = state.schedules_of(queue).collect();
+        schedules.sort_by_key(|(_, schedule)| std::cmp::Reverse(schedule.skipped));
+        schedules.truncate(MAX_SHOWN_SCHEDULES);
+        schedules.sort_by_key(|(key, _)| *key);
+
+        let mut rows = Vec::new();
+        for (key, schedule) in schedules {
+            let status = self.describe_schedule(agenda, state, key, schedule);
+            let due = agenda.timetable.due(key).ok().map(Duration::from_millis);
+
+            let mut row = ScheduleRow::default();
+            row.name = status.name;
+            row.timing = status.timing.to_string();
+            row.next = due.map(|due| due.saturating_sub(now).as_secs_f64());
+            row.skipped = status.skipped;
+            row.paused = status.is_paused;
+            row.last_job = status.last_job.map(|job| job.to_string()).unwrap_or_default();
+            row.last_status = status.last_status.map(|last| last.to_string()).unwrap_or_default();
+            row.problem = status.problem.unwrap_or_default();
+            rows.push(row);
+        }
+        rows
     }
 
     pub(super) fn describe_schedule(
@@ -118,35 +109,44 @@ impl Leader {
         schedule: &Schedule,
     ) -> ScheduleStatus {
         let due = agenda.timetable.due(key);
-        let now = group_time(self.group.now());
-        let by_own_clock =
-            |due: Millis| self.wall_clock.now().saturating_add(due).saturating_sub(now);
-        let wall = due
-            .as_ref()
-            .ok()
-            .map(|due| agenda.timetable.wall(*due).unwrap_or(by_own_clock(*due)));
-        let is_paused = state.is_schedule_paused(key);
+        let wall = due.as_ref().ok().map(|due| self.wall_time_of(agenda, *due));
         let last_job = schedule.job.filter(|job| *job != NO_JOB);
-        let status = |id| match state.jobs().by_id(key.queue, id).zip(agenda.queues.get(&key.queue))
-        {
-            Some(((number, job), lending)) => Some(lending.state_of(number, job).into()),
-            None => state.last_end(key.queue, schedule).map(Into::into),
+
+        // A paused schedule is not expected to tick. Full disks keep all others from ticking.
+        let is_paused = state.is_schedule_paused(key);
+        let problem = match due {
+            _ if is_paused => None,
+            Err(problem) => Some(problem),
+            Ok(_) => self.lack_of_room(),
         };
+
         ScheduleStatus {
             name: key.name.to_string(),
             timing: schedule.recurring.timing.clone(),
             next: wall.and_then(|wall| UNIX_EPOCH.checked_add(Duration::from_millis(wall))),
             last_job,
-            last_status: last_job.and_then(status),
+            last_status: last_job
+                .and_then(|id| last_status(agenda, state, key.queue, schedule, id)),
             is_paused,
             zone_rules: schedule.recurring.timing.zone_rules().map(String::from),
             skipped: schedule.skipped,
-            problem: due.err().or_else(|| self.lack_of_room()).filter(|_| !is_paused),
+            problem,
         }
+    }
+
+    /// Converts a Raft time to milliseconds since 1970, by the leader's own clock until the founders have agreed on one.
+    fn wall_time_of(&self, agenda: &Agenda, time: Millis) -> Millis {
+        if let Some(wall) = agenda.timetable.wall(time) {
+            return wall;
+        }
+
+        let now = group_time(self.raft.now());
+        self.wall_clock.now().saturating_add(time).saturating_sub(now)
     }
 }
 
 impl Lending {
+    /// Returns the jobs of a priority that users see as waiting. These include the lent jobs that no worker has.
     pub(super) fn backlog(
         &self,
         state: &State,
@@ -154,18 +154,23 @@ impl Lending {
         priority: Priority,
         now: Millis,
     ) -> Backlog {
-        let count = state.jobs().ready().waiting(queue, priority);
         let lent = [self.loans.held(), self.loans.early(), self.loans.returning()];
+        let lent_count: usize = lent.iter().map(|jobs| jobs.count(priority)).sum();
+        let jobs = state.jobs().ready().waiting(queue, priority) + lent_count;
 
-        let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
-        let times = lent
+        let lent_times = lent
             .iter()
             .flat_map(|jobs| jobs.with_priority(priority))
             .filter_map(|job| Some(state.jobs().get(job)?.time));
-        let since = times.chain(state.jobs().waiting_since(queue, priority)).min().unwrap_or(now);
-        Backlog { jobs: count, oldest: Duration::from_millis(now.saturating_sub(since)) }
+        let since = lent_times
+            .chain(state.jobs().waiting_since(queue, priority))
+            .min()
+            .unwrap_or(now);
+
+        Backlog { jobs, oldest: Duration::from_millis(now.saturating_sub(since)) }
     }
 
+    /// Returns the limit that keeps all waiting jobs from beginning, if there is one.
     pub(super) fn held_back(
         &self,
         state: &State,
@@ -173,28 +178,95 @@ impl Lending {
         now: Duration,
     ) -> Option<HeldBack> {
         let waiting = self.counts(state, queue).waiting;
+        if waiting == 0 || state.queue(queue)?.is_paused {
+            return None;
+        }
+
+        // If jobs are waiting but none is next, their groups are what holds them back.
         let has_next = !self.loans.held().is_empty() || state.jobs().ready().best(queue).is_some();
-        let limit = match self.brake(now) {
-            _ if waiting == 0 || state.queue(queue)?.is_paused => return None,
-            _ if !has_next && self.groups.first_due().or(self.loans.first_early()).is_some() => {
-                "rate_per_group"
+        let limit = if has_next {
+            match self.reached_limit(now)? {
+                ReachedLimit::AtOnce => "at_once",
+                ReachedLimit::Rate(_) => "rate",
             }
-            _ if !has_next => {
-                state.throttle(queue).limits.per_group.map(|_| "at_once_per_group")?
-            }
-            Some(Brake::AtOnce) => "at_once",
-            Some(Brake::Rate(_)) => "rate",
-            None => return None,
+        } else if self.group_pacers.first_due().is_some() || self.loans.first_early().is_some() {
+            "rate_per_group"
+        } else if state.throttle(queue).limits.per_group.is_some() {
+            "at_once_per_group"
+        } else {
+            return None;
         };
+
         Some(HeldBack { jobs: waiting as u64, limit })
     }
 }
 
+/// Describes the waiting jobs of each priority. There are no rows if all of them have the normal priority.
+fn priority_rows(
+    lending: &Lending,
+    state: &State,
+    queue: QueueNumber,
+    now: Millis,
+) -> Vec<PriorityRow> {
+    let mut rows = Vec::new();
+    let mut uses_priorities = false;
+    for priority in Priority::ALL {
+        let Backlog { jobs, oldest } = lending.backlog(state, queue, priority, now);
+        if jobs == 0 {
+            continue;
+        }
+
+        let mut row = PriorityRow::default();
+        row.priority = priority.to_string();
+        row.waiting = jobs as u64;
+        row.oldest = oldest.as_secs_f64();
+        rows.push(row);
+        uses_priorities |= priority != Priority::Normal;
+    }
+
+    if uses_priorities { rows } else { Vec::new() }
+}
+
+/// Describes the largest groups of a queue.
+fn group_rows(state: &State, queue: QueueNumber) -> Vec<GroupRow> {
+    let jobs = state.jobs();
+    let mut rows = Vec::new();
+    for (size, group) in jobs.ready().largest(queue, MAX_SHOWN_GROUPS) {
+        // The index knows a group only by its hash, so the name comes from one of its jobs.
+        if let Some(member) = jobs.ready().any_member(queue, group)
+            && let Some(name) = jobs.options(member).group.as_deref()
+        {
+            let mut row = GroupRow::default();
+            row.group = name.into();
+            row.jobs = size as u64;
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+/// Returns the state of the last job of a schedule, which has this id, or how that job has ended.
+fn last_status(
+    agenda: &Agenda,
+    state: &State,
+    queue: QueueNumber,
+    schedule: &Schedule,
+    id: JobId,
+) -> Option<JobStatus> {
+    if let Some((number, job)) = state.jobs().by_id(queue, id)
+        && let Some(lending) = agenda.queues.get(&queue)
+    {
+        return Some(lending.state_of(number, job).into());
+    }
+    state.last_end(queue, schedule).map(Into::into)
+}
+
 /// Describes running jobs, whose excerpts are in `texts`.
 pub(super) fn running_rows(jobs: &[QueueJob], texts: &BTreeMap<JobNumber, String>) -> Vec<JobRow> {
-    let row = |job: &QueueJob| {
+    let mut rows = Vec::new();
+    for job in jobs.iter().take(MAX_SHOWN_RUNNING) {
         let text = texts.get(&job.number).cloned().unwrap_or_default();
-        JobRow::new(job.id, text, job.attempts, age(job.pushed_at))
-    };
-    jobs.iter().take(MAX_SHOWN_RUNNING).map(row).collect()
+        rows.push(JobRow::new(job.id, text, job.attempts, age(job.pushed_at)));
+    }
+    rows
 }

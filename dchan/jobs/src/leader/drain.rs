@@ -14,6 +14,7 @@ use crate::{
 /// A job that never gives up counts as stuck after so many attempts.
 const MAX_ENDLESS_ATTEMPTS: u32 = 100;
 
+/// What keeps the queues of a test cluster from being empty.
 pub struct WorkLeft {
     /// Describes each queue with jobs that wait, run or are to be retried.
     pub queues: Vec<String>,
@@ -24,18 +25,23 @@ pub struct WorkLeft {
 }
 
 impl Leader {
+    /// Returns the work that is left. A job that was pushed with a delay, and has never been lent, does not count.
     pub fn work_left(&self) -> WorkLeft {
-        let now = self.group.now();
+        let now = self.raft.now();
         let view = self.node.view().borrow().clone();
+
         self.with(|agenda, state| {
             let jobs = state.jobs();
             let mut queues = Vec::new();
-            let mut times = Vec::new();
+            // The Raft times at which a retry or a rate lets a job begin.
+            let mut due_times = Vec::new();
             let mut is_endless = false;
+
             for (&number, lending) in &agenda.queues {
                 let Some(queue) = state.queue(number) else {
                     continue;
                 };
+
                 let mut counts = lending.counts(state, number);
                 // This includes the cancelled jobs, whose handlers a test must be able to wait for.
                 counts.running = lending.loans.running_count();
@@ -45,8 +51,11 @@ impl Leader {
                 if counts.waiting + counts.running + retried.len() == 0 {
                     continue;
                 }
-                times.extend(retried.iter().map(|job| Duration::from_millis(job.time)));
-                times.extend(lending.rate_due(now).filter(|_| counts.waiting > 0));
+
+                due_times.extend(retried.iter().map(|job| Duration::from_millis(job.time)));
+                if counts.waiting > 0 {
+                    due_times.extend(lending.rate_due(now));
+                }
 
                 let mut text = format!(
                     "{:?} has {} waiting, {} running and {} to be retried",
@@ -60,6 +69,7 @@ impl Leader {
                 } else if view.receivers_of(&queue.name).next().is_none() {
                     text += ", and no worker";
                 }
+
                 let lent = jobs.in_phase(number, Phase::Lent, 0).filter_map(|job| jobs.get(job));
                 if let Some(reason) = retried.into_iter().chain(lent).find_map(|job| job.reason()) {
                     text += &format!(" (an attempt has failed: {reason})");
@@ -72,26 +82,32 @@ impl Leader {
                 }
                 queues.push(text);
             }
-            let due = times.into_iter().min().filter(|_| agenda.running().next().is_none());
-            WorkLeft { queues, is_endless, idle_for: due.map(|due| due.saturating_sub(now)) }
+
+            let is_idle = agenda.running().next().is_none();
+            let idle_for = match due_times.into_iter().min() {
+                Some(due) if is_idle => Some(due.saturating_sub(now)),
+                _ => None,
+            };
+            WorkLeft { queues, is_endless, idle_for }
         })
     }
 
     /// Lists the failed jobs of all queues.
     pub fn failed_jobs(&self) -> Vec<(Namespace, QueueJob)> {
-        let now = group_time(self.group.now());
-        self.group.read(|state| {
-            let numbers = state
-                .queues_after(None)
-                .flat_map(|queue| state.jobs().in_phase(queue, Phase::Failed, 0));
-            let with_queue = |number| {
-                let job = state.jobs().get(number)?;
-                Some((
-                    state.queue(job.queue)?.name.clone(),
-                    describe(state, number, job, JobState::Failed, now),
-                ))
-            };
-            numbers.filter_map(with_queue).collect()
+        let now = group_time(self.raft.now());
+        self.raft.read(|state| {
+            let mut failed = Vec::new();
+            for queue in state.queues_after(None) {
+                for number in state.jobs().in_phase(queue, Phase::Failed, 0) {
+                    if let Some(job) = state.jobs().get(number)
+                        && let Some(stored) = state.queue(queue)
+                    {
+                        let described = describe(state, number, job, JobState::Failed, now);
+                        failed.push((stored.name.clone(), described));
+                    }
+                }
+            }
+            failed
         })
     }
 }

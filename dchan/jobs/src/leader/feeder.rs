@@ -1,15 +1,21 @@
 //! Hands the lent jobs of one queue to workers, and puts their outcomes on the agenda.
 //!
+//! A *slot* is a worker's capacity for one more job. A job is handed out only for a free slot.
+//!
 //! The proposer wakes the feeder after a commit that concerns its queue, and the leader when it stops feeding or a test
 //! moves its clock. The feeder wakes the proposer when it has added an outcome, or needs more loans.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use dchan_core::{
     JobId, Namespace,
     internal::{
         Attempt, JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
-        environment::{Step, observe},
+        environment::{self, observe},
         retry::Failure,
     },
 };
@@ -36,14 +42,14 @@ use crate::{
 };
 
 /// The maximum number of jobs that are handed out before the feeder looks at outcomes again.
-const MAX_DELIVERY_BATCH: usize = 64;
-/// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits there for another one.
+const MAX_DELIVERIES_IN_A_ROW: usize = 64;
+/// How often the feeder recalls jobs from the router. A job that a worker cannot decode waits there for another worker.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
 /// How long a new feeder waits for workers that do not answer. It may have to connect to them first.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
-/// The shortest time that it then allows for their slots. A busy worker lends none.
+/// The shortest time that a new feeder then waits for the workers' slots. A busy worker offers none.
 const MIN_SLOT_TIMEOUT: Duration = Duration::from_millis(50);
-/// The longest wait for a time of the group, after which its clock is read again.
+/// The longest wait for a Raft time, after which that clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Begins the reason of a job that has failed without a further attempt, because its queue has got fewer attempts.
@@ -53,8 +59,9 @@ struct Feeder {
     leader: Arc<Leader>,
     queue: QueueNumber,
     sender: Arc<QueueSender>,
+    /// The jobs that were handed out, and have no outcome yet.
     sent: HashMap<JobId, Sent, RandomState>,
-    ahead: ReadAhead,
+    read_ahead: ReadAhead,
     /// When the rate limit allows the next job, or a held job expires.
     wake_at: Option<Instant>,
 }
@@ -70,21 +77,23 @@ struct Sent {
 struct Delivery {
     number: JobNumber,
     id: JobId,
+    /// The number of attempts that have ended.
     attempts: u32,
     loan: Loan,
     /// The handle from an earlier attempt whose worker was lost.
     lost: Option<LentJob>,
     content: Content,
-    /// Why the job must not begin.
+    /// Set if the job has no attempt left. It then fails with this instead of going to a worker.
     exhausted: Option<Failure>,
 }
 
 /// What the feeder has decided under the locks.
 struct Decision {
+    /// The job to hand out, or what is lacking for that.
     next: Result<Delivery, Need>,
-    /// No job may begin.
+    /// No job may begin, because the queue is paused or suspended, or the leader is stopping.
     is_halted: bool,
-    /// The time of the group at which the feeder has something to do even without news.
+    /// The Raft time at which the feeder has something to do even without news.
     due: Option<Duration>,
 }
 
@@ -97,9 +106,10 @@ enum Need {
     Loan,
     /// The content of the next job. The feeder keeps its slot.
     Content,
-    /// A new job, the end of a pause, or room within a limit.
+    /// A new job, the end of a pause, or a limit that allows another job.
     News,
-    Lease,
+    /// The renewal of the leader's lease.
+    LeaderLease,
     /// Nothing, because the queue is deleted.
     End,
 }
@@ -118,50 +128,58 @@ pub(super) async fn run(
         }
     };
     meet_workers(&sender).await;
-    let ahead = ReadAhead::new(leader.group.clone());
+
+    let read_ahead = ReadAhead::new(leader.raft.clone());
     let mut feeder = Feeder {
         leader,
         queue,
         sender: sender.clone(),
         sent: HashMap::default(),
-        ahead,
+        read_ahead,
         wake_at: None,
     };
     let mut outcomes = Vec::new();
     let mut slot = None;
     let mut recalls = interval(RECALL_PERIOD);
     recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
+        // A feeder that always finds work must still let other tasks run.
         consume_budget().await;
         let need = feeder.deliver_some(&mut slot);
+
+        // A reserved slot is withheld from other nodes, so the feeder keeps it only for a job that is about to come.
         match need {
             Need::Loan | Need::Content => {}
-            Need::Slot | Need::News | Need::Lease => slot = None,
+            Need::Slot | Need::News | Need::LeaderLease => slot = None,
             Need::End => return,
         }
+
         let wake_at = feeder.wake_at.take();
         tokio::select! {
             biased;
             _ = recalls.tick(), if !feeder.sent.is_empty() => sender.recall(),
             () = sender.outcomes(&mut outcomes) => feeder.settle(&mut outcomes),
-            read = feeder.ahead.finish() => if let Err(error) = read {
+            read = feeder.read_ahead.finish() => if let Err(error) = read {
                 return error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
             },
             found = sender.keep_place(), if need == Need::Slot => match found {
                 Some(found) => slot = Some(found),
+                // The sender is closed.
                 None => return,
             },
             () = wake.notified() => {}
             () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
-            () = sleep(LEASE_CHECK_PERIOD), if need == Need::Lease => {}
+            () = sleep(LEASE_CHECK_PERIOD), if need == Need::LeaderLease => {}
         }
     }
 }
 
-/// Gives all workers a moment to lend their slots. The first jobs would otherwise all go to the nearest one.
+/// Gives all workers a moment to offer their slots. The first jobs would otherwise all go to the nearest worker.
 async fn meet_workers(sender: &QueueSender) {
     let began = Instant::now();
     let _some_are_silent = timeout(ANSWER_TIMEOUT, sender.wait_for_workers()).await;
+
     let round_trip = began.elapsed();
     let _some_are_busy = timeout(MIN_SLOT_TIMEOUT + round_trip, sender.wait_for_places()).await;
 }
@@ -174,28 +192,37 @@ fn why_exhausted(job: &Job, attempts: u32, allowed: u32) -> Option<Failure> {
         let reason = format!("{NO_FURTHER_ATTEMPT}; the last error was: {last}");
         return Some(Failure::Failed(reason, None));
     }
-    (job.misses > 0 && attempts + 1 == allowed).then(missing)
+
+    // The job was missing after a failover, so the attempt that has become its last may have run already.
+    if job.misses > 0 && attempts + 1 == allowed {
+        return Some(missing());
+    }
+    None
 }
 
 impl Feeder {
-    /// Hands out jobs while workers have free slots, up to one batch. `slot` is one that is reserved already.
+    /// Hands out jobs while workers have free slots, and returns what to wait for. `slot` is a slot that is reserved already.
     fn deliver_some(&mut self, slot: &mut Option<impl Send>) -> Need {
         let leader = self.leader.clone();
-        for _ in 0..MAX_DELIVERY_BATCH {
+        for _ in 0..MAX_DELIVERIES_IN_A_ROW {
+            // Without the lease, another leader may be lending the same jobs.
             if !self.leader.term.has_lease() {
                 self.sender.recall();
-                return Need::Lease;
+                return Need::LeaderLease;
             }
+
             let has_slot = slot.is_some() || self.sender.has_room_now();
-            let now = self.leader.group.now();
+            let now = self.leader.raft.now();
             let Decision { next, is_halted, due } =
                 leader.with_mut(|agenda, state| self.decide(agenda, state, has_slot, now));
             self.wake_at = due.map(|due| Instant::now() + due.saturating_sub(now).min(MAX_SLEEP));
+
             match next {
                 Ok(delivery) => {
                     self.deliver(delivery);
                     *slot = None;
                 }
+                // The jobs that still wait in the router must not begin either.
                 Err(Need::Slot | Need::News) if is_halted => {
                     self.sender.recall();
                     return Need::News;
@@ -205,6 +232,7 @@ impl Feeder {
                 Err(need) => return need,
             }
         }
+
         Need::Slot
     }
 
@@ -216,17 +244,21 @@ impl Feeder {
         has_slot: bool,
         now: Duration,
     ) -> Decision {
-        if agenda.pace(state, self.queue, now) {
+        let has_more_to_lend = agenda.pace(state, self.queue, now);
+        if has_more_to_lend {
             self.leader.has_news.notify_one();
         }
+
         self.give_back_outdated(agenda, state, now);
         let is_paused =
             agenda.is_stopping || state.queue(self.queue).is_none_or(|queue| queue.is_paused);
         if is_paused {
             self.give_back(agenda, state, |_| true);
         }
+
+        // A suspension lasts for only one commit, so its jobs stay held.
         let is_halted =
-            is_paused || agenda.queues.get(&self.queue).is_none_or(|it| it.is_suspended);
+            is_paused || agenda.queues.get(&self.queue).is_none_or(|lending| lending.is_suspended);
         let next = self.take_next(agenda, state, has_slot && !is_halted, now);
         Decision { next, is_halted, due: self.next_due(agenda, now) }
     }
@@ -236,33 +268,40 @@ impl Feeder {
         let Some(lending) = agenda.queues.get_mut(&self.queue) else {
             return;
         };
+
         let limits = state.throttle(self.queue).limits;
-        let now = group_time(now);
-        let has_new_limits = std::mem::replace(&mut lending.limits, limits) != limits;
-        let has_expired = lending.loans.held().first_expiry().is_some_and(|at| at <= now);
+        let has_new_limits = lending.limits != limits;
+        lending.limits = limits;
         let may_be_outranked = std::mem::take(&mut lending.has_changed);
+
+        let now = group_time(now);
+        let has_expired = lending.loans.held().first_expiry().is_some_and(|at| at <= now);
         if has_new_limits || has_expired {
             self.give_back(agenda, state, |job| has_new_limits || job.expires <= now);
         }
+
+        // A group with a rate gets no loans while it has held jobs, so these are in the way as they are under a limit.
         let has_group_rate = state.group_rates().get(self.queue).is_some();
-        if may_be_outranked
-            && let Some(limit) = limits.per_group.or(has_group_rate.then_some(u32::MAX))
-        {
+        if may_be_outranked && (limits.per_group.is_some() || has_group_rate) {
+            let limit = limits.per_group.unwrap_or(u32::MAX);
             self.give_back(agenda, state, |job| is_outranked(state, self.queue, limit, job));
         }
     }
 
+    /// Gives back the held jobs that are unwanted, and wakes the proposer to commit that.
     fn give_back(
         &self,
         agenda: &mut Agenda,
         state: &State,
         is_unwanted: impl Fn(&Options) -> bool,
     ) {
-        for _ in 0..agenda.give_back(state, self.queue, is_unwanted) {
+        let given_back = agenda.give_back(state, self.queue, is_unwanted);
+        for _ in 0..given_back {
             self.leader.has_news.notify_one();
         }
     }
 
+    /// Returns the Raft time at which a held job expires, or a rate allows more.
     fn next_due(&self, agenda: &Agenda, now: Duration) -> Option<Duration> {
         let lending = agenda.queues.get(&self.queue)?;
         let expiry = lending.loans.held().first_expiry().map(Duration::from_millis);
@@ -279,79 +318,98 @@ impl Feeder {
     ) -> Result<Delivery, Need> {
         let lending = agenda.queues.get_mut(&self.queue).ok_or(Need::End)?;
         let has_waiting = state.jobs().ready().best(self.queue).is_some();
-        let may_begin =
-            lending.brake(now).is_none() && (has_waiting || !lending.loans.held().is_empty());
-        if lending.loans.held().is_empty() && lending.loans.early().is_empty() {
-            self.ahead.clear();
+        let has_held = !lending.loans.held().is_empty();
+        let may_begin = lending.reached_limit(now).is_none() && (has_waiting || has_held);
+
+        if !has_held && lending.loans.early().is_empty() {
+            self.read_ahead.clear();
         } else if !has_slot && !self.sent.is_empty() {
             // The workers are busy, and will soon want the next jobs.
-            self.ahead.request(state, lending.loans.held());
+            self.read_ahead.request(state, lending.loans.held());
         }
-        if !(has_slot && may_begin) {
+
+        if !has_slot || !may_begin {
             lending.idle_slots = 0;
             return Err(if may_begin { Need::Slot } else { Need::News });
         }
-        let fence = self.leader.term.fence();
-        let next = lending.next_job(state, self.queue, now);
-        let mut content = None;
-        match next {
-            Some((number, job)) => {
-                let Some(read) = self.ahead.take(number, job) else {
-                    self.ahead.request(state, lending.loans.held());
-                    return Err(Need::Content);
-                };
-                content = read;
-                lending.hand_out(state.jobs().options(number).group_key(), now);
+
+        let Some((number, job)) = lending.next_job(state, self.queue, now) else {
+            if !has_waiting {
+                lending.idle_slots = 0;
+                return Err(Need::News);
             }
-            None if has_waiting => lending.on_starved(self.sender.free_places()),
-            None => lending.idle_slots = 0,
+
+            // A worker has a free slot and a job is waiting, so only the job's loan is lacking.
+            lending.on_starved(self.sender.free_places());
+            self.ask_for_loans(&mut agenda.needing_loans);
+            return Err(Need::Loan);
+        };
+        let Some(content) = self.read_ahead.take(number, job) else {
+            self.read_ahead.request(state, lending.loans.held());
+            return Err(Need::Content);
+        };
+
+        lending.hand_out(state.jobs().options(number).group_key(), now);
+        if has_waiting && lending.may_run_low(state, number) {
+            self.ask_for_loans(&mut agenda.needing_loans);
         }
-        let is_low = next.is_none_or(|(number, _)| lending.may_run_low(state, number));
-        if has_waiting && is_low && agenda.hungry.insert(self.queue) {
-            self.leader.has_news.notify_one();
-        }
-        let (number, job) = next.ok_or(if has_waiting { Need::Loan } else { Need::News })?;
         let waited = Duration::from_millis(group_time(now).saturating_sub(job.time));
         lending.activity.waits.record(waited);
+
         let attempts = state.jobs().attempts(number, job);
         let allowed = state.retry_policy(number, job).attempts;
-        let attempt = Some(Box::new(Attempt {
+        let attempt = Attempt {
             number: attempts + 1,
             is_last: attempts + 1 >= allowed,
             pushed_at: job.pushed_at,
             group: state.jobs().options(number).group.clone(),
-        }));
+        };
+        let loan = Loan {
+            fence: self.leader.term.fence(),
+            stamp: job.stamp(number),
+            may_have_run: job.misses > 0,
+            attempt: Some(Box::new(attempt)),
+        };
+
         Ok(Delivery {
             number,
             id: job.id(),
             attempts,
-            loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0, attempt },
-            lost: lending.setbacks.take_lost(job.id(), Some(number)),
+            loan,
+            lost: lending.redeliveries.take_lost(job.id(), Some(number)),
             content,
             exhausted: why_exhausted(job, attempts, allowed),
         })
     }
 
+    /// Tells the proposer that the queue may need more loans, unless it has been told.
+    fn ask_for_loans(&self, needing_loans: &mut BTreeSet<QueueNumber>) {
+        let is_news = needing_loans.insert(self.queue);
+        if is_news {
+            self.leader.has_news.notify_one();
+        }
+    }
+
+    /// Sends a job to a worker, or fails it if it cannot begin. This runs outside the locks.
     fn deliver(&mut self, delivery: Delivery) {
         let Delivery { number, id, attempts, loan, lost, content, exhausted } = delivery;
         if let Some(failure) = exhausted {
             return self.fail_unsent(number, &failure);
         }
-        // A job without content is usually over, because a worker that was considered lost has completed it. It then
-        // cannot fail.
+
         let Some((headers, message)) = content.as_ref().and_then(content::decode) else {
-            let failure = Failure::Refused(match content {
-                Some(content) if !content.is_empty() => {
-                    "this version of dchan cannot read the job".into()
-                }
-                _ => content::LOST.into(),
-            });
-            return self.fail_unsent(number, &failure);
+            let reason = match content {
+                Some(content) if !content.is_empty() => "this version of dchan cannot read the job",
+                // A job without content is usually over, because a worker that was considered lost has completed it. The
+                // failure then has no effect.
+                _ => content::LOST,
+            };
+            return self.fail_unsent(number, &Failure::Refused(reason.into()));
         };
-        observe(|| Step::HandedOut { fence: loan.fence });
-        let lent =
-            self.sender
-                .lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
+
+        observe(|| environment::Step::HandedOut { fence: loan.fence });
+        let job = QueuedJob { id, attempts, headers, message };
+        let lent = self.sender.lend_fenced(job, loan, lost);
         self.sent.insert(id, Sent { number, lent, began: Instant::now() });
     }
 
@@ -361,15 +419,18 @@ impl Feeder {
         self.leader.has_news.notify_one();
     }
 
+    /// Puts the outcomes that workers have reported on the agenda.
     fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
         let leader = self.leader.clone();
-        // The workers of a node that closes are not lost, and the next leader asks them.
         let is_closed = self.sender.is_closed();
+
         leader.with(|agenda, state| {
             for (id, outcome) in outcomes.drain(..) {
-                if !is_closed || outcome != JobOutcome::Lost {
-                    self.on_outcome(agenda, state, id, outcome);
+                // When this node closes, its workers only seem to be lost. The next leader asks them for their jobs.
+                if is_closed && outcome == JobOutcome::Lost {
+                    continue;
                 }
+                self.on_outcome(agenda, state, id, outcome);
             }
         });
         leader.has_news.notify_one();
@@ -379,38 +440,44 @@ impl Feeder {
         let Some(lending) = agenda.queues.get_mut(&self.queue) else {
             return;
         };
-        let Sent { number, lent, began } = match self.sent.remove(&id) {
-            // The outcome belongs to an earlier, discarded job with the same id.
-            Some(sent) if outcome != JobOutcome::Lost && !sent.lent.is_settled() => {
-                self.sent.insert(id, sent);
-                return;
-            }
-            Some(sent) => sent,
-            None => {
-                let job =
-                    state.jobs().by_id(self.queue, id).filter(|_| outcome == JobOutcome::Done);
-                if let Some((number, _)) = job
-                    && lending.setbacks.take_lost(id, Some(number)).is_some()
-                {
+
+        let Some(sent) = self.sent.remove(&id) else {
+            // A worker that was considered lost can still complete its job, which then needs no further attempt.
+            if outcome == JobOutcome::Done
+                && let Some((number, _)) = state.jobs().by_id(self.queue, id)
+            {
+                let was_lost = lending.redeliveries.take_lost(id, Some(number)).is_some();
+                if was_lost {
                     agenda.settle(self.queue, number, None);
                 }
-                return;
             }
+            return;
         };
-        if matches!(
+
+        // Each outcome but `Lost` settles the handle of its job. If this handle is not settled, the outcome belongs to an
+        // earlier job with the same id, which was discarded.
+        if outcome != JobOutcome::Lost && !sent.lent.is_settled() {
+            self.sent.insert(id, sent);
+            return;
+        }
+
+        let Sent { number, lent, began } = sent;
+        let has_run = matches!(
             outcome,
             JobOutcome::Done | JobOutcome::Failed { .. } | JobOutcome::Refused { .. }
-        ) {
+        );
+        if has_run {
             lending.activity.runs.record(began.elapsed());
-            lending.setbacks.forget(&[id.0]);
+            lending.redeliveries.forget(&[id.0]);
         }
+
         let failure = match outcome {
             JobOutcome::Done => return agenda.settle(self.queue, number, None),
             JobOutcome::Returned => {
                 return agenda.settle(self.queue, number, Some(Return::Unbegun));
             }
             JobOutcome::Unreadable => {
-                let delay = millis(lending.setbacks.on_unreadable(id));
+                let delay = millis(lending.redeliveries.on_unreadable(id));
                 return agenda.settle(self.queue, number, Some(Return::Unreadable { delay }));
             }
             // The node has stopped, and the next leader asks the workers.
@@ -418,7 +485,7 @@ impl Feeder {
             JobOutcome::Failed { reason, retry_in } => Failure::Failed(reason, retry_in),
             JobOutcome::Refused { reason } => Failure::Refused(reason),
             JobOutcome::Lost => {
-                lending.setbacks.on_lost(id, Some(number), lent);
+                lending.redeliveries.on_lost(id, Some(number), lent);
                 Failure::Lost
             }
         };

@@ -1,4 +1,4 @@
-//! The decisions of a leader without a node or a group, for the fuzzers.
+//! The decisions of a leader without a node or Raft, for the fuzzers.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use crate::{protocol::Request, state::State};
 
 /// The maximum size of a job, in bytes.
 const MAX_MESSAGE: u64 = 1 << 20;
+/// An arbitrary time on the wall clock, in milliseconds since 1970.
+const WALL: u64 = 1 << 40;
 
 /// Returns the command and the payloads of the entry that a new leader makes of a request, unless it refuses it. The
 /// entry also fails the first lent job, which uses the settings that clients have sent.
@@ -25,20 +27,22 @@ pub(crate) fn propose(
     now: Duration,
 ) -> Option<(Bytes, Vec<Bytes>)> {
     request.check(MAX_MESSAGE).ok()?;
+
     let mut agenda = Agenda::new(state, now);
-    agenda.timetable.set_offset(1 << 40, state, now.as_millis() as u64);
+    agenda.timetable.set_offset(WALL as i64, state, now.as_millis() as u64);
     if let Some(job) = agenda.running().min() {
         let failure = Failure::Failed("busy".into(), None);
         agenda.fail_attempt(state, job, &failure, &LogLimit::default());
     }
     agenda.add_request(request, oneshot::channel().0)?;
+
     let conditions = Conditions {
-        message: MAX_MESSAGE,
+        max_message: MAX_MESSAGE,
         full: is_full.then(|| "no room".into()),
         now,
-        wall: 1 << 40,
+        wall: WALL,
         epoch: 0,
-        has_lease: true,
+        has_leader_lease: true,
     };
     let proposal = Proposal::build(&mut agenda, state, &conditions, &Resources::default());
     assert_eq!(proposal.waiters.len(), 1, "a valid request fits into an entry");

@@ -1,7 +1,7 @@
 //! Enforces the rate for each group of a queue, with a [`Pacer`] for each group that has had a job lately.
 //!
 //! A group is lent as many jobs as it has tokens. It is then *paced*, which hides it from the choice of the next jobs, until
-//! those are handed out and its next token is near. A timer tells that, so paced groups are never scanned.
+//! its jobs are handed out and its next token is near. A timer tells when that is, so paced groups are never scanned.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,33 +17,36 @@ use crate::{
 /// A job is lent this long before its token, so that the commit of its loan does not lower the rate.
 const LEAD: Duration = Duration::from_millis(100);
 
-/// Times are those of the Raft group.
+/// The pacers of one queue's groups. Its times are Raft times.
 #[derive(Default)]
 pub(super) struct GroupPacers {
+    /// The rate for each group, as of the last [`update`](Self::update).
     rate: Option<Rate>,
+    /// A group without a pacer has a full bucket.
     pacers: BTreeMap<GroupKey, Pacer>,
     /// When to look at a group again. A timer that is outdated does no harm.
     timers: BTreeSet<(Duration, GroupKey)>,
 }
 
 impl GroupPacers {
-    /// Returns the pacers of a leader whose term begins now. A job that is lent may have begun a moment ago.
+    /// Returns the pacers of a leader whose term begins now.
     pub(super) fn new(state: &State, queue: QueueNumber, now: Duration) -> Self {
-        let mut this = Self::default();
-        if state.group_rates().get(queue).is_some() {
-            let jobs = state.jobs();
-            let ended = state
-                .group_rates()
-                .recent_of(queue)
-                .map(|(group, at)| (group, Duration::from_millis(at)));
-            let lent = jobs
-                .in_phase(queue, Phase::Lent, 0)
-                .map(|job| (jobs.options(job).group_key(), now));
-            this.pacers
-                .extend(ended.chain(lent).map(|(group, at)| (group, Pacer::after(Some(at)))));
-            this.pacers.remove(&UNGROUPED);
+        if state.group_rates().get(queue).is_none() {
+            return Self::default();
         }
-        this
+
+        // Each bucket counts as emptied at the latest time at which a job of its group can have begun. That is the end of
+        // the group's last loan, or now if a job is still lent.
+        let mut pacers = BTreeMap::new();
+        for (group, ended_at) in state.group_rates().recent_of(queue) {
+            pacers.insert(group, Pacer::after(Some(Duration::from_millis(ended_at))));
+        }
+        for job in state.jobs().in_phase(queue, Phase::Lent, 0) {
+            pacers.insert(state.jobs().options(job).group_key(), Pacer::after(Some(now)));
+        }
+        pacers.remove(&UNGROUPED);
+
+        Self { pacers, ..Self::default() }
     }
 
     pub(super) fn rate(&self) -> Option<Rate> {
@@ -55,17 +58,17 @@ impl GroupPacers {
         let Some(rate) = self.rate.filter(|_| group != UNGROUPED) else {
             return usize::MAX;
         };
-        self.pacers
-            .get(&group)
-            .copied()
-            .unwrap_or_default()
-            .tokens(rate, now + LEAD)
-            .max(1) as usize
+
+        // A job that is lent before its token does no harm, because `blocked_until` keeps it from beginning.
+        let pacer = self.pacers.get(&group).copied().unwrap_or_default();
+        pacer.tokens(rate, now + LEAD).max(1) as usize
     }
 
     /// Returns when the next job of a group may begin, unless it may now.
     pub(super) fn blocked_until(&self, group: GroupKey, now: Duration) -> Option<Duration> {
-        Some(self.pacers.get(&group)?.ready_at(self.rate?)).filter(|at| *at > now)
+        let pacer = self.pacers.get(&group)?;
+        let ready_at = pacer.ready_at(self.rate?);
+        if ready_at > now { Some(ready_at) } else { None }
     }
 
     /// Takes the token for a job that begins now.
@@ -77,6 +80,7 @@ impl GroupPacers {
         }
     }
 
+    /// Returns when the next timer is due.
     pub(super) fn first_due(&self) -> Option<Duration> {
         self.timers.first().map(|(due, _)| *due)
     }
@@ -91,28 +95,46 @@ impl GroupPacers {
         now: Duration,
     ) -> bool {
         let mut groups = loans.take_changed_groups();
+
+        // With another rate, all that was decided under the old one is void.
         let rate = state.group_rates().get(queue);
-        let has_new_rate = std::mem::replace(&mut self.rate, rate) != rate;
+        let has_new_rate = self.rate != rate;
+        self.rate = rate;
         if has_new_rate {
             state.clear_paced(queue);
             self.timers.clear();
-            self.pacers.retain(|_, _| rate.is_some());
+            if rate.is_none() {
+                self.pacers.clear();
+            }
             groups.extend(self.pacers.keys());
         }
-        // The times of early jobs outlast the rate, and one that stayed in the past would keep the feeder from sleeping.
+
+        // This is needed even without a rate. The times of early jobs outlast the rate, and a time that stayed in the past
+        // would keep the feeder from sleeping.
         loans.wake_early(state.jobs(), now);
         let Some(rate) = rate else {
             return has_new_rate;
         };
-        while self.first_due().is_some_and(|due| due <= now) {
-            groups.extend(self.timers.pop_first().map(|(_, group)| group));
+
+        while let Some(&(due, group)) = self.timers.first()
+            && due <= now
+        {
+            self.timers.pop_first();
+            groups.push(group);
         }
-        let mut has_more = has_new_rate;
+
+        let mut has_more_to_lend = has_new_rate;
         for group in groups {
-            let is_paced = loans.holds_group(group) || self.set_timer(group, rate, now);
-            has_more |= state.set_paced(queue, group, is_paced) && !is_paced;
+            // A group with held jobs needs no timer, as it is looked at again when they leave.
+            let is_paced = if loans.holds_group(group) {
+                true
+            } else {
+                self.set_timer(group, rate, now)
+            };
+            let has_changed = state.set_paced(queue, group, is_paced);
+            has_more_to_lend |= has_changed && !is_paced;
         }
-        has_more
+        has_more_to_lend
     }
 
     /// Sets the timer of a group without held jobs, or drops its pacer. Returns whether its next token is far away.
@@ -120,14 +142,21 @@ impl GroupPacers {
         let Some(pacer) = self.pacers.get(&group) else {
             return false;
         };
+
         let lend_at = pacer.ready_at(rate).saturating_sub(LEAD);
-        let due = if lend_at > now { lend_at } else { pacer.full_at(rate) };
-        if due > now {
-            self.timers.insert((due, group));
+        if lend_at > now {
+            self.timers.insert((lend_at, group));
+            return true;
+        }
+
+        // The group may get loans. Its pacer is needed only until the bucket is full.
+        let full_at = pacer.full_at(rate);
+        if full_at > now {
+            self.timers.insert((full_at, group));
         } else {
             self.pacers.remove(&group);
         }
-        lend_at > now
+        false
     }
 }
 

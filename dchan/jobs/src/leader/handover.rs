@@ -11,13 +11,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use dchan_core::{
     JobId, NodeId,
-    internal::{JobState, QueueHost},
+    internal::{JobState as StateAtWorker, QueueHost},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{Leader, agenda::Agenda};
+use super::{Leader, agenda::Agenda, loans::LoanId};
 use crate::{
     entry::{Entry, JobNumber, Op, Return},
     protocol::{Answer, Request},
@@ -33,15 +33,13 @@ const ARRIVAL_PERIOD: Duration = Duration::from_millis(50);
 const RETURN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the entry out of turn may take after that.
 const OUT_OF_TURN_TIMEOUT: Duration = Duration::from_millis(4500);
-/// So many returns fit into one entry. Only jobs for which workers have free slots need one.
+/// So many returns fit into one entry. Only counted loans need one, and these are made only for free slots of workers.
 const MAX_RETURNS: usize = 1 << 16;
 
-/// The numbers of jobs, by their ids and stamps.
-type Sent = BTreeMap<(JobId, u64), JobNumber>;
-
+/// Stops feeding, and commits the return of the jobs that no worker has. Each step has a time limit.
 pub(super) async fn prepare(leader: &Leader) {
     leader.stop_feeding();
-    let is_counted = leader.with(|agenda, state| has_counted_loans(agenda, state));
+    let has_counted = leader.with(|agenda, state| has_counted_loans(agenda, state));
 
     let _some_are_missing = timeout(ARRIVAL_TIMEOUT, wait_for_arrivals(leader)).await;
 
@@ -49,7 +47,9 @@ pub(super) async fn prepare(leader: &Leader) {
     let returning = leader.commit(Request::Outcomes(Vec::new()));
     let is_committed =
         matches!(timeout(RETURN_TIMEOUT, returning).await, Ok(Some(Answer::Committed)));
-    if is_committed || !is_counted {
+
+    // A loan that is not counted can be left to the next leader, which lends the job again without using an attempt.
+    if is_committed || !has_counted {
         return;
     }
 
@@ -59,8 +59,10 @@ pub(super) async fn prepare(leader: &Leader) {
         wall,
         ops: counted_returns(agenda, state),
     });
+
     let returning = leader.term.commit_out_of_turn(entry.encode());
-    if !matches!(timeout(OUT_OF_TURN_TIMEOUT, returning).await, Ok(Ok(()))) {
+    let is_committed = matches!(timeout(OUT_OF_TURN_TIMEOUT, returning).await, Ok(Ok(())));
+    if !is_committed {
         warn!(target: targets::LEADER_FEEDER, "the leadership moves before all returns of jobs are committed: last attempts that have not begun may fail");
     }
 }
@@ -70,7 +72,7 @@ fn has_counted_loans(agenda: &Agenda, state: &State) -> bool {
     let jobs = state.jobs();
     let mut lent = agenda.queues.keys().flat_map(|queue| jobs.in_phase(*queue, Phase::Lent, 0));
     !agenda.proposed_counted_loans.is_empty()
-        || lent.any(|job| jobs.get(job).is_some_and(|it| it.is_counted))
+        || lent.any(|number| jobs.get(number).is_some_and(|job| job.is_counted))
 }
 
 /// Returns the operations that end the counted loans which have used no attempt, and are still open after the entry in flight.
@@ -101,12 +103,16 @@ fn counted_returns(agenda: &Agenda, state: &State) -> Vec<Op> {
 
 /// Waits until each job that was handed out is known to the process of a worker, or is back.
 async fn wait_for_arrivals(leader: &Leader) {
-    let mut sent = leader.with(|agenda, state| {
-        let running =
-            agenda.running().filter_map(|number| Some((number, state.jobs().get(number)?)));
-        Sent::from_iter(running.map(|(number, job)| ((job.id(), job.stamp(number)), number)))
+    let mut sent = BTreeMap::<LoanId, JobNumber>::new();
+    leader.with(|agenda, state| {
+        for number in agenda.running() {
+            if let Some(job) = state.jobs().get(number) {
+                sent.insert((job.id(), job.stamp(number)), number);
+            }
+        }
     });
 
+    // Each node gets one question at a time, and is idle between two of them.
     let mut idle: Vec<NodeId> = leader.node.view().borrow().nodes.keys().copied().collect();
     let mut asked = FuturesUnordered::new();
     loop {
@@ -125,6 +131,7 @@ async fn wait_for_arrivals(leader: &Leader) {
         let Some((node, found)) = asked.next().await else {
             return;
         };
+
         idle.push(node);
         for (id, stamp, _) in found {
             sent.remove(&(id, stamp));
@@ -132,12 +139,12 @@ async fn wait_for_arrivals(leader: &Leader) {
     }
 }
 
-/// Returns those of the jobs that a process knows. It pauses unless that has any, as it is going to be asked again.
+/// Returns those of the jobs that a process knows. If there are none, this pauses first, as the caller asks again at once.
 async fn ask(
     leader: &Leader,
     node: NodeId,
-    jobs: Vec<(JobId, u64)>,
-) -> (NodeId, Vec<(JobId, u64, JobState)>) {
+    jobs: Vec<LoanId>,
+) -> (NodeId, Vec<(JobId, u64, StateAtWorker)>) {
     let answer = QueueHost(&leader.node).fence_and_find(node, leader.term.fence(), &jobs).await;
     // A process that has not answered is asked again.
     let found = answer.unwrap_or_default();

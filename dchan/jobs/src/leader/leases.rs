@@ -2,6 +2,8 @@
 //!
 //! Grants and revocations are committed. A renewal is not: the leader confirms that it still leads, and notes the time.
 //! A new leader therefore takes each lease as renewed when its own term began.
+//!
+//! In this file, a *lease* is always that of a singleton. An *offer* is the random id under which a node asks for one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,33 +19,36 @@ use crate::{
 /// The time after its last renewal at which a lease is revoked. Its holder has stopped 2 s earlier.
 const REVOKE_AFTER: Duration = Duration::from_secs(12);
 
-/// The number of revocations in one entry.
+/// The maximum number of revocations in one entry.
 const MAX_REVOKED: usize = 64;
 
-/// When each lease expires. One that is missing here is being revoked.
+/// When each lease expires. A lease that is in the state but not here is being revoked.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct SingletonLeases {
     expiries: BTreeMap<Box<str>, Instant>,
     /// No lease expires before this time.
     next_check: Option<Instant>,
 }
 
-impl Leases {
+impl SingletonLeases {
+    /// Starts the time of a lease that was just granted, or that this leader has inherited.
     pub(super) fn begin(&mut self, name: Box<str>) {
         let expiry = Instant::now() + REVOKE_AFTER;
         self.expiries.insert(name, expiry);
         self.next_check.get_or_insert(expiry);
     }
 
-    /// Returns the token, or `None` if the offer does not have the lease.
+    /// Extends a lease and returns its token, or `None` if the offer does not have the lease.
     fn renew(&mut self, singletons: &Singletons, name: &str, offer: u64) -> Option<i64> {
         let token = singletons.token(name, offer)?;
-        *self.expiries.get_mut(name)? = Instant::now() + REVOKE_AFTER;
+        let expiry = self.expiries.get_mut(name)?;
+        *expiry = Instant::now() + REVOKE_AFTER;
         Some(token)
     }
 
     /// Returns when the first lease expires, or an earlier time that is still to come.
     pub(super) fn next_check(&mut self, singletons: &Singletons) -> Option<Instant> {
+        // Renewals and releases leave `next_check` as it is, so it is brought up to date only when it has come.
         if self.next_check? <= Instant::now() {
             self.expiries.retain(|name, _| singletons.holders.contains_key(name));
             self.next_check = self.expiries.values().min().copied();
@@ -51,40 +56,49 @@ impl Leases {
         self.next_check
     }
 
+    /// Adds the revocations of expired leases to `ops`. These leases cannot be renewed from now on.
     pub(super) fn revoke_expired(&mut self, singletons: &Singletons, ops: &mut Vec<Op>) {
         if self.next_check.is_none_or(|time| time > Instant::now()) {
             return;
         }
+
         let now = Instant::now();
-        let expired = self.expiries.iter().filter(|(_, expiry)| **expiry <= now);
-        for name in Vec::from_iter(expired.take(MAX_REVOKED).map(|(name, _)| name.clone())) {
+        let expired: Vec<_> = self
+            .expiries
+            .iter()
+            .filter(|(_, expiry)| **expiry <= now)
+            .take(MAX_REVOKED)
+            .map(|(name, _)| name.clone())
+            .collect();
+
+        for name in expired {
             self.expiries.remove(&name);
-            ops.extend(
-                singletons
-                    .holders
-                    .get(&name)
-                    .map(|holder| Op::Revoke { name, offer: holder.offer }),
-            );
+            // A lease that its holder has released needs no revocation.
+            if let Some(holder) = singletons.holders.get(&name) {
+                ops.push(Op::Revoke { name, offer: holder.offer });
+            }
         }
     }
 }
 
 /// Handles a request like [`Leader::answer`].
 pub(super) async fn answer(leader: &Arc<Leader>, request: LeaseRequest) -> Option<Answer> {
-    if !leader.term.has_lease() {
+    if !leader.has_majority() {
         return None;
     }
+
     let LeaseRequest { name, offer, action } = &request;
     let needs_entry = match action {
         LeaseAction::Acquire(_) => {
-            match leader.group.read(|state| may_grant(leader, state.singletons(), name)) {
+            match leader.raft.read(|state| may_grant(leader, state.singletons(), name)) {
                 Ok(may_grant) => may_grant,
                 Err(reason) => return Some(Answer::Refused(reason)),
             }
         }
         LeaseAction::Renew => false,
-        // The grant may still be on its way through the log.
-        LeaseAction::Release => leader.group.read(State::format) >= Format::Two,
+        // A release is committed even if the offer has no lease, as its grant may still be on its way through the log. Only
+        // before format 2 can there be no grant.
+        LeaseAction::Release => leader.raft.read(State::format) >= Format::Two,
     };
     if needs_entry {
         let answer = leader.commit(Request::Lease(request.clone())).await?;
@@ -92,21 +106,26 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: LeaseRequest) -> Optio
             return Some(answer);
         }
     }
+
     if !holds(leader, &request) {
         return Some(Answer::Lease(None));
     }
+
+    // A renewal is not in the log, so it counts only if no other leader can have taken over.
     leader.term.confirm().await.ok()?;
-    Some(Answer::Lease(
-        leader.with(|agenda, state| agenda.leases.renew(state.singletons(), name, *offer)),
-    ))
+    let token = leader
+        .with(|agenda, state| agenda.singleton_leases.renew(state.singletons(), name, *offer));
+    Some(Answer::Lease(token))
 }
 
+/// Returns whether the offer of a request has the lease.
 fn holds(leader: &Leader, request: &LeaseRequest) -> bool {
     leader
-        .group
+        .raft
         .read(|state| state.singletons().token(&request.name, request.offer).is_some())
 }
 
+/// Returns whether a lease is free now, or the reason for refusing the request.
 fn may_grant(leader: &Leader, singletons: &Singletons, name: &str) -> Result<bool, String> {
     if singletons.holders.contains_key(name) {
         return Ok(false);
@@ -114,10 +133,14 @@ fn may_grant(leader: &Leader, singletons: &Singletons, name: &str) -> Result<boo
     if singletons.holders.len() >= MAX_SINGLETONS {
         return Err(format!("the cluster has {MAX_SINGLETONS} singletons already"));
     }
-    let since = |time| leader.group.now().saturating_sub(Duration::from_millis(time));
-    if singletons.restored_at.is_some_and(|time| since(time) < REVOKE_AFTER) {
+
+    // A holder in the cluster from which a backup was restored may still be running.
+    if let Some(restored_at) = singletons.restored_at
+        && leader.raft.now().saturating_sub(Duration::from_millis(restored_at)) < REVOKE_AFTER
+    {
         return Ok(false);
     }
-    // A recovery may have lost the entry of a grant.
+
+    // A recovery may have lost the entry of a grant, whose holder must have stopped before the next grant.
     Ok(singletons.epoch == leader.epoch() || leader.began.elapsed() >= REVOKE_AFTER)
 }

@@ -3,6 +3,9 @@
 //! A worker may get a job only once the log says that it is lent. To save a commit for each job, the leader lends a
 //! *window* of jobs ahead, which follows the rate at which workers take them. So a lent job has not necessarily begun,
 //! and attempts are counted by their outcomes.
+//!
+//! A *counted* loan is the exception: it uses an attempt even if the job is missing after a failover. Such a job is lent
+//! only for a free slot of a worker. [`Round`] decides which jobs are not lent ahead.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,16 +26,20 @@ use crate::{
     state::{GroupKey, Job, Options, Phase, QueueNumber, State, Tally, UNGROUPED},
 };
 
+/// The bounds of the window, in jobs.
 const MIN_WINDOW: usize = 8;
 const MAX_WINDOW: usize = 4096;
 /// The window shrinks to the number of jobs that workers take in this time.
 const WINDOW_TIME: Duration = Duration::from_millis(250);
-/// A job that was missing so often may be what kills the leaders, if they have workers of their own.
+/// The shortest time over which that rate of the workers is measured.
+const WINDOW_SAMPLE_TIME: Duration = Duration::from_secs(1);
+/// A job that was missing after so many failovers may be what kills the leaders, if they have workers of their own.
 const MAX_MISSES: u8 = 2;
-/// Jobs whose rate limit has such an interval are not lent ahead. The log then tells a new leader how long to wait.
+/// If the rate of a queue leaves at least this time between two jobs, none is lent ahead. The log then tells a new leader
+/// how long to wait.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The same for the rate of a group. It is longer, because each such job waits for a commit after its slot is free.
+/// If the rate for each group leaves at least this time between two jobs, a job with a group is lent only for a free slot.
+/// This exceeds [`SLOW_INTERVAL`], because each such job waits for a commit after its slot is free.
 const SLOW_GROUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The leader's view of one queue.
@@ -45,7 +52,9 @@ pub(super) struct Lending {
     pub(super) idle_slots: usize,
     /// Wakes the feeder, once the queue has one.
     pub(super) feeder: Option<Arc<Notify>>,
-    pub(super) setbacks: Redeliveries,
+    /// The jobs whose workers were lost, or could not decode them.
+    pub(super) redeliveries: Redeliveries,
+    /// The counters and histograms for the metrics.
     pub(super) activity: QueueActivity,
     /// The excerpts of the jobs in the last report for the overview.
     pub(super) texts: BTreeMap<JobNumber, String>,
@@ -53,27 +62,41 @@ pub(super) struct Lending {
     pub(super) limits: Limits,
     /// A commit has changed the queue since the held jobs were compared with the others of their groups.
     pub(super) has_changed: bool,
-    pub(super) groups: GroupPacers,
+    /// Enforces the rate for each group.
+    pub(super) group_pacers: GroupPacers,
+    /// Enforces the rate of the whole queue.
     pacer: Pacer,
     window: Window,
     /// For each priority, the group of the last job that was lent.
     last_lent: [GroupKey; 3],
-    /// The highest priority of the jobs that the last entry had no room for. Lower ones must not overtake them.
-    left: Option<Priority>,
-    /// The same for the jobs that have returned, until a job with the lowest priority has had its turn.
-    returned: Option<Priority>,
+    /// The highest priority of the jobs that the last entry has left waiting. Lower priorities must not overtake them.
+    best_unlent: Option<Priority>,
+    /// The highest priority of the jobs that were given back, and wait to be lent again. Lower priorities must not overtake
+    /// them either. This is cleared when a job with the lowest priority has its turn.
+    best_returned: Option<Priority>,
 }
 
 /// For each priority, how many new jobs can be lent in the entry of their push.
 #[derive(Default)]
-pub(super) struct Room([usize; 3]);
+pub(super) struct Quota([usize; 3]);
 
-/// The limit that keeps the next job from beginning.
+/// The limit of a queue that keeps its next job from beginning.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Brake {
+pub(super) enum ReachedLimit {
     AtOnce,
-    /// Until this time of the group.
+    /// The rate allows the next job at this Raft time.
     Rate(Duration),
+}
+
+/// One round of lending: what decides whether a queue's jobs may be lent ahead in the entry that is being built.
+struct Round<'a> {
+    state: &'a State,
+    /// The rate of the queue leaves at least [`SLOW_INTERVAL`] between two jobs.
+    is_slow: bool,
+    /// The rate for each group leaves at least [`SLOW_GROUP_INTERVAL`] between two jobs.
+    has_slow_groups: bool,
+    /// How many of the jobs that this round lends could begin right after its commit.
+    usable_slots: usize,
 }
 
 /// The number of jobs to lend ahead.
@@ -89,104 +112,127 @@ impl Lending {
     pub(super) fn new(state: &State, queue: QueueNumber, now: Duration) -> Self {
         let loans = Loans::new(state.jobs().in_phase(queue, Phase::Lent, 0));
         let throttle = state.throttle(queue);
-        let settled_at = throttle.settled_at.map(|at| Duration::from_millis(at.saturating_add(1)));
-        let pacer = Pacer::after(if loans.running_count() == 0 {
-            settled_at
+
+        // The rate must hold across the change of the leader, so the pacer assumes the latest time at which a job can have
+        // begun. A job that is still lent may have begun a moment ago. The time in the state is rounded down.
+        let last_begun = if loans.running_count() == 0 {
+            throttle.settled_at.map(|at| Duration::from_millis(at.saturating_add(1)))
         } else {
             Some(now)
-        });
-        let groups = GroupPacers::new(state, queue, now);
-        Self { loans, pacer, groups, limits: throttle.limits, ..Self::default() }
+        };
+
+        Self {
+            loans,
+            pacer: Pacer::after(last_begun),
+            group_pacers: GroupPacers::new(state, queue, now),
+            limits: throttle.limits,
+            ..Self::default()
+        }
     }
 
-    /// Adds the next loans to `ops`, at most `most`. Returns the room for new jobs in the same entry.
+    /// Adds the next loans to `ops`, at most `most`. Returns the quota for the jobs that are pushed in the same entry.
     pub(super) fn lend(
         &mut self,
         state: &State,
-        number: QueueNumber,
+        queue: QueueNumber,
         most: usize,
         now: Duration,
         ops: &mut Vec<Op>,
-    ) -> Room {
-        if most == 0 || state.queue(number).is_none_or(|queue| queue.is_paused) {
-            return Room::default();
+    ) -> Quota {
+        if most == 0 || state.queue(queue).is_none_or(|queue| queue.is_paused) {
+            return Quota::default();
         }
+
         self.window.shrink();
-        let rate = state.throttle(number).limits.rate;
-        let is_slow = rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_INTERVAL);
-        let has_slow_groups = self
-            .groups
-            .rate()
-            .is_some_and(|rate| pacer::interval(rate) >= SLOW_GROUP_INTERVAL);
-        let is_counted = |job| must_count(state, job);
-        let slots = self.usable_slots(has_slow_groups);
-        // A job that needs a slot is lent together with others only if all of them have one.
-        let is_alone = |job, position| {
-            let needs_slot =
-                is_counted(job) || (has_slow_groups && state.jobs().options(job).group.is_some());
-            is_slow || (needs_slot && (position > slots || is_suspect(state, job)))
-        };
-        let allowance = |group| self.groups.allowance(group, now);
-        let mut count = 0;
-        let Choice { mut turns, left } = self.turns(state, number).choose(allowance, |job| {
-            count += 1;
-            is_alone(job, count) || count == most
-        });
-        if let Some(last) = turns.last().filter(|last| is_alone(last.job, turns.len())) {
-            let is_due = turns.len() == 1
-                && self.idle_slots > 0
-                && self.loans.held().ahead(last.priority) == 0;
-            if !is_due {
-                turns.pop();
-            }
-        }
-        for Turn { job, priority, group } in turns.iter().copied() {
+        let round = Round::new(self, state, queue);
+        let Choice { turns, best_unlent } = self.choose(&round, queue, most, now);
+
+        for &Turn { job, priority, group } in &turns {
             self.last_lent[priority as usize] = group;
-            ops.push(Op::Lend { job, is_counted: is_counted(job) });
+            ops.push(Op::Lend { job, is_counted: must_count(state, job) });
         }
-        self.left = left;
-        Room(Priority::ALL.map(|priority| {
-            let chosen = turns.iter().take_while(|turn| turn.priority <= priority).count();
-            let room = self.window.size.saturating_sub(self.loans.held().ahead(priority) + chosen);
-            if !is_slow && left.is_none_or(|left| priority < left) {
-                room
-            } else {
-                0
-            }
-        }))
+        self.best_unlent = best_unlent;
+
+        if round.is_slow {
+            return Quota::default();
+        }
+        Quota(Priority::ALL.map(|priority| self.quota_after(&turns, priority)))
     }
 
-    /// Returns how many jobs besides the held ones could begin right after the next commit, if that is known.
+    /// Chooses at most `most` jobs to lend in this round.
+    fn choose(&self, round: &Round<'_>, queue: QueueNumber, most: usize, now: Duration) -> Choice {
+        // The choice ends with the first job that must go alone, so that no job overtakes it.
+        let mut position = 0;
+        let mut choice = self.turns(round.state, queue).choose(
+            |group| self.group_pacers.allowance(group, now),
+            |job| {
+                position += 1;
+                round.must_go_alone(job, position) || position == most
+            },
+        );
+
+        // That job is lent only if it is the next to begin, and a worker waits for it. Otherwise a later round lends it.
+        if let Some(&last) = choice.turns.last()
+            && round.must_go_alone(last.job, choice.turns.len())
+        {
+            let is_next = choice.turns.len() == 1 && self.loans.held().ahead(last.priority) == 0;
+            if !is_next || self.idle_slots == 0 {
+                choice.turns.pop();
+            }
+        }
+        choice
+    }
+
+    /// Returns how many new jobs of a priority still fit into the window, once the jobs in `turns` are lent.
+    fn quota_after(&self, turns: &[Turn], priority: Priority) -> usize {
+        // A new job must not overtake a waiting job of the same or a higher priority.
+        if self.best_unlent.is_some_and(|unlent| unlent <= priority) {
+            return 0;
+        }
+
+        let chosen = turns.iter().take_while(|turn| turn.priority <= priority).count();
+        self.window.size.saturating_sub(self.loans.held().ahead(priority) + chosen)
+    }
+
+    /// Returns how many jobs besides the held ones could begin right after the next commit, or 0 if that is unknown.
     fn usable_slots(&self, has_slow_groups: bool) -> usize {
+        // Under a rate, a free slot does not mean that a job may begin.
         let is_paced =
-            self.limits.rate.is_some() || (self.groups.rate().is_some() && !has_slow_groups);
+            self.limits.rate.is_some() || (self.group_pacers.rate().is_some() && !has_slow_groups);
         if is_paced {
             return 0;
         }
+
         let most = self.limits.at_once.map_or(usize::MAX, |most| most as usize);
         let slots = self.idle_slots.min(most.saturating_sub(self.loans.running_count()));
         let held = self.loans.held().ahead(Priority::Low);
         slots.saturating_sub(held)
     }
 
-    /// Returns whether a new job can be lent in the entry of its push. One that is lent alone cannot, nor any behind it.
-    pub(super) fn take_room(
+    /// Takes a new job off the quota, and returns whether the job can be lent in the entry of its push.
+    pub(super) fn take_quota(
         &mut self,
-        Room(room): &mut Room,
+        Quota(quota): &mut Quota,
         priority: Priority,
-        is_alone: bool,
+        is_last_attempt: bool,
     ) -> bool {
-        if is_alone {
-            room[priority as usize..].fill(0);
+        // A job counts against its own priority and against the lower ones, whose jobs begin after it.
+        let affected = &mut quota[priority as usize..];
+
+        // A last attempt needs a counted loan, which a push cannot make. No later job may overtake it meanwhile.
+        if is_last_attempt {
+            affected.fill(0);
         }
-        let has_room = room[priority as usize] > 0;
-        room[priority as usize..]
-            .iter_mut()
-            .for_each(|room| *room = room.saturating_sub(1));
-        if !has_room {
-            self.left = Some(self.left.map_or(priority, |left| left.min(priority)));
+
+        let can_lend = affected.first().is_some_and(|jobs| *jobs > 0);
+        for jobs in affected {
+            *jobs = jobs.saturating_sub(1);
         }
-        has_room
+
+        if !can_lend {
+            self.best_unlent = Some(higher(self.best_unlent, priority));
+        }
+        can_lend
     }
 
     /// Returns whether lending more jobs is worth an entry of its own.
@@ -194,11 +240,13 @@ impl Lending {
         self.turns(state, queue).is_running_low()
     }
 
-    /// Returns whether the queue may be running low now that this job is handed out. It takes no search.
+    /// Returns whether the queue may be running low now that this job is handed out. Unlike
+    /// [`is_running_low`](Self::is_running_low), this looks at no waiting job, so it is cheap enough for each hand-out.
     pub(super) fn may_run_low(&self, state: &State, job: JobNumber) -> bool {
         let options = state.jobs().options(job);
         let priority = options.priority;
         let group = options.group_key();
+
         self.loans.held().ahead(priority) <= self.window.size / 2
             || (group != UNGROUPED && !self.loans.held().has_group(priority, group))
     }
@@ -209,24 +257,28 @@ impl Lending {
         Turns { ready, queue, held, window: self.window.size, last: self.last_lent }
     }
 
-    /// Returns the limit of the whole queue that allows no further job at the time `now` of the group.
-    pub(super) fn brake(&self, now: Duration) -> Option<Brake> {
+    /// Returns the limit of the whole queue that allows no further job now.
+    pub(super) fn reached_limit(&self, now: Duration) -> Option<ReachedLimit> {
         let Limits { at_once, rate, .. } = self.limits;
         if at_once.is_some_and(|most| self.loans.running_count() >= most as usize) {
-            return Some(Brake::AtOnce);
+            return Some(ReachedLimit::AtOnce);
         }
-        rate.map(|rate| self.pacer.ready_at(rate))
-            .filter(|at| *at > now)
-            .map(Brake::Rate)
+
+        let ready_at = self.pacer.ready_at(rate?);
+        if ready_at > now {
+            Some(ReachedLimit::Rate(ready_at))
+        } else {
+            None
+        }
     }
 
     /// Returns the next time at which a rate may allow more than now.
     pub(super) fn rate_due(&self, now: Duration) -> Option<Duration> {
-        let own = match self.brake(now) {
-            Some(Brake::Rate(until)) => Some(until),
-            Some(Brake::AtOnce) | None => None,
+        let queue_due = match self.reached_limit(now) {
+            Some(ReachedLimit::Rate(until)) => Some(until),
+            Some(ReachedLimit::AtOnce) | None => None,
         };
-        [own, self.groups.first_due(), self.loans.first_early()]
+        [queue_due, self.group_pacers.first_due(), self.loans.first_early()]
             .into_iter()
             .flatten()
             .min()
@@ -245,26 +297,30 @@ impl Lending {
                 return None;
             }
             if best == Priority::Low {
-                self.returned = None;
+                // Even the lowest priority overtakes no job, so the jobs that were given back need no more protection.
+                self.best_returned = None;
             }
+
             let number = self.loans.held().peek()?;
-            if let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) {
-                let options = state.jobs().options(number);
-                let Some(until) = self.groups.blocked_until(options.group_key(), now) else {
-                    return Some((number, job));
-                };
-                self.loans.set_early(number, options, until);
+            let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
+                // A worker that was considered lost has completed the job since it was lent. Its turn passes.
+                self.loans.begin_next(now);
+                self.loans.end(number);
                 continue;
+            };
+
+            // A job that the rate of its group does not allow yet steps aside for the jobs of other groups.
+            let options = state.jobs().options(number);
+            match self.group_pacers.blocked_until(options.group_key(), now) {
+                Some(until) => self.loans.set_early(number, options, until),
+                None => return Some((number, job)),
             }
-            // A worker that was considered lost has completed the job since it was lent.
-            self.loans.begin_next(now);
-            self.loans.end(number);
         }
     }
 
     /// Notes that a worker gets the [next job](Self::next_job).
     pub(super) fn hand_out(&mut self, group: GroupKey, now: Duration) {
-        self.groups.take(group, now);
+        self.group_pacers.take(group, now);
         self.loans.begin_next(now);
         self.window.taken = self.window.taken.saturating_add(1);
         if let Some(rate) = self.limits.rate {
@@ -277,22 +333,33 @@ impl Lending {
     fn would_overtake(&self, state: &State, queue: QueueNumber, best: Priority) -> bool {
         let jobs = state.jobs();
         let ready = jobs.ready();
-        let is_higher = |priority: Option<Priority>| priority.is_some_and(|it| it < best);
+        let is_higher = |other: Option<Priority>| other.is_some_and(|other| other < best);
+
+        // A job that is being given back can be lent again after that commit.
         if is_higher(self.loans.returning().best()) {
             return true;
         }
-        if self.limits.per_group.is_none() && self.groups.rate().is_none() {
-            return (is_higher(self.left) || is_higher(self.returned))
-                && is_higher(ready.best(queue));
+
+        // Without limits for groups, the index is searched only if a higher job was left waiting or was given back.
+        if self.limits.per_group.is_none() && self.group_pacers.rate().is_none() {
+            let may_wait = is_higher(self.best_unlent) || is_higher(self.best_returned);
+            return may_wait && is_higher(ready.best(queue));
         }
-        let makes_room =
-            |job: &JobNumber| is_higher(ready.best_of_group(queue, jobs.options(*job).group_key()));
-        is_higher(ready.best(queue))
-            || (best != Priority::High && self.loans.leaving_groups().iter().any(makes_room))
+        if is_higher(ready.best(queue)) {
+            return true;
+        }
+
+        // A group at its limit is not among the ready ones, but gets its next loan once the end of a loan is committed.
+        best != Priority::High
+            && self.loans.leaving_groups().iter().any(|job| {
+                let group = jobs.options(*job).group_key();
+                is_higher(ready.best_of_group(queue, group))
+            })
     }
 
     /// Notes that workers have so many free slots while jobs wait that are not lent.
     pub(super) fn on_starved(&mut self, slots: usize) {
+        // The window was too small. It doubles only once until the next job is handed out.
         if self.idle_slots == 0 {
             self.window.size = (self.window.size * 2).min(MAX_WINDOW);
         }
@@ -301,13 +368,16 @@ impl Lending {
 
     /// Notes that the end of a job's loan is committed.
     pub(super) fn on_settled(&mut self, job: JobNumber) {
-        if let Some(priority) = self.loans.end(job) {
-            self.returned = Some(self.returned.map_or(priority, |other| other.min(priority)));
-            // If the job was discarded meanwhile, this commit has not changed the queue.
+        let given_back = self.loans.end(job);
+        if let Some(priority) = given_back {
+            self.best_returned = Some(higher(self.best_returned, priority));
+            // The feeder may be holding lower priorities back for this job. If the job was discarded meanwhile, this commit
+            // has not changed the queue, so nothing else would wake the feeder.
             self.wake_feeder();
         }
     }
 
+    /// Notes that a commit has changed the queue, and counts what has happened to its jobs.
     pub(super) fn on_changed(&mut self, tally: Tally) {
         self.has_changed = true;
         self.activity.pushed += tally.pushed;
@@ -346,42 +416,46 @@ impl Lending {
         self.list_among(state, |phase| state.jobs().in_phase(queue, phase, first), shown, most)
     }
 
-    /// Like [`list`](Self::list), among the jobs that `of` returns for each phase.
+    /// Like [`list`](Self::list), among the jobs that `in_phase` returns for each phase.
     pub(super) fn list_among<I: Iterator<Item = JobNumber>>(
         &self,
         state: &State,
-        of: impl Fn(Phase) -> I,
+        in_phase: impl Fn(Phase) -> I,
         shown: &[JobState],
         most: usize,
     ) -> Vec<JobNumber> {
+        // The first jobs of all states together are among the first `most` of each.
         let mut all = Vec::new();
         for shown in shown {
-            let lent = |is_running| {
-                uncancelled(state, of(Phase::Lent))
-                    .filter(move |job| self.loans.is_running(*job) == is_running)
-            };
             match shown {
                 JobState::Waiting => {
-                    all.extend(lent(false).take(most).chain(of(Phase::Waiting).take(most)))
+                    let lent = uncancelled(state, in_phase(Phase::Lent));
+                    all.extend(lent.filter(|job| !self.loans.is_running(*job)).take(most));
+                    all.extend(in_phase(Phase::Waiting).take(most));
                 }
-                JobState::Running => all.extend(lent(true).take(most)),
-                JobState::Delayed => all.extend(of(Phase::Delayed).take(most)),
-                JobState::Failed => all.extend(of(Phase::Failed).take(most)),
+                JobState::Running => {
+                    let lent = uncancelled(state, in_phase(Phase::Lent));
+                    all.extend(lent.filter(|job| self.loans.is_running(*job)).take(most));
+                }
+                JobState::Delayed => all.extend(in_phase(Phase::Delayed).take(most)),
+                JobState::Failed => all.extend(in_phase(Phase::Failed).take(most)),
             }
         }
+
         all.sort_unstable();
         all.truncate(most);
         all
     }
 
+    /// Counts the jobs of the queue by the states that users see.
     pub(super) fn counts(&self, state: &State, queue: QueueNumber) -> JobCounts {
         let jobs = state.jobs();
-        self.count_among(state, jobs.in_phase(queue, Phase::Lent, 0), |phase| {
-            jobs.count(queue, phase)
-        })
+        let lent = jobs.in_phase(queue, Phase::Lent, 0);
+        self.count_among(state, lent, |phase| jobs.count(queue, phase))
     }
 
-    /// Counts some jobs by their states. `count` returns their number in a phase.
+    /// Like [`counts`](Self::counts), for some of the jobs. `lent` are the lent ones among them, and `count` returns how many
+    /// of them are in another phase.
     pub(super) fn count_among(
         &self,
         state: &State,
@@ -403,6 +477,45 @@ impl Lending {
     }
 }
 
+impl<'a> Round<'a> {
+    fn new(lending: &Lending, state: &'a State, queue: QueueNumber) -> Self {
+        let rate = state.throttle(queue).limits.rate;
+        let is_slow = rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_INTERVAL);
+
+        let group_rate = lending.group_pacers.rate();
+        let has_slow_groups =
+            group_rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_GROUP_INTERVAL);
+
+        Self {
+            state,
+            is_slow,
+            has_slow_groups,
+            usable_slots: lending.usable_slots(has_slow_groups),
+        }
+    }
+
+    /// Returns whether a job may only be lent as the single job of a round. `position` counts the round's jobs from 1.
+    ///
+    /// A new leader must assume that each lent job has begun. A job that was only held would then lose its last attempt, or
+    /// would use up a long interval of its rate. So such jobs are lent only for a worker that waits.
+    fn must_go_alone(&self, job: JobNumber, position: usize) -> bool {
+        if self.is_slow {
+            return true;
+        }
+
+        let needs_slot = must_count(self.state, job)
+            || (self.has_slow_groups && self.state.jobs().options(job).group.is_some());
+
+        // A job that needs a slot shares its commit with others only if there is a slot for it and for all jobs before it.
+        needs_slot && (position > self.usable_slots || is_suspect(self.state, job))
+    }
+}
+
+/// Returns the higher of two priorities. Priorities sort from high to low.
+fn higher(known: Option<Priority>, other: Priority) -> Priority {
+    known.map_or(other, |known| known.min(other))
+}
+
 /// Leaves out the lent jobs that are cancelled. They are gone for users, and stay only until their workers have stopped them.
 fn uncancelled(
     state: &State,
@@ -411,30 +524,40 @@ fn uncancelled(
     lent.filter(|job| !state.jobs().cancelled().contains(job))
 }
 
-/// Returns whether a held job would take up the room of a waiting job with a higher priority, in a group with this limit.
+/// Returns whether a held job keeps a waiting job of its group with a higher priority from being lent. `limit` is the number
+/// of jobs that a group may have lent at a time.
 pub(super) fn is_outranked(state: &State, queue: QueueNumber, limit: u32, job: &Options) -> bool {
-    let best = || state.jobs().ready().best_of_group(queue, job.group_key());
     // With a limit of 1, a job that has begun holds up its group until it is over.
     let may_yield = job.group.is_some() && (limit > 1 || !job.is_started);
-    may_yield && best().is_some_and(|best| best < job.priority)
+    if !may_yield {
+        return false;
+    }
+
+    let best_waiting = state.jobs().ready().best_of_group(queue, job.group_key());
+    best_waiting.is_some_and(|best| best < job.priority)
 }
 
-/// Returns the job to lend in the entry in which another is done, if their group runs one at a time. That saves a commit.
+/// Returns the next job of a group that runs one job at a time, if it can be lent in the entry in which the job `done` ends.
+/// That saves a commit.
 pub(super) fn successor(state: &State, queue: QueueNumber, done: JobNumber) -> Option<JobNumber> {
     let limits = state.throttle(queue).limits;
-    let ready = state.jobs().ready();
-    // It must take no other group's turn.
-    let is_free = limits.per_group == Some(1)
-        && limits.rate.is_none()
-        && state.group_rates().get(queue).is_none()
-        && !state.queue(queue)?.is_paused
-        && ready.best(queue).is_none();
-    if !is_free {
+    if limits.per_group != Some(1) {
         return None;
     }
-    ready
-        .next_after(queue, state.jobs().options(done).group_key(), done)
-        .filter(|job| !must_count(state, *job))
+
+    let has_rate = limits.rate.is_some() || state.group_rates().get(queue).is_some();
+    if has_rate || state.queue(queue)?.is_paused {
+        return None;
+    }
+
+    // The successor must take no other group's turn.
+    let ready = state.jobs().ready();
+    if ready.best(queue).is_some() {
+        return None;
+    }
+
+    let group = state.jobs().options(done).group_key();
+    ready.next_after(queue, group, done).filter(|job| !must_count(state, *job))
 }
 
 /// Returns whether a job is lent only when a worker has a slot for it, and uses an attempt even if it is missing afterwards.
@@ -446,19 +569,19 @@ fn must_count(state: &State, number: JobNumber) -> bool {
         .is_some_and(|job| job.misses >= MAX_MISSES || state.is_last_attempt(number, job))
 }
 
-/// Returns whether a job may be what kills the leaders. It is lent alone, so that no other one is blamed with it.
+/// Returns whether a job may be what kills the leaders. It is lent alone, so that no other job is blamed with it.
 fn is_suspect(state: &State, number: JobNumber) -> bool {
     state.jobs().get(number).is_some_and(|job| job.misses >= MAX_MISSES)
 }
 
 impl Window {
-    /// Shrinks the size to the recent rate.
+    /// Shrinks the window to what workers have lately taken in [`WINDOW_TIME`], and begins the next measurement.
     fn shrink(&mut self) {
         let elapsed = self.since.elapsed();
-        if elapsed >= WINDOW_TIME * 4 {
+        if elapsed >= WINDOW_SAMPLE_TIME {
             let by_rate = f64::from(self.taken) * WINDOW_TIME.div_duration_f64(elapsed);
-            *self =
-                Self { size: self.size.min(by_rate as usize).max(MIN_WINDOW), ..Self::default() };
+            let size = self.size.min(by_rate as usize).max(MIN_WINDOW);
+            *self = Self { size, ..Self::default() };
         }
     }
 }

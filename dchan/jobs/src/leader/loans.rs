@@ -16,23 +16,30 @@ use std::{
     time::Duration,
 };
 
-use super::held::Held;
+use dchan_core::JobId;
+
+use super::round_robin::RoundRobin;
 use crate::{
     Priority,
     entry::JobNumber,
     state::{GroupKey, Jobs, Options},
 };
 
-/// The lent jobs of a queue. All fields but `states` and `unclaimed` are its indexes.
+/// The id of a job and the stamp of its loan, by which workers know that loan.
+pub(super) type LoanId = (JobId, u64);
+
+/// The lent jobs of a queue. All fields but `unclaimed` are indexes of `states`.
 #[derive(Default)]
 pub(super) struct Loans {
     states: BTreeMap<JobNumber, LoanState>,
-    held: Held,
-    /// The jobs that are `Held`, and have left `held` until the rate of their group lets them begin.
-    early: Held,
+    /// The jobs that are `Held`, except for the early ones.
+    held: RoundRobin,
+    /// The *early* jobs: they are `Held`, but have left `held` until the rate of their group lets them begin.
+    early: RoundRobin,
+    /// When each early job may begin. A job that has left `early` meanwhile keeps its time here until that has come.
     early_until: BTreeSet<(Duration, JobNumber)>,
     /// The jobs that are `Returning` or `DoneReturning`.
-    returning: Held,
+    returning: RoundRobin,
     /// The number of jobs that count as running.
     running: usize,
     /// The jobs whose loans have ended under a limit for each group, until that is committed.
@@ -83,38 +90,40 @@ impl Loans {
         Some(job)
     }
 
-    /// Passes over a held job until this time.
+    /// Takes a held job out of the turns until this time.
     pub(super) fn set_early(&mut self, job: JobNumber, options: &Options, until: Duration) {
         self.held.remove(job);
         self.early.insert(job, options);
         self.early_until.insert((until, job));
     }
 
-    /// Lets the early jobs take turns again whose time has come.
+    /// Puts the early jobs whose time has come back into the turns.
     pub(super) fn wake_early(&mut self, jobs: &Jobs, now: Duration) {
         while let Some(&(until, job)) = self.early_until.first()
             && until <= now
         {
             self.early_until.pop_first();
-            if self.early.remove(job).is_some() {
+            let was_early = self.early.remove(job).is_some();
+            if was_early {
                 self.held.insert(job, jobs.options(job));
             }
         }
     }
 
+    /// Returns the next time at which [`wake_early`](Self::wake_early) has something to do.
     pub(super) fn first_early(&self) -> Option<Duration> {
         self.early_until.first().map(|(until, _)| *until)
     }
 
-    pub(super) fn early(&self) -> &Held {
+    pub(super) fn early(&self) -> &RoundRobin {
         &self.early
     }
 
     /// Returns whether a job of the group is lent, and no worker has got it.
     pub(super) fn holds_group(&self, group: GroupKey) -> bool {
-        let has =
-            |jobs: &Held| Priority::ALL.into_iter().any(|priority| jobs.has_group(priority, group));
-        has(&self.held) || has(&self.early) || has(&self.returning)
+        [&self.held, &self.early, &self.returning]
+            .into_iter()
+            .any(|jobs| Priority::ALL.into_iter().any(|priority| jobs.has_group(priority, group)))
     }
 
     /// Returns the groups for which [`holds_group`](Self::holds_group) may have changed since the last call.
@@ -125,15 +134,18 @@ impl Loans {
         groups
     }
 
-    /// Gives back the held jobs that are unwanted, and returns them for the agenda. `per_group` is the queue's limit.
+    /// Gives back the held jobs that are unwanted, and returns them for the agenda. `per_group` is the queue's limit for
+    /// each group.
     pub(super) fn give_back(
         &mut self,
         jobs: &Jobs,
         per_group: Option<u32>,
         is_unwanted: impl Fn(&Options) -> bool,
     ) -> Vec<JobNumber> {
-        let kept = |job| Some(jobs.options(job)).filter(|it| !is_unwanted(it));
-        let unwanted = [self.held.retain(kept), self.early.retain(kept)].concat();
+        let kept = |job| Some(jobs.options(job)).filter(|options| !is_unwanted(options));
+        let mut unwanted = self.held.retain(kept);
+        unwanted.extend(self.early.retain(kept));
+
         for &job in &unwanted {
             self.states.insert(job, LoanState::Returning);
             self.returning.insert(job, jobs.options(job));
@@ -147,12 +159,15 @@ impl Loans {
     /// Forgets the held jobs that an entry has removed from the queue.
     pub(super) fn drop_removed(&mut self, jobs: &Jobs) {
         let kept = |job| jobs.get(job).map(|_| jobs.options(job));
-        for job in [self.held.retain(kept), self.early.retain(kept)].concat() {
+        let mut removed = self.held.retain(kept);
+        removed.extend(self.early.retain(kept));
+
+        for job in removed {
             self.states.remove(&job);
         }
     }
 
-    /// Notes that the outcome of a job is on the agenda. `per_group` is the queue's limit.
+    /// Notes that the outcome of a job is on the agenda. `per_group` is the queue's limit for each group.
     pub(super) fn settle(&mut self, job: JobNumber, per_group: Option<u32>) {
         let before = self.states.get(&job).copied();
         let after = match before {
@@ -160,6 +175,7 @@ impl Loans {
             _ => LoanState::Settling,
         };
         self.states.insert(job, after);
+
         if before == Some(LoanState::Held) {
             self.early.remove(job);
             self.held.remove(job);
@@ -177,31 +193,36 @@ impl Loans {
         let Entry::Occupied(state) = self.states.entry(job) else {
             return None;
         };
-        // The outcome is that of an earlier loan.
+
+        // The job has been lent again, and the committed outcome is that of its earlier loan.
         if *state.get() == LoanState::Held {
             return None;
         }
-        if state.remove().is_running() {
+
+        let ended = state.remove();
+        if ended.is_running() {
             self.running -= 1;
         }
+
         self.leaving_groups.remove(&job);
         self.unclaimed.remove(&job);
         self.returning.remove(job)
     }
 
-    pub(super) fn held(&self) -> &Held {
+    pub(super) fn held(&self) -> &RoundRobin {
         &self.held
     }
 
-    pub(super) fn returning(&self) -> &Held {
+    pub(super) fn returning(&self) -> &RoundRobin {
         &self.returning
     }
 
-    /// Returns the jobs that make room in their groups with one of the next commits.
+    /// Returns the jobs that stop counting against the limit of their groups with one of the next commits.
     pub(super) fn leaving_groups(&self) -> &BTreeSet<JobNumber> {
         &self.leaving_groups
     }
 
+    /// Returns whether an earlier leader has lent the job, and its loan is not settled yet.
     pub(super) fn is_sought(&self, job: JobNumber) -> bool {
         matches!(self.states.get(&job), Some(LoanState::Sought | LoanState::Found))
     }
@@ -211,6 +232,7 @@ impl Loans {
         if !self.is_sought(job) {
             return;
         }
+
         if is_found {
             self.states.insert(job, LoanState::Found);
             self.unclaimed.remove(&job);

@@ -6,7 +6,18 @@
 //! stop. The [`timetable`] adds the ticks of schedules to the entries, by the time that [`clocks`] finds. A term that
 //! ends as planned ends with a [`handover`].
 //!
-//! The state of each lent job is in [`loans`]. The tasks wake each other as follows.
+//! | word | meaning |
+//! |---|---|
+//! | to *lend* a job, a *loan* | The log says that a worker may have the job. [`loans`] has the state of each lent job. |
+//! | a *held* job | The job is lent ahead, and no worker has got it yet. |
+//! | to *hand out* a job | The feeder sends a held job to a worker. |
+//! | to *settle* a loan | The job's outcome goes on the agenda, and ends the loan once it is committed. |
+//! | a *bundle* | The commands that a client sends in one request. |
+//! | a *group* | The jobs of a queue that were pushed with the same group name, such as those of one tenant. |
+//! | *Raft time* | The monotonic clock that the members of the Raft group share. A parameter `now` is by this clock. |
+//! | the *leader's lease* | A majority has answered so recently that no other leader can have been elected. |
+//!
+//! The tasks wake each other as follows.
 //!
 //! | sleeper | on | woken by |
 //! |---|---|---|
@@ -31,7 +42,6 @@ mod feeder;
 pub(crate) mod fuzzing;
 mod group_pacers;
 mod handover;
-mod held;
 mod leases;
 mod lending;
 mod loans;
@@ -42,6 +52,7 @@ mod queries;
 mod read_ahead;
 mod refusals;
 mod report;
+mod round_robin;
 mod search;
 mod timetable;
 mod turns;
@@ -71,32 +82,37 @@ use crate::{
 
 pub(crate) use self::queries::describe_for_export;
 
-/// How often a leader that waits looks at its lease.
+/// How often a leader that waits checks that it still has its lease.
 const LEASE_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long a request waits for its commit. Followers whose disks hang or are full still answer heartbeats.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time after which an entry counts as stuck, if the disks lack room.
+/// The time after which an entry counts as stuck, if the disks are too full.
 const FULL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This node as the leader of the replicated queues, for one term.
 pub struct Leader {
     node: Node,
-    group: Group<State>,
+    raft: Group<State>,
     term: Term<State>,
+    /// When the term began.
     began: Instant,
     agenda: Mutex<Agenda>,
     backups: backups::Backups,
+    /// Wakes the proposer.
     has_news: Notify,
+    /// Wakes the task that compares the clocks.
     has_schedules: Notify,
+    /// Wakes the canceller.
     has_cancellations: Notify,
     /// Set once the [`handover`] is prepared.
     prepared: OnceCell<()>,
     wall_clock: WallClock,
+    /// The smallest limit on memory among the founders, if any is known.
     budget: watch::Receiver<Option<Budget>>,
     log: LogLimit,
-    /// When the leader has last looked whether to warn of the memory or the disks.
+    /// When the leader last checked whether memory or disk space is getting short.
     shortages_checked_at: Mutex<Instant>,
     shortage_log: LogLimit,
 }
@@ -104,15 +120,15 @@ pub struct Leader {
 impl Leader {
     pub(crate) fn new(
         node: Node,
-        group: Group<State>,
+        raft: Group<State>,
         term: Term<State>,
         wall_clock: WallClock,
         budget: watch::Receiver<Option<Budget>>,
     ) -> Arc<Self> {
-        let agenda = Mutex::new(group.read(|state| Agenda::new(state, group.now())));
+        let agenda = Mutex::new(raft.read(|state| Agenda::new(state, raft.now())));
         Arc::new(Self {
             node,
-            group,
+            raft,
             term,
             agenda,
             backups: Default::default(),
@@ -132,6 +148,8 @@ impl Leader {
     /// Leads until the term ends or the node closes.
     pub(crate) async fn run(self: &Arc<Self>) {
         let mut feeders = JoinSet::new();
+
+        // The term goes on after the search and after the preparation of a handover, so these two futures never complete.
         let searching = async {
             search::run(self).await;
             std::future::pending().await
@@ -140,6 +158,7 @@ impl Leader {
             self.term.before_handover(self.prepare_handover()).await;
             std::future::pending().await
         };
+
         tokio::select! {
             biased;
             () = self.node.closing() => {}
@@ -150,6 +169,7 @@ impl Leader {
             () = canceller::run(self) => {}
             () = clocks::run(self) => {}
         }
+
         self.agenda.lock().close();
         feeders.shutdown().await;
     }
@@ -158,6 +178,7 @@ impl Leader {
     pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
         match request {
             Request::Query(query) => {
+                // A leader that has been replaced without knowing it would answer from an outdated state.
                 self.term.confirm().await.ok()?;
                 queries::answer(self, query).await
             }
@@ -167,7 +188,7 @@ impl Leader {
         }
     }
 
-    /// Puts a request on the agenda, and waits for its entry.
+    /// Puts a request on the agenda, and waits for its entry. Returns `None` like [`answer`](Self::answer).
     async fn commit(&self, request: Request) -> Option<Answer> {
         search::wait_before_discarding(self, request.commands()).await;
         if !self.term.has_lease() {
@@ -176,40 +197,51 @@ impl Leader {
         if let Some(refusal) = self.check_format(request.format()).await {
             return Some(refusal);
         }
+
+        // Outcomes are never refused, because the process that reports them is about to exit.
         if let Request::Outcomes(outcomes) = &request {
             self.on_last_outcomes(outcomes);
         } else if let Some(reason) = self.why_stuck() {
             return Some(Answer::Full(reason));
         }
+
         let (answer, answered) = oneshot::channel();
         self.agenda.lock().add_request(request, answer)?;
         self.has_news.notify_one();
-        let lapsed = async {
-            sleep(LEASE_CHECK_PERIOD).await;
-            while self.term.has_lease() && self.why_stuck().is_none() {
-                sleep(LEASE_CHECK_PERIOD).await;
-            }
-        };
+
+        // From here on the request may take effect, so giving up must not claim that nothing has changed.
         Some(tokio::select! {
             biased;
             answer = answered => answer.unwrap_or(Answer::Unconfirmed),
-            () = lapsed => Answer::Unconfirmed,
+            () = self.wait_until_unable_to_commit() => Answer::Unconfirmed,
             () = sleep(COMMIT_TIMEOUT) => Answer::Unconfirmed,
         })
     }
 
+    /// Returns once the leader's lease has lapsed, or an entry is stuck on full disks.
+    async fn wait_until_unable_to_commit(&self) {
+        sleep(LEASE_CHECK_PERIOD).await;
+        while self.term.has_lease() && self.why_stuck().is_none() {
+            sleep(LEASE_CHECK_PERIOD).await;
+        }
+    }
+
     /// Returns a refusal unless the queues have this format, or may begin it with their next entry.
     async fn check_format(&self, format: Format) -> Option<Answer> {
-        if format == Format::One || format <= self.group.read(State::format) {
+        if format == Format::One || format <= self.raft.read(State::format) {
             return None;
         }
-        Some(match self.group.confirm_version(format as u32).await.err()? {
-            VersionError::Older(founders) => Answer::Refused(needs_upgrade(format, &founders)),
-            VersionError::Unknown(reasons) => Answer::NotYet(format!(
+
+        match self.raft.confirm_version(format as u32).await {
+            Ok(()) => None,
+            Err(VersionError::Older(founders)) => {
+                Some(Answer::Refused(needs_upgrade(format, &founders)))
+            }
+            Err(VersionError::Unknown(reasons)) => Some(Answer::NotYet(format!(
                 "all founders must be up when a cluster first uses a feature of dchan {} ({reasons})",
                 format.release()
-            )),
-        })
+            ))),
+        }
     }
 
     fn resources(&self) -> Resources {
@@ -218,6 +250,7 @@ impl Leader {
 
     /// Returns the number of recoveries of the cluster.
     fn epoch(&self) -> u32 {
+        // A fence has the epoch in its upper half, and the Raft term in its lower half.
         (self.term.fence() >> 32) as u32
     }
 
@@ -231,7 +264,7 @@ impl Leader {
         }
     }
 
-    /// Hands out no more jobs in this term, and returns those that are lent ahead. Outcomes are still committed.
+    /// Hands out no more jobs in this term, and gives back those that are held. Outcomes are still committed.
     pub(crate) fn stop_feeding(&self) {
         self.with(|agenda, state| agenda.stop_feeding(state));
         self.has_news.notify_one();
@@ -244,17 +277,21 @@ impl Leader {
 
     /// Moves the clocks of a test cluster forward, by `most` or until a tick, a delay or an expiry is due. Returns how far.
     pub fn skip(&self, most: Duration) -> Duration {
-        let now = group_time(self.group.now());
+        let now = group_time(self.raft.now());
         let step = self.with(|agenda, state| {
-            let due = state.next_due().into_iter().chain(agenda.timetable.first_due()).min();
-            let step =
-                due.map_or(most, |due| Duration::from_millis(due.saturating_sub(now)).min(most));
-            self.group.skip(step);
+            let first_due = state.next_due().into_iter().chain(agenda.timetable.first_due()).min();
+            let step = match first_due {
+                Some(due) => Duration::from_millis(due.saturating_sub(now)).min(most),
+                None => most,
+            };
+
+            self.raft.skip(step);
             agenda.has_skipped |= !step.is_zero();
             self.wall_clock.skip(step);
             agenda.wake_feeders();
             step
         });
+
         self.has_news.notify_one();
         step
     }
@@ -271,6 +308,6 @@ impl Leader {
     /// Like [`with`](Self::with), for work that [paces](PacedState::set_paced) groups.
     fn with_mut<R>(&self, work: impl FnOnce(&mut Agenda, &mut PacedState<'_>) -> R) -> R {
         let mut agenda = self.agenda.lock();
-        self.group.annotate(|state| work(&mut agenda, state))
+        self.raft.annotate(|state| work(&mut agenda, state))
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use crate::options::limits::Rate;
 
-/// Times are those of the group.
+/// A token bucket. Its times are Raft times.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pacer {
-    /// When the bucket was last empty. `None` if no job has begun under a limit.
+    /// The time from which the bucket has been refilling, as if it had been empty then. `None` if no job has begun under a limit.
     emptied_at: Option<Duration>,
 }
 
@@ -27,28 +27,34 @@ impl Pacer {
 
     /// Returns the number of jobs that may begin at this time.
     pub(super) fn tokens(self, rate: Rate, time: Duration) -> u32 {
-        let refilled = self
-            .emptied_at
-            .map_or(u128::MAX, |at| time.saturating_sub(at).as_nanos() / interval(rate).as_nanos());
+        let Some(emptied_at) = self.emptied_at else {
+            return burst(rate);
+        };
+
+        let refilled = time.saturating_sub(emptied_at).as_nanos() / interval(rate).as_nanos();
         refilled.min(burst(rate).into()) as u32
     }
 
-    /// Returns the time from which on this pacer is like a new one.
+    /// Returns the time from which on the bucket is full, like that of a new pacer.
     pub(super) fn full_at(self, rate: Rate) -> Duration {
         self.ready_at(rate).saturating_add(interval(rate) * (burst(rate) - 1))
     }
 
     /// Takes the token for a job that begins now.
     pub(super) fn take(&mut self, rate: Rate, now: Duration) {
-        let full_since = now.saturating_sub(interval(rate) * (burst(rate) - 1));
-        self.emptied_at = Some(self.ready_at(rate).max(full_since));
+        // Taking a token moves `emptied_at` on by one interval. But however long the pause before it was, no more than a
+        // full bucket less this token may be left.
+        let earliest = now.saturating_sub(interval(rate) * (burst(rate) - 1));
+        self.emptied_at = Some(self.ready_at(rate).max(earliest));
     }
 }
 
 /// Returns the time in which the bucket gains one token.
 pub(super) fn interval(rate: Rate) -> Duration {
-    let tokens = rate.jobs.saturating_sub(burst(rate)) + 1;
-    Duration::from_nanos(rate.per.as_nanos().div_ceil(tokens.into()).try_into().unwrap_or(u64::MAX))
+    // A period can begin with a full bucket, so the spare tokens are taken off what it refills.
+    let tokens_per_period = rate.jobs.saturating_sub(burst(rate)) + 1;
+    let nanos = rate.per.as_nanos().div_ceil(tokens_per_period.into());
+    Duration::from_nanos(nanos.try_into().unwrap_or(u64::MAX))
 }
 
 /// Returns the size of the bucket. The spare tokens make up for timers that are late.

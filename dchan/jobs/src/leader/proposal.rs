@@ -1,4 +1,11 @@
 //! Builds the next entry from the agenda.
+//!
+//! An entry has the revocations of expired leases of singletons, the outcomes of jobs, the ticks of schedules, the requests of
+//! clients and the loans of waiting jobs, in this order. Applying an entry involves no choice, so each command is *resolved*
+//! here into a [`Step`] that contains what only the leader knows, such as which lent jobs no worker has.
+//!
+//! That knowledge must stay true until the entry is committed. A step that relies on it *suspends* its queue, whose feeder
+//! then hands out no job until the commit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,12 +21,12 @@ use super::{
     admission::{Admission, Decision, Reasons},
     agenda::Agenda,
     capacity::Resources,
-    lending::{Room, successor},
-    refusals::BatchOutline,
+    lending::{Quota, successor},
+    refusals::BundleOutline,
     timetable::{NO_JOB, with_tick},
 };
 use crate::{
-    JobState, Priority, QueueChange,
+    JobState, QueueChange,
     entry::{
         Cursor, Entry, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome, PushOptions,
         Recurring, RestorePosition, Return, Step, Tick, backup::Record,
@@ -29,50 +36,57 @@ use crate::{
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, group_time},
 };
 
-/// The limits for the parts of one entry. Together they stay below the group's limit.
+/// The limits for the parts of one entry. Together they stay below the size that Raft allows for an entry.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 const MAX_OUTCOME_BYTES: usize = 384 << 10;
 const MAX_TICK_BYTES: usize = 96 << 10;
 const MAX_LOANS: usize = 16 << 10;
-/// The number of jobs that all changes of many jobs in one entry look at.
+/// How many jobs the bulk changes of one entry may look at together. A change that has more goes on with a [`Cursor`].
 const MAX_SCANNED: usize = 20_000;
+/// The bytes that a tick counts for, besides the name of its schedule and the content of its job.
+const TICK_WEIGHT: usize = 128;
 
 /// An entry, and what is to be done once it is committed.
 #[derive(Default)]
 pub(super) struct Proposal {
     pub(super) entry: Entry,
+    /// The contents of the new jobs, to which the entry refers by index.
     pub(super) payloads: Vec<Bytes>,
-    /// The jobs whose outcomes it contains.
+    /// The jobs whose outcomes the entry contains.
     pub(super) settled: Vec<(QueueNumber, JobNumber)>,
-    /// The queues whose jobs must not begin until then.
+    /// The queues whose jobs must not begin until the entry is committed.
     pub(super) suspended: Vec<QueueNumber>,
+    /// The clients whose requests the entry contains, in the order of these.
     pub(super) waiters: Vec<(Waiter, oneshot::Sender<Answer>)>,
     pub(super) reasons: Reasons,
 }
 
 /// What the answer to a request is made of.
 pub(super) enum Waiter {
-    /// The verdict on a batch.
-    Batch(BatchOutline),
+    /// The verdict on a bundle.
+    Bundle(BundleOutline),
+    /// An answer that does not depend on what applying the entry finds.
     Fixed(Answer),
 }
 
 /// What an entry depends on besides the agenda and the state.
 pub(super) struct Conditions {
     /// The maximum size of a job, in bytes.
-    pub(super) message: u64,
+    pub(super) max_message: u64,
     /// Why no job is accepted, if the disks are too full.
     pub(super) full: Option<String>,
-    /// The time of the group.
+    /// The Raft time.
     pub(super) now: Duration,
     /// The time on the leader's wall clock, in milliseconds since 1970.
     pub(super) wall: Millis,
     /// The number of recoveries of the cluster.
     pub(super) epoch: u32,
-    /// A tick that is made without the leader's lease could be committed after an outage, beside the one that is made up.
-    pub(super) has_lease: bool,
+    /// No tick is made without the leader's lease. Such a tick could be committed after an outage, in addition to the tick that
+    /// makes up for the outage.
+    pub(super) has_leader_lease: bool,
 }
 
+/// An entry while it is being built. `state` is the state before the entry, and shows none of its effects.
 struct Builder<'a> {
     agenda: &'a mut Agenda,
     state: &'a State,
@@ -82,12 +96,14 @@ struct Builder<'a> {
     /// The loans of jobs that were waiting before this entry.
     loans: Vec<Op>,
     /// For each queue whose loans are decided, how many new jobs can be lent as well.
-    room: BTreeMap<QueueNumber, Room>,
+    quotas: BTreeMap<QueueNumber, Quota>,
     /// The groups with a limit that get a job in this entry.
     entered: BTreeSet<(QueueNumber, GroupKey)>,
     /// The cancelled jobs whose keys a push in this entry takes.
     freed_keys: BTreeSet<JobNumber>,
+    /// How much of [`MAX_SCANNED`] is used.
     scanned: usize,
+    /// How much of [`MAX_TICK_BYTES`] is used.
     tick_bytes: usize,
 }
 
@@ -107,26 +123,21 @@ impl Proposal {
             admission: Admission::new(state, resources, conditions.full.as_deref()),
             proposal: Self::default(),
             loans: Vec::new(),
-            room: BTreeMap::new(),
+            quotas: BTreeMap::new(),
             entered: BTreeSet::new(),
             freed_keys: BTreeSet::new(),
             scanned: 0,
             tick_bytes: 0,
         };
         builder.proposal.entry.format = state.format();
-        builder
-            .agenda
-            .leases
-            .revoke_expired(state.singletons(), &mut builder.proposal.entry.ops);
+
+        builder.revoke_expired_leases();
         builder.return_before_fewer_attempts();
         builder.add_outcomes();
         builder.add_ticks();
         builder.add_requests();
-        while builder.loans.len() < MAX_LOANS
-            && let Some(queue) = builder.agenda.hungry.pop_first()
-        {
-            builder.lend(queue);
-        }
+        builder.add_loans();
+
         let Builder { mut proposal, loans, admission, .. } = builder;
         proposal.reasons = admission.reasons;
         proposal.entry.ops.extend(loans);
@@ -140,14 +151,22 @@ impl Proposal {
 }
 
 impl Builder<'_> {
+    fn revoke_expired_leases(&mut self) {
+        let ops = &mut self.proposal.entry.ops;
+        self.agenda.singleton_leases.revoke_expired(self.state.singletons(), ops);
+    }
+
     /// Takes back the held jobs of the queues that are about to get fewer attempts, and lends none in this entry. Their
     /// next attempts may be the last ones, which would fail at a failover even if no worker had a slot for them.
     fn return_before_fewer_attempts(&mut self) {
         let commands = self.agenda.requests.iter().flat_map(|(request, _)| request.commands());
-        let queues = BTreeSet::from_iter(commands.filter_map(|it| loses_attempts(self.state, it)));
+        let queues: BTreeSet<_> =
+            commands.filter_map(|command| loses_attempts(self.state, command)).collect();
+
         for queue in queues {
             self.agenda.give_back(self.state, queue, |_| true);
-            self.room.insert(queue, Room::default());
+            // A queue that has a quota counts as decided, so it gets no loans.
+            self.quotas.insert(queue, Quota::default());
             self.suspend(queue);
         }
     }
@@ -163,26 +182,35 @@ impl Builder<'_> {
             }
             bytes += outcome.weight();
             self.proposal.settled.push((outcome.queue, outcome.job));
+
+            // A job that is done makes way for the next job of its group, unless the queue gets no loans in this entry.
             if outcome.back.is_none()
                 && !self.agenda.is_stopping
-                && !self.room.contains_key(&outcome.queue)
+                && !self.quotas.contains_key(&outcome.queue)
                 && let Some(job) = successor(self.state, outcome.queue, outcome.job)
             {
                 self.loans.push(Op::Lend { job, is_counted: false });
             }
+
             self.proposal.entry.ops.push(outcome.into_op());
         }
     }
 
     fn add_ticks(&mut self) {
+        // The ticks stay due, and are made once the disks have space and the leader has its lease.
+        if self.conditions.full.is_some() || !self.conditions.has_leader_lease {
+            return;
+        }
+
         let now = group_time(self.conditions.now);
-        while self.tick_bytes < MAX_TICK_BYTES
-            && self.conditions.full.is_none()
-            && self.conditions.has_lease
-            && let payload = self.proposal.payloads.len() as u32
-            && let Some((tick, content)) =
-                self.agenda.timetable.take_due(self.state, now, self.conditions.wall, payload)
-        {
+        while self.tick_bytes < MAX_TICK_BYTES {
+            let payload = self.next_payload();
+            let due =
+                self.agenda.timetable.take_due(self.state, now, self.conditions.wall, payload);
+            let Some((tick, content)) = due else {
+                break;
+            };
+
             if self.admission.admits(Some(tick.queue)) {
                 self.add_tick(tick, Some(content));
             } else {
@@ -191,21 +219,18 @@ impl Builder<'_> {
         }
     }
 
-    /// Lets a schedule pass a tick without a job, because there is no room for its queue.
+    /// Lets a schedule pass a tick without a job, because its queue may not grow.
     fn skip_tick(&mut self, tick: Tick) {
         let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
-        let last_job = self
-            .state
-            .schedules()
-            .get(&key)
-            .and_then(|schedule| schedule.job)
-            .unwrap_or(NO_JOB);
+        let schedule = self.state.schedules().get(&key);
+        let last_job = schedule.and_then(|schedule| schedule.job).unwrap_or(NO_JOB);
 
         // Applying the tick counts it as skipped only if its last job is still there.
         if self.state.jobs().by_id(tick.queue, last_job).is_none() {
             self.agenda.queues.entry(tick.queue).or_default().activity.ticks_skipped += 1;
         }
-        self.tick_bytes += 128 + tick.name.len();
+
+        self.tick_bytes += TICK_WEIGHT + tick.name.len();
         self.add_tick(Tick { id: last_job, payload: NO_PAYLOAD, ..tick }, None);
     }
 
@@ -214,8 +239,10 @@ impl Builder<'_> {
         if let Some(content) = content {
             let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
             let schedule = self.state.schedules().get(&key);
-            self.enter_group(tick.queue, schedule.and_then(|it| it.recurring.group.as_deref()));
-            self.tick_bytes += 128 + tick.name.len() + content.len();
+            let group = schedule.and_then(|schedule| schedule.recurring.group.as_deref());
+            self.enter_group(tick.queue, group);
+
+            self.tick_bytes += TICK_WEIGHT + tick.name.len() + content.len();
             self.add_payload(content);
         }
         self.proposal.entry.ops.push(Op::Tick(tick));
@@ -226,68 +253,95 @@ impl Builder<'_> {
         while let Some((request, answer)) = self.agenda.requests.pop_front() {
             bytes += request.weight();
             let must_wait = match request {
+                // The answer promises that the reported outcomes are committed, so the request waits for the last of them.
                 Request::Outcomes(_) => !self.agenda.outcomes.is_empty(),
                 _ => bytes > MAX_REQUEST_BYTES,
             };
             if must_wait {
-                return self.agenda.requests.push_front((request, answer));
+                self.agenda.requests.push_front((request, answer));
+                return;
             }
+
             let waiter = self.add_request(request);
             self.proposal.waiters.push((waiter, answer));
         }
     }
 
+    /// Adds the operation for a request, if it needs one, and returns how to answer the request after the commit.
     fn add_request(&mut self, request: Request) -> Waiter {
+        // The first request that needs a later format switches the queues to it. `Leader::check_format` has allowed that.
         self.proposal.entry.format = self.proposal.entry.format.max(request.format());
-        let (op, waiter) = match request {
-            Request::Batch(batch, commands) | Request::Batch2(batch, commands) => {
-                let is_new = self.state.is_new(batch);
-                let outline = BatchOutline::new(&commands, is_new);
+
+        let op = match request {
+            Request::Batch(id, commands) | Request::Batch2(id, commands) => {
+                let is_new = self.state.is_new(id);
+                let outline = BundleOutline::new(&commands, is_new);
+
+                // A repeated bundle is not applied again. Its operation needs no steps, and only fetches the verdict.
                 let commands = if is_new { commands } else { Vec::new() };
-                let steps = commands.into_iter().map(|command| self.resolve(command)).collect();
-                (Op::Batch(batch, steps), Waiter::Batch(outline))
+                let mut steps = Vec::with_capacity(commands.len());
+                for command in commands {
+                    steps.push(self.resolve(command));
+                }
+
+                self.proposal.entry.ops.push(Op::Batch(id, steps));
+                return Waiter::Bundle(outline);
             }
-            Request::Part { upload, index, content } => match &self.conditions.full {
-                Some(reason) => {
-                    (Op::Abandon { upload }, Waiter::Fixed(Answer::Full(reason.clone())))
+            Request::Part { upload, index, content } => {
+                if let Some(reason) = &self.conditions.full {
+                    self.proposal.entry.ops.push(Op::Abandon { upload });
+                    return Waiter::Fixed(Answer::Full(reason.clone()));
                 }
-                None => {
-                    let payload = self.add_payload(content);
-                    (Op::Part { upload, index, payload }, Waiter::Fixed(Answer::Committed))
-                }
-            },
+
+                let payload = self.add_payload(content);
+                Op::Part { upload, index, payload }
+            }
             Request::Lease(LeaseRequest { name, offer, action: LeaseAction::Acquire(node) }) => {
+                // The token is the wall clock in microseconds. Applying the grant raises it above all earlier tokens.
                 let token = self.conditions.wall.saturating_mul(1000).try_into().unwrap_or(0);
                 let holder = Holder { offer, node, token };
-                (
-                    Op::Grant { name, holder, epoch: self.conditions.epoch },
-                    Waiter::Fixed(Answer::Committed),
-                )
+                Op::Grant { name, holder, epoch: self.conditions.epoch }
             }
             Request::Lease(LeaseRequest { name, offer, action: LeaseAction::Release }) => {
-                (Op::Revoke { name, offer }, Waiter::Fixed(Answer::Committed))
+                Op::Revoke { name, offer }
             }
-            Request::RestoreToken(token) => {
-                (Op::RestoreToken(token), Waiter::Fixed(Answer::Committed))
-            }
+            Request::RestoreToken(token) => Op::RestoreToken(token),
+            // The outcomes of a request reach the entry through the agenda. Backups, renewals and queries are answered
+            // without an entry, and never get here.
             Request::Backup(_) | Request::Lease(_) | Request::Outcomes(_) | Request::Query(_) => {
                 return Waiter::Fixed(Answer::Committed);
             }
         };
+
         self.proposal.entry.ops.push(op);
-        waiter
+        Waiter::Fixed(Answer::Committed)
     }
 
+    /// Decides on the loans of the queues that may need some. The queues beyond the entry's limit wait for the next entry.
+    fn add_loans(&mut self) {
+        while self.loans.len() < MAX_LOANS
+            && let Some(queue) = self.agenda.needing_loans.pop_first()
+        {
+            self.lend(queue);
+        }
+    }
+
+    /// Turns a command into its step. The queue has no number if it does not exist before this entry.
     fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
             (Action::Open(settings), _) => Step::Open(name, settings),
             (Action::Push { mut job, size, content, options, extras }, queue) => {
-                let PushExtras { retries, at } = extras.map(|it| *it).unwrap_or_default();
-                job.delay = at.map_or(job.delay, |at| at.saturating_sub(self.conditions.wall));
-                if size > self.conditions.message {
-                    self.abandon_parts(&job);
-                    return Step::Answer(Outcome::TooLarge { limit: self.conditions.message });
+                let PushExtras { retries, at } = extras.map(|extras| *extras).unwrap_or_default();
+                if let Some(at) = at {
+                    job.delay = at.saturating_sub(self.conditions.wall);
                 }
+
+                let limit = self.conditions.max_message;
+                if size > limit {
+                    self.abandon_parts(&job);
+                    return Step::Answer(Outcome::TooLarge { limit });
+                }
+
                 self.push(name, queue, job, options, retries, content)
             }
             (Action::Cancel(id), queue) => {
@@ -295,6 +349,7 @@ impl Builder<'_> {
                 Step::Cancel { queue: name, id, running }
             }
             (Action::Limit(limits, clears), queue) => {
+                // The held jobs were lent under the old limits.
                 if let Some(queue) = queue {
                     self.suspend(queue);
                 }
@@ -306,7 +361,7 @@ impl Builder<'_> {
                 Step::SetSchedulePaused(name, schedule, is_paused)
             }
             (Action::RunSchedule(..), queue) if !self.admission.admits(queue) => self.refuse(&name),
-            // A restore has compared its size with the memory before it began.
+            // Only full disks stop a restore. It has compared its size with the memory before it began.
             (Action::Restore(..), _) if self.conditions.full.is_some() => self.refuse(&name),
             (Action::RunSchedule(schedule, id), Some(queue)) => {
                 self.run_schedule(name, ScheduleKey { queue, name: schedule }, id)
@@ -342,6 +397,7 @@ impl Builder<'_> {
         }
     }
 
+    /// Resolves a push: decides whether it is admitted, and whether its job is lent at once.
     fn push(
         &mut self,
         name: Namespace,
@@ -361,7 +417,7 @@ impl Builder<'_> {
                 return Step::Answer(Outcome::Full);
             }
 
-            // Without a payload, the push is `Known` or adds nothing. `refusals` explains the outcome of the latter.
+            // Without a payload, the push either finds its duplicate or adds no job. `refusals` explains the second case.
             let job = NewJob { upload: None, ..job };
             return Step::PushWith {
                 queue: name,
@@ -373,21 +429,28 @@ impl Builder<'_> {
             };
         }
 
-        if let Some((queue, key)) = queue.zip(job.unique.as_deref()) {
-            options.replaces |= self.takes_cancelled_key(queue, key);
+        // A cancelled job is gone for users, so its key must not turn the push into a duplicate.
+        if let Some(queue) = queue
+            && let Some(key) = job.unique.as_deref()
+        {
+            options.replaces |= self.claim_cancelled_key(queue, key);
         }
-        let is_ready = job.delay == 0 && job.past.is_none();
-        let lend = queue.is_some_and(|queue| {
-            self.enter_group(queue, options.group.as_deref())
-                && is_ready
-                && self.take_room(queue, options.priority, &retries)
-        });
+
+        let lend = match queue {
+            Some(queue) => self.try_lend_at_push(queue, &job, &options, &retries),
+            None => false,
+        };
         let payload = self.add_payload(content);
+
+        // The step is the simplest one that can express the push. Only `PushWithRetries` needs format 2.
         if options == PushOptions::default() && retries == Retries::NONE {
             return Step::Push { queue: name, job, payload, lend };
         }
-        let key = job.unique.as_deref().filter(|_| options.replaces);
-        let held = queue.zip(key).and_then(|(queue, key)| self.suspend_if_held(queue, key));
+
+        let held = match (queue, job.unique.as_deref()) {
+            (Some(queue), Some(key)) if options.replaces => self.suspend_if_held(queue, key),
+            _ => None,
+        };
         if retries == Retries::NONE {
             return Step::PushWith { queue: name, job, options, payload, lend, held };
         }
@@ -402,6 +465,7 @@ impl Builder<'_> {
         }
     }
 
+    /// Drops the parts of a large job whose push is refused.
     fn abandon_parts(&mut self, job: &NewJob) {
         if let Some(upload) = job.upload {
             self.proposal.entry.ops.push(Op::Abandon { upload: upload.id });
@@ -413,13 +477,20 @@ impl Builder<'_> {
         Step::Answer(Outcome::Full)
     }
 
-    /// Returns whether a cancelled job has this key until its worker has stopped it, and no earlier push has asked for it.
-    fn takes_cancelled_key(&mut self, queue: QueueNumber, key: &str) -> bool {
+    /// Claims a key that a cancelled job keeps until its worker has stopped it. Returns `false` if no such job has the key, or
+    /// if an earlier push in this entry has claimed it.
+    fn claim_cancelled_key(&mut self, queue: QueueNumber, key: &str) -> bool {
         let jobs = self.state.jobs();
-        !jobs.cancelled().is_empty()
-            && jobs.by_key(queue, key).is_some_and(|(holder, _)| {
-                jobs.options(holder).is_cancelled && self.freed_keys.insert(holder)
-            })
+        if jobs.cancelled().is_empty() {
+            return false;
+        }
+
+        match jobs.by_key(queue, key) {
+            Some((holder, _)) if jobs.options(holder).is_cancelled => {
+                self.freed_keys.insert(holder)
+            }
+            _ => false,
+        }
     }
 
     /// Notes that a group gets a job. Returns whether its limit surely allows that job to be lent.
@@ -428,23 +499,28 @@ impl Builder<'_> {
         if group == UNGROUPED {
             return true;
         }
-        if self.state.group_rates().get(queue).is_some()
-            || self.state.jobs().ready().is_swept(queue, group)
-        {
+
+        // The loans of a group are left to a later round if they depend on its rate, or on the removal of its cancelled jobs.
+        let ready = self.state.jobs().ready();
+        if self.state.group_rates().get(queue).is_some() || ready.is_swept(queue, group) {
             return false;
         }
-        self.state.throttle(queue).limits.per_group.is_none()
-            || (self.entered.insert((queue, group))
-                && self.state.jobs().ready().any_member(queue, group).is_none())
+        if self.state.throttle(queue).limits.per_group.is_none() {
+            return true;
+        }
+
+        // Any limit allows the only job of a group.
+        let is_first_in_entry = self.entered.insert((queue, group));
+        is_first_in_entry && ready.any_member(queue, group).is_none()
     }
 
-    /// Returns the job with this key if it is lent, and keeps it from beginning until the entry is committed.
+    /// Returns the job with this key if it is held, and keeps it from beginning until the entry is committed.
     fn suspend_if_held(&mut self, queue: QueueNumber, key: &str) -> Option<JobNumber> {
-        let (_, job) = self
-            .state
-            .jobs()
-            .by_key(queue, key)
-            .filter(|(_, job)| job.phase == Phase::Lent)?;
+        let (_, job) = self.state.jobs().by_key(queue, key)?;
+        if job.phase != Phase::Lent {
+            return None;
+        }
+
         let number = self.idle_job(queue, job.id())?;
         self.suspend(queue);
         Some(number)
@@ -456,11 +532,13 @@ impl Builder<'_> {
         if self.idle_job(queue, id).is_none() {
             return Some(number);
         }
+
         self.suspend(queue);
-        self.agenda.queues.entry(queue).or_default().setbacks.forget(&[id.0]);
+        self.agenda.queues.entry(queue).or_default().redeliveries.forget(&[id.0]);
         None
     }
 
+    /// Resolves the declaration of a schedule.
     fn schedule(&mut self, queue: Namespace, name: Box<str>, recurring: Box<Recurring>) -> Step {
         if recurring.timing.check().is_err() {
             return Step::Answer(Outcome::UnknownTiming);
@@ -476,7 +554,7 @@ impl Builder<'_> {
 
         if let Some(key) = key {
             let now = group_time(self.conditions.now);
-            let payload = self.proposal.payloads.len() as u32;
+            let payload = self.next_payload();
             let tick = self.agenda.timetable.before_change(
                 self.state,
                 key,
@@ -485,13 +563,15 @@ impl Builder<'_> {
                 self.conditions.wall,
                 payload,
             );
-            // An entry has room for only so many jobs of ticks. The new timing makes up for one that is left out.
-            if let Some((tick, content)) =
-                tick.filter(|(_, content)| content.is_none() || self.tick_bytes < MAX_TICK_BYTES)
+
+            // An entry takes only so many jobs of ticks. The new timing makes up for a tick that is left out.
+            if let Some((tick, content)) = tick
+                && (content.is_none() || self.tick_bytes < MAX_TICK_BYTES)
             {
                 self.add_tick(tick, content);
             }
         }
+
         Step::Schedule(queue, name, recurring)
     }
 
@@ -499,9 +579,10 @@ impl Builder<'_> {
         let Some(schedule) = self.state.schedules().get(&key) else {
             return Step::Answer(Outcome::OK);
         };
+
         self.enter_group(key.queue, schedule.recurring.group.as_deref());
-        let payload =
-            self.add_payload(with_tick(&schedule.recurring.content, self.conditions.wall));
+        let content = with_tick(&schedule.recurring.content, self.conditions.wall);
+        let payload = self.add_payload(content);
         Step::RunSchedule { queue, name: key.name, id, payload }
     }
 
@@ -509,52 +590,82 @@ impl Builder<'_> {
         let Some(mut records) = dchan_core::decode::<Vec<Record>>(records) else {
             return Step::Answer(Outcome::PartsMissing);
         };
-        let is_unknown = |record: &Record| matches!(record, Record::Schedule(it) if it.recurring.timing.check().is_err());
-        if records.iter().any(is_unknown) {
+        if records.iter().any(has_unknown_timing) {
             return Step::Answer(Outcome::UnknownTiming);
         }
-        let payload = self.proposal.payloads.len() as u32;
-        self.proposal
-            .payloads
-            .extend(records.iter_mut().filter_map(Record::content_mut).map(std::mem::take));
+
+        // The contents move from the records into payloads, in the order of the records.
+        let payload = self.next_payload();
+        for content in records.iter_mut().filter_map(Record::content_mut) {
+            self.proposal.payloads.push(std::mem::take(content));
+        }
+
         Step::Restore { queue, at, records, payload, wall: self.conditions.wall }
     }
 
-    fn add_payload(&mut self, content: Bytes) -> u32 {
-        self.proposal.payloads.push(content);
-        self.proposal.payloads.len() as u32 - 1
+    /// Returns the index that the next payload gets.
+    fn next_payload(&self) -> u32 {
+        self.proposal.payloads.len() as u32
     }
 
-    /// Returns whether a new job can be lent in the entry of its push.
-    fn take_room(&mut self, queue: QueueNumber, priority: Priority, retries: &Retries) -> bool {
+    /// Adds a payload, and returns its index.
+    fn add_payload(&mut self, content: Bytes) -> u32 {
+        let index = self.next_payload();
+        self.proposal.payloads.push(content);
+        index
+    }
+
+    /// Counts a new job against its group and the quota of its queue. Returns whether it is lent in the entry of its push.
+    fn try_lend_at_push(
+        &mut self,
+        queue: QueueNumber,
+        job: &NewJob,
+        options: &PushOptions,
+        retries: &Retries,
+    ) -> bool {
+        let is_allowed_by_group = self.enter_group(queue, options.group.as_deref());
+        let is_ready = job.delay == 0 && job.past.is_none();
+        if !is_allowed_by_group || !is_ready {
+            return false;
+        }
+
+        // The jobs that are waiting already come first, and the quota is what they leave.
         self.lend(queue);
+        let Some(lending) = self.agenda.queues.get_mut(&queue) else {
+            return false;
+        };
+        let Some(quota) = self.quotas.get_mut(&queue) else {
+            return false;
+        };
+
         let is_last_attempt = self
             .state
             .queue(queue)
-            .is_none_or(|it| it.settings.retry_policy(retries).attempts == 1);
-        let both = self.agenda.queues.get_mut(&queue).zip(self.room.get_mut(&queue));
-        both.is_some_and(|(lending, room)| lending.take_room(room, priority, is_last_attempt))
+            .is_none_or(|queue| queue.settings.retry_policy(retries).attempts == 1);
+        lending.take_quota(quota, options.priority, is_last_attempt)
     }
 
     /// Decides on the loans of a queue, unless that is done.
     fn lend(&mut self, queue: QueueNumber) {
-        if self.room.contains_key(&queue) {
+        if self.quotas.contains_key(&queue) {
             return;
         }
+
         let most = if self.agenda.is_stopping {
             0
         } else {
             MAX_LOANS.saturating_sub(self.loans.len())
         };
-        let room = match self.agenda.queues.get_mut(&queue) {
+        let quota = match self.agenda.queues.get_mut(&queue) {
             Some(lending) => {
                 lending.lend(self.state, queue, most, self.conditions.now, &mut self.loans)
             }
-            None => Room::default(),
+            None => Quota::default(),
         };
-        self.room.insert(queue, room);
+        self.quotas.insert(queue, quota);
     }
 
+    /// Resolves a pause, a resume, a retry or a discard. With a `cursor`, it continues a bulk change of an earlier entry.
     fn change(
         &mut self,
         name: Namespace,
@@ -564,7 +675,8 @@ impl Builder<'_> {
     ) -> Step {
         const IDLE: &[JobState] = &[JobState::Waiting, JobState::Delayed, JobState::Failed];
         const FAILED: &[JobState] = &[JobState::Failed];
-        let all = cursor.unwrap_or(self.first_cursor());
+
+        let range = cursor.unwrap_or(self.first_cursor());
         let (jobs, rest) = match &change {
             QueueChange::Resume => return Step::Resume(name),
             QueueChange::Pause => {
@@ -572,51 +684,53 @@ impl Builder<'_> {
                 return Step::SetPaused(name, true);
             }
             QueueChange::Retry(Some(id)) | QueueChange::Discard(Some(id)) => {
-                (self.idle_job(queue, *id).into_iter().collect(), None)
+                let job = self.idle_job(queue, *id);
+                (Vec::from_iter(job), None)
             }
             QueueChange::Retry(None) | QueueChange::Discard(None) => {
-                self.scan(queue, FAILED, all, None)
+                self.scan(queue, FAILED, range, None)
             }
-            QueueChange::DiscardAll(None) => self.scan(queue, IDLE, all, None),
+            QueueChange::DiscardAll(None) => self.scan(queue, IDLE, range, None),
             QueueChange::DiscardAll(Some(JobState::Running)) => (Vec::new(), None),
-            QueueChange::DiscardAll(Some(state)) => self.scan(queue, &[*state], all, None),
+            QueueChange::DiscardAll(Some(state)) => self.scan(queue, &[*state], range, None),
             QueueChange::RetryReason(reason, newest)
             | QueueChange::DiscardReason(reason, newest) => {
-                let newest = self
-                    .state
-                    .jobs()
-                    .by_id(queue, *newest)
-                    .filter(|(_, job)| job.phase == Phase::Failed);
-                let cursor =
-                    cursor.or(newest.map(|(_, job)| Cursor { failed_until: job.time, ..all }));
-                cursor
-                    .map(|cursor| self.scan(queue, FAILED, cursor, Some(reason)))
-                    .unwrap_or_default()
+                match cursor.or_else(|| self.cursor_until_failure(queue, *newest)) {
+                    Some(cursor) => self.scan(queue, FAILED, cursor, Some(reason)),
+                    None => (Vec::new(), None),
+                }
             }
         };
+
         if matches!(change, QueueChange::Retry(_) | QueueChange::RetryReason(..)) {
             return Step::Retry(jobs, rest);
         }
+
+        // The jobs to discard may be held, and must not reach a worker before they are removed.
         self.suspend(queue);
         let ids: Vec<u128> = jobs
             .iter()
             .filter_map(|job| Some(self.state.jobs().get(*job)?.id().0))
             .collect();
-        self.agenda.queues.entry(queue).or_default().setbacks.forget(&ids);
+        self.agenda.queues.entry(queue).or_default().redeliveries.forget(&ids);
+
         Step::Discard(jobs, rest)
     }
 
     fn cancel_group(&mut self, name: Namespace, queue: QueueNumber, group: Box<str>) -> Step {
+        // This entry can look at no more jobs. The cursor makes the client repeat the command.
         if self.scanned >= MAX_SCANNED {
             return Step::Answer(Outcome::Changed { jobs: 0, rest: Some(self.first_cursor()) });
         }
+
         self.suspend(queue);
         let jobs = self.state.jobs();
         let lending = self.agenda.queues.entry(queue).or_default();
-        lending.setbacks.forget_if(|id| {
+        lending.redeliveries.forget_if(|id| {
             jobs.by_id(queue, id)
                 .is_some_and(|(job, _)| jobs.options(job).group.as_ref() == Some(&group))
         });
+
         let held: Vec<_> = jobs
             .of_group(queue, &group, Phase::Lent, 0)
             .filter(|job| !lending.loans.is_running(*job))
@@ -627,10 +741,8 @@ impl Builder<'_> {
 
     fn retry_group(&mut self, queue: QueueNumber, group: &str, cursor: Option<Cursor>) -> Step {
         let cursor = cursor.unwrap_or(self.first_cursor());
-        let (jobs, rest) = self.next_part(
-            self.state.jobs().of_group(queue, group, Phase::Failed, cursor.first),
-            cursor,
-        );
+        let failed = self.state.jobs().of_group(queue, group, Phase::Failed, cursor.first);
+        let (jobs, rest) = self.next_part(failed, cursor);
         Step::Retry(jobs, rest)
     }
 
@@ -639,26 +751,42 @@ impl Builder<'_> {
         Cursor { first: 0, end: self.state.jobs().end(), failed_until: Millis::MAX }
     }
 
-    /// Takes as many jobs of a change as this entry has room for, and returns them with the cursor for the rest.
+    /// Returns the first cursor of a change by reason, which leaves out the jobs that have failed later than the job `newest`.
+    /// Returns `None` unless that job is still failed.
+    fn cursor_until_failure(&self, queue: QueueNumber, newest: JobId) -> Option<Cursor> {
+        let (_, job) = self.state.jobs().by_id(queue, newest)?;
+        if job.phase != Phase::Failed {
+            return None;
+        }
+        Some(Cursor { failed_until: job.time, ..self.first_cursor() })
+    }
+
+    /// Takes as many jobs of a bulk change as this entry may still look at, and returns them with the cursor for the rest.
     fn next_part(
         &mut self,
         jobs: impl Iterator<Item = JobNumber>,
         cursor: Cursor,
     ) -> (Vec<JobNumber>, Option<Cursor>) {
+        // The jobs that were pushed after the change began are no part of it.
         let mut jobs = jobs.take_while(|job| *job < cursor.end);
         let part: Vec<_> = jobs.by_ref().take(MAX_SCANNED.saturating_sub(self.scanned)).collect();
         self.scanned += part.len();
-        (part, jobs.next().map(|first| Cursor { first, ..cursor }))
+
+        let rest = jobs.next().map(|first| Cursor { first, ..cursor });
+        (part, rest)
     }
 
     /// Finds a job, unless it is running.
     fn idle_job(&mut self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
         let (number, job) = self.state.jobs().by_id(queue, id)?;
-        (self.agenda.queues.entry(queue).or_default().state_of(number, job) != JobState::Running)
-            .then_some(number)
+        let lending = self.agenda.queues.entry(queue).or_default();
+        if lending.state_of(number, job) == JobState::Running {
+            return None;
+        }
+        Some(number)
     }
 
-    /// Finds the next jobs for a change of many, and the cursor for the rest.
+    /// Finds the next jobs for a bulk change, and the cursor for the rest. With a `reason`, only jobs that match it are taken.
     fn scan(
         &mut self,
         queue: QueueNumber,
@@ -666,23 +794,34 @@ impl Builder<'_> {
         cursor: Cursor,
         reason: Option<&str>,
     ) -> (Vec<JobNumber>, Option<Cursor>) {
+        // One job more than the entry can take tells where the rest begins.
         let most = MAX_SCANNED.saturating_sub(self.scanned);
         let lending = self.agenda.queues.entry(queue).or_default();
         let jobs = lending.list(self.state, queue, states, cursor.first, most + 1);
         let (mut jobs, rest) = self.next_part(jobs.into_iter(), cursor);
+
         if let Some(pattern) = reason {
-            jobs.retain(|job| {
-                let job = self.state.jobs().get(*job).filter(|job| job.time <= cursor.failed_until);
-                job.is_some_and(|job| reason_matches(pattern, job.reason().unwrap_or_default()))
+            jobs.retain(|number| {
+                let Some(job) = self.state.jobs().get(*number) else {
+                    return false;
+                };
+                job.time <= cursor.failed_until
+                    && reason_matches(pattern, job.reason().unwrap_or_default())
             });
         }
         (jobs, rest)
     }
 
+    /// Keeps the jobs of a queue from being handed out until this entry is committed.
     fn suspend(&mut self, queue: QueueNumber) {
         self.agenda.queues.entry(queue).or_default().is_suspended = true;
         self.proposal.suspended.push(queue);
     }
+}
+
+/// Returns whether a record of a backup is a schedule whose timing this leader does not understand.
+fn has_unknown_timing(record: &Record) -> bool {
+    matches!(record, Record::Schedule(schedule) if schedule.recurring.timing.check().is_err())
 }
 
 /// Returns the queue of a command that lowers its number of attempts.
@@ -692,5 +831,10 @@ fn loses_attempts(state: &State, command: &Command) -> Option<QueueNumber> {
     };
     let queue = state.number_of(&command.queue)?;
     let present = state.queue(queue)?.settings.retry_policy(&Retries::NONE).attempts;
-    (settings.attempts? < present).then_some(queue)
+
+    if settings.attempts? < present {
+        Some(queue)
+    } else {
+        None
+    }
 }

@@ -20,7 +20,7 @@ use super::{
     agenda::Agenda,
     feeder,
     proposal::{Conditions, Proposal, Waiter},
-    refusals::{self, BatchOutline},
+    refusals::{self, BundleOutline},
 };
 use crate::{
     entry::{Millis, Op, Outcome},
@@ -28,9 +28,9 @@ use crate::{
     state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, group_time},
 };
 
-/// How often the proposer looks whether it has the room and the lease for a tick again, in milliseconds.
+/// How often the proposer checks whether the disks and the leader's lease allow a tick again, in milliseconds.
 const TICK_CHECK_PERIOD: Millis = 100;
-/// The longest wait for a delayed job, after which the group's clock is read again.
+/// The longest wait for a delayed job, after which the Raft time is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// What the proposer does next.
@@ -43,39 +43,46 @@ enum Next {
 /// Commits entries until the term ends, and starts the feeders of queues that have jobs.
 pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
     leader.with_mut(|agenda, state| {
-        for queue in Vec::from_iter(state.queues_after(None)) {
-            // The marks may stem from an earlier term of this member.
+        let queues: Vec<_> = state.queues_after(None).collect();
+        for queue in queues {
+            // The marks of paced groups may stem from an earlier term of this member.
             state.clear_paced(queue);
             on_changed(leader, agenda, state, queue, feeders);
         }
     });
+
     loop {
         let conditions = Conditions {
-            message: QueueHost(&leader.node).max_message(),
+            max_message: QueueHost(&leader.node).max_message(),
             full: leader.term.lack_of_room(),
-            now: leader.group.now(),
+            now: leader.raft.now(),
             wall: leader.wall_clock.now(),
             epoch: leader.epoch(),
-            has_lease: leader.term.has_lease(),
+            has_leader_lease: leader.term.has_lease(),
         };
-        let mut proposal =
-            match leader.with(|agenda, state| next(leader, agenda, state, &conditions)) {
-                Next::Commit(proposal) => proposal,
-                Next::Wait(None) => {
-                    leader.has_news.notified().await;
-                    continue;
-                }
-                Next::Wait(Some(until)) => {
-                    let _is_due = timeout_at(until, leader.has_news.notified()).await;
-                    continue;
-                }
-            };
+
+        let next = leader.with(|agenda, state| decide(leader, agenda, state, &conditions));
+        let mut proposal = match next {
+            Next::Commit(proposal) => proposal,
+            Next::Wait(None) => {
+                leader.has_news.notified().await;
+                continue;
+            }
+            Next::Wait(Some(until)) => {
+                let _is_due = timeout_at(until, leader.has_news.notified()).await;
+                continue;
+            }
+        };
+
         let payloads = std::mem::take(&mut proposal.payloads);
         let Ok(applied) = leader.term.commit(proposal.entry.encode(), payloads).await else {
+            // This member does not lead any more.
             return;
         };
+
         leader.with_mut(|agenda, state| {
             account(agenda, state, &proposal, &applied);
+
             for key in &applied.schedules {
                 agenda.timetable.update(state, key, group_time(conditions.now));
                 leader.has_schedules.notify_one();
@@ -83,90 +90,119 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             if !state.jobs().cancelled().is_empty() {
                 leader.has_cancellations.notify_one();
             }
+
+            // The feeder of a suspended queue must go on even if the entry has left that queue as it was.
             for queue in applied.changed.keys().chain(&proposal.suspended) {
                 on_changed(leader, agenda, state, *queue, feeders);
             }
+
             answer(agenda, state, proposal, applied);
             leader.warn_of_shortages(state);
         });
+
+        // The set keeps the feeders of deleted queues until they are joined.
         while feeders.try_join_next().is_some() {}
     }
 }
 
-fn next(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
-    let now = group_time(conditions.now);
-    let earliest_tick = if conditions.full.is_some() || !conditions.has_lease {
-        now.saturating_add(TICK_CHECK_PERIOD)
-    } else {
-        0
-    };
-    let tick = agenda.timetable.first_due().map(|due| due.max(earliest_tick));
-    let until_due = state.next_due().into_iter().chain(tick).min();
-    let until_due = until_due.map(|due| Duration::from_millis(due.saturating_sub(now)));
-    let due = until_due.map(|time| Instant::now() + time.min(MAX_SLEEP));
-    let outcome = agenda.outcomes.front().map(|first| first.due);
-    let deadline = [outcome, due, agenda.leases.next_check(state.singletons())]
-        .into_iter()
-        .flatten()
-        .min();
-    let is_due = std::mem::take(&mut agenda.has_skipped)
-        || deadline.is_some_and(|deadline| deadline <= Instant::now());
+/// Builds the next entry if there is a reason for one, and otherwise says how long to wait.
+fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
+    let deadline = next_deadline(agenda, state, conditions);
+    let has_skipped = std::mem::take(&mut agenda.has_skipped);
+    let is_due = has_skipped || deadline.is_some_and(|deadline| deadline <= Instant::now());
+
     // An entry only for loans is worth its fsync once a queue runs low.
-    let is_low = |queue: &QueueNumber| {
-        agenda
-            .queues
-            .get(queue)
-            .is_some_and(|lending| lending.is_running_low(state, *queue))
-    };
-    if !is_due && agenda.requests.is_empty() && !agenda.hungry.iter().any(is_low) {
-        agenda.hungry.clear();
+    if !is_due && agenda.requests.is_empty() && !is_any_running_low(agenda, state) {
+        agenda.needing_loans.clear();
         return Next::Wait(deadline);
     }
 
     // Each outcome wakes the proposer, so the resources are looked up only for an entry.
-    match Proposal::build(agenda, state, conditions, &leader.resources()) {
-        proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
-        proposal => {
-            agenda.proposed_at = Some(Instant::now());
-            for op in &proposal.entry.ops {
-                if let Op::Lend { job, is_counted: true } = op {
-                    agenda.proposed_counted_loans.push(*job);
-                }
-            }
-            Next::Commit(proposal)
+    let proposal = Proposal::build(agenda, state, conditions, &leader.resources());
+
+    // An entry that is due is committed even if it is empty, because applying it ends delays and removes expired jobs.
+    if proposal.is_empty() && !is_due {
+        return Next::Wait(deadline);
+    }
+
+    agenda.proposed_at = Some(Instant::now());
+    for op in &proposal.entry.ops {
+        if let Op::Lend { job, is_counted: true } = op {
+            agenda.proposed_counted_loans.push(*job);
         }
     }
+    Next::Commit(proposal)
+}
+
+/// Returns when an entry is needed even without a request: for a tick, for what is due in the state, for an outcome that has
+/// waited long enough, or for the lease of a singleton.
+fn next_deadline(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Option<Instant> {
+    let now = group_time(conditions.now);
+
+    // A tick that cannot be made stays due, and would keep the proposer from sleeping.
+    let earliest_tick = if conditions.full.is_some() || !conditions.has_leader_lease {
+        now.saturating_add(TICK_CHECK_PERIOD)
+    } else {
+        0
+    };
+    let tick_due = agenda.timetable.first_due().map(|due| due.max(earliest_tick));
+
+    // Ticks and the state go by Raft time, and the other deadlines by the clock of this process.
+    let first_due = state.next_due().into_iter().chain(tick_due).min();
+    let timer_due = first_due.map(|due| {
+        let wait = Duration::from_millis(due.saturating_sub(now));
+        Instant::now() + wait.min(MAX_SLEEP)
+    });
+    let outcome_due = agenda.outcomes.front().map(|first| first.due);
+    let lease_due = agenda.singleton_leases.next_check(state.singletons());
+
+    [outcome_due, timer_due, lease_due].into_iter().flatten().min()
+}
+
+fn is_any_running_low(agenda: &Agenda, state: &State) -> bool {
+    agenda.needing_loans.iter().any(|queue| {
+        let lending = agenda.queues.get(queue);
+        lending.is_some_and(|lending| lending.is_running_low(state, *queue))
+    })
 }
 
 /// Updates the agenda after a commit.
 fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
     agenda.proposed_at = None;
     agenda.proposed_counted_loans.clear();
+
     agenda.watches.on_ended(&applied.ended);
     for name in &applied.granted {
-        agenda.leases.begin(name.clone());
+        agenda.singleton_leases.begin(name.clone());
     }
     for (queue, tally) in &applied.changed {
         agenda.queues.entry(*queue).or_default().on_changed(*tally);
     }
+
+    // The old loans end before the new ones are held, as they do in the entry.
     for (queue, job) in &proposal.settled {
         if let Some(lending) = agenda.queues.get_mut(queue) {
             lending.on_settled(*job);
         }
     }
     for (queue, job) in &applied.lent {
+        // A later step of the same entry may have removed the job.
         if let Some(lending) = agenda.queues.get_mut(queue)
             && state.jobs().get(*job).is_some()
         {
             lending.loans.hold(*job, state.jobs().options(*job));
         }
     }
+
+    // An entry that removes held jobs has suspended their queue. A queue can be in this list several times.
     for queue in &proposal.suspended {
         let lending = agenda.queues.entry(*queue).or_default();
-        if std::mem::take(&mut lending.is_suspended) {
+        if lending.is_suspended {
+            lending.is_suspended = false;
             lending.loans.drop_removed(state.jobs());
         }
     }
+
     if agenda.is_stopping {
         // The entry may have been in flight when the feeding stopped.
         for queue in applied.changed.keys() {
@@ -183,63 +219,71 @@ fn on_changed(
     number: QueueNumber,
     feeders: &mut JoinSet<()>,
 ) {
-    agenda.pace(state, number, leader.group.now());
+    agenda.pace(state, number, leader.raft.now());
+
     let Some(queue) = state.queue(number) else {
+        // The queue is deleted. Its feeder ends when it finds the queue gone from the agenda.
         if let Some(lending) = agenda.queues.remove(&number) {
             lending.wake_feeder();
         }
         return;
     };
-    agenda.hungry.insert(number);
+
+    agenda.needing_loans.insert(number);
     let lending = agenda.queues.entry(number).or_default();
     lending.wake_feeder();
+
     let has_jobs =
         !lending.loans.held().is_empty() || state.jobs().count(number, Phase::Waiting) > 0;
     if lending.feeder.is_none() && has_jobs {
-        let wake = lending.feeder.insert(Arc::new(Notify::new())).clone();
-        feeders.spawn(environment::task(feeder::run(
-            leader.clone(),
-            number,
-            queue.name.clone(),
-            wake,
-        )));
+        let wake = Arc::new(Notify::new());
+        lending.feeder = Some(wake.clone());
+        let feeding = feeder::run(leader.clone(), number, queue.name.clone(), wake);
+        feeders.spawn(environment::task(feeding));
     }
 }
 
+/// Answers the clients whose requests were in the entry.
 fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Applied) {
+    // There is one verdict for each bundle, in the order of the waiters.
     let mut verdicts = applied.verdicts.into_iter();
     let seen = applied.entries;
+
     for (waiter, client) in proposal.waiters {
         let answer = match waiter {
             Waiter::Fixed(answer) => answer,
-            Waiter::Batch(batch) => match verdicts.next() {
+            Waiter::Bundle(bundle) => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
                     let refusals =
-                        refusals::explain(state, &proposal.reasons, &batch, &mut outcomes);
-                    count_refusals(agenda, state, &batch, &refusals);
-                    for (outcome, queue) in outcomes.iter_mut().zip(batch.queues()) {
-                        refine(agenda, state, queue, outcome);
+                        refusals::explain(state, &proposal.reasons, &bundle, &mut outcomes);
+                    count_refusals(agenda, state, &bundle, &refusals);
+
+                    for (outcome, queue) in outcomes.iter_mut().zip(bundle.queues()) {
+                        correct_known_state(agenda, state, queue, outcome);
                     }
-                    Answer::Applied {
-                        outcomes,
-                        seen,
-                        full: refusals::summarize(&refusals),
-                        refusals,
-                    }
+
+                    let full = refusals::summarize(&refusals);
+                    Answer::Applied { outcomes, seen, full, refusals }
                 }
                 Some(Verdict::Forgotten) | None => Answer::Forgotten { seen },
             },
         };
+
         // An error means that the client has stopped waiting.
         let _ = client.send(answer);
     }
 }
 
-/// Counts the commands for which there was no room.
-fn count_refusals(agenda: &mut Agenda, state: &State, batch: &BatchOutline, refusals: &[Refusal]) {
+/// Counts the commands that were refused because a queue was at its bound, or the founders were full.
+fn count_refusals(
+    agenda: &mut Agenda,
+    state: &State,
+    bundle: &BundleOutline,
+    refusals: &[Refusal],
+) {
     for refusal in refusals {
         // All commands of a refusal are for one queue.
-        let name = refusal.commands.first().and_then(|first| batch.queues().nth(*first));
+        let name = refusal.commands.first().and_then(|first| bundle.queues().nth(*first));
         if matches!(refusal.cause, Cause::Bound | Cause::Founders)
             && let Some(queue) = name.and_then(|name| state.number_of(name))
         {
@@ -250,7 +294,7 @@ fn count_refusals(agenda: &mut Agenda, state: &State, batch: &BatchOutline, refu
 }
 
 /// Corrects the state of a known job, as the log does not say whether it is running.
-fn refine(agenda: &Agenda, state: &State, queue: &Namespace, outcome: &mut Outcome) {
+fn correct_known_state(agenda: &Agenda, state: &State, queue: &Namespace, outcome: &mut Outcome) {
     if let Outcome::Known { id, state: Some(shown) } = outcome
         && let Some(queue) = state.number_of(queue)
         && let Some((number, job)) = state.jobs().by_id(queue, *id)

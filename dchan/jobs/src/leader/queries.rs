@@ -8,9 +8,9 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
 use dchan_report::internal::ByteSize;
 
-use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT};
+use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT, watches};
 use crate::{
-    JobState, QueueJob, QueueStatus,
+    JobState, QueueJob, QueueStatus, ScheduleStatus,
     entry::{JobNumber, Millis},
     info::{
         JobPage,
@@ -25,66 +25,54 @@ use crate::{
 /// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.
 const MAX_LISTED: usize = 250;
 
+/// The reason of a job that an export shows as failed, because its last attempt was running.
 const CUT_SHORT: &str =
     "its last attempt was handed out when the job was exported, and may have succeeded";
 
-/// Returns `None` if this member cannot read its files.
+/// Answers a query. Returns `None` if this member cannot read its files, or has lost its majority while it held the query.
 pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
-    let now = group_time(leader.group.now());
-    Some(match query {
-        Query::Queues { after } => Answer::Queues(leader.with(|agenda, state| {
-            let queues = state.queues_after(after.as_ref()).take(MAX_LISTED);
-            queues.filter_map(|queue| queue_status(agenda, state, queue)).collect()
-        })),
-        Query::Generation => Answer::Generation(leader.group.read(State::generation)),
-        Query::Queue(name) => Answer::Queues(leader.with(|agenda, state| {
-            state
-                .number_of(&name)
-                .and_then(|queue| queue_status(agenda, state, queue))
-                .into_iter()
-                .collect()
-        })),
+    let now = group_time(leader.raft.now());
+    let answer = match query {
+        Query::Queues { after } => Answer::Queues(queues_after(leader, after.as_ref())),
+        Query::Generation => Answer::Generation(leader.raft.read(State::generation)),
+        Query::Queue(name) => {
+            let status =
+                leader.with(|agenda, state| queue_status(agenda, state, state.number_of(&name)?));
+            Answer::Queues(Vec::from_iter(status))
+        }
         Query::Jobs { queue, state, after, most } => list(leader, &queue, None, state, after, most),
         Query::GroupJobs { queue, group, state, after, most } => {
             list(leader, &queue, Some(&group), state, after, most)
         }
-        Query::Browse(selection) => return browse::list(leader.clone(), &selection).await,
+        Query::Browse(selection) => browse::list(leader.clone(), &selection).await?,
         Query::Find { queue, job } => Answer::Found(browse::find(leader, queue.as_ref(), job)),
-        Query::GroupCounts { queue, group } => Answer::Counts(leader.with(|agenda, state| {
-            let Some(queue) = state.number_of(&queue) else {
-                return JobCounts::default();
-            };
-            let of = |phase| state.jobs().of_group(queue, &group, phase, 0);
-            agenda
-                .queues
-                .entry(queue)
-                .or_default()
-                .count_among(state, of(Phase::Lent), |phase| of(phase).count())
-        })),
+        Query::GroupCounts { queue, group } => Answer::Counts(group_counts(leader, &queue, &group)),
         Query::Status { queue, job } => {
             Answer::Status(leader.with(|agenda, state| job_status(agenda, state, &queue, job, now)))
         }
-        Query::Read { queue, job, part } => return read(leader, &queue, job, part).await,
-        Query::Excerpt { queue, job } => return excerpt(leader.clone(), &queue, job).await,
+        Query::Read { queue, job, part } => read(leader, &queue, job, part).await?,
+        Query::Excerpt { queue, job } => excerpt(leader.clone(), &queue, job).await?,
         Query::AllJobs { queue, .. } if is_restoring(leader, &queue) => Answer::Refused(
             "the queue has only a part of its backup: repeat the restore first".into(),
         ),
-        Query::AllJobs { queue, after } => Answer::AllJobs(
-            leader.with(|agenda, state| all_jobs(agenda, state, &queue, after, now)),
-        ),
+        Query::AllJobs { queue, after } => {
+            let page = leader.with(|agenda, state| all_jobs(agenda, state, &queue, after, now));
+            Answer::AllJobs(page)
+        }
         Query::Ends(jobs) => ends(leader, &jobs),
         Query::NextEnds(jobs) => {
-            super::watches::wait_for_any(leader, &jobs).await;
-            // After its term, this member may have dropped its state.
-            return Some(ends(leader, &jobs)).filter(|_| leader.term.has_lease());
+            watches::wait_for_any(leader, &jobs).await;
+            let answer = ends(leader, &jobs);
+
+            // If the term has ended during the wait, this member may have dropped the state that it has just read.
+            if !leader.term.has_lease() {
+                return None;
+            }
+            answer
         }
-        Query::Schedules { queue, after } => Answer::Schedules(leader.with(|agenda, state| {
-            let all =
-                state.number_of(&queue).into_iter().flat_map(|queue| state.schedules_of(queue));
-            let page = all.filter(|(key, _)| Some(&key.name) > after.as_ref()).take(MAX_LISTED);
-            page.map(|(key, schedule)| leader.describe_schedule(agenda, state, key, schedule))
-                .collect()
-        })),
+        Query::Schedules { queue, after } => {
+            Answer::Schedules(schedules_after(leader, &queue, after.as_deref()))
+        }
         Query::Loans(loans) => Answer::Loans(leader.with(|agenda, state| {
             loans
                 .iter()
@@ -93,16 +81,53 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         })),
         Query::WhyUnfit(node) => Answer::WhyUnfit(why_unfit(leader, node).await),
         Query::Copies => {
-            let all = leader.group.status().borrow().copies.clone();
+            let all = leader.raft.status().borrow().copies.clone();
             Answer::Copies(Copies { leader: leader.node.id(), all })
         }
+    };
+    Some(answer)
+}
+
+/// Returns one page of the queues whose names follow `after`.
+fn queues_after(leader: &Leader, after: Option<&Namespace>) -> Vec<QueueStatus> {
+    leader.with(|agenda, state| {
+        let queues = state.queues_after(after).take(MAX_LISTED);
+        queues.filter_map(|queue| queue_status(agenda, state, queue)).collect()
+    })
+}
+
+/// Returns one page of the schedules of a queue whose names follow `after`.
+fn schedules_after(leader: &Leader, queue: &Namespace, after: Option<&str>) -> Vec<ScheduleStatus> {
+    leader.with(|agenda, state| {
+        let Some(queue) = state.number_of(queue) else {
+            return Vec::new();
+        };
+
+        state
+            .schedules_of(queue)
+            .filter(|(key, _)| after.is_none_or(|after| *key.name > *after))
+            .take(MAX_LISTED)
+            .map(|(key, schedule)| leader.describe_schedule(agenda, state, key, schedule))
+            .collect()
+    })
+}
+
+fn group_counts(leader: &Leader, queue: &Namespace, group: &str) -> JobCounts {
+    leader.with(|agenda, state| {
+        let Some(queue) = state.number_of(queue) else {
+            return JobCounts::default();
+        };
+
+        let in_phase = |phase| state.jobs().of_group(queue, group, phase, 0);
+        let lending = agenda.queues.entry(queue).or_default();
+        lending.count_among(state, in_phase(Phase::Lent), |phase| in_phase(phase).count())
     })
 }
 
 /// Returns why a node could not keep a copy of the queues as they are now.
 async fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
-    let format = leader.group.read(State::format);
-    match leader.group.is_understood_by(node, format as u32).await {
+    let format = leader.raft.read(State::format);
+    match leader.raft.is_understood_by(node, format as u32).await {
         Ok(true) => {}
         Ok(false) => {
             return Some(format!(
@@ -114,17 +139,20 @@ async fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
     }
 
     let budget = Budget::of(leader.node.view().borrow().nodes.get(&node)?)?;
-    let used = leader.group.read(State::total_usage).memory;
-    (used > budget.capacity()).then(|| {
-        format!(
-            "they take {} of memory, and its limit of {} leaves {} for them",
-            ByteSize(used),
-            ByteSize(budget.limit),
-            ByteSize(budget.capacity())
-        )
-    })
+    let used = leader.raft.read(State::total_usage).memory;
+    if used <= budget.capacity() {
+        return None;
+    }
+
+    Some(format!(
+        "they take {} of memory, and its limit of {} leaves {} for them",
+        ByteSize(used),
+        ByteSize(budget.limit),
+        ByteSize(budget.capacity())
+    ))
 }
 
+/// Answers with the jobs of a queue or a group that are in the state `shown`, and whose numbers follow `after`.
 fn list(
     leader: &Leader,
     queue: &Namespace,
@@ -133,13 +161,15 @@ fn list(
     after: Option<JobNumber>,
     most: usize,
 ) -> Answer {
-    let now = group_time(leader.group.now());
+    let now = group_time(leader.raft.now());
     let first = after.map_or(0, |after| after.saturating_add(1));
     let most = most.min(MAX_LISTED);
-    Answer::Jobs(leader.with(|agenda, state| {
+
+    let jobs = leader.with(|agenda, state| {
         let Some(queue) = state.number_of(queue) else {
             return Vec::new();
         };
+
         let lending = agenda.queues.entry(queue).or_default();
         let numbers = match group {
             Some(group) => lending.list_among(
@@ -150,21 +180,19 @@ fn list(
             ),
             None => lending.list(state, queue, &[shown], first, most),
         };
-        numbers
-            .into_iter()
-            .filter_map(|number| {
-                Some(describe(state, number, state.jobs().get(number)?, shown, now))
-            })
-            .collect()
-    }))
+
+        describe_all(state, numbers, shown, now)
+    });
+    Answer::Jobs(jobs)
 }
 
 fn is_restoring(leader: &Leader, queue: &Namespace) -> bool {
     leader
-        .group
+        .raft
         .read(|state| state.number_of(queue).is_some_and(|queue| state.is_restoring(queue)))
 }
 
+/// Returns one page of the jobs in all states, for an export.
 fn all_jobs(
     agenda: &mut Agenda,
     state: &State,
@@ -178,24 +206,37 @@ fn all_jobs(
     let lending = agenda.queues.entry(queue).or_default();
     let first = after.map_or(0, |after| after.saturating_add(1));
     let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
-    let retries = numbers.iter().map(|job| (*job, state.jobs().retries(*job).clone()));
-    let retries = retries.filter(|(_, retries)| *retries != Retries::NONE).collect();
-    let jobs = numbers.into_iter().filter_map(|number| {
-        let job = state.jobs().get(number)?;
-        Some(describe_for_export(state, number, job, lending.state_of(number, job), now))
-    });
-    JobPage { jobs: jobs.collect(), end: state.jobs().end(), retries }
+
+    // The page has the retry options of only those jobs that have their own.
+    let retries = numbers
+        .iter()
+        .map(|job| (*job, state.jobs().retries(*job).clone()))
+        .filter(|(_, retries)| *retries != Retries::NONE)
+        .collect();
+
+    let mut jobs = Vec::new();
+    for number in numbers {
+        if let Some(job) = state.jobs().get(number) {
+            let shown = lending.state_of(number, job);
+            jobs.push(describe_for_export(state, number, job, shown, now));
+        }
+    }
+
+    JobPage { jobs, end: state.jobs().end(), retries }
 }
 
+/// Answers with the start of a job as text. Returns `None` if that cannot be read.
 async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<Answer> {
-    let found = leader.group.read(|state| {
+    let found = leader.raft.read(|state| {
         let (number, _) = state.jobs().by_id(state.number_of(queue)?, id)?;
         Some(number)
     });
     let Some(job) = found else {
         return Some(Answer::Excerpt(None));
     };
-    let text = environment::spawn_reading(move || leader.excerpt(job)).await.ok()?.ok()?;
+
+    let read = environment::spawn_reading(move || leader.excerpt(job)).await.ok()?;
+    let text = read.ok()?;
     Some(Answer::Excerpt(text))
 }
 
@@ -223,7 +264,7 @@ pub(super) fn queue_status(
     })
 }
 
-/// Describes a job that is in the state `shown`, at the time `now` of the group.
+/// Describes a job that is in the state `shown`, at the Raft time `now`.
 pub(crate) fn describe(
     state: &State,
     number: JobNumber,
@@ -233,7 +274,8 @@ pub(crate) fn describe(
 ) -> QueueJob {
     let mut described = describe_as_stored(state, number, job, shown, now);
 
-    // Formats 1 and 2 can fail a job only by ending an attempt, so only the reason tells that this one never began.
+    // Formats 1 and 2 can fail a job only by ending an attempt, so the state counts one that never began. Only the
+    // reason tells of that.
     if job.phase == Phase::Failed
         && job.reason().is_some_and(|reason| reason.starts_with(NO_FURTHER_ATTEMPT))
     {
@@ -242,6 +284,23 @@ pub(crate) fn describe(
     described
 }
 
+/// Describes those of the jobs that exist, all of which are in the state `shown`.
+pub(super) fn describe_all(
+    state: &State,
+    numbers: Vec<JobNumber>,
+    shown: JobState,
+    now: Millis,
+) -> Vec<QueueJob> {
+    let mut jobs = Vec::new();
+    for number in numbers {
+        if let Some(job) = state.jobs().get(number) {
+            jobs.push(describe(state, number, job, shown, now));
+        }
+    }
+    jobs
+}
+
+/// Like [`describe`], with the attempts that the state counts.
 fn describe_as_stored(
     state: &State,
     number: JobNumber,
@@ -255,9 +314,11 @@ fn describe_as_stored(
     } else {
         0
     };
+
     QueueJob {
         id: job.id(),
         state: shown,
+        // The state counts only the attempts that have ended.
         attempts: state.jobs().attempts(number, job) + u32::from(shown == JobState::Running),
         pushed_at: UNIX_EPOCH + Duration::from_secs(job.pushed_at.into()),
         due_in: Duration::from_millis(due_in),
@@ -271,7 +332,8 @@ fn describe_as_stored(
     }
 }
 
-/// Like [`describe`], for a copy of the job. A last attempt that is running has failed there, so that no import repeats it.
+/// Like [`describe`], for a copy of the job. In the copy, a last attempt that is running has failed, so that no import
+/// repeats it.
 pub(crate) fn describe_for_export(
     state: &State,
     number: JobNumber,
@@ -289,12 +351,11 @@ pub(crate) fn describe_for_export(
 }
 
 fn ends(leader: &Leader, jobs: &[(Namespace, JobId)]) -> Answer {
-    let now = group_time(leader.group.now());
-    Answer::Ends(
-        leader.group.read(|state| {
-            jobs.iter().map(|(queue, job)| job_end(state, queue, *job, now)).collect()
-        }),
-    )
+    let now = group_time(leader.raft.now());
+    let ends = leader
+        .raft
+        .read(|state| jobs.iter().map(|(queue, job)| job_end(state, queue, *job, now)).collect());
+    Answer::Ends(ends)
 }
 
 /// Returns `None` while the job is waiting, delayed or running.
@@ -302,10 +363,14 @@ fn job_end(state: &State, queue: &Namespace, id: JobId, now: Millis) -> Option<J
     let Some(queue) = state.number_of(queue) else {
         return Some(JobEnd::Unknown);
     };
+
     if let Some((_, job)) = state.jobs().by_id(queue, id) {
-        return (job.phase == Phase::Failed)
-            .then(|| JobEnd::Failed(job.reason().unwrap_or_default().into()));
+        if job.phase != Phase::Failed {
+            return None;
+        }
+        return Some(JobEnd::Failed(job.reason().unwrap_or_default().into()));
     }
+
     Some(match state.end_of(queue, id, now) {
         Some(End::Done) => JobEnd::Done,
         Some(End::Cancelled) => JobEnd::Cancelled,
@@ -314,7 +379,7 @@ fn job_end(state: &State, queue: &Namespace, id: JobId, now: Millis) -> Option<J
     })
 }
 
-/// Returns why the loan with this stamp is of no use any more, if that is certain.
+/// Returns why a worker should stop the job that it has got with this stamp, or `None` unless that is certain.
 fn why_void(
     agenda: &Agenda,
     state: &State,
@@ -334,8 +399,13 @@ fn why_void(
     if state.jobs().options(number).is_cancelled {
         return Some(Void::Cancelled);
     }
+
+    // A later loan alone is no reason to stop, as long as no worker has the job under it.
     let is_at_worker = agenda.queues.get(&queue)?.loans.is_at_worker(number);
-    (is_at_worker && job.stamp(number) != stamp).then_some(Void::Superseded)
+    if is_at_worker && job.stamp(number) != stamp {
+        return Some(Void::Superseded);
+    }
+    None
 }
 
 fn job_status(
@@ -348,22 +418,29 @@ fn job_status(
     let Some(queue) = state.number_of(queue) else {
         return JobStatus::Unknown;
     };
-    match (state.jobs().by_id(queue, id), state.end_of(queue, id, now)) {
-        (Some((number, job)), _) => {
-            agenda.queues.entry(queue).or_default().state_of(number, job).into()
-        }
-        (None, end) => end.map_or(JobStatus::Unknown, Into::into),
+
+    match state.jobs().by_id(queue, id) {
+        Some((number, job)) => agenda.queues.entry(queue).or_default().state_of(number, job).into(),
+        None => state.end_of(queue, id, now).map_or(JobStatus::Unknown, Into::into),
     }
 }
 
+/// Answers with one part of the content of a job. Returns `None` if that cannot be read.
 async fn read(leader: &Leader, queue: &Namespace, id: JobId, part: usize) -> Option<Answer> {
-    let found = leader.group.read(|state| {
+    let found = leader.raft.read(|state| {
         let (number, job) = state.jobs().by_id(state.number_of(queue)?, id)?;
-        Some((number, job.blobs(number).count(), job.blobs(number).nth(part)?))
+        let blobs: Vec<_> = job.blobs(number).collect();
+        Some((number, blobs))
     });
-    let Some((job, parts, blob)) = found else {
+    let Some((job, blobs)) = found else {
         return Some(Answer::Read(None));
     };
-    let content = leader.group.read_blobs(vec![blob], 0).await.ok()?.pop()?;
-    Some(Answer::Read(content.map(|content| ContentPart { job, parts, content })))
+    let Some(&blob) = blobs.get(part) else {
+        return Some(Answer::Read(None));
+    };
+
+    // The first blob of a read is read whatever the limit in bytes.
+    let content = leader.raft.read_blobs(vec![blob], 0).await.ok()?.pop()?;
+    let part = content.map(|content| ContentPart { job, parts: blobs.len(), content });
+    Some(Answer::Read(part))
 }

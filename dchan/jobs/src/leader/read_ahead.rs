@@ -1,6 +1,6 @@
 //! Gets the content of a queue's next jobs into memory, so that its feeder never waits for the disk.
 //!
-//! The group has the latest jobs in memory anyway. Older ones are read on a thread that may block, many at a time.
+//! Raft has the latest jobs in memory anyway. Older ones are read on a thread that may block, many at a time.
 
 use std::{collections::HashMap, future::pending, io};
 
@@ -9,50 +9,58 @@ use dchan_raft::internal::Group;
 use foldhash::fast::RandomState;
 use futures::{FutureExt, future::BoxFuture};
 
-use super::held::Held;
+use super::round_robin::RoundRobin;
 use crate::{
     base::content::PART_LEN,
     entry::JobNumber,
     state::{Job, State},
 };
 
-/// The limits of one read, which exceeds the bytes by its last job.
+/// The limits of one read. Its last job may take it beyond the limit in bytes.
 const MAX_READ_JOBS: usize = 512;
 const MAX_READ_BYTES: usize = 512 << 10;
 /// With more bytes than this in memory, the next read replaces them.
 const MAX_KEPT_BYTES: usize = 4 << 20;
 
-/// The content of a job, or `None` if the group has released it.
+/// The content of a job, or `None` if Raft has released it.
 pub(super) type Content = Option<Bytes>;
 
 type Contents = Vec<(JobNumber, Content)>;
 
 pub(super) struct ReadAhead {
-    group: Group<State>,
+    raft: Group<State>,
+    /// What has been read, and has not been taken yet.
     contents: HashMap<JobNumber, Content, RandomState>,
+    /// The read that is under way.
     reading: Option<BoxFuture<'static, io::Result<Contents>>>,
 }
 
 impl ReadAhead {
-    pub(super) fn new(group: Group<State>) -> Self {
-        Self { group, contents: HashMap::default(), reading: None }
+    pub(super) fn new(raft: Group<State>) -> Self {
+        Self { raft, contents: HashMap::default(), reading: None }
     }
 
     /// Takes the content of a job, if it is in memory.
     pub(super) fn take(&mut self, number: JobNumber, job: &Job) -> Option<Content> {
-        self.contents.remove(&number).or_else(|| self.recent(number, job).map(Some))
+        if let Some(content) = self.contents.remove(&number) {
+            return Some(content);
+        }
+
+        let recent = self.recent(number, job)?;
+        Some(Some(recent))
     }
 
+    /// Returns the content of a job if Raft has it in memory. The parts of a large job must be joined, so they are always read.
     fn recent(&self, number: JobNumber, job: &Job) -> Option<Bytes> {
         if job.has_parts() {
             None
         } else {
-            self.group.recent_blob(number)
+            self.raft.recent_blob(number)
         }
     }
 
     /// Begins to read the next held jobs, unless the first of them is in memory or a read is under way.
-    pub(super) fn request(&mut self, state: &State, held: &Held) {
+    pub(super) fn request(&mut self, state: &State, held: &RoundRobin) {
         let job_of = |number| Some((number, state.jobs().get(number)?));
         let Some((first, job)) = held.upcoming().next().and_then(job_of) else {
             return;
@@ -63,21 +71,37 @@ impl ReadAhead {
         {
             return;
         }
+
+        // Jobs that were given back or removed never take their contents.
         self.contents.retain(|number, _| held.contains(*number));
-        if self.contents.values().flatten().map(Bytes::len).sum::<usize>() > MAX_KEPT_BYTES {
+        let kept_bytes: usize = self.contents.values().flatten().map(Bytes::len).sum();
+        if kept_bytes > MAX_KEPT_BYTES {
             self.contents.clear();
         }
-        let group = self.group.clone();
-        self.reading = Some(if job.has_parts() {
-            read_parts(group, first, job.blobs(first).collect()).boxed()
-        } else {
-            let next = held.upcoming().take(MAX_READ_JOBS).filter_map(job_of);
-            let next = next
-                .filter(|(number, job)| !job.has_parts() && !self.contents.contains_key(number));
-            let numbers: Vec<_> = next.map(|(number, _)| number).collect();
-            let reading = group.read_blobs(numbers.clone(), MAX_READ_BYTES);
-            async move { Ok(numbers.into_iter().zip(reading.await?).collect()) }.boxed()
-        });
+
+        // A large job is read by itself, and only when it is the next.
+        if job.has_parts() {
+            let blobs = job.blobs(first).collect();
+            self.reading = Some(read_parts(self.raft.clone(), first, blobs).boxed());
+            return;
+        }
+
+        let numbers: Vec<_> = held
+            .upcoming()
+            .take(MAX_READ_JOBS)
+            .filter_map(job_of)
+            .filter(|(number, job)| !job.has_parts() && !self.contents.contains_key(number))
+            .map(|(number, _)| number)
+            .collect();
+        let blobs = self.raft.read_blobs(numbers.clone(), MAX_READ_BYTES);
+        self.reading = Some(
+            async move {
+                // The read may end early, and then has the contents of only the first jobs.
+                let contents = blobs.await?;
+                Ok(numbers.into_iter().zip(contents).collect())
+            }
+            .boxed(),
+        );
     }
 
     /// Waits for the read that is under way, and for ever if there is none. It is cancel safe.
@@ -85,6 +109,7 @@ impl ReadAhead {
         let Some(reading) = &mut self.reading else {
             return pending().await;
         };
+
         let read = reading.await;
         self.reading = None;
         self.contents.extend(read?);
@@ -101,15 +126,17 @@ impl ReadAhead {
 
 /// Reads and joins the blobs of a large job.
 async fn read_parts(
-    group: Group<State>,
+    raft: Group<State>,
     number: JobNumber,
     mut blobs: Vec<u64>,
 ) -> io::Result<Contents> {
     let mut whole = Vec::with_capacity(blobs.len() * PART_LEN);
     while !blobs.is_empty() {
-        let parts = group.read_blobs(blobs.clone(), MAX_READ_BYTES).await?;
+        let parts = raft.read_blobs(blobs.clone(), MAX_READ_BYTES).await?;
         blobs.drain(..parts.len());
+
         for part in parts {
+            // A part is released, so the job is over.
             let Some(part) = part else {
                 return Ok(vec![(number, None)]);
             };

@@ -1,4 +1,4 @@
-//! Tells a client why commands of its batch have added no job.
+//! Tells a client why commands of its bundle have added no job.
 //!
 //! Each such outcome becomes [`Outcome::Full`], which all releases can decode, and its reason travels beside it.
 
@@ -19,20 +19,20 @@ const RESTORING: &str = "the queue is being restored from a backup: finish that 
 const STOPPING: &str =
     "a cancelled job is in the way until its worker has stopped it: try again later";
 
-/// The number of reasons that a client of an earlier release gets for one batch.
+/// The number of reasons that a client of an earlier release gets for one bundle.
 const MAX_SUMMARIZED: usize = 3;
 
-/// What the leader keeps of a batch until its commit, to explain its outcomes.
-pub(super) struct BatchOutline {
-    /// The queue of each run of commands for the same one, with the length of that run.
+/// What the leader keeps of a bundle until its commit, to explain its outcomes.
+pub(super) struct BundleOutline {
+    /// The queues of the commands, run-length encoded: each with the number of consecutive commands for it.
     runs: Vec<(Namespace, usize)>,
-    /// Any of its jobs comes in parts.
+    /// At least one of the jobs comes in parts.
     has_parts: bool,
-    /// The entry applies the batch, which is no repeat.
+    /// The bundle is no repeat, so its outcomes are those of this entry.
     is_new: bool,
 }
 
-impl BatchOutline {
+impl BundleOutline {
     pub(super) fn new(commands: &[Command], is_new: bool) -> Self {
         let runs = commands.chunk_by(|one, next| one.queue == next.queue);
         Self {
@@ -48,28 +48,28 @@ impl BatchOutline {
     }
 }
 
-/// Finds the refusals among the outcomes of a batch, and turns their outcomes into `Full`.
+/// Finds the refusals among the outcomes of a bundle, and turns their outcomes into `Full`.
 pub(super) fn explain(
     state: &State,
     reasons: &Reasons,
-    batch: &BatchOutline,
+    bundle: &BundleOutline,
     outcomes: &mut [Outcome],
 ) -> Vec<Refusal> {
     let mut refusals: BTreeMap<(&Namespace, Cause), Refusal> = BTreeMap::new();
-    for (position, (outcome, queue)) in outcomes.iter_mut().zip(batch.queues()).enumerate() {
+    for (position, (outcome, queue)) in outcomes.iter_mut().zip(bundle.queues()).enumerate() {
         let cause = match outcome {
             Outcome::Restoring => Cause::Restore,
             Outcome::AtBound => Cause::Bound,
             Outcome::Full => Cause::Founders,
             // A refused push that may be a duplicate is committed without its payload, because formats 1 and 2 have no
-            // step that only looks for a job. If it is no duplicate, they report that its content is missing. Real parts
-            // can only be missing in a batch that has some. `reasons` alone would not do, as the outcomes of a repeated
-            // batch may stem from an earlier leader.
-            Outcome::PartsMissing if !batch.has_parts || reasons.contains_key(queue) => {
+            // step that only looks for a job. If the push is no duplicate, its outcome is `PartsMissing`. In a bundle
+            // without parts, that outcome can have no other cause. `reasons` alone would not tell, as the outcomes of a
+            // repeated bundle may stem from an earlier leader.
+            Outcome::PartsMissing if !bundle.has_parts || reasons.contains_key(queue) => {
                 Cause::Founders
             }
             Outcome::Known { .. } | Outcome::HasJobs
-                if meets_cancelled(state, queue, outcome, batch.is_new) =>
+                if meets_cancelled(state, queue, outcome, bundle.is_new) =>
             {
                 Cause::CancelledJob
             }
@@ -84,25 +84,30 @@ pub(super) fn explain(
         });
         refusal.commands.push(position);
     }
+
     refusals.into_values().collect()
 }
 
 /// Returns whether a command has had no effect only because of a cancelled job, which stays in the state until its worker
-/// has stopped it. The outcome of a repeated batch is an old one, and that job may have left since.
+/// has stopped it. The outcome of a repeated bundle is an old one, and that job may have left since.
 fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: bool) -> bool {
     let jobs = state.jobs();
     let Some(queue) = state.number_of(queue) else {
         return false;
     };
+
     match *outcome {
         Outcome::Known { id, state: Some(_) } => match jobs.by_id(queue, id) {
             Some((number, _)) => jobs.options(number).is_cancelled,
             None => !is_new && state.end_of(queue, id, 0) == Some(End::Cancelled),
         },
         Outcome::HasJobs => {
-            let mut all =
-                Phase::ALL.into_iter().flat_map(|it| jobs.in_phase(queue, it, 0)).peekable();
-            all.peek().is_some() && all.all(|job| jobs.options(job).is_cancelled)
+            // The queue was not deleted. That is a refusal if all the jobs that it still has are cancelled.
+            let mut left = Phase::ALL
+                .into_iter()
+                .flat_map(|phase| jobs.in_phase(queue, phase, 0))
+                .peekable();
+            left.peek().is_some() && left.all(|job| jobs.options(job).is_cancelled)
         }
         _ => false,
     }
@@ -110,9 +115,13 @@ fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: 
 
 /// Returns one reason for all refusals, as the clients of release 0.5 and before take it.
 pub(super) fn summarize(refusals: &[Refusal]) -> Option<String> {
+    if refusals.is_empty() {
+        return None;
+    }
+
     let reasons: Vec<_> =
         refusals.iter().take(MAX_SUMMARIZED).map(|refusal| &*refusal.reason).collect();
-    (!reasons.is_empty()).then(|| reasons.join("; "))
+    Some(reasons.join("; "))
 }
 
 impl Cause {
@@ -129,7 +138,7 @@ impl Cause {
                      discard its failed jobs, or raise `at_most`"
                 )
             }
-            // The outcome of a repeated batch may stem from an earlier leader.
+            // This entry has no reason for the outcome of a repeated bundle, which may stem from an earlier leader.
             Self::Founders | Self::Unknown => reasons.get(queue).cloned().unwrap_or_else(|| {
                 format!("there was no room for jobs of {name:?} in the memory or on the disks of the founders: push again")
             }),
@@ -162,14 +171,14 @@ mod tests {
     #[test]
     fn a_later_leader_tells_a_refused_push_from_one_whose_parts_are_missing() {
         let state = State::default();
-        let small = BatchOutline::new(&[push("a", None), push("a", None), push("b", None)], false);
+        let small = BundleOutline::new(&[push("a", None), push("a", None), push("b", None)], false);
         let mut outcomes = [Outcome::Added, Outcome::Added, Outcome::PartsMissing];
         let refusals = explain(&state, &Reasons::new(), &small, &mut outcomes);
         assert_eq!(outcomes[2], Outcome::Full);
         assert_eq!(refusals[0].cause, Cause::Founders);
         assert!(refusals[0].reason.contains("\"b\""), "{}", refusals[0].reason);
 
-        let large = BatchOutline::new(&[push("a", Some(Upload { id: 1, parts: 1 }))], false);
+        let large = BundleOutline::new(&[push("a", Some(Upload { id: 1, parts: 1 }))], false);
         assert!(explain(&state, &Reasons::new(), &large, &mut [Outcome::PartsMissing]).is_empty());
     }
 

@@ -10,7 +10,9 @@ use dchan_report::{
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe};
+use super::{
+    Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe_all,
+};
 use crate::{
     JobState, Priority,
     base::content::{self, PART_LEN},
@@ -23,11 +25,11 @@ use crate::{
     targets,
 };
 
-/// How often a leader that commits entries looks whether to warn of the memory or the disks.
+/// How often a leader that commits entries checks whether memory or disk space is getting short.
 const SHORTAGE_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 impl Leader {
-    /// Returns whether a majority follows this leader. Otherwise another one may report the queues already.
+    /// Returns whether a majority follows this leader. Otherwise another leader may report the queues already.
     pub(crate) fn has_majority(&self) -> bool {
         self.term.has_lease()
     }
@@ -39,12 +41,12 @@ impl Leader {
 
     pub(crate) fn memory_shortage(&self) -> Option<ShortageReport> {
         let resources = self.resources();
-        self.group.read(|state| resources.memory(state)?.shortage())
+        self.raft.read(|state| resources.memory(state)?.shortage())
     }
 
     pub(crate) fn disk_shortage(&self) -> Option<ShortageReport> {
         let resources = self.resources();
-        self.group.read(|state| resources.disk(state)?.shortage())
+        self.raft.read(|state| resources.disk(state)?.shortage())
     }
 
     /// Logs that the memory or the disks get short, at most once a minute.
@@ -57,12 +59,12 @@ impl Leader {
 
         let resources = self.resources();
         let capacities = resources.memory(state).into_iter().chain(resources.disk(state));
-        for ShortageReport { is_refusing, usage, remedy, .. } in
-            capacities.filter_map(|it| it.shortage())
-        {
-            let line = match is_refusing {
-                true => "the founders refuse pushes for lack of room",
-                false => "the founders are getting short of room",
+        for shortage in capacities.filter_map(|capacity| capacity.shortage()) {
+            let ShortageReport { is_refusing, usage, remedy, .. } = shortage;
+            let line = if is_refusing {
+                "the founders refuse pushes for lack of room"
+            } else {
+                "the founders are getting short of room"
             };
             if self.shortage_log.pass(line).is_some() {
                 warn!(target: targets::REPLICATED, "{line}: {usage}. {remedy}");
@@ -71,7 +73,7 @@ impl Leader {
     }
 
     pub(crate) fn singletons(&self) -> Vec<SingletonRow> {
-        self.group.read(|state| {
+        self.raft.read(|state| {
             state
                 .singletons()
                 .holders
@@ -82,18 +84,19 @@ impl Leader {
     }
 
     pub(crate) fn queue_names(&self) -> Vec<String> {
-        self.group.read(|state| {
+        self.raft.read(|state| {
             let queues = state.queues_after(None).filter_map(|number| state.queue(number));
             queues.map(|queue| queue.name.as_str().into()).collect()
         })
     }
 
-    /// Returns the metrics of all queues, without those of the copies.
+    /// Returns the metrics of all queues, without those of the founders' copies.
     pub(crate) fn metrics(&self) -> QueueLeaderMetrics {
         let mut metrics = QueueLeaderMetrics::default();
-        let now = group_time(self.group.now());
+        let now = group_time(self.raft.now());
         metrics.full = self.lack_of_room().is_some();
         let resources = self.resources();
+
         self.with(|agenda, state| {
             let disk = resources.disk(state);
             metrics.full |= disk.as_ref().is_some_and(|disk| disk.is_refusing());
@@ -107,17 +110,19 @@ impl Leader {
                     continue;
                 };
                 let lending = agenda.queues.entry(number).or_default();
+
                 let mut activity = lending.activity.clone();
                 activity.paused = queue.is_paused;
                 activity.memory = state.usage(number).memory;
                 activity.disk = state.usage(number).disk;
                 activity.at_most = state.bound(number);
-                activity.oldest_by_priority =
-                    Priority::ALL.map(|it| lending.backlog(state, number, it, now).oldest);
+                activity.oldest_by_priority = Priority::ALL
+                    .map(|priority| lending.backlog(state, number, priority, now).oldest);
                 activity.oldest_waiting =
                     activity.oldest_by_priority.into_iter().max().unwrap_or_default();
-                activity.held_back =
-                    lending.held_back(state, number, self.group.now()).map_or(0, |it| it.jobs);
+                let held_back = lending.held_back(state, number, self.raft.now());
+                activity.held_back = held_back.map_or(0, |held_back| held_back.jobs);
+
                 metrics.queues.insert(queue.name.clone(), lending.counts(state, number));
                 metrics.queue_activity.insert(queue.name.clone(), activity);
             }
@@ -125,67 +130,87 @@ impl Leader {
         metrics
     }
 
-    /// Returns the report of each queue for the overview. Without `details`, it only has counts. With them, it blocks.
+    /// Returns the report of each queue for the overview. Without `details`, a report only has counts. With them, this reads
+    /// jobs from the disk, and blocks.
     pub(crate) fn see(&self, details: bool) -> Vec<SeenQueue> {
         // The locks are taken for one queue at a time, so that commits go on in between.
-        let numbers: Vec<_> = self.group.read(|state| state.queues_after(None).collect());
-        let see = |number| {
-            let mut seen = self.with(|agenda, state| counts(agenda, state, number))?;
+        let numbers: Vec<_> = self.raft.read(|state| state.queues_after(None).collect());
+        let mut queues = Vec::new();
+        for number in numbers {
+            let Some(mut seen) = self.with(|agenda, state| counts(agenda, state, number)) else {
+                continue;
+            };
             if details {
                 self.add_details(number, &mut seen.report);
             }
-            Some(seen)
-        };
-        numbers.into_iter().filter_map(see).collect()
+            queues.push(seen);
+        }
+        queues
     }
 
     /// Returns the start of a job as text, or `None` if the job is gone. Blocks.
     pub(super) fn excerpt(&self, job: JobNumber) -> io::Result<Option<String>> {
-        let blobs =
-            self.group.read(|state| Some(Vec::from_iter(state.jobs().get(job)?.blobs(job))));
-        let Some(mut content) = self.group.read_blob(job)? else {
+        let blobs = self.raft.read(|state| {
+            let stored = state.jobs().get(job)?;
+            Some(Vec::from_iter(stored.blobs(job)))
+        });
+        let Some(mut content) = self.raft.read_blob(job)? else {
             return Ok(None);
         };
         let Some(blobs) = blobs else {
             return Ok(None);
         };
+
+        // The blob with the number of a large job is its last part, and tells its length. Only the first part is read besides.
         if let [first, _, ..] = blobs[..] {
-            let Some(start) = self.group.read_blob(first)? else {
+            let Some(start) = self.raft.read_blob(first)? else {
                 return Ok(None);
             };
             content = padded(&start, (blobs.len() - 1) * PART_LEN + content.len());
         }
+
         Ok(content::decode(&content).map(|(_, message)| excerpt(&message)))
     }
 
+    /// Adds the dispatch and the listed jobs to the report of a queue. Blocks.
     fn add_details(&self, queue: QueueNumber, report: &mut QueueReport) {
-        let now = group_time(self.group.now());
+        let now = group_time(self.raft.now());
         let found = self.with(|agenda, state| {
             report.dispatch = self.describe_dispatch(agenda, state, queue)?;
             let lending = agenda.queues.get_mut(&queue)?;
-            report.unreadable = lending.setbacks.unreadable();
-            Some((list(lending, state, queue, now), std::mem::take(&mut lending.texts)))
+            report.unreadable = lending.redeliveries.unreadable();
+
+            let listed = list(lending, state, queue, now);
+            let cached = std::mem::take(&mut lending.texts);
+            Some((listed, cached))
         });
-        let Some((listed, mut before)) = found else {
+        let Some((listed, mut cached)) = found else {
             return;
         };
+
+        // The excerpts are read outside the locks, and only for the jobs that were not in the last report.
         let mut texts = BTreeMap::new();
         let running = listed.running.clone();
         listed.add_to(report, |job| {
-            let text = before.remove(&job.number).unwrap_or_else(|| {
-                self.excerpt(job.number)
-                    .map_or_else(|error| error.to_string(), Option::unwrap_or_default)
-            });
+            let text = match cached.remove(&job.number) {
+                Some(text) => text,
+                None => match self.excerpt(job.number) {
+                    Ok(text) => text.unwrap_or_default(),
+                    Err(error) => error.to_string(),
+                },
+            };
             texts.insert(job.number, text.clone());
             text
         });
         report.dispatch.running = running_rows(&running, &texts);
+
         if let Some(lending) = self.agenda.lock().queues.get_mut(&queue) {
             lending.texts = texts;
         }
     }
 }
 
+/// Returns the report of a queue without details, or `None` if the queue is deleted.
 fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<SeenQueue> {
     let queue = state.queue(number)?;
     let lending = agenda.queues.entry(number).or_default();
@@ -199,28 +224,27 @@ fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<See
     Some(SeenQueue { report, pushed: lending.activity.pushed, done: lending.activity.done })
 }
 
+/// Lists the jobs of a queue that its report describes.
 fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Listed {
-    let job = |number| Some((number, state.jobs().get(number)?));
-    let first = |shown, most| {
-        let jobs = lending.list(state, queue, &[shown], 0, most).into_iter().filter_map(job);
-        Vec::from_iter(jobs.map(|(number, job)| describe(state, number, job, shown, now)))
-    };
-    let failed = state.jobs().in_phase(queue, Phase::Failed, 0).rev().take(MAX_SCANNED_JOBS);
-    let mut failed: Vec<_> = failed.filter_map(job).collect();
-    failed.sort_by_key(|(_, job)| Reverse(job.time));
-    let failed = failed
-        .into_iter()
-        .map(|(number, job)| describe(state, number, job, JobState::Failed, now));
     let backlogs = Priority::ALL.map(|priority| lending.backlog(state, queue, priority, now));
     let oldest = backlogs
         .iter()
         .filter(|backlog| backlog.jobs > 0)
         .map(|backlog| backlog.oldest)
         .max();
+
+    // Of the failed jobs, those that were pushed last are looked at, and the most recent failure comes first.
+    let failed = state.jobs().in_phase(queue, Phase::Failed, 0).rev().take(MAX_SCANNED_JOBS);
+    let mut failed: Vec<_> = failed.collect();
+    failed.sort_by_cached_key(|number| Reverse(state.jobs().get(*number).map(|job| job.time)));
+
+    let running = lending.list(state, queue, &[JobState::Running], 0, MAX_SHOWN_RUNNING);
+    let delayed = lending.list(state, queue, &[JobState::Delayed], 0, MAX_SCANNED_JOBS);
+
     Listed {
         oldest,
-        running: first(JobState::Running, MAX_SHOWN_RUNNING),
-        failed: failed.collect(),
-        delayed: first(JobState::Delayed, MAX_SCANNED_JOBS),
+        running: describe_all(state, running, JobState::Running, now),
+        failed: describe_all(state, failed, JobState::Failed, now),
+        delayed: describe_all(state, delayed, JobState::Delayed, now),
     }
 }

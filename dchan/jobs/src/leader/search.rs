@@ -3,6 +3,9 @@
 //! The new leader asks all processes for these jobs. The question *fences* a process: from then on, it begins no job of
 //! an earlier leader. So a job that no process has can be lent again. All other jobs are served meanwhile.
 //!
+//! A job is *sought* until its loan is settled. A process is *known* once it has answered or ended. A *bystander* is a process
+//! for which the view shows no worker of the job's queue.
+//!
 //! The search wakes the proposer after each round and each answer, for the outcomes that it has added.
 
 use std::{
@@ -13,8 +16,8 @@ use std::{
 use dchan_core::{
     Boot, CallError, JobId, Namespace, NodeId,
     internal::{
-        FencedOutcome, JobOutcome, JobState, QueueHost,
-        environment::{Step, observe},
+        FencedOutcome, JobOutcome, JobState as StateAtWorker, QueueHost,
+        environment::{self, observe},
         retry::Failure,
     },
 };
@@ -23,7 +26,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::info;
 
-use super::{Leader, agenda::Agenda};
+use super::{Leader, agenda::Agenda, loans::LoanId};
 use crate::{
     QueueChange,
     entry::{JobNumber, Return},
@@ -32,10 +35,9 @@ use crate::{
     targets,
 };
 
-/// How often the processes are asked that have not answered yet, or still have jobs.
+/// The time between two questions to a process that has not answered yet, or still has jobs.
 const ROUND_PERIOD: Duration = Duration::from_millis(200);
-/// How long a job waits for the answer of a process that has no worker for its queue in the view. Such a process has
-/// the job only if its worker is closing.
+/// How long a job waits for the answer of a bystander, which has the job only if its worker is closing.
 const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For how long after the start of the term a discard waits for the search. It covers [`BYSTANDER_TIMEOUT`] and a commit.
@@ -43,17 +45,18 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a discard that waits looks at the search.
 const DISCARD_PERIOD: Duration = Duration::from_millis(20);
 
-/// The ids and stamps of the jobs that a process is asked for.
-type Asked = Vec<(JobId, u64)>;
-type Found = Vec<(JobId, u64, JobState)>;
+/// A node, and one run of its program.
+type ProcessId = (NodeId, Boot);
+/// The jobs that a process knows: the id and the stamp of each, and what has become of it.
+type Found = Vec<(JobId, u64, StateAtWorker)>;
 
 struct Search<'a> {
     leader: &'a Leader,
     began: Instant,
     /// The processes that have been in the view during the search.
-    processes: BTreeMap<(NodeId, Boot), Process>,
+    processes: BTreeMap<ProcessId, Process>,
     /// The sought jobs, by id and stamp.
-    numbers: HashMap<(JobId, u64), JobNumber>,
+    sought: HashMap<LoanId, JobNumber>,
     /// The failures that processes have reported, or have caused by their end.
     failures: HashMap<JobNumber, Failure>,
     /// The jobs that workers have handed back, or have not begun.
@@ -62,11 +65,13 @@ struct Search<'a> {
 
 #[derive(Default)]
 struct Process {
-    /// It has answered or ended, so it has no jobs but those in `in_hand`.
+    /// The process has answered or ended, so it has no jobs but those in `in_hand`.
     is_known: bool,
+    /// A question to the process is under way.
     is_asked: bool,
+    /// The sought jobs that its workers had at its last answer.
     in_hand: BTreeSet<JobNumber>,
-    /// The channels for which the view has shown it with a receiver, while it was not known.
+    /// The channels for which the view has shown a receiver of the process, while the process was not known.
     channels: BTreeSet<Namespace>,
 }
 
@@ -78,32 +83,38 @@ pub(super) async fn run(leader: &Leader) {
     let mut rounds = interval(ROUND_PERIOD);
     let mut asked = FuturesUnordered::new();
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    if !search.numbers.is_empty() {
-        info!(target: targets::LEADER_SEARCH, jobs = search.numbers.len(), "asking workers for the jobs of the previous leader");
+
+    if !search.sought.is_empty() {
+        info!(target: targets::LEADER_SEARCH, jobs = search.sought.len(), "asking workers for the jobs of the previous leader");
     }
-    while !search.numbers.is_empty() {
+
+    while !search.sought.is_empty() {
         tokio::select! {
             biased;
             Some((process, answer)) = asked.next() => search.on_answer(process, answer),
-            _ = rounds.tick() => for (process @ (node, _), jobs) in search.begin_round() {
-                asked.push(async move { (process, host.fence_and_find(node, fence, &jobs).await) });
-            },
+            _ = rounds.tick() => {
+                for (process, jobs) in search.begin_round() {
+                    let (node, _) = process;
+                    asked.push(async move { (process, host.fence_and_find(node, fence, &jobs).await) });
+                }
+            }
         }
         search.conclude();
     }
 }
 
-/// Holds commands back while any of them would pass over a job that no worker is known to have.
+/// Holds commands back while any of them is a discard that would miss jobs which no worker is known to have.
 ///
 /// All jobs of earlier leaders count as running until they are accounted for, so they cannot be discarded. But most of
 /// them were only lent ahead.
 pub(super) async fn wait_before_discarding(leader: &Leader, commands: &[Command]) {
-    while leader.began.elapsed() < DISCARD_TIMEOUT
-        && leader.term.has_lease()
-        && leader.with(|agenda, state| {
+    while leader.began.elapsed() < DISCARD_TIMEOUT && leader.term.has_lease() {
+        let must_wait = leader.with(|agenda, state| {
             commands.iter().any(|command| is_premature(agenda, state, command))
-        })
-    {
+        });
+        if !must_wait {
+            return;
+        }
         sleep(DISCARD_PERIOD).await;
     }
 }
@@ -115,6 +126,7 @@ fn is_premature(agenda: &Agenda, state: &State, command: &Command) -> bool {
     else {
         return false;
     };
+
     let lending = state.number_of(&command.queue).and_then(|queue| agenda.queues.get(&queue));
     lending.is_some_and(|lending| lending.loans.has_unclaimed())
 }
@@ -128,50 +140,61 @@ pub(super) fn on_last_outcomes(
 ) {
     let reported: HashMap<_, _> =
         outcomes.iter().map(|last| ((last.id, last.stamp), last)).collect();
-    for number in Vec::from_iter(agenda.running()) {
+
+    let running: Vec<_> = agenda.running().collect();
+    for number in running {
         let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
             continue;
         };
-        match reported.get(&(job.id(), job.stamp(number))).map(|last| last.outcome()) {
-            Some(JobOutcome::Done) => agenda.settle(job.queue, number, None),
+        let Some(last) = reported.get(&(job.id(), job.stamp(number))) else {
+            continue;
+        };
+
+        match last.outcome() {
+            JobOutcome::Done => agenda.settle(job.queue, number, None),
             // The other outcomes of this term's jobs reach their feeders.
-            Some(_) if agenda.sought(state, number).is_none() => {}
-            Some(JobOutcome::Returned) => agenda.settle(job.queue, number, Some(Return::Unbegun)),
-            Some(outcome) => {
+            _ if agenda.sought(state, number).is_none() => {}
+            JobOutcome::Returned => agenda.settle(job.queue, number, Some(Return::Unbegun)),
+            outcome => {
                 if let Some(failure) = failure_of(outcome) {
                     agenda.fail_attempt(state, number, &failure, &leader.log);
                 }
             }
-            None => {}
         }
     }
 }
 
 impl<'a> Search<'a> {
     fn new(leader: &'a Leader) -> Self {
-        let numbers = leader.with(|agenda, state| {
-            let key = |number| {
-                agenda.sought(state, number).map(|job| ((job.id(), job.stamp(number)), number))
-            };
-            agenda.running().filter_map(key).collect()
+        let mut sought = HashMap::new();
+        leader.with(|agenda, state| {
+            for number in agenda.running() {
+                if let Some(job) = agenda.sought(state, number) {
+                    sought.insert((job.id(), job.stamp(number)), number);
+                }
+            }
         });
+
         Self {
             leader,
             began: Instant::now(),
             processes: BTreeMap::new(),
-            numbers,
+            sought,
             failures: HashMap::new(),
             returned: BTreeSet::new(),
         }
     }
 
     /// Updates the processes from the view. Returns those to ask now, each with its jobs.
-    fn begin_round(&mut self) -> Vec<((NodeId, Boot), Asked)> {
+    fn begin_round(&mut self) -> Vec<(ProcessId, Vec<LoanId>)> {
         let host = QueueHost(&self.leader.node);
         let view = self.leader.node.view().borrow().clone();
+
         for (node, entry) in &view.nodes {
             self.processes.entry((*node, entry.boot)).or_default();
         }
+
+        // A job waits without a time limit for each process that has had a worker for its queue.
         if self.processes.values().any(|process| !process.is_known) {
             for ((channel, receiver), node) in &view.receivers {
                 if let Some(process) = self.processes.get_mut(&(*node, receiver.boot))
@@ -181,10 +204,13 @@ impl<'a> Search<'a> {
                 }
             }
         }
+
         let mut questions = Vec::new();
-        for (&(node, boot), process) in
-            self.processes.iter_mut().filter(|(_, process)| process.is_open())
-        {
+        for (&(node, boot), process) in &mut self.processes {
+            if !process.may_have_jobs() {
+                continue;
+            }
+
             // Founders can dial each other, so a closed port counts even if this node has never seen it open.
             let is_member =
                 view.nodes.get(&node).is_some_and(|entry| entry.tags.contains_key(MEMBER_TAG));
@@ -195,50 +221,58 @@ impl<'a> Search<'a> {
                 }
             } else if !process.is_asked {
                 process.is_asked = true;
-                let may_have = |number| !process.is_known || process.in_hand.contains(number);
-                let jobs = self.numbers.iter().filter(|(_, number)| may_have(*number));
-                let mut jobs: Vec<_> = jobs.map(|(key, _)| *key).collect();
-                jobs.sort_unstable();
-                questions.push(((node, boot), jobs));
+                questions.push(((node, boot), process.jobs_to_ask_for(&self.sought)));
             }
         }
         questions
     }
 
-    fn on_answer(&mut self, (node, boot): (NodeId, Boot), answer: Result<Found, CallError>) {
+    /// Notes which of the sought jobs a process has, and settles those that it has completed.
+    fn on_answer(&mut self, (node, boot): ProcessId, answer: Result<Found, CallError>) {
         let Some(process) = self.processes.get_mut(&(node, boot)) else {
             return;
         };
         process.is_asked = false;
+
         // The next round asks again, or finds that the process has ended.
         let Ok(found) = answer else {
             return;
         };
-        observe(|| Step::Searched { node: node.0, fence: self.leader.term.fence() });
-        let had = std::mem::take(&mut process.in_hand);
+        observe(|| environment::Step::Searched { node: node.0, fence: self.leader.term.fence() });
+
+        let had_before = std::mem::take(&mut process.in_hand);
         process.is_known = true;
+
         let mut done = Vec::new();
         for (id, stamp, state) in found {
-            let Some(&number) = self.numbers.get(&(id, stamp)) else {
+            let Some(&number) = self.sought.get(&(id, stamp)) else {
                 continue;
             };
             match state {
-                JobState::InHand => _ = process.in_hand.insert(number),
-                JobState::Over(JobOutcome::Done) => done.push(number),
-                JobState::Over(JobOutcome::Returned) => _ = self.returned.insert(number),
-                JobState::Over(outcome) => {
+                StateAtWorker::InHand => {
+                    process.in_hand.insert(number);
+                }
+                StateAtWorker::Over(JobOutcome::Done) => done.push(number),
+                StateAtWorker::Over(JobOutcome::Returned) => {
+                    self.returned.insert(number);
+                }
+                StateAtWorker::Over(outcome) => {
                     if let Some(failure) = failure_of(outcome) {
                         self.failures.insert(number, failure);
                     }
                 }
             }
         }
-        // The answer has come from the successor of the process.
+
+        // A question goes to a node, so the answer may have come from the next process there. The jobs that the ended process
+        // had are then lost.
         if QueueHost(&self.leader.node).has_ended(node, boot) {
-            for job in had {
+            for job in had_before {
                 self.failures.entry(job).or_insert(Failure::Lost);
             }
         }
+
+        // A job that is done is settled at once. Any other outcome waits in `conclude` until no process can have the job.
         self.leader.with(|agenda, state| {
             for number in done {
                 if let Some(job) = agenda.sought(state, number) {
@@ -250,27 +284,32 @@ impl<'a> Search<'a> {
 
     /// Settles the jobs that no process can have any more.
     fn conclude(&mut self) {
-        let Self { leader, processes, numbers, failures, returned, .. } = self;
+        let Self { leader, began, processes, sought, failures, returned } = self;
         let unknown: Vec<_> = processes.values().filter(|process| !process.is_known).collect();
-        let waits_for_all = !unknown.is_empty() && self.began.elapsed() < BYSTANDER_TIMEOUT;
         let in_hand: BTreeSet<_> =
             processes.values().flat_map(|process| &process.in_hand).collect();
-        let is_absent = |number: &JobNumber| !waits_for_all && !in_hand.contains(number);
-        let mut absent: Vec<_> = numbers.values().copied().filter(is_absent).collect();
+
+        // At first, no job is taken for absent until all processes are known, even the bystanders.
+        let mut absent: Vec<JobNumber> = Vec::new();
+        if unknown.is_empty() || began.elapsed() >= BYSTANDER_TIMEOUT {
+            absent.extend(sought.values().copied().filter(|number| !in_hand.contains(number)));
+        }
         // The order of a hash map must not decide that of the outcomes.
         absent.sort_unstable();
+
         leader.with(|agenda, state| {
             for number in absent {
                 let Some(job) = agenda.sought(state, number) else {
                     continue;
                 };
-                let name = state.queue(job.queue).map(|queue| &queue.name);
-                if unknown
-                    .iter()
-                    .any(|process| name.is_some_and(|name| process.channels.contains(name)))
+
+                // A silent process with a worker for the queue may be running the job.
+                if let Some(queue) = state.queue(job.queue)
+                    && unknown.iter().any(|process| process.channels.contains(&queue.name))
                 {
                     continue;
                 }
+
                 // The queue may have got fewer attempts since the job was lent.
                 let is_counted = job.is_counted || state.is_last_attempt(number, job);
                 if let Some(failure) = failures.remove(&number) {
@@ -283,22 +322,39 @@ impl<'a> Search<'a> {
                     agenda.settle(job.queue, number, Some(Return::Missing));
                 }
             }
-            numbers.retain(|_, number| agenda.sought(state, *number).is_some());
-            for number in numbers.values() {
+
+            // The search goes on for the unsettled jobs. Their loans learn which of them are at a worker.
+            sought.retain(|_, number| agenda.sought(state, *number).is_some());
+            for number in sought.values() {
                 let queue = state.jobs().get(*number).map(|job| job.queue);
                 if let Some(lending) = queue.and_then(|queue| agenda.queues.get_mut(&queue)) {
                     lending.loans.set_found(*number, in_hand.contains(number));
                 }
             }
         });
+
         leader.has_news.notify_one();
     }
 }
 
 impl Process {
-    /// Returns whether it must be asked again.
-    fn is_open(&self) -> bool {
+    /// Returns whether the process must be asked again.
+    fn may_have_jobs(&self) -> bool {
         !self.is_known || !self.in_hand.is_empty()
+    }
+
+    /// Returns the sought jobs that the process may have: all of them until it is known, and then those that it had.
+    fn jobs_to_ask_for(&self, sought: &HashMap<LoanId, JobNumber>) -> Vec<LoanId> {
+        let mut jobs = Vec::new();
+        for (loan, number) in sought {
+            if !self.is_known || self.in_hand.contains(number) {
+                jobs.push(*loan);
+            }
+        }
+
+        // The order of a hash map must not decide that of the question.
+        jobs.sort_unstable();
+        jobs
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The next tick follows from the last one, which is in the log. So every leader comes to the same result, and the first
 //! tick after an outage stands for all that were missed.
+//!
+//! An interval follows the Raft time. A cron expression follows the *wall* time, in milliseconds since 1970, which is the Raft
+//! time plus the *offset* on which the founders agree.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,10 +22,10 @@ use crate::{
     state::{Schedule, ScheduleKey, State},
 };
 
-/// A change of the wall clock's offset by less than this is taken for an error of its measurement.
+/// A change of the wall clock's offset by at most so many milliseconds is taken for an error of its measurement.
 const OFFSET_TOLERANCE: u64 = 20;
 /// If the last tick lies further in the future than this, the clocks were wrong then, and the schedule does not wait.
-const MAX_SETBACK: Millis = 3 * 3600 * 1000;
+const MAX_CLOCK_CORRECTION: Millis = 3 * 3600 * 1000;
 
 const NO_CLOCK: &str =
     "the leader has not yet found a majority of the founders that agrees on the time of day";
@@ -32,41 +35,44 @@ pub(super) const NO_JOB: JobId = JobId(0);
 
 #[derive(Default)]
 pub(super) struct Timetable {
-    /// The time since 1970 less that of the group, in milliseconds, once the founders have agreed on it.
+    /// The wall time less the Raft time, once the founders have agreed on it.
     offset: Option<i64>,
     /// The next tick of each schedule, or why it has none.
     next: BTreeMap<ScheduleKey, Result<Next, String>>,
+    /// The schedules that have a next tick, by the Raft time at which it is due.
     order: BTreeSet<(Millis, ScheduleKey)>,
 }
 
+/// The next tick of a schedule.
 #[derive(Clone, Copy)]
 struct Next {
-    /// By the clock of the group.
+    /// When the tick is due, in Raft time.
     due: Millis,
-    /// By the clock that the schedule follows.
-    slot: Millis,
+    /// The same moment by the clock that the schedule follows. The id of the tick's job is made of it.
+    scheduled: Millis,
 }
 
 impl Timetable {
-    /// Returns the time of the group at which the next schedule is due.
+    /// Returns the Raft time at which the next schedule is due.
     pub(super) fn first_due(&self) -> Option<Millis> {
         self.order.first().map(|(due, _)| *due)
     }
 
     /// Returns when a schedule is due, or why it does not tick.
     pub(super) fn due(&self, key: &ScheduleKey) -> Result<Millis, String> {
-        self.next
-            .get(key)
-            .cloned()
-            .unwrap_or_else(|| Err(NO_CLOCK.into()))
-            .map(|next| next.due)
+        match self.next.get(key) {
+            Some(Ok(next)) => Ok(next.due),
+            Some(Err(problem)) => Err(problem.clone()),
+            None => Err(NO_CLOCK.into()),
+        }
     }
 
-    /// Converts a time of the group to milliseconds since 1970.
+    /// Converts a Raft time to the wall time, if the founders have agreed on that.
     pub(super) fn wall(&self, time: Millis) -> Option<Millis> {
         self.offset.map(|offset| time.saturating_add_signed(offset))
     }
 
+    /// Takes over the offset on which the founders agree, and plans all ticks anew if it has changed.
     pub(super) fn set_offset(&mut self, offset: i64, state: &State, now: Millis) {
         if self.offset.is_none_or(|known| known.abs_diff(offset) > OFFSET_TOLERANCE) {
             self.offset = Some(offset);
@@ -81,12 +87,14 @@ impl Timetable {
         if let Some(Ok(old)) = self.next.remove(key) {
             self.order.remove(&(old.due, key.clone()));
         }
+
         let Some(schedule) = state.schedules().get(key) else {
             return;
         };
         if state.is_schedule_paused(key) {
             return;
         }
+
         let next = plan(&schedule.recurring.timing, schedule, self.offset, now);
         if let Ok(next) = &next {
             self.order.insert((next.due, key.clone()));
@@ -106,15 +114,17 @@ impl Timetable {
         if self.first_due()? > now {
             return None;
         }
+
+        // The schedule is out of the order until `update` plans its next tick, after the commit of this one.
         let (_, key) = self.order.pop_first()?;
-        let Next { slot, .. } = *self.next.get(&key)?.as_ref().ok()?;
-        self.tick(state, key, slot, now, own_wall, payload)
+        let next = self.next.get(&key)?.as_ref().ok()?;
+        self.tick(state, key, next.scheduled, now, own_wall, payload)
     }
 
     /// Returns the tick that must precede a change to the timing `new`, so that a cron expression counts from now.
     ///
-    /// If a tick of the old timing is due, it is that one. Otherwise it skips the times of the new timing that have
-    /// passed, and has no content. An entry of format 1 has no other way to move the last tick.
+    /// If a tick of the old timing is due, that tick is returned. Otherwise the tick has no content, and only skips the times of
+    /// the new timing that have passed. An entry of format 1 has no other way to move the last tick.
     pub(super) fn before_change(
         &self,
         state: &State,
@@ -124,50 +134,72 @@ impl Timetable {
         own_wall: Millis,
         payload: u32,
     ) -> Option<(Tick, Option<Bytes>)> {
-        let schedule @ Schedule { recurring, last, job, .. } = state.schedules().get(&key)?;
-        if recurring.timing == *new || matches!(new.0, Rule::Every(_)) {
+        let schedule = state.schedules().get(&key)?;
+        let old = &schedule.recurring.timing;
+        if old == new || matches!(new.0, Rule::Every(_)) {
             return None;
         }
+
+        // Until the founders have agreed on the time of day, the leader's own clock stands in.
         let offset = self.offset.unwrap_or((own_wall as i64).wrapping_sub(now as i64));
-        let due =
-            |timing| plan(timing, schedule, Some(offset), now).ok().filter(|next| next.due <= now);
-        if let Some(Next { slot, .. }) = due(&recurring.timing) {
-            let (tick, content) = self.tick(state, key, slot, now, own_wall, payload)?;
+        if let Ok(next) = plan(old, schedule, Some(offset), now)
+            && next.due <= now
+        {
+            let (tick, content) = self.tick(state, key, next.scheduled, now, own_wall, payload)?;
             return Some((tick, Some(content)));
         }
-        due(new)?;
-        let ScheduleKey { queue, name } = key;
-        let id = job.unwrap_or(NO_JOB);
-        let skipped = LastTick { time: now, wall: None };
-        Some((Tick { queue, name, after: *last, last: skipped, id, payload: NO_PAYLOAD }, None))
+
+        // If no time of the new timing has passed since the last tick, there is nothing to skip.
+        let next = plan(new, schedule, Some(offset), now).ok()?;
+        if next.due > now {
+            return None;
+        }
+
+        let tick = Tick {
+            queue: key.queue,
+            name: key.name,
+            after: schedule.last,
+            last: LastTick { time: now, wall: None },
+            id: schedule.job.unwrap_or(NO_JOB),
+            payload: NO_PAYLOAD,
+        };
+        Some((tick, None))
     }
 
+    /// Makes the tick that is due at `scheduled`, by the clock that its schedule follows, and the content of its job.
     fn tick(
         &self,
         state: &State,
         key: ScheduleKey,
-        slot: Millis,
+        scheduled: Millis,
         now: Millis,
         own_wall: Millis,
         payload: u32,
     ) -> Option<(Tick, Bytes)> {
         let schedule = state.schedules().get(&key)?;
         let wall = self.wall(now).unwrap_or(own_wall);
-        let (last, slot_wall) = match schedule.recurring.timing.0 {
+
+        // `last` passes over all ticks that were missed. `scheduled_wall` is the time that the job is told.
+        let (last, scheduled_wall) = match schedule.recurring.timing.0 {
             Rule::Every(interval) => {
-                let time = now - (now - slot) % interval.max(1);
-                (LastTick { time, wall: None }, wall.saturating_sub(now - slot))
+                // Only whole intervals are passed over, so that a late tick does not shift the later ones.
+                let late_by = now - scheduled;
+                let time = now - late_by % interval.max(1);
+                (LastTick { time, wall: None }, wall.saturating_sub(late_by))
             }
-            Rule::Cron { .. } => (LastTick { time: now, wall: Some(wall.max(slot)) }, slot),
+            Rule::Cron { .. } => {
+                (LastTick { time: now, wall: Some(wall.max(scheduled)) }, scheduled)
+            }
         };
+
         let ScheduleKey { queue, name } = key;
-        let id = job_id(&state.queue(queue)?.name, &name, slot);
-        let content = with_tick(&schedule.recurring.content, slot_wall);
+        let id = job_id(&state.queue(queue)?.name, &name, scheduled);
+        let content = with_tick(&schedule.recurring.content, scheduled_wall);
         Some((Tick { queue, name, after: schedule.last, last, id, payload }, content))
     }
 }
 
-/// Returns the next tick of a schedule by this timing. `offset` is the time since 1970 less that of the group.
+/// Returns the next tick of a schedule by this timing. `offset` is the wall time less the Raft time, if it is known.
 fn plan(
     timing: &Timing,
     schedule: &Schedule,
@@ -177,20 +209,26 @@ fn plan(
     let last = schedule.last;
     if let Rule::Every(interval) = timing.0 {
         let due = last.time.saturating_add(interval.max(1)).saturating_sub(schedule.elapsed);
-        return Ok(Next { due, slot: due });
+        return Ok(Next { due, scheduled: due });
     }
+
+    // The expression continues from the wall time of the last tick, so that a clock which is set back repeats no tick.
     let offset = offset.ok_or(NO_CLOCK)?;
-    let latest = now.saturating_add_signed(offset).saturating_add(MAX_SETBACK);
-    let after = last.wall.filter(|wall| *wall <= latest);
-    let after = after.unwrap_or(last.time.saturating_add_signed(offset));
-    let slot = timing.next_by_wall(after)?.ok_or("its expression matches no later date")?;
-    Ok(Next { due: slot.saturating_add_signed(offset.saturating_neg()), slot })
+    let latest_credible = now.saturating_add_signed(offset).saturating_add(MAX_CLOCK_CORRECTION);
+    let after = match last.wall {
+        Some(wall) if wall <= latest_credible => wall,
+        _ => last.time.saturating_add_signed(offset),
+    };
+
+    let scheduled = timing.next_by_wall(after)?.ok_or("its expression matches no later date")?;
+    Ok(Next { due: scheduled.saturating_add_signed(offset.saturating_neg()), scheduled })
 }
 
-fn job_id(queue: &Namespace, schedule: &str, slot: Millis) -> JobId {
+/// Returns the id for the job of a tick: a hash of its queue and its schedule in the upper half, and its time in the lower.
+fn job_id(queue: &Namespace, schedule: &str, scheduled: Millis) -> JobId {
     let mut hasher = DefaultHasher::new();
     (queue.as_str(), schedule).hash(&mut hasher);
-    JobId(u128::from(hasher.finish()) << 64 | u128::from(slot))
+    JobId(u128::from(hasher.finish()) << 64 | u128::from(scheduled))
 }
 
 /// Writes the time of a tick into the header that the content has for it.
@@ -198,6 +236,7 @@ pub(super) fn with_tick(content: &Bytes, wall: Millis) -> Bytes {
     let Some((headers, message)) = content::decode(content) else {
         return content.clone();
     };
+
     let wall = wall.to_string();
     let headers = headers
         .iter()

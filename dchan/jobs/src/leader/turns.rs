@@ -1,11 +1,11 @@
 //! Chooses the next jobs to lend: by strict priority, and among the groups of one priority by round robin.
 //!
-//! Each priority may fill a *window* of held jobs. A group that has none of them may go beyond that, up to a second
+//! Each priority may fill a *window* of held jobs. A group that has no held job may go beyond that, up to a second
 //! window, so that it need not wait behind the jobs of a large group. The choice reads no clock and changes no job.
 
-use std::{collections::VecDeque, iter::Peekable, mem::take};
+use std::{collections::VecDeque, iter::Peekable, mem};
 
-use super::held::Held;
+use super::round_robin::RoundRobin;
 use crate::{
     Priority,
     entry::JobNumber,
@@ -17,7 +17,7 @@ use crate::{
 pub(super) struct Turns<'a> {
     pub(super) ready: &'a Ready,
     pub(super) queue: QueueNumber,
-    pub(super) held: &'a Held,
+    pub(super) held: &'a RoundRobin,
     pub(super) window: usize,
     /// For each priority, the group of the last job that was lent.
     pub(super) last: [GroupKey; 3],
@@ -31,11 +31,12 @@ pub(super) struct Turn {
     pub(super) group: GroupKey,
 }
 
-/// The jobs to lend in their order, and the highest priority of those that must wait for room in the window.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Choice {
+    /// The jobs to lend, in their order.
     pub(super) turns: Vec<Turn>,
-    pub(super) left: Option<Priority>,
+    /// The priority at which the choice was cut short. Jobs of this priority and of lower ones may be left waiting.
+    pub(super) best_unlent: Option<Priority>,
 }
 
 /// The remaining jobs of a group.
@@ -52,41 +53,55 @@ impl Turns<'_> {
         let mut choice = Choice::default();
         // For each priority, the groups that have had a turn, and whose next job has that priority.
         let mut lines: [VecDeque<Line<_>>; 3] = Default::default();
+
         for priority in Priority::ALL {
-            let line = |group| {
-                (group, self.ready.jobs(self.queue, group).take(allowance(group)).peekable())
-            };
-            let mut first_round =
-                self.groups(priority).map(line).chain(take(&mut lines[priority as usize]));
+            // In the first round, each group gets its first turn at this priority: those whose best job has this priority,
+            // and then those that have run out of higher jobs. Later rounds go through `lines`.
+            let ready_lines = self.groups(priority).map(|group| {
+                let jobs = self.ready.jobs(self.queue, group).take(allowance(group));
+                (group, jobs.peekable())
+            });
+            let from_higher = mem::take(&mut lines[priority as usize]);
+            let mut first_round = ready_lines.chain(from_higher);
+
             loop {
-                let next = first_round.next().map(|line| (line, true));
-                let next = next.or_else(|| Some((lines[priority as usize].pop_front()?, false)));
-                let Some(((group, mut jobs), is_first_round)) = next else {
+                let first_turn = first_round.next();
+                let is_first_round = first_turn.is_some();
+                let line = first_turn.or_else(|| lines[priority as usize].pop_front());
+                let Some((group, mut jobs)) = line else {
                     break;
                 };
+
+                // The second window is only for the first turns of groups that have no held job.
                 let ahead = self.held.ahead(priority) + choice.turns.len();
                 if ahead >= 2 * self.window || (ahead >= self.window && !is_first_round) {
-                    return Choice { left: Some(priority), ..choice };
+                    return Choice { best_unlent: Some(priority), ..choice };
                 }
                 if ahead >= self.window && self.held.has_group(priority, group) {
-                    choice.left = Some(priority);
+                    choice.best_unlent = Some(priority);
                     continue;
                 }
+
                 let Some((_, job)) = jobs.next() else {
                     continue;
                 };
                 choice.turns.push(Turn { job, priority, group });
                 if is_last(job) {
-                    return Choice { left: Some(priority), ..choice };
+                    return Choice { best_unlent: Some(priority), ..choice };
                 }
-                if let Some(&(next, _)) = jobs.peek() {
-                    lines[next as usize].push_back((group, jobs));
+
+                // The group gets in line again, at the priority of its next job.
+                if let Some(&(next_priority, _)) = jobs.peek() {
+                    lines[next_priority as usize].push_back((group, jobs));
                 }
             }
-            if choice.left.is_some() {
+
+            // Lower priorities must not overtake the groups that were passed over.
+            if choice.best_unlent.is_some() {
                 break;
             }
         }
+
         choice
     }
 
@@ -95,12 +110,18 @@ impl Turns<'_> {
         let Some(priority) = self.ready.best(self.queue) else {
             return false;
         };
+
         let ahead = self.held.ahead(priority);
-        let lacks_turn = |group| !self.held.has_group(priority, group);
-        ahead <= self.window / 2
-            || (ahead <= self.window * 3 / 2 && self.groups(priority).any(lacks_turn))
+        if ahead <= self.window / 2 {
+            return true;
+        }
+
+        // A group without a held job gets its loan sooner, as long as half of the second window is free.
+        ahead <= self.window * 3 / 2
+            && self.groups(priority).any(|group| !self.held.has_group(priority, group))
     }
 
+    /// Iterates over the groups whose next job has this priority, beginning with the one whose turn it is.
     fn groups(self, priority: Priority) -> impl Iterator<Item = GroupKey> {
         self.ready.groups(self.queue, priority, self.last[priority as usize])
     }

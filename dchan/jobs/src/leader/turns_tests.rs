@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    held::Held,
+    round_robin::RoundRobin,
     turns::{Turn, Turns},
 };
 use crate::{
@@ -79,8 +79,13 @@ impl Model {
     }
 
     fn choose(&self, window: usize, last: GroupKey) -> Vec<Turn> {
-        let turns =
-            Turns { ready: &self.ready, queue: 0, held: &Held::default(), window, last: [last; 3] };
+        let turns = Turns {
+            ready: &self.ready,
+            queue: 0,
+            held: &RoundRobin::default(),
+            window,
+            last: [last; 3],
+        };
         turns.choose(|_| usize::MAX, |_| false).turns
     }
 }
