@@ -1,6 +1,8 @@
-//! A second Raft group, whose voters follow the founders. It replicates the queues of the `dchan` crate.
+//! A second Raft group, whose voters follow the founders. It replicates a [`StateMachine`]: the queues of `dchan-jobs`.
 //!
-//! [`Group`] and [`Term`] only add the type of the state. Everything behind them is compiled once, in this crate.
+//! A node's replica of the group is its *copy*, and takes part in Raft as a *member*. A [`Group`] is a node's handle to
+//! the group, and a [`Term`] is the handle through which the leader commits entries. Both only add the type of the
+//! state. Everything behind them is compiled once, in this crate.
 
 mod clock;
 mod config;
@@ -45,11 +47,14 @@ use self::{
 /// This node's part in the group. Every node with a data directory has one, which is idle until a group needs it.
 ///
 /// Clones refer to the same member. It does not keep the node running, and ends when the node closes.
-pub struct Group<S>(Arc<Engine>, PhantomData<fn() -> S>);
+pub struct Group<S> {
+    engine: Arc<Engine>,
+    state: PhantomData<fn() -> S>,
+}
 
 impl<S> Clone for Group<S> {
     fn clone(&self) -> Self {
-        Self(self.0.clone(), PhantomData)
+        Self { engine: self.engine.clone(), state: PhantomData }
     }
 }
 
@@ -57,31 +62,35 @@ impl<S: StateMachine> Group<S> {
     /// Offers the group's services, and opens an existing copy in the background. Call it in the node's runtime.
     /// Problems with the files are reported as [`Status::fault`].
     pub fn start(node: &Node, config: GroupConfig) -> Self {
-        Self(start(node, &config, StateType::of::<S>()), PhantomData)
+        let engine = start(node, &config, StateType::of::<S>());
+        Self { engine, state: PhantomData }
     }
 
     /// Makes sure that the cluster has a group, and founds one if it has none. Any founder may call this at any time,
     /// also concurrently with others. It returns within a few seconds, and need not wait for an election.
     pub async fn found(&self) -> Result<(), FoundError> {
-        found(&self.0).await
+        found(&self.engine).await
     }
 
     /// Returns what this member knows. It changes when the leader, the members or the fault change.
     pub fn status(&self) -> watch::Receiver<Status> {
-        self.0.status.subscribe()
+        self.engine.status.subscribe()
     }
 
     /// Waits until this member leads, has applied all entries of earlier terms, and may take writes. Each term is
     /// returned at most once. Returns `None` when the node closes.
     pub async fn lead(&self) -> Option<Term<S>> {
-        Some(Term(self.0.lead().await?, PhantomData))
+        let leadership = self.engine.lead().await?;
+        Some(Term { leadership, state: PhantomData })
     }
 
     /// Reads the state as this member has applied it. `read` runs under the state's lock.
     ///
     /// Outside a term, the state can go back or be empty, because the copy is opened again or replaced.
     pub fn read<R>(&self, read: impl FnOnce(&S) -> R) -> R {
-        read(self.0.applied().lock().state.typed())
+        let shared = self.engine.applied();
+        let applied = shared.lock();
+        read(applied.state.typed())
     }
 
     /// Like [`read`](Self::read), but `change` may set this member's [marks](Annotate::Marks). It never gets a `&mut S`,
@@ -90,92 +99,100 @@ impl<S: StateMachine> Group<S> {
     where
         S: Annotate,
     {
-        change(&mut self.0.applied().lock().state.typed_mut::<S>().marks())
+        let shared = self.engine.applied();
+        let mut applied = shared.lock();
+        let mut marks = applied.state.typed_mut::<S>().marks();
+        change(&mut marks)
     }
 
     /// Confirms that the programs of all members and founders understand this version of the state now.
     pub async fn confirm_version(&self, version: u32) -> Result<(), VersionError> {
-        confirm_version(&self.0, version).await
+        confirm_version(&self.engine, version).await
     }
 
-    /// Returns whether the program of one node understands this version of the state. An error says why it has not
-    /// answered.
+    /// Returns whether the program of one node understands this version of the state. An error says why the node has
+    /// not answered.
     pub fn is_understood_by(
         &self,
         node: NodeId,
         version: u32,
     ) -> BoxFuture<'_, Result<bool, String>> {
-        is_understood_by(&self.0, node, version)
+        is_understood_by(&self.engine, node, version)
     }
 
     /// Reads a blob and verifies its checksum. Returns `None` if it has been released. Blocks.
     ///
     /// After an error, the member does not lead. If the blob is damaged, the member replaces its copy by itself.
     pub fn read_blob(&self, blob: u64) -> io::Result<Option<Bytes>> {
-        self.0.read_blob(blob)
+        self.engine.read_blob(blob)
     }
 
     /// Keeps all present blobs readable. Call it within [`read`](Self::read), so that they match the state.
     pub fn pin_blobs(&self) -> io::Result<PinnedBlobs> {
-        self.0.pin_blobs()
+        self.engine.pin_blobs()
     }
 
     /// Returns a blob if it is one of the latest, which are in memory.
     pub fn recent_blob(&self, blob: u64) -> Option<Bytes> {
-        self.0.recent_blob(blob)
+        self.engine.recent_blob(blob)
     }
 
     /// Like [`read_blob`](Self::read_blob), on a thread that may block. Reads the first of the blobs, and more of them
-    /// while that is quick and takes less than `max_bytes`. A leader hands over if this hangs.
+    /// while the reads are quick and have returned less than `max_bytes`. A leader hands over if a read hangs.
     pub fn read_blobs(
         &self,
         blobs: Vec<u64>,
         max_bytes: usize,
     ) -> BoxFuture<'static, io::Result<Vec<Option<Bytes>>>> {
-        self.0.read_blobs(blobs, max_bytes)
+        self.engine.read_blobs(blobs, max_bytes)
     }
 
     /// Returns how fast this member's disk is.
     pub fn disk_speed(&self) -> DiskSpeed {
-        self.0.disk_speed()
+        self.engine.disk_speed()
     }
 
     /// Returns the time of the group: a monotonic clock that goes on across leaders and restarts, whatever the wall
     /// clocks of the members say.
     pub fn now(&self) -> Duration {
-        Duration::from_micros(self.0.clock.now())
+        Duration::from_micros(self.engine.clock.now())
     }
 
     /// Moves the time of the group forward, for test clusters. The other members follow the leader.
     pub fn skip(&self, time: Duration) {
-        self.0.clock.raise(self.0.clock.now().saturating_add(time.as_micros() as u64));
+        let clock = &self.engine.clock;
+        let later = clock.now().saturating_add(time.as_micros() as u64);
+        clock.raise(later);
     }
 
     /// Hands the leadership to another voter if this member leads, and avoids leading again, because the node is about
     /// to shut down. Returns within `within`. A sole voter goes on leading.
     pub async fn step_down(&self, within: Duration) {
-        step_down(&self.0, within).await
+        step_down(&self.engine, within).await
     }
 
     /// Waits until the member's tasks have ended and its files are closed. Call it after the node has closed.
     pub async fn closed(&self) {
-        self.0.closed.cancelled().await
+        self.engine.closed.cancelled().await
     }
 }
 
 /// One term in which this member leads. Clones refer to the same term.
-pub struct Term<S>(Arc<Leadership>, PhantomData<fn() -> S>);
+pub struct Term<S> {
+    leadership: Arc<Leadership>,
+    state: PhantomData<fn() -> S>,
+}
 
 impl<S> Clone for Term<S> {
     fn clone(&self) -> Self {
-        Self(self.0.clone(), PhantomData)
+        Self { leadership: self.leadership.clone(), state: PhantomData }
     }
 }
 
 impl<S: StateMachine> Term<S> {
     /// Returns the fencing token, which exceeds that of every earlier leader, also across recoveries.
     pub fn fence(&self) -> u64 {
-        self.0.fence()
+        self.leadership.fence()
     }
 
     /// Appends an entry, and returns its output once it is committed and applied here. Waits for as long as the term
@@ -185,53 +202,56 @@ impl<S: StateMachine> Term<S> {
     ///
     /// Panics if the entry is much larger than [`MAX_ENTRY`].
     pub async fn commit(&self, command: Bytes, payloads: Vec<Bytes>) -> Result<S::Output, Deposed> {
-        let output = commit(&self.0, command, payloads).await?.downcast();
-        Ok(*output.expect("the output has the type of its group"))
+        let untyped = commit(&self.leadership, command, payloads).await?;
+        let output = untyped.downcast().expect("the output has the type of its group");
+        Ok(*output)
     }
 
     /// Appends an entry of at most [`MAX_ENTRY`] bytes behind any that is on its way, and returns once both are committed.
     /// That needs no write of this member if the other voters are a majority, so it serves a leader whose disk hangs. The
     /// entry may not be applied here yet, and its output is dropped. After an error, it may or may not take effect.
     pub async fn commit_out_of_turn(&self, command: Bytes) -> Result<(), Deposed> {
-        commit_out_of_turn(&self.0, command).await
+        commit_out_of_turn(&self.leadership, command).await
     }
 
     /// Returns whether a majority has answered so recently that no other leader can have been elected. It is cheap.
     pub fn has_lease(&self) -> bool {
-        self.0.has_lease()
+        self.leadership.has_lease()
     }
 
     /// Confirms with a majority that this member still leads, so that a following read sees every entry whose
     /// [`commit`](Self::commit) has returned on any member. It waits for no disk, and fails within about a second
     /// otherwise. The term need not have ended then.
     pub async fn confirm(&self) -> Result<(), Deposed> {
-        confirm(&self.0).await
+        confirm(&self.leadership).await
     }
 
     /// Returns why entries must not bring new payloads, if the disks are too full. The text names the nodes. It is
     /// cheap.
     pub fn lack_of_room(&self) -> Option<String> {
-        self.0.lack_of_room()
+        self.leadership.lack_of_room()
     }
 
     /// Returns how many more bytes a majority of the disks can take before they [lack room](Self::lack_of_room), if the
     /// system tells. It is cheap.
     pub fn spare_room(&self) -> Option<u64> {
-        self.0.spare_room()
+        self.leadership.spare_room()
     }
 
-    /// Waits until this member is about to hand the leadership over, and then runs `prepare`. The term lasts until that
-    /// has returned, or for a few seconds.
+    /// Waits until this member is about to hand the leadership over, and then runs `prepare`. The term lasts until
+    /// `prepare` has returned, or for a few seconds.
     pub async fn before_handover(&self, prepare: impl Future<Output = ()>) {
-        let mut notice = self.0.notice.subscribe();
-        if notice.wait_for(|is_given| *is_given).await.is_ok() {
+        // The handover waits until this receiver is dropped, so it must live until `prepare` has returned.
+        let mut notice = self.leadership.notice.subscribe();
+        let is_handing_over = notice.wait_for(|is_given| *is_given).await.is_ok();
+        if is_handing_over {
             prepare.await;
         }
     }
 
     /// Waits until the term has ended for this member, for whatever reason.
     pub async fn ended(&self) {
-        self.0.ended.cancelled().await
+        self.leadership.ended.cancelled().await
     }
 }
 
@@ -239,7 +259,9 @@ impl<S: StateMachine> Term<S> {
 // would compile them again.
 
 fn start(node: &Node, config: &GroupConfig, mut state_type: StateType) -> Arc<Engine> {
+    // Tests of upgrades let a member pose as an older program.
     state_type.version = state_type.version.min(config.max_version);
+
     let engine = supervisor::start(node, config, state_type);
     server::serve(&engine);
     engine

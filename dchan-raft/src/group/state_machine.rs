@@ -1,4 +1,7 @@
 //! What a group needs of the state that it replicates.
+//!
+//! The user of a group implements [`StateMachine`]. The rest of the group knows the state only as an [`AnyState`], and
+//! creates it through a [`StateType`].
 
 use std::{any::Any, io, time::Duration};
 
@@ -85,7 +88,8 @@ pub trait Blobs {
     }
 }
 
-/// A [`StateMachine`] of any type, so that the engine is compiled once.
+/// A [`StateMachine`] of any type, so that the engine is compiled once. Each method forwards to the one
+/// that has its name without `_any`.
 pub(crate) trait AnyState: Any + Send {
     fn apply_any(
         &mut self,
@@ -108,7 +112,8 @@ impl<S: StateMachine> AnyState for S {
         now: Duration,
         blobs: &mut dyn Blobs,
     ) -> io::Result<Box<dyn Any + Send>> {
-        Ok(Box::new(self.apply(command, now, blobs)?))
+        let output = self.apply(command, now, blobs)?;
+        Ok(Box::new(output))
     }
 
     fn freeze_any(&self) -> Frozen {
@@ -130,6 +135,7 @@ impl dyn AnyState {
         (self as &dyn Any).downcast_ref().expect("the state has the type of its group")
     }
 
+    /// Like [`typed`](Self::typed), for a change of the state.
     pub(crate) fn typed_mut<S: StateMachine>(&mut self) -> &mut S {
         (self as &mut dyn Any)
             .downcast_mut()
@@ -140,10 +146,13 @@ impl dyn AnyState {
 /// The functions that create the states of one type.
 #[derive(Clone, Copy)]
 pub(crate) struct StateType {
+    /// The highest version of the state that this member announces.
     pub(crate) version: u32,
+    /// Returns the state before the first entry.
     pub(crate) new: fn() -> Box<dyn AnyState>,
+    /// Reads the state from a checkpoint.
     pub(crate) load: fn(&mut dyn io::Read) -> io::Result<Box<dyn AnyState>>,
-    /// Like `load`, but returns an empty state.
+    /// Verifies the same bytes as `load`, and returns an empty state, so that it can take the place of `load`.
     check: fn(&mut dyn io::Read) -> io::Result<Box<dyn AnyState>>,
 }
 
