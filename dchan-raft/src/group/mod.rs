@@ -229,13 +229,13 @@ impl<S: StateMachine> Term<S> {
     /// Returns why entries must not bring new payloads, if the disks are too full. The text names the nodes. It is
     /// cheap.
     pub fn lack_of_room(&self) -> Option<String> {
-        self.leadership.lack_of_room()
+        self.leadership.lack_of_space()
     }
 
-    /// Returns how many more bytes a majority of the disks can take before they [lack room](Self::lack_of_room), if the
+    /// Returns how many more bytes a majority of the disks can take before they [lack space](Self::lack_of_room), if the
     /// system tells. It is cheap.
     pub fn spare_room(&self) -> Option<u64> {
-        self.leadership.spare_room()
+        self.leadership.spare_space()
     }
 
     /// Waits until this member is about to hand the leadership over, and then runs `prepare`. The term lasts until

@@ -68,7 +68,7 @@ pub(super) async fn start_raft(
     // On a full disk, a write waits by blocking its thread. Only the store's own thread may be blocked, and a
     // simulation has none.
     if shared.config.writes == Writes::Thread && environment::current().is_none() {
-        shared.store.full_disk().wait_for_room_until(shared.tasks.leaving.clone());
+        shared.store.full_disk().wait_for_space_until(shared.tasks.leaving.clone());
     }
 
     shared.spawn(Box::pin(campaign_if_last_leader(shared.clone(), last_vote)));

@@ -1,4 +1,4 @@
-//! Lets writes wait for room on a full disk, because neither the database nor openraft goes on after an error.
+//! Lets writes wait for space on a full disk, because neither the database nor openraft goes on after an error.
 //!
 //! A refused write has lost nothing, and can be repeated. To the rest of the node, the disk is merely slow meanwhile.
 //! A failed fsync of the database is never repeated: the system may have dropped the pages, and would report success.
@@ -30,7 +30,7 @@ pub(crate) struct FullDisk {
     fault: Mutex<Option<String>>,
 }
 
-/// A database file whose writes wait for room.
+/// A database file whose writes wait for space.
 #[derive(Debug)]
 pub(super) struct WaitingBackend<B> {
     pub(super) file: B,
@@ -39,7 +39,7 @@ pub(super) struct WaitingBackend<B> {
 
 impl FullDisk {
     /// Lets writes block their threads on a full disk, until `cancelled`.
-    pub(crate) fn wait_for_room_until(&self, cancelled: CancellationToken) {
+    pub(crate) fn wait_for_space_until(&self, cancelled: CancellationToken) {
         self.waits_until.get_or_init(|| cancelled);
     }
 
@@ -48,7 +48,7 @@ impl FullDisk {
         self.fault.lock().clone()
     }
 
-    /// Calls `write` until it no longer fails for lack of room.
+    /// Calls `write` until it no longer fails for lack of space.
     pub(super) fn retry(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
         let error = match write() {
             Err(error) if self.should_retry(&error) => error,
@@ -78,7 +78,7 @@ impl FullDisk {
         result
     }
 
-    /// Returns whether a write has failed for lack of room, at a time when writes wait for room.
+    /// Returns whether a write has failed for lack of space, at a time when writes wait for space.
     fn should_retry(&self, error: &io::Error) -> bool {
         let is_full =
             matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);

@@ -141,7 +141,7 @@ impl Store {
         &self.inner.election_hold
     }
 
-    /// Decides whether writes wait for room on the disk, and tells whether they do.
+    /// Decides whether writes wait for space on the disk, and tells whether they do.
     pub(crate) fn full_disk(&self) -> &FullDisk {
         &self.inner.full_disk
     }

@@ -203,7 +203,7 @@ impl BlobWriter {
             Place { file: file.number, offset: offset as u32, len: bytes.len() as u32, checksum };
         self.buffer.extend_from_slice(bytes);
 
-        if offset + bytes.len() as u64 >= self.disk.segment {
+        if offset + bytes.len() as u64 >= self.disk.segment_size {
             self.close_file()?;
         } else if self.buffer.len() >= BUFFER_LEN {
             self.write_buffer()?;

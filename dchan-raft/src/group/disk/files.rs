@@ -1,6 +1,6 @@
-//! The directory of one copy while it is in use: its numbered files, its free space, and the jobs that work on it.
+//! The directory of one copy while it is in use: its numbered files, its free space, and the tasks that work on it.
 //!
-//! A *job* is here a closure that runs on a thread that may block, and has nothing to do with the jobs of a queue.
+//! Each of these tasks is a *blocking task*: a closure that runs on a thread that may block.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,15 +29,15 @@ use crate::group::latency::Latency;
 const MAX_HANDLES: usize = 32;
 
 /// The range of the size at which a file is full, in bytes. Offsets in files must fit into 32 bits.
-const MIN_SEGMENT: u64 = 1 << 10;
-const MAX_SEGMENT: u64 = 1 << 30;
+const MIN_SEGMENT_SIZE: u64 = 1 << 10;
+const MAX_SEGMENT_SIZE: u64 = 1 << 30;
 
 /// The directory of a copy. After its first failure, and once it is closed, all work on it fails.
 pub(crate) struct Disk {
     pub(crate) path: PathBuf,
     pub(crate) fsync: Fsync,
     /// The size at which a file is full, in bytes.
-    pub(crate) segment: u64,
+    pub(crate) segment_size: u64,
     /// How long the writes to the log take, each including its fsync.
     pub(crate) writes: Latency,
     pub(crate) reads: Latency,
@@ -49,7 +49,7 @@ pub(crate) struct Disk {
     failure: OnceLock<Failure>,
     /// Cancelled by a failure, and by [`close`](Self::close).
     pub(crate) stopped: CancellationToken,
-    jobs: TaskTracker,
+    tasks: TaskTracker,
 }
 
 /// The numbered files of the directory.
@@ -62,7 +62,7 @@ struct Table {
     handles: VecDeque<(u32, Arc<File>)>,
 }
 
-/// A numbered file. [`Disk::collect`] deletes it once nobody else has a reference to it.
+/// A numbered file. [`Disk::delete_unused_files`] deletes it once nobody else has a reference to it.
 #[derive(Debug)]
 pub(crate) struct DataFile {
     pub(crate) number: u32,
@@ -82,11 +82,11 @@ pub(crate) enum Kind {
 }
 
 impl Disk {
-    pub(crate) fn new(path: PathBuf, fsync: Fsync, segment: u64) -> Arc<Self> {
+    pub(crate) fn new(path: PathBuf, fsync: Fsync, segment_size: u64) -> Arc<Self> {
         Arc::new(Self {
             path,
             fsync,
-            segment: segment.clamp(MIN_SEGMENT, MAX_SEGMENT),
+            segment_size: segment_size.clamp(MIN_SEGMENT_SIZE, MAX_SEGMENT_SIZE),
             writes: Latency::default(),
             reads: Latency::default(),
             table: Mutex::default(),
@@ -94,7 +94,7 @@ impl Disk {
             checkpoint_size: AtomicU64::new(0),
             failure: OnceLock::new(),
             stopped: CancellationToken::new(),
-            jobs: TaskTracker::new(),
+            tasks: TaskTracker::new(),
         })
     }
 
@@ -114,48 +114,48 @@ impl Disk {
         Ok(())
     }
 
-    /// Starts a job on a thread that may block. [`close`](Self::close) waits for it, even if the future is dropped.
+    /// Starts a task on a thread that may block. [`close`](Self::close) waits for it, even if the future is dropped.
     pub(crate) fn run<T, F>(
         self: &Arc<Self>,
-        job: F,
+        task: F,
     ) -> impl Future<Output = io::Result<T>> + use<T, F>
     where
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        let job = environment::spawn_blocking(self.tracked(job));
-        async move { job.await? }
+        let spawned = environment::spawn_blocking(self.tracked(task));
+        async move { spawned.await? }
     }
 
-    /// Like [`run`](Self::run), for a job that only reads, and takes a moment unless the disk hangs.
+    /// Like [`run`](Self::run), for a task that only reads, and takes a moment unless the disk hangs.
     pub(crate) fn run_reads<T, F>(
         self: &Arc<Self>,
-        job: F,
+        task: F,
     ) -> impl Future<Output = io::Result<T>> + use<T, F>
     where
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        // The measurement includes the wait for a thread, and ends with the job.
+        // The measurement includes the wait for a thread, and ends with the task.
         let measurement = self.reads.begin();
-        let job = environment::spawn_reading(self.tracked(move || {
+        let spawned = environment::spawn_reading(self.tracked(move || {
             let _measurement = measurement;
-            job()
+            task()
         }));
-        async move { job.await? }
+        async move { spawned.await? }
     }
 
-    /// Wraps a job so that [`close`](Self::close) waits for it, and it does not begin on a copy that has stopped.
-    fn tracked<T, F>(self: &Arc<Self>, job: F) -> impl FnOnce() -> io::Result<T> + use<T, F>
+    /// Wraps a task so that [`close`](Self::close) waits for it, and it does not begin on a copy that has stopped.
+    fn tracked<T, F>(self: &Arc<Self>, task: F) -> impl FnOnce() -> io::Result<T> + use<T, F>
     where
         F: FnOnce() -> io::Result<T>,
     {
         let disk = self.clone();
-        let token = self.jobs.token();
+        let token = self.tasks.token();
         move || {
             let _token = token;
             disk.check()?;
-            job()
+            task()
         }
     }
 
@@ -172,7 +172,7 @@ impl Disk {
         Some(format!("each write takes about {:.1} s", time.as_secs_f64()))
     }
 
-    /// Fails if the copy has failed or is closed. Long jobs call this between their steps.
+    /// Fails if the copy has failed or is closed. Long tasks call this between their steps.
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.stopped.is_cancelled() {
             Err(Self::stopped_error())
@@ -192,7 +192,7 @@ impl Disk {
 
     /// Stops the copy for this reason, unless it has stopped.
     pub(crate) fn stop(&self, failure: Failure) {
-        // The jobs of a copy that was closed fail as well, which is no failure of the copy.
+        // The tasks of a copy that was closed fail as well, which is no failure of the copy.
         if !self.stopped.is_cancelled() {
             self.failure.get_or_init(|| failure);
         }
@@ -203,11 +203,11 @@ impl Disk {
         self.failure.get().cloned()
     }
 
-    /// Ends all jobs, waits for them, and closes the files that were opened for reading.
+    /// Ends all tasks, waits for them, and closes the files that were opened for reading.
     pub(crate) async fn close(&self) {
         self.stopped.cancel();
-        self.jobs.close();
-        self.jobs.wait().await;
+        self.tasks.close();
+        self.tasks.wait().await;
         self.table.lock().handles.clear();
     }
 
@@ -279,17 +279,17 @@ impl Disk {
         Ok(handle)
     }
 
-    /// Returns whether [`collect`](Self::collect) would delete a file.
+    /// Returns whether [`delete_unused_files`](Self::delete_unused_files) would delete any.
     pub(crate) fn has_unused_files(&self) -> bool {
         self.table.lock().files.values().any(is_unused)
     }
 
     /// Deletes the files that nothing refers to.
-    pub(crate) fn collect(&self) -> io::Result<()> {
+    pub(crate) fn delete_unused_files(&self) -> io::Result<()> {
         let mut table = self.table.lock();
         let unused: Vec<_> = table.files.values().filter(|file| is_unused(file)).cloned().collect();
 
-        // After a failed write, it is unknown what the files on the disk refer to, so nothing may be deleted. A job that
+        // After a failed write, it is unknown what the files on the disk refer to, so nothing may be deleted. A task that
         // fails stops the copy before it drops its references, which is why this check comes after the search.
         self.check()?;
 
@@ -307,12 +307,12 @@ impl Disk {
             }
         }
 
-        self.measure();
+        self.measure_free_space();
         Ok(())
     }
 
     /// Measures the free space. If the system does not tell, it counts as unlimited.
-    pub(crate) fn measure(&self) {
+    pub(crate) fn measure_free_space(&self) {
         let free = fs::simulated(|disk| disk.space().1).or_else(|| free_bytes(&self.path));
         self.free.store(free.unwrap_or(u64::MAX), Relaxed);
     }
@@ -350,16 +350,16 @@ impl Disk {
     /// Returns the space that new payloads must leave free: for two checkpoints, a compaction, and the entries that
     /// release blobs.
     pub(crate) fn reserve(&self) -> u64 {
-        2 * self.checkpoint_size() + 3 * self.segment
+        2 * self.checkpoint_size() + 3 * self.segment_size
     }
 
     /// Returns the space that only votes and the entries of a leader may use.
     pub(crate) fn last_reserve(&self) -> u64 {
-        self.segment / 16
+        self.segment_size / 16
     }
 
     /// Returns whether less than the [`reserve`](Self::reserve) is free.
-    pub(crate) fn lacks_room(&self) -> bool {
+    pub(crate) fn lacks_space(&self) -> bool {
         self.free() < self.reserve()
     }
 }

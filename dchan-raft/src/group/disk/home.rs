@@ -76,7 +76,7 @@ pub(crate) enum Aside {
 pub(crate) struct Home {
     pub(crate) path: PathBuf,
     fsync: Fsync,
-    segment: u64,
+    segment_size: u64,
     lock: Mutex<Option<DirLock>>,
 }
 
@@ -85,7 +85,7 @@ impl Home {
         Self {
             path: config.dir.clone(),
             fsync: Fsync(config.fsync),
-            segment: config.segment,
+            segment_size: config.segment,
             lock: Mutex::new(None),
         }
     }
@@ -147,7 +147,7 @@ impl Home {
 
     /// Returns the directory of the copy, for one period of use.
     pub(crate) fn disk(&self) -> Arc<Disk> {
-        Disk::new(self.path.join(COPY), self.fsync, self.segment)
+        Disk::new(self.path.join(COPY), self.fsync, self.segment_size)
     }
 
     /// Creates a copy atomically. `fill` writes its files.
@@ -160,7 +160,7 @@ impl Home {
 
         let new = self.path.join(NEW_COPY);
         fs::create_dir(&new)?;
-        fill(&Disk::new(new.clone(), self.fsync, self.segment))?;
+        fill(&Disk::new(new.clone(), self.fsync, self.segment_size))?;
         self.rename(NEW_COPY, COPY)
     }
 

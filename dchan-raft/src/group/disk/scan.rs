@@ -162,7 +162,7 @@ impl Window {
                 return record::parse(rest, file.number, offset);
             }
 
-            let wanted = (disk.segment / WINDOWS_PER_SEGMENT).clamp(needed, left_in_file);
+            let wanted = (disk.segment_size / WINDOWS_PER_SEGMENT).clamp(needed, left_in_file);
             self.bytes = disk.read_ahead(file, offset.into(), needed as usize, wanted as usize)?;
             self.start = offset;
         }

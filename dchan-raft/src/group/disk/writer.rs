@@ -126,7 +126,7 @@ impl LogWriter {
 
     /// Adds an entry. Like all records, it is durable after the next [`flush`](Self::flush).
     pub(crate) fn append(&mut self, entry: &Entry) -> io::Result<Slot> {
-        if self.end() >= self.disk.segment {
+        if self.end() >= self.disk.segment_size {
             self.roll()?;
         }
 
@@ -155,9 +155,9 @@ impl LogWriter {
         // If the file has to grow anyway, it grows by some zeros too, which the next small flushes only overwrite. That
         // is of no use without fsyncs, and is left out when space is short.
         let end = self.end();
-        let zeros = MAX_ZEROS.min(self.disk.segment / 16);
+        let zeros = MAX_ZEROS.min(self.disk.segment_size / 16);
         let is_small = self.buffer.len() as u64 <= zeros / MIN_FLUSHES_IN_ZEROS;
-        if end > self.allocated && is_small && self.disk.fsync.0 && !self.disk.lacks_room() {
+        if end > self.allocated && is_small && self.disk.fsync.0 && !self.disk.lacks_space() {
             self.buffer.resize(self.buffer.len() + zeros as usize, 0);
         }
 

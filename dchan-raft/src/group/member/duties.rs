@@ -89,7 +89,7 @@ async fn report_missing_copies(engine: &Engine, running: &Running) -> Infallible
     }
 }
 
-/// Publishes the copies. Those that were in step, and have stopped answering or run out of room since, are missing.
+/// Publishes the copies. Those that were in step, and have stopped answering or run out of space since, are missing.
 fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
     let members = running.members();
     let own_node = members.get_node(&running.store.member).map(Host::id);
@@ -102,7 +102,7 @@ fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
             members_on(&members, copy.node).find_map(|member| running.followers.answering(member));
         match answering {
             None => copy.state = ReplicaState::Missing(SILENT.into()),
-            Some(follower) if follower.is_full() => copy.state = without_room(&follower),
+            Some(follower) if follower.is_full() => copy.state = without_space(&follower),
             Some(_) => {}
         }
     }
@@ -111,7 +111,7 @@ fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
 }
 
 /// Returns the state of a copy whose disk is full.
-fn without_room(follower: &Follower) -> ReplicaState {
+fn without_space(follower: &Follower) -> ReplicaState {
     ReplicaState::Missing(follower.describe_lack("the node"))
 }
 
@@ -266,7 +266,7 @@ impl Duties<'_> {
                 warn!(target: TARGET, reason, "the disk of this node is too slow to lead the replicated queues");
             }
             self.term.hand_over(successor).await;
-        } else if let Some(successor) = self.successor_with_room() {
+        } else if let Some(successor) = self.successor_with_space() {
             warn!(target: TARGET, "the disk of this node is too full to lead the replicated queues");
             self.term.hand_over(successor).await;
         }
@@ -293,11 +293,11 @@ impl Duties<'_> {
         self.term.successor(is_faster)
     }
 
-    /// Returns a voter that could take the payloads which this leader refuses for lack of room on its own disk.
-    fn successor_with_room(&self) -> Option<MemberId> {
+    /// Returns a voter that could take the payloads which this leader refuses for lack of space on its own disk.
+    fn successor_with_space(&self) -> Option<MemberId> {
         let followers = &self.running.followers;
         let is_only_leader_full =
-            self.term.lack_of_room().is_some() && followers.lack_of_room().is_none();
+            self.term.lack_of_space().is_some() && followers.lack_of_space().is_none();
         if !is_only_leader_full {
             return None;
         }
@@ -317,7 +317,7 @@ impl Duties<'_> {
         }
         let follower = self.running.followers.answering(member)?;
         if follower.is_full() {
-            return Some(without_room(&follower));
+            return Some(without_space(&follower));
         }
 
         let matched = follower.matched(self.term.term());

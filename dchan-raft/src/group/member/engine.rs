@@ -176,7 +176,7 @@ impl Engine {
         blobs: Vec<u64>,
         max_bytes: usize,
     ) -> BoxFuture<'static, io::Result<Vec<Option<Bytes>>>> {
-        // The job starts here, and not when the returned future is first polled.
+        // The blocking task starts here, and not when the returned future is first polled.
         let reading = self.running().map(|running| {
             let store = running.store.clone();
             running.store.disk.run_reads(move || store.read_blobs(&blobs, max_bytes))

@@ -201,14 +201,14 @@ impl Leadership {
     }
 
     /// Describes the disks that are too full for new payloads: those that a majority needs, or else the leader's own.
-    pub(crate) fn lack_of_room(&self) -> Option<String> {
+    pub(crate) fn lack_of_space(&self) -> Option<String> {
         self.followers
-            .lack_of_room()
-            .or_else(|| self.followers.own_lack_of_room(self.addr.as_str()))
+            .lack_of_space()
+            .or_else(|| self.followers.own_lack_of_space(self.addr.as_str()))
     }
 
-    pub(crate) fn spare_room(&self) -> Option<u64> {
-        self.followers.spare_room()
+    pub(crate) fn spare_space(&self) -> Option<u64> {
+        self.followers.spare_space()
     }
 
     /// Returns the voter that is best suited to lead next, among those that `may_lead`.

@@ -87,11 +87,11 @@ async fn watch_disk(running: &Running, timers: &Timers) -> io::Result<Infallible
         running.receiver.expire();
 
         let store = running.store.clone();
-        let job = move || {
-            store.disk.measure();
+        let task = move || {
+            store.disk.measure_free_space();
             store.log.sync_mark()
         };
-        running.store.disk.run(job).await?;
+        running.store.disk.run(task).await?;
     }
 }
 
@@ -106,7 +106,7 @@ async fn report_disk(disk: &Disk, timers: &Timers) -> Infallible {
         {
             warn!(target: TARGET, reason, "the disk under the replicated queues is slow: check it");
         }
-        if disk.lacks_room() && log_limit.pass("full").is_some() {
+        if disk.lacks_space() && log_limit.pass("full").is_some() {
             warn!(target: TARGET, free = disk.free(), needed = disk.reserve(), "the disk under the replicated queues is nearly full: make room on it");
         }
     }
@@ -167,7 +167,7 @@ impl Compactor<'_> {
             self.purge().await?;
             if store.disk.has_unused_files() {
                 let disk = store.disk.clone();
-                store.disk.run(move || disk.collect()).await?;
+                store.disk.run(move || disk.delete_unused_files()).await?;
             }
 
             if !pause.is_zero() {
@@ -211,15 +211,15 @@ impl Compactor<'_> {
     /// Returns what justifies another checkpoint, if the last one has `checkpoint_size` bytes.
     fn thresholds(&self, checkpoint_size: u64) -> Thresholds {
         let disk = &self.running.store.disk;
-        let small_gain = disk.segment / 16;
-        if disk.lacks_room() {
+        let small_gain = disk.segment_size / 16;
+        if disk.lacks_space() {
             // Space matters more than the cost of writing the state again and again.
-            let backlog = small_gain.max(checkpoint_size / 8).min(disk.segment);
+            let backlog = small_gain.max(checkpoint_size / 8).min(disk.segment_size);
             return Thresholds { backlog, gain: small_gain };
         }
 
         // A checkpoint writes the whole state, so it usually has to save at least as much as it writes.
-        let backlog = disk.segment.max(checkpoint_size);
+        let backlog = disk.segment_size.max(checkpoint_size);
         let gain = if self.checkpointed_at.elapsed() > CALM_AFTER {
             small_gain.max(checkpoint_size / 4)
         } else {
@@ -232,8 +232,8 @@ impl Compactor<'_> {
     async fn checkpoint(&mut self, compaction: Compaction) -> io::Result<Duration> {
         let store = self.running.store.clone();
         let began = Instant::now();
-        let job = move || store.write_checkpoint(&compaction.files).map(|written| written.size);
-        let written = self.running.store.disk.run(job).await;
+        let task = move || store.write_checkpoint(&compaction.files).map(|written| written.size);
+        let written = self.running.store.disk.run(task).await;
         self.checkpointed_at = Instant::now();
         let time = self.checkpointed_at - began;
 
@@ -261,18 +261,18 @@ impl Compactor<'_> {
     /// the snapshot that they would need otherwise.
     fn first_kept(&self) -> u64 {
         let Running { store, followers, .. } = self.running;
-        let segment = store.disk.segment;
+        let segment_size = store.disk.segment_size;
         let checkpoint = store.checkpoint();
         let snapshot_size =
             checkpoint.map_or(0, |checkpoint| checkpoint.size + checkpoint.blob_bytes);
 
-        let max_kept_bytes = if store.disk.lacks_room() {
-            segment
+        let max_kept_bytes = if store.disk.lacks_space() {
+            segment_size
         } else if followers.is_any_catching_up() {
             // A follower that receives a snapshot needs all entries after it, or it would need the next snapshot too.
-            (2 * snapshot_size).max(8 * segment)
+            (2 * snapshot_size).max(8 * segment_size)
         } else {
-            snapshot_size.clamp(2 * segment, 8 * segment)
+            snapshot_size.clamp(2 * segment_size, 8 * segment_size)
         };
         followers.needed_from().max(store.log.index_of_last_bytes(max_kept_bytes))
     }

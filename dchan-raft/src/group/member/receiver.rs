@@ -30,11 +30,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct SnapshotReceiver {
     store: Arc<Store>,
-    /// Held while the disk is used, so only blocking jobs may wait for this lock.
+    /// Held while the disk is used, so only blocking tasks may wait for this lock.
     transfer: Arc<Mutex<Option<Transfer>>>,
     /// Whether a snapshot that cannot be loaded has been logged. The leader sends it again and again.
     has_warned: AtomicBool,
-    /// Whether the last offer was refused for lack of room. Only the first refusal in a row is logged.
+    /// Whether the last offer was refused for lack of space. Only the first refusal in a row is logged.
     is_full: AtomicBool,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct SnapshotReceiver {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OfferOutcome {
     Accepted,
-    NoRoom,
+    NoSpace,
 }
 
 struct Transfer {
@@ -61,7 +61,7 @@ impl SnapshotReceiver {
         Self { store, transfer: Arc::default(), has_warned: false.into(), is_full: false.into() }
     }
 
-    /// Begins a transfer of `size` bytes, if the disk has room for it.
+    /// Begins a transfer of `size` bytes, if the disk has space for it.
     pub(super) async fn begin(
         &self,
         id: u64,
@@ -71,22 +71,22 @@ impl SnapshotReceiver {
     ) -> io::Result<OfferOutcome> {
         let disk = self.store.disk.clone();
         let slot = self.transfer.clone();
-        let job = move || {
+        let task = move || {
             // The files of an earlier transfer are deleted first, so that their space counts as free.
             let mut slot = slot.lock();
             *slot = None;
-            disk.collect()?;
+            disk.delete_unused_files()?;
             if disk.free() < size.saturating_add(2 * disk.last_reserve()) {
-                return Ok(OfferOutcome::NoRoom);
+                return Ok(OfferOutcome::NoSpace);
             }
 
             let incoming = Incoming::new(&disk, header, size)?;
             *slot = Some(Transfer { id, vote, parts: 0, incoming, updated: Instant::now() });
             Ok(OfferOutcome::Accepted)
         };
-        let outcome = self.store.disk.run(job).await?;
+        let outcome = self.store.disk.run(task).await?;
 
-        let is_full = outcome == OfferOutcome::NoRoom;
+        let is_full = outcome == OfferOutcome::NoSpace;
         let was_full = self.is_full.swap(is_full, Relaxed);
         if is_full && !was_full {
             warn!(target: TARGET, "this node has no room for a snapshot of the replicated queues: `dchan founders` shows how much it needs");
@@ -97,26 +97,26 @@ impl SnapshotReceiver {
     /// Stores the next part. If that fails, the transfer ends. A part that is not the next one is only refused.
     pub(super) async fn add(&self, id: u64, number: u64, part: Part) -> io::Result<()> {
         let slot = self.transfer.clone();
-        let job = move || {
+        let task = move || {
             let mut slot = slot.lock();
             let mut transfer = take_transfer(&mut slot, id, number)?;
             transfer.incoming.add(&part)?;
             *slot = Some(Transfer { parts: number + 1, updated: Instant::now(), ..transfer });
             Ok(())
         };
-        self.store.disk.run(job).await
+        self.store.disk.run(task).await
     }
 
     /// Checks a snapshot that has this number of parts, and returns it with the vote of its sender.
     pub(super) async fn finish(&self, id: u64, parts: u64) -> io::Result<(Vote, Box<Received>)> {
         let slot = self.transfer.clone();
         let state_type = self.store.state_type;
-        let job = move || {
+        let task = move || {
             let transfer = take_transfer(&mut slot.lock(), id, parts)?;
             let received = transfer.incoming.finish(state_type)?;
             Ok((transfer.vote, Box::new(received)))
         };
-        let loaded = self.store.disk.run(job).await;
+        let loaded = self.store.disk.run(task).await;
 
         if let Err(error) = &loaded
             && error.kind() == io::ErrorKind::Unsupported
@@ -131,7 +131,7 @@ impl SnapshotReceiver {
 
     /// Gives up a transfer whose sender has gone silent.
     pub(super) fn expire(&self) {
-        // This runs on the runtime, and must not wait for a job. A transfer that a job works on is not silent anyway.
+        // This runs on the runtime, and must not wait for a task. A transfer that a task works on is not silent anyway.
         let Some(mut slot) = self.transfer.try_lock() else {
             return;
         };

@@ -159,7 +159,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             }
             match receiver.begin(transfer, vote, header, size).await.map_err(refusal)? {
                 OfferOutcome::Accepted => Ok(Response::Done),
-                OfferOutcome::NoRoom => Ok(Response::Full(engine.condition(&store.disk))),
+                OfferOutcome::NoSpace => Ok(Response::Full(engine.condition(&store.disk))),
             }
         }
         Rpc::Part { transfer, number, part } => {
@@ -173,7 +173,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
 /// Passes entries or a heartbeat to openraft, and takes over what the leader sends along with them.
 async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
     let disk = &running.store.disk;
-    if !has_room_for(running, &append) {
+    if !has_space_for(running, &append) {
         return Ok(Response::Full(engine.condition(disk)));
     }
 
@@ -208,8 +208,8 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
     Ok(Response::Appended(response, engine.condition(disk)))
 }
 
-/// Returns whether the disk has room for the entries of a request.
-fn has_room_for(running: &Running, append: &Append) -> bool {
+/// Returns whether the disk has space for the entries of a request.
+fn has_space_for(running: &Running, append: &Append) -> bool {
     let entries = &append.request.entries;
     if entries.is_empty() {
         return true;
@@ -219,11 +219,11 @@ fn has_room_for(running: &Running, append: &Append) -> bool {
     let size = entries.iter().map(size_of_entry).sum::<usize>() as u64;
     let has_payloads = entries.iter().filter_map(batch_of).any(|batch| !batch.payloads.is_empty());
     let must_stay_free = if append.may_refuse && has_payloads {
-        // The others can commit these entries alone. So the payloads must leave room for a checkpoint and a compaction,
+        // The others can commit these entries alone. So the payloads must leave space for a checkpoint and a compaction,
         // without which this member could never free any space.
-        disk.checkpoint_size() + disk.segment
+        disk.checkpoint_size() + disk.segment_size
     } else {
-        // Any other entries only have to leave room for votes.
+        // Any other entries only have to leave space for votes.
         disk.last_reserve() / 2
     };
     disk.free() >= size + must_stay_free

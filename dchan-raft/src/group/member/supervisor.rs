@@ -688,13 +688,13 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Runs a job on the directory, on a thread that may block.
+    /// Runs a task on the directory, on a thread that may block.
     async fn with_home<T: Send + 'static>(
         &mut self,
-        job: impl FnOnce(&Home) -> io::Result<T> + Send + 'static,
+        task: impl FnOnce(&Home) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let home = self.home.clone();
-        environment::spawn_blocking(move || job(&home)).await?
+        environment::spawn_blocking(move || task(&home)).await?
     }
 
     /// Returns whether this node is known to be a founder.

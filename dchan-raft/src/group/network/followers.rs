@@ -1,6 +1,6 @@
 //! What a leader has heard from its followers, beyond what openraft keeps.
 //!
-//! A disk has *room* while its reserve is free. A follower is *full* if it has refused entries or a snapshot for lack
+//! A disk *has space* while its reserve is free. A follower is *full* if it has refused entries or a snapshot for lack
 //! of space, and has taken nothing since.
 
 use std::{
@@ -77,7 +77,7 @@ pub(crate) struct Follower {
     part_taken_at: Option<Instant>,
 }
 
-/// What a follower has no room for.
+/// What a follower has no space for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Refused {
     Entries,
@@ -221,14 +221,14 @@ impl Followers {
         times.any(|time| time.elapsed() < CATCH_UP_TIME)
     }
 
-    /// Names the voters without room, if that leaves no majority that answers and has room.
-    pub(crate) fn lack_of_room(&self) -> Option<String> {
+    /// Names the voters without space, if that leaves no majority that answers and has space.
+    pub(crate) fn lack_of_space(&self) -> Option<String> {
         let state = self.state.lock();
-        let majority_has_room = state.members.get_joint_config().iter().all(|voters| {
-            let with_room = voters.iter().filter(|&&voter| self.has_room(&state, voter));
-            with_room.count() > voters.len() / 2
+        let majority_has_space = state.members.get_joint_config().iter().all(|voters| {
+            let with_space = voters.iter().filter(|&&voter| self.has_space(&state, voter));
+            with_space.count() > voters.len() / 2
         });
-        if majority_has_room {
+        if majority_has_space {
             return None;
         }
 
@@ -237,23 +237,23 @@ impl Followers {
         lacks.reduce(|all, next| format!("{all}; {next}"))
     }
 
-    /// Returns whether a voter has room, and is either this member or answers.
-    fn has_room(&self, state: &State, voter: MemberId) -> bool {
+    /// Returns whether a voter has space, and is either this member or answers.
+    fn has_space(&self, state: &State, voter: MemberId) -> bool {
         if voter == self.me {
-            return !self.disk.lacks_room();
+            return !self.disk.lacks_space();
         }
-        state.answering(voter, self.timeout).is_some_and(Follower::has_room)
+        state.answering(voter, self.timeout).is_some_and(Follower::has_space)
     }
 
-    /// Describes the disk of a voter, if that is known to lack room.
+    /// Describes the disk of a voter, if that is known to lack space.
     fn lack_of(&self, state: &State, voter: MemberId) -> Option<String> {
         let addr = &state.members.get_node(&voter)?.addr;
         if voter == self.me {
-            return self.own_lack_of_room(addr);
+            return self.own_lack_of_space(addr);
         }
 
         let follower = state.answering(voter, self.timeout)?;
-        if follower.has_room() {
+        if follower.has_space() {
             return None;
         }
         Some(follower.describe_lack(addr))
@@ -261,7 +261,7 @@ impl Followers {
 
     /// Returns how many bytes a majority of the voters has free beyond its reserve, or all that answer if they are fewer.
     /// Returns `None` if the system does not tell.
-    pub(crate) fn spare_room(&self) -> Option<u64> {
+    pub(crate) fn spare_space(&self) -> Option<u64> {
         let state = self.state.lock();
         let mut spare = Vec::new();
         let mut voters = 0;
@@ -270,7 +270,7 @@ impl Followers {
             if voter == self.me {
                 spare.push(self.disk.free().saturating_sub(self.disk.reserve()));
             } else if let Some(follower) = state.answering(voter, self.timeout) {
-                spare.push(follower.spare_room());
+                spare.push(follower.spare_space());
             }
         }
 
@@ -284,7 +284,7 @@ impl Followers {
     }
 
     /// Describes the disk of this member, which has the address `addr`, if it lacks the reserve.
-    pub(crate) fn own_lack_of_room(&self, addr: &str) -> Option<String> {
+    pub(crate) fn own_lack_of_space(&self, addr: &str) -> Option<String> {
         let free = self.disk.free();
         let needed = self.disk.reserve();
         if free >= needed {
@@ -358,18 +358,18 @@ impl Follower {
         }
     }
 
-    /// Returns whether it has refused the last entries or snapshot for lack of room.
+    /// Returns whether it has refused the last entries or snapshot for lack of space.
     pub(crate) fn is_full(&self) -> bool {
         self.refused.is_some()
     }
 
     /// Returns whether the follower can take payloads. A full follower cannot, even with its reserve free, because it
     /// must first take the entries or the snapshot that it has refused.
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         !self.is_full() && self.condition.free >= self.condition.reserve
     }
 
-    fn spare_room(&self) -> u64 {
+    fn spare_space(&self) -> u64 {
         if self.is_full() {
             0
         } else {
@@ -377,7 +377,7 @@ impl Follower {
         }
     }
 
-    /// Describes the disk of a follower without room, whose node is called `name`.
+    /// Describes the disk of a follower without space, whose node is called `name`.
     pub(crate) fn describe_lack(&self, name: &str) -> String {
         let Condition { free, reserve, .. } = self.condition;
         match self.refused {

@@ -110,7 +110,7 @@ pub(crate) struct Append {
     pub(crate) time: u64,
     /// The first index that some member still needs.
     pub(crate) needed_from: u64,
-    /// Whether a majority has room, so that a follower without room may refuse payloads.
+    /// Whether a majority has space, so that a follower without space may refuse payloads.
     pub(crate) may_refuse: bool,
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
 }
@@ -122,7 +122,7 @@ pub(crate) enum Response {
     Done,
     Report(Report),
     Appended(AppendEntriesResponse<TypeConfig>, Condition),
-    /// The disk has no room for the entries or the snapshot.
+    /// The disk has no space for the entries or the snapshot.
     Full(Condition),
     Voted(VoteResponse<TypeConfig>),
     Transferred(TransferLeaderResponse<TypeConfig>),

@@ -177,7 +177,7 @@ impl Peer {
         let append = Append {
             time: self.network.clock.now(),
             needed_from: followers.needed_from(),
-            may_refuse: has_entries && followers.lack_of_room().is_none(),
+            may_refuse: has_entries && followers.lack_of_space().is_none(),
             request,
         };
         let answer = if has_entries {
@@ -386,7 +386,7 @@ impl Peer {
         loop {
             self.network.followers.on_part_taken(self.member);
 
-            // The job that reads must own `outgoing`, and hands it back with the part.
+            // The task that reads must own `outgoing`, and hands it back with the part.
             let (part, rest) = read(&disk, move || Ok((outgoing.next_part()?, outgoing))).await?;
             outgoing = rest;
             let Some(part) = part else {
@@ -504,12 +504,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// Runs a job that reads from this member's own copy. An error stops the copy.
+/// Runs a task that reads from this member's own copy. An error stops the copy.
 async fn read<T: Send + 'static>(
     disk: &Arc<Disk>,
-    job: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+    task: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, AskError> {
-    let result = disk.run(job).await.inspect_err(|error| disk.fail(error));
+    let result = disk.run(task).await.inspect_err(|error| disk.fail(error));
     result.map_err(|error| AskError::Refused(error.to_string()))
 }
 

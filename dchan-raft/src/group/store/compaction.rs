@@ -31,7 +31,7 @@ struct Candidate {
 }
 
 impl Compaction {
-    /// Chooses among the files that only the checkpoint keeps, the emptiest first, as far as there is room.
+    /// Chooses among the files that only the checkpoint keeps, the emptiest first, as far as there is space.
     pub(crate) fn plan(store: &Store) -> Self {
         let disk = &store.disk;
         let Some(checkpoint) = store.checkpoint() else {
@@ -47,22 +47,22 @@ impl Compaction {
         let mut candidates = measure(store, outside_log);
         candidates.sort_by_key(|file| (file.live_share(), file.number));
 
-        let small_files = candidates.iter().filter(|file| file.is_small(disk.segment)).count();
+        let small_files = candidates.iter().filter(|file| file.is_small(disk.segment_size)).count();
         let merges_small_files = small_files >= MAX_SMALL_FILES;
 
         // The old files are only deleted afterwards, so the moved blobs need space beside them and the new checkpoint.
         let space = disk.free().saturating_sub(disk.checkpoint_size() + 2 * disk.last_reserve());
-        let max_moved_bytes = (4 * disk.segment).max(2 * checkpoint.size);
+        let max_moved_bytes = (4 * disk.segment_size).max(2 * checkpoint.size);
         let mut bytes_left = space.min(max_moved_bytes);
-        let lacks_room = disk.lacks_room();
+        let lacks_space = disk.lacks_space();
         let all_blobs = store.blobs.lock().places().len() as u64;
         let max_moved_blobs = MAX_MOVED_BLOBS.max(all_blobs / 8);
 
         let mut plan = Self::default();
         let mut moved_blobs = 0;
         for file in candidates {
-            let is_due =
-                file.is_sparse(lacks_room) || (merges_small_files && file.is_small(disk.segment));
+            let is_due = file.is_sparse(lacks_space)
+                || (merges_small_files && file.is_small(disk.segment_size));
             if is_due && file.live_bytes <= bytes_left && moved_blobs < max_moved_blobs {
                 bytes_left -= file.live_bytes;
                 moved_blobs += file.live_blobs;
@@ -75,26 +75,26 @@ impl Compaction {
 
     /// Returns the space that compacting these segments would free once they are purged, in bytes.
     pub(crate) fn gain_of(store: &Store, segments: &[Arc<DataFile>]) -> u64 {
-        let lacks_room = store.disk.lacks_room();
+        let lacks_space = store.disk.lacks_space();
         let candidates = measure(store, segments.iter());
         candidates
             .iter()
-            .filter(|file| file.is_sparse(lacks_room))
+            .filter(|file| file.is_sparse(lacks_space))
             .map(Candidate::gain)
             .sum()
     }
 }
 
 impl Candidate {
-    /// Returns whether less than half of the file is alive, or less than three quarters if the disk lacks room.
-    fn is_sparse(&self, lacks_room: bool) -> bool {
-        let quarters = if lacks_room { 3 } else { 2 };
+    /// Returns whether less than half of the file is alive, or less than three quarters if the disk lacks space.
+    fn is_sparse(&self, lacks_space: bool) -> bool {
+        let quarters = if lacks_space { 3 } else { 2 };
         self.live_bytes * 4 < self.size * quarters
     }
 
     /// Returns whether the file has less than an eighth of the size of a full segment.
-    fn is_small(&self, segment: u64) -> bool {
-        self.size < segment / 8
+    fn is_small(&self, segment_size: u64) -> bool {
+        self.size < segment_size / 8
     }
 
     /// Returns how much of the file is alive, in 1024ths.

@@ -166,14 +166,14 @@ impl Store {
             writing: Mutex::new(()),
             applied: Arc::new(Mutex::new(Applied::new(header, state))),
             blobs: Mutex::new(blobs),
-            recent: Mutex::new(RecentBlobs::new(disk.segment as usize / 4)),
+            recent: Mutex::new(RecentBlobs::new(disk.segment_size as usize / 4)),
             committed,
             checkpoint: Mutex::new(checkpoint),
             is_starting: AtomicBool::new(false),
         };
 
         // The log and the checkpoint hold their files by now. All others were left over when the copy stopped.
-        disk.collect()?;
+        disk.delete_unused_files()?;
 
         observe(|| Step::Opened {
             member: store.member,

@@ -1,6 +1,6 @@
-//! The log, with group commit: changes queue up, and one blocking job at a time writes all that have gathered.
+//! The log, with group commit: changes queue up, and one blocking task at a time writes all that have gathered.
 //!
-//! An entry can be read before that job has written it, as the [`LogIndex`] has it from the moment that it is appended.
+//! An entry can be read before that task has written it, as the [`LogIndex`] has it from the moment that it is appended.
 
 use std::{io, ops::Range, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// For reading, a segment is divided into parts of this length. One job reads the entries that begin in one part.
+/// For reading, a segment is divided into parts of this length. One task reads the entries that begin in one part.
 const READ_PART_LEN: u32 = 1 << 20;
 
 /// The log and the vote of one copy.
@@ -30,7 +30,7 @@ pub(crate) struct Log {
     disk: Arc<Disk>,
     clock: Arc<Clock>,
     index: Mutex<LogIndex>,
-    /// The changes that wait for the writing job. `None` if no job is running.
+    /// The changes that wait for the writing task. `None` if no task is running.
     queue: Mutex<Option<Vec<Change>>>,
     writer: Mutex<LogWriter>,
     mark: Arc<Watermark>,
@@ -43,7 +43,7 @@ pub(crate) struct Log {
     pub(crate) all_committed: Notify,
 }
 
-/// What the writing job is asked to do.
+/// What the writing task is asked to do.
 enum Change {
     Append(Vec<Entry>, Completion),
     Vote(Vote),
@@ -173,15 +173,15 @@ impl Log {
         Ok(entries)
     }
 
-    /// Reads entries in parts, and decodes them on the calling task. If the threads that read were to hold all entries,
+    /// Reads entries in parts, and decodes them in the calling future. If the threads that read were to hold all entries,
     /// the heap of each such thread would keep that memory for good.
     async fn read_slots(&self, slots: &[Slot]) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::with_capacity(slots.len());
         for part in slots.chunk_by(is_in_same_part) {
             let disk = self.disk.clone();
             let to_read = part.to_vec();
-            let job = move || to_read.iter().map(|slot| slot.read(&disk)).collect();
-            let records: Vec<_> = self.disk.run_reads(job).await?;
+            let task = move || to_read.iter().map(|slot| slot.read(&disk)).collect();
+            let records: Vec<_> = self.disk.run_reads(task).await?;
 
             for (slot, record) in part.iter().zip(records) {
                 entries.push(slot.decode(&record)?);
@@ -312,7 +312,7 @@ impl Log {
         }
     }
 
-    /// Queues changes, and starts the writing job unless it is running.
+    /// Queues changes, and starts the writing task unless it is running.
     fn submit(self: &Arc<Self>, changes: impl IntoIterator<Item = Change>) {
         let mut queue = self.queue.lock();
         let is_idle = queue.is_none();
@@ -321,13 +321,13 @@ impl Log {
 
         if is_idle {
             let log = self.clone();
-            let job = move || log.write_queue().inspect_err(|error| log.disk.fail(error));
-            // The job runs without its future. An error stops the copy, which is how those who wait learn of it.
-            drop(self.disk.run(job));
+            let task = move || log.write_queue().inspect_err(|error| log.disk.fail(error));
+            // The task runs without its future. An error stops the copy, which is how those who wait learn of it.
+            drop(self.disk.run(task));
         }
     }
 
-    /// Writes until the queue is empty. After an error, the queue stays as it is, so no further job starts.
+    /// Writes until the queue is empty. After an error, the queue stays as it is, so no further task starts.
     fn write_queue(&self) -> io::Result<()> {
         let writer = &mut *self.writer.lock();
         while let Some(changes) = self.take_queue() {
@@ -342,12 +342,12 @@ impl Log {
         Ok(())
     }
 
-    /// Takes the changes that have gathered. If there are none, the writing job must end.
+    /// Takes the changes that have gathered. If there are none, the writing task must end.
     fn take_queue(&self) -> Option<Vec<Change>> {
         let mut queue = self.queue.lock();
         let changes = queue.take()?;
         if changes.is_empty() {
-            // The queue is left as `None`, so the next change starts another job.
+            // The queue is left as `None`, so the next change starts another task.
             return None;
         }
 
@@ -425,7 +425,7 @@ impl Log {
 
     /// Continues in a new segment, unless the present one is nearly empty.
     fn write_roll(&self, writer: &mut LogWriter) -> io::Result<()> {
-        let is_nearly_empty = writer.end() < self.disk.segment / 16;
+        let is_nearly_empty = writer.end() < self.disk.segment_size / 16;
         if is_nearly_empty {
             return Ok(());
         }
@@ -440,7 +440,7 @@ impl Log {
 
     /// Makes a purge durable, and releases the segments that hold no entry after it.
     fn write_purge(&self, writer: &mut LogWriter, purged: Option<LogId>) -> io::Result<()> {
-        // Only the writing job changes the slots, so these stay valid while the index is unlocked.
+        // Only the writing task changes the slots, so these stay valid while the index is unlocked.
         let index = self.index.lock();
         let purged_slots = index.slot_position(purged.next_index());
         let first_kept = index.slots.get(purged_slots).cloned();
@@ -460,7 +460,7 @@ impl Log {
     }
 }
 
-/// Returns whether two entries are read by the same job.
+/// Returns whether two entries are read by the same task.
 fn is_in_same_part(one: &Slot, next: &Slot) -> bool {
     one.file.number == next.file.number && one.offset / READ_PART_LEN == next.offset / READ_PART_LEN
 }

@@ -89,7 +89,7 @@ impl Outgoing {
     }
 }
 
-/// The receiving end. If it is dropped, the next [`Disk::collect`] deletes its files.
+/// The receiving end. If it is dropped, the next [`Disk::delete_unused_files`] deletes its files.
 pub(crate) struct Incoming {
     disk: Arc<Disk>,
     header: Header,
