@@ -9,7 +9,7 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use crate::{
     FounderError, MissingFounders,
-    network::{CallError, ClusterStatus},
+    network::{CallError, ClusterStatus, PeerStatus},
     state::Shared,
     types::{InitialCluster, PastVoters},
 };
@@ -223,7 +223,8 @@ async fn probe_with_addr(shared: &Shared, addr: Addr) -> (Addr, Result<FounderSt
 /// Asks the node at a founder's address for its id, and which cluster it belongs to.
 async fn probe(shared: &Shared, addr: &Addr) -> Result<FounderStatus, ProbeError> {
     let PeerInfo { id, addr: advertised, .. } = identify(shared, addr).await?;
-    let (status, serves_views) = shared.peers.status_of(id, addr, probe_timeout(shared)).await?;
+    let PeerStatus { status, serves_views } =
+        shared.peers.status_of(id, addr, probe_timeout(shared)).await?;
     let mut founder = FounderStatus { id, status, serves_views, standing: Standing::Unknown };
 
     // The standing matters only while this node still has to choose its cluster.

@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     network::{
         messages::{Request, Response, Rpc, decode, encode},
-        validate::{Own, check_log_id},
+        validate::{LocalState, check_log_id},
     },
     types::{Membership, TypeConfig, Vote, log_id},
 };
@@ -15,19 +15,19 @@ use crate::types::{answered_vote, lineage::LogSummary};
 /// Decodes arbitrary bytes as a request and as a response of a member. Panics if one passes the validation although it
 /// violates what openraft relies on.
 pub fn group_messages(data: &[u8]) {
-    let own = Own { member: 7, term: 2, committed: Some(log_id(1, 2)) };
+    let local = LocalState { member: 7, term: 2, committed: Some(log_id(1, 2)) };
     if let Some(Request::Member { rpc, .. }) = round_trip(data)
-        && own.check(&rpc).is_ok()
+        && local.check(&rpc).is_ok()
     {
-        check_rpc(&own, &rpc);
+        check_rpc(&local, &rpc);
     }
     if let Some(Response::Voted(response)) = round_trip(data)
-        && own.check_term(&response.vote).is_ok()
+        && local.check_term(&response.vote).is_ok()
         && check_log_id(response.last_log_id, &response.vote).is_ok()
     {
-        let asked = Vote::new(own.term, own.member);
+        let asked = Vote::new(local.term, local.member);
         let leader = answered_vote::of_voter(&asked, response.vote, 8).leader_id;
-        assert!(leader.voted_for != own.member || leader.term <= own.term);
+        assert!(leader.voted_for != local.member || leader.term <= local.term);
         assert!(response.last_log_id.is_none_or(|last| last.leader_id.term <= leader.term));
     }
     if let Some(Response::Summary(summary)) = round_trip(data) {
@@ -68,13 +68,13 @@ fn check_summary(summary: LogSummary) {
     }
 }
 
-fn check_rpc(own: &Own, rpc: &Rpc) {
+fn check_rpc(local: &LocalState, rpc: &Rpc) {
     match rpc {
-        Rpc::Append(append) => check_append(own, &append.request),
-        Rpc::Vote(request) | Rpc::PreVote(request) => check_sender(own, &request.vote, false),
-        Rpc::Transfer(request) => check_sender(own, request.from_leader(), true),
+        Rpc::Append(append) => check_append(local, &append.request),
+        Rpc::Vote(request) | Rpc::PreVote(request) => check_sender(local, &request.vote, false),
+        Rpc::Transfer(request) => check_sender(local, request.from_leader(), true),
         Rpc::Offer { vote, header, .. } => {
-            check_sender(own, vote, true);
+            check_sender(local, vote, true);
             assert!(header.applied.is_some() && *header.membership.log_id() <= header.applied);
             check_members(header.membership.membership());
         }
@@ -87,14 +87,14 @@ fn check_rpc(own: &Own, rpc: &Rpc) {
     }
 }
 
-fn check_append(own: &Own, request: &AppendEntriesRequest<TypeConfig>) {
-    check_sender(own, &request.vote, true);
+fn check_append(local: &LocalState, request: &AppendEntriesRequest<TypeConfig>) {
+    check_sender(local, &request.vote, true);
     let (mut last, term) = (request.prev_log_id, request.vote.leader_id.term);
     for entry in &request.entries {
         let id = entry.log_id;
         assert!(id.index == last.next_index() && Some(id) > last && id.leader_id.term <= term);
-        let replaced = own.committed.filter(|committed| committed.index == id.index);
-        assert!(term < own.term || replaced.is_none_or(|committed| committed == id));
+        let replaced = local.committed.filter(|committed| committed.index == id.index);
+        assert!(term < local.term || replaced.is_none_or(|committed| committed == id));
         if let EntryPayload::Membership(members) = &entry.payload {
             check_members(members);
         }
@@ -103,8 +103,8 @@ fn check_append(own: &Own, request: &AppendEntriesRequest<TypeConfig>) {
 }
 
 /// Checks the vote of a request, whose term must fit into half of a fencing token.
-fn check_sender(own: &Own, vote: &Vote, is_leader: bool) {
-    assert!(vote.committed == is_leader && vote.leader_id.voted_for != own.member);
+fn check_sender(local: &LocalState, vote: &Vote, is_leader: bool) {
+    assert!(vote.committed == is_leader && vote.leader_id.voted_for != local.member);
     assert!(u32::try_from(vote.leader_id.term).is_ok());
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::call_leader;
 use crate::{
     network::{CallError, Request, Response},
-    state::{Proposal, Shared, raise},
+    state::{Proposal, Shared, raise_version},
     storage::storage_error,
     telemetry::targets,
     types::{Command, CommandId, Epoch, encode},
@@ -113,7 +113,7 @@ pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receive
         let committed = commit(&shared, command).await;
         if let Ok(version) = &committed {
             // A watcher then fetches this version at once, instead of waiting until its source pushes it.
-            raise(&shared.state.watching.own_version, *version);
+            raise_version(&shared.state.watching.own_version, *version);
         }
 
         for reply in replies {

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     RaftConfig,
-    network::{CallError, ClusterStatus, Response, VoterChange},
+    network::{CallError, ClusterStatus, PeerStatus, Response, VoterChange},
     state::Shared,
     storage::Raft,
     telemetry::targets,
@@ -228,7 +228,7 @@ async fn refuse_if_old_nodes(shared: &Shared, raft: &Raft) -> Result<(), Obstacl
     let listed = learners.filter_map(|id| Some((id, shared.peers.addr_of(id)?)));
     let asked = listed.map(|(id, addr)| async move {
         let status = shared.peers.status_of(id, &addr, answer_timeout(shared)).await;
-        let is_old = status.is_ok_and(|(_, serves_views)| !serves_views);
+        let is_old = status.is_ok_and(|peer| !peer.serves_views);
         if is_old { Some(addr.to_string()) } else { None }
     });
 
@@ -255,8 +255,9 @@ async fn prepare_voter(
     let within = answer_timeout(shared);
 
     // The node may have joined the cluster after its handshake, so ask for its current status.
-    let (status, serves_views) = match shared.peers.status_of(id, addr, within * 2).await {
-        Ok(answer) => answer,
+    let answer = shared.peers.status_of(id, addr, within * 2).await;
+    let PeerStatus { status, serves_views } = match answer {
+        Ok(peer) => peer,
         Err(CallError::Request(
             error @ (RequestError::TimedOut | RequestError::Unreachable { .. }),
         )) => {

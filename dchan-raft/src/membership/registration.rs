@@ -15,7 +15,7 @@ use crate::{
     leader_client::{call_leader, propose, renew_through_founder},
     leadership::QuorumLossReporter,
     network::{CallError, LeaseStatus, ProcessInstance, Request, Response},
-    state::{Shared, raise},
+    state::{Shared, raise_version},
     telemetry::{LogBackoff, targets},
 };
 
@@ -157,7 +157,7 @@ async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     // This node's cluster has a leader, so no other cluster has taken the place of its founders.
     shared.telemetry().record_leader_response();
     *shared.state.other_cluster_at.lock() = None;
-    raise(&shared.state.watching.leader_version, status.version);
+    raise_version(&shared.state.watching.leader_version, status.version);
 
     let addr = if shared.watches() {
         None

@@ -14,7 +14,7 @@ use crate::{
     state::Shared,
     storage::{Raft, StateMachine, StoredCluster, storage_error},
     telemetry::targets,
-    types::{Vote, comeback},
+    types::{Vote, reelection},
     views,
 };
 
@@ -91,7 +91,7 @@ async fn shut_down_when_stopped(shared: Arc<Shared>, raft: Raft, stopped: Cancel
 /// Shortens the election after all voters have restarted, if `last_vote` shows that this node was their leader.
 async fn campaign_if_last_leader(shared: Arc<Shared>, last_vote: Option<Vote>) {
     let raft = shared.raft.wait().await;
-    comeback::run(raft, shared.me.id.0, last_vote, || !shared.peers.is_fenced()).await;
+    reelection::run(raft, shared.me.id.0, last_vote, || !shared.peers.is_fenced()).await;
 }
 
 /// Begins to watch the view of the cluster that this node belongs to.

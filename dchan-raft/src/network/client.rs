@@ -30,6 +30,14 @@ pub(crate) struct PeerClient {
     pub(crate) referral: Arc<Mutex<Option<(NodeId, Addr)>>>,
 }
 
+/// What a node answers when it is asked for its status.
+#[derive(Debug)]
+pub(crate) struct PeerStatus {
+    pub(crate) status: ClusterStatus,
+    /// Whether the node serves [views](Request::View), which releases 0.1 and 0.2 do not.
+    pub(crate) serves_views: bool,
+}
+
 impl PeerClient {
     /// The cluster that this node belongs to.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
@@ -62,17 +70,17 @@ impl PeerClient {
         found.is_ok_and(|info| info.id == id)
     }
 
-    /// Asks a node which cluster it belongs to. Also returns whether it serves [views](Request::View).
+    /// Asks a node which cluster it belongs to, and whether it serves views.
     pub(crate) async fn status_of(
         &self,
         to: NodeId,
         at: &Addr,
         timeout: Duration,
-    ) -> Result<(ClusterStatus, bool), CallError> {
+    ) -> Result<PeerStatus, CallError> {
         let envelope = Envelope { cluster: Some(Envelope::NEWER), request: Request::Status };
         match self.send(to, at, envelope, timeout).await? {
-            Response::Greeting(status) => Ok((status, true)),
-            Response::Status(status) => Ok((status, false)),
+            Response::Greeting(status) => Ok(PeerStatus { status, serves_views: true }),
+            Response::Status(status) => Ok(PeerStatus { status, serves_views: false }),
             _ => Err(CallError::Unexpected),
         }
     }

@@ -34,8 +34,9 @@ impl PeerClient {
         };
 
         // A connection stays open if it was made before that node founded its cluster.
-        match self.status_of(id, addr, within).await {
-            Ok((ClusterStatus::Joined { cluster, .. }, _)) if Some(cluster) != self.cluster() => {
+        let answer = self.status_of(id, addr, within).await;
+        match answer.map(|peer| peer.status) {
+            Ok(ClusterStatus::Joined { cluster, .. }) if Some(cluster) != self.cluster() => {
                 Occupant::OtherCluster
             }
             // The node has accepted another cluster's claim to its address (protocol rule 58).

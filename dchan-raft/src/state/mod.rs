@@ -14,5 +14,5 @@ pub(crate) use leader_hint::LeaderHint;
 pub(crate) use leases::Leases;
 pub(crate) use member_changes::MemberChanges;
 pub(crate) use shared::{LogErased, Proposal, Shared, State, Tasks};
-pub(crate) use watchers::{Known, Notification, Watchers};
-pub(crate) use watching::{Watching, raise};
+pub(crate) use watchers::{Notification, WatcherProgress, Watchers};
+pub(crate) use watching::{Watching, raise_version};

@@ -24,7 +24,7 @@ pub(crate) struct Watchers {
 
 #[derive(Clone, Debug)]
 struct Watcher {
-    known: Known,
+    progress: WatcherProgress,
     /// The number of the notification to this watcher that is in flight.
     in_flight: Option<u64>,
 }
@@ -40,17 +40,17 @@ pub(crate) struct Notification {
 
 /// The state that a watcher has: the version of its view, and a fingerprint of the leader and the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct WatcherProgress {
     pub(crate) version: Version,
     pub(crate) leadership: u64,
 }
 
 impl Watchers {
     /// Adds a watcher, or replaces its state. Beyond the limit, the watcher is ignored, and later subscribes again.
-    pub(crate) fn add(&self, id: NodeId, known: Known) {
+    pub(crate) fn add(&self, id: NodeId, progress: WatcherProgress) {
         let mut all = self.all.lock();
         if all.len() < MAX_WATCHERS || all.contains_key(&id) {
-            all.insert(id, Watcher { known, in_flight: None });
+            all.insert(id, Watcher { progress, in_flight: None });
         }
     }
 
@@ -60,7 +60,7 @@ impl Watchers {
 
     /// Returns a notification for each watcher that is behind `current` and has none in flight. The notification is
     /// in flight until it is passed to [`finish_notification`](Self::finish_notification).
-    pub(crate) fn begin_notifications(&self, current: Known) -> Vec<Notification> {
+    pub(crate) fn begin_notifications(&self, current: WatcherProgress) -> Vec<Notification> {
         let mut notifications = Vec::new();
         for (id, watcher) in self.all.lock().iter_mut() {
             if watcher.in_flight.is_some() || !watcher.is_behind(current) {
@@ -69,14 +69,22 @@ impl Watchers {
 
             let number = self.notifications.fetch_add(1, Relaxed);
             watcher.in_flight = Some(number);
-            notifications.push(Notification { watcher: *id, since: watcher.known.version, number });
+            notifications.push(Notification {
+                watcher: *id,
+                since: watcher.progress.version,
+                number,
+            });
         }
         notifications
     }
 
     /// Records what a watcher knows after a notification. `None` means that the notification has failed, which ends
     /// the subscription.
-    pub(crate) fn finish_notification(&self, notification: Notification, known: Option<Known>) {
+    pub(crate) fn finish_notification(
+        &self,
+        notification: Notification,
+        progress: Option<WatcherProgress>,
+    ) {
         let id = notification.watcher;
         let mut all = self.all.lock();
 
@@ -86,8 +94,8 @@ impl Watchers {
             return;
         }
 
-        if let Some(known) = known {
-            all.insert(id, Watcher { known, in_flight: None });
+        if let Some(progress) = progress {
+            all.insert(id, Watcher { progress, in_flight: None });
         } else {
             all.remove(&id);
         }
@@ -95,13 +103,13 @@ impl Watchers {
 
     /// Returns whether all watchers have this version.
     pub(crate) fn all_know(&self, version: Version) -> bool {
-        self.all.lock().values().all(|watcher| watcher.known.version >= version)
+        self.all.lock().values().all(|watcher| watcher.progress.version >= version)
     }
 }
 
 impl Watcher {
-    fn is_behind(&self, current: Known) -> bool {
-        self.known.version < current.version || self.known.leadership != current.leadership
+    fn is_behind(&self, current: WatcherProgress) -> bool {
+        self.progress.version < current.version || self.progress.leadership != current.leadership
     }
 }
 
@@ -112,7 +120,7 @@ mod tests {
     #[test]
     fn a_failed_notification_does_not_end_a_later_subscription() {
         let (watchers, id) = (Watchers::default(), NodeId(1));
-        let at = |version| Known { version: Version(version), leadership: 0 };
+        let at = |version| WatcherProgress { version: Version(version), leadership: 0 };
         watchers.add(id, at(1));
         let first = watchers.begin_notifications(at(2))[0];
         watchers.add(id, at(2));

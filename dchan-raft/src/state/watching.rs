@@ -98,7 +98,7 @@ impl Watching {
 }
 
 /// Sets `known` to `version` if that is newer, and then wakes the tasks that wait for it.
-pub(crate) fn raise(known: &watch::Sender<Version>, version: Version) {
+pub(crate) fn raise_version(known: &watch::Sender<Version>, version: Version) {
     known.send_if_modified(|known| {
         let is_new = *known < version;
         if is_new {

@@ -1,13 +1,13 @@
 //! The types that openraft is configured with, and the content of the log.
 
 pub(crate) mod answered_vote;
-pub(crate) mod comeback;
 mod command;
 pub(crate) mod election_hold;
 mod epoch;
 pub(crate) mod lineage;
 mod past_voters;
 mod quiet_log;
+pub(crate) mod reelection;
 pub(crate) mod runtime;
 pub(crate) mod wire;
 

@@ -6,7 +6,7 @@ use dchan_core::{NodeId, Version};
 
 use crate::{
     network::{Response, ViewPart, ViewRequest, ViewUpdate},
-    state::{Known, Shared},
+    state::{Shared, WatcherProgress},
 };
 
 /// The maximum size of the changes in one message, in bytes.
@@ -65,7 +65,7 @@ pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Res
     drop(history);
 
     if request.follows {
-        shared.state.watchers.add(from, known_after(&update));
+        shared.state.watchers.add(from, progress_after(&update));
     }
     Response::View(update)
 }
@@ -93,10 +93,10 @@ pub(super) fn empty_update(shared: &Shared) -> ViewUpdate {
 }
 
 /// Returns what a watcher knows once it has applied the update.
-pub(super) fn known_after(update: &ViewUpdate) -> Known {
+pub(super) fn progress_after(update: &ViewUpdate) -> WatcherProgress {
     let mut hasher = DefaultHasher::new();
     (update.leader, &update.voters).hash(&mut hasher);
-    Known { version: update.version(), leadership: hasher.finish() }
+    WatcherProgress { version: update.version(), leadership: hasher.finish() }
 }
 
 impl ViewUpdate {

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
-use super::answer::{MAX_CHANGE_BYTES, empty_update, known_after};
+use super::answer::{MAX_CHANGE_BYTES, empty_update, progress_after};
 use crate::{
     network::{Request, Response, ViewUpdate},
-    state::{Known, Notification, Shared},
+    state::{Notification, Shared, WatcherProgress},
     telemetry::targets,
 };
 
@@ -26,20 +26,20 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
     let mut in_flight = FuturesUnordered::new();
     loop {
         let update = empty_update(&shared);
-        for notification in watchers.begin_notifications(known_after(&update)) {
+        for notification in watchers.begin_notifications(progress_after(&update)) {
             let sending = notify(&shared, notification, update.clone());
-            in_flight.push(sending.map(move |known| (notification, known)));
+            in_flight.push(sending.map(move |progress| (notification, progress)));
         }
 
         tokio::select! {
             biased;
             () = watchers.voters_changed.notified() => {}
-            Some((notification, known)) = in_flight.next() => {
-                watchers.finish_notification(notification, known);
+            Some((notification, progress)) = in_flight.next() => {
+                watchers.finish_notification(notification, progress);
 
                 // Each round goes through all watchers, so take every result that is ready before the next one.
-                while let Some((notification, known)) = in_flight.next().now_or_never().flatten() {
-                    watchers.finish_notification(notification, known);
+                while let Some((notification, progress)) = in_flight.next().now_or_never().flatten() {
+                    watchers.finish_notification(notification, progress);
                 }
             }
             // This comes last, so that a view that keeps changing does not hold up the updates in progress.
@@ -60,7 +60,7 @@ async fn notify(
     shared: &Shared,
     notification: Notification,
     mut update: ViewUpdate,
-) -> Option<Known> {
+) -> Option<WatcherProgress> {
     let Notification { watcher: id, since, .. } = notification;
     if shared.is_link_down(id) {
         return None;
@@ -73,10 +73,10 @@ async fn notify(
         update.changes = changes;
     }
 
-    let known = known_after(&update);
+    let progress = progress_after(&update);
     let request = Request::ViewChanged(update);
     match shared.peers.call(id, &addr, request, shared.config.times.request).await {
-        Ok(Response::Watching(version)) if version >= known.version => Some(known),
+        Ok(Response::Watching(version)) if version >= progress.version => Some(progress),
         // The watcher has another source, or has found a gap and subscribes again.
         Ok(_) => None,
         Err(error) => {

@@ -245,7 +245,7 @@ async fn wait_for_source_loss(shared: &Shared) {
 /// Returns whether a node responds like release 0.2 or earlier, which does not serve views.
 async fn serves_no_views(shared: &Shared, (id, addr): &(NodeId, Addr)) -> bool {
     let status = shared.peers.status_of(*id, addr, shared.config.times.request).await;
-    status.is_ok_and(|(_, serves_views)| !serves_views)
+    status.is_ok_and(|peer| !peer.serves_views)
 }
 
 /// Waits until this node's view has lagged for too long behind a version that the leader has reported.

@@ -59,6 +59,14 @@ impl Knowledge {
     }
 }
 
+/// What a node finds in the directory when it opens it.
+#[derive(Debug, Default)]
+pub(crate) struct Inventory {
+    /// `None` if the node knows of no group.
+    pub(crate) knowledge: Option<Knowledge>,
+    pub(crate) has_copy: bool,
+}
+
 /// Why a copy is set aside.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Aside {
@@ -94,9 +102,9 @@ impl Home {
     ///
     /// Damage never makes a group [known](Knowledge::Known): the group's birth may be impossible to finish, and the node
     /// would then never help to found another. If no file names the group, it is an unnamed one of the epoch `epoch`.
-    pub(crate) fn open(&self, epoch: u32) -> io::Result<(Option<Knowledge>, bool)> {
+    pub(crate) fn open(&self, epoch: u32) -> io::Result<Inventory> {
         if !fs::try_exists(&self.path)? {
-            return Ok((None, false));
+            return Ok(Inventory::default());
         }
 
         // A killed process may have left a copy half created or half deleted, or a rename that is not durable yet.
@@ -127,13 +135,13 @@ impl Home {
             (None, None) if has_knowledge_file || has_copy => {
                 Knowledge::Founding(GroupId::unnamed(epoch))
             }
-            (None, None) => return Ok((None, false)),
+            (None, None) => return Ok(Inventory::default()),
         };
 
         if stored != Some(knowledge) {
             self.store(knowledge)?;
         }
-        Ok((Some(knowledge), has_copy))
+        Ok(Inventory { knowledge: Some(knowledge), has_copy })
     }
 
     pub(crate) fn store(&self, knowledge: Knowledge) -> io::Result<()> {

@@ -16,7 +16,7 @@ use crate::{
         status::Status,
         types::{Host, StoredMembership, TARGET, Vote},
     },
-    types::comeback,
+    types::reelection,
 };
 
 /// For how many election timeouts a follower names a leader that is silent.
@@ -136,7 +136,7 @@ async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
     running.allow_elections(!engine.is_leaving());
 
     let store = &running.store;
-    comeback::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
+    reelection::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
     std::future::pending().await
 }
 

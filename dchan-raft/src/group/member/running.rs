@@ -15,7 +15,7 @@ use super::{leadership::Leadership, receiver::SnapshotReceiver};
 use crate::group::{
     clock::Clock,
     config::Timing,
-    network::{followers::Followers, peer::Network, validate::Own},
+    network::{followers::Followers, peer::Network, validate::LocalState},
     store::{
         Store,
         raft_storage::{Raft, RaftStorage},
@@ -111,13 +111,13 @@ impl Running {
     }
 
     /// Returns what the messages of other members are checked against.
-    pub(super) fn own(&self) -> Own {
+    pub(super) fn local_state(&self) -> LocalState {
         let (term, committed) =
             self.metrics(|metrics| (metrics.current_term, metrics.local_committed));
 
         // The metrics may lag behind the stored vote, and know no commit after a restart until a leader tells of one.
         let stored_term = self.store.log.vote().map_or(0, |vote| vote.leader_id.term);
-        Own {
+        LocalState {
             member: self.store.member,
             term: term.max(stored_term),
             committed: committed.max(self.store.committed),

@@ -91,7 +91,7 @@ async fn find_copy(
 
 /// Refuses a request that openraft must not get. Also stops the copy if the request shows that it has diverged.
 fn validate(running: &Running, rpc: &Rpc) -> Result<(), String> {
-    let Err(violation) = running.own().check(rpc) else {
+    let Err(violation) = running.local_state().check(rpc) else {
         return Ok(());
     };
     if violation == CONTRADICTION {
@@ -235,7 +235,7 @@ async fn install(running: &Running, transfer: u64, parts: u64) -> Answer {
 
     // The offer was checked too, but this member's term and its last commit may have changed since.
     let header = &received.checkpoint.header;
-    if let Err(violation) = running.own().check_snapshot(&vote, header) {
+    if let Err(violation) = running.local_state().check_snapshot(&vote, header) {
         return Err(format!("the snapshot has {violation}"));
     }
 

@@ -29,7 +29,7 @@ use crate::group::{
     disk::{
         Disk,
         failure::Failure,
-        home::{Aside, COPY, Home, Knowledge},
+        home::{Aside, COPY, Home, Inventory, Knowledge},
         writer::LogWriter,
     },
     network::messages::{Bind, CopyState, Report, Standing},
@@ -257,7 +257,7 @@ impl Supervisor {
     /// Replaces all that the supervisor knows with what the directory contains.
     async fn read_directory(&mut self, epoch: u32) -> io::Result<()> {
         let open = move |home: &Home| Ok((home.open(epoch)?, home.find_diverged()?));
-        let ((knowledge, has_copy), diverged) = self.with_home(open).await?;
+        let (Inventory { knowledge, has_copy }, diverged) = self.with_home(open).await?;
         self.set_diverged(diverged);
 
         // A promise has named the id of the next copy, and the group may count on a first voter with that id.

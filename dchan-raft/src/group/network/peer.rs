@@ -29,7 +29,7 @@ use super::{
     AskError, ask, comparing_process,
     followers::{Followers, Refused},
     messages::{Append, Condition, Request, Response, Rpc},
-    validate::{Own, check_log_id},
+    validate::{LocalState, check_log_id},
 };
 use crate::{
     group::{
@@ -276,8 +276,8 @@ impl Peer {
     /// Checks the vote in the response to a request that had the vote `own`.
     fn check_vote(&self, own: &Vote, answered: &Vote) -> Result<(), AskError> {
         let member = self.network.store.member;
-        let known = Own { member, term: own.leader_id.term, committed: None };
-        known.check_term(answered).map_err(AskError::Invalid)
+        let local = LocalState { member, term: own.leader_id.term, committed: None };
+        local.check_term(answered).map_err(AskError::Invalid)
     }
 
     /// Checks the vote for which the member has rejected this leader, and returns the vote to adopt.

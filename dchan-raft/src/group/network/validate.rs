@@ -30,7 +30,7 @@ pub(crate) type Validity = Result<(), &'static str>;
 
 /// What a member knows of itself, against which the messages of others are checked.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Own {
+pub(crate) struct LocalState {
     pub(crate) member: MemberId,
     pub(crate) term: u64,
     pub(crate) committed: Option<LogId>,
@@ -43,7 +43,7 @@ enum Sender {
     Leader,
 }
 
-impl Own {
+impl LocalState {
     /// Checks that a request of another member is possible.
     pub(crate) fn check(&self, rpc: &Rpc) -> Validity {
         match rpc {
