@@ -111,6 +111,43 @@ async fn a_watcher_leaves_a_founder_that_is_silent_or_restarted_before_its_view_
     }
 }
 
+/// As after the founders were started from older files.
+#[tokio::test(start_paused = true)]
+async fn a_watcher_adds_no_changes_to_a_version_that_the_founders_have_lost() {
+    let cluster = Cluster::new(config(3));
+    let founders = cluster.start_founders().await;
+    let node = cluster.start(4).await;
+    let link = |alive| LinkState { boot: Boot(1), alive, version: Version(0), round_trip: None };
+    node.links
+        .send_replace(founders.iter().map(|founder| (founder.id(), link(true))).collect());
+    // By then, a follower is the source.
+    sleep(Duration::from_secs(3)).await;
+
+    // The watcher gets a change that no founder has, and then loses its source.
+    let shared = node.raft.shared().unwrap();
+    let old = source(&node, &founders).id();
+    let before = node.view();
+    let lost = crate::network::ViewUpdate {
+        leader: before.leader,
+        term: shared.term(),
+        voters: Vec::new(),
+        whole: None,
+        after: before.version,
+        changes: vec![crate::types::encode(&vec![founders[0].receiver(99)]).unwrap()],
+    };
+    crate::views::on_changed(&shared, old, &lost);
+    assert_eq!(receiver_count(&node.view()), 1);
+    node.links.send_modify(|links| _ = links.insert(old, link(false)));
+    WAIT.until("it has another source", || source(&node, &founders).id() != old)
+        .await;
+
+    founders[0].raft.apply(vec![founders[0].receiver(1)]).await.unwrap();
+    let last = founders[0].raft.apply(vec![founders[0].receiver(2)]).await.unwrap();
+    let view = node.wait_for_view("the last change", |view| view.version >= last).await;
+    let expected = founders[0].wait_for_view("as much", |view| view.version >= last).await;
+    assert_eq!(view.receivers, expected.receivers);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_large_view_arrives_in_parts_while_it_changes() {
     let mut config = config(3);

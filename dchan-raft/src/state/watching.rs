@@ -26,11 +26,12 @@ pub(crate) struct Watching {
     /// The newest version that the leader has reported when it renewed the lease.
     pub(crate) leader_version: watch::Sender<Version>,
     /// Set when the source is lost, because it may come back from older files. Its later changes would then not fit
-    /// this node's view, so each fetch asks for the whole view, until one has replaced the view of this node.
+    /// this node's view, so no pushed change is applied and each fetch asks for the whole view, until one has replaced
+    /// the view of this node.
     pub(crate) needs_whole_view: AtomicBool,
     /// Since when the leader's view has been older than this node's.
     pub(crate) ahead_since: Mutex<Option<Instant>>,
-    /// Notified when the source has pushed changes that leave a gap after this node's view.
+    /// Notified when the source has pushed changes that leave a gap after this node's view, or may not fit it.
     pub(crate) missed_changes: Notify,
     /// Notified when this node must run Raft, because it is becoming a voter or no other node can serve the view.
     pub(crate) needs_raft: Notify,

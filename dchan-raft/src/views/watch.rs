@@ -65,6 +65,14 @@ pub(crate) fn on_changed(shared: &Shared, from: NodeId, changed: &ViewUpdate) ->
         return Response::Done;
     }
 
+    // The source may have come back from older files, and its changes then do not fit this node's view. Once the source
+    // has caught up with that view, a fetch gets a whole view that replaces it.
+    let version = shared.view().version;
+    if watching.needs_whole_view.load(Relaxed) && changed.version() >= version {
+        watching.missed_changes.notify_one();
+        return Response::Watching(version);
+    }
+
     let is_applied = update::apply(shared, changed, None);
     if !is_applied {
         watching.missed_changes.notify_one();
