@@ -169,7 +169,8 @@ impl Replayed {
         let mut lost = Vec::new();
         home.create_copy(|disk| {
             lost = self.write_salvaged(disk, group, host)?;
-            // The old copy makes way only once the new one is complete.
+            // The old copy makes way only once the new one is complete. If the process ends before the new one has
+            // taken its place, `Home::open` does that.
             home.set_aside(Aside::Damaged)?;
             Ok(())
         })?;
@@ -227,6 +228,8 @@ impl Replayed {
 
         new_files.finish()?;
         let (temporary, _handle) = checkpoint.finish()?;
+
+        // This comes last, because the checkpoint tells `Home::open` that the copy is complete.
         Checkpoint::publish(disk, &temporary)?;
         Ok(lost)
     }

@@ -22,7 +22,7 @@ use crate::group::{
     types::{LogId, SnapshotMeta, StoredMembership},
 };
 
-const NAME: &str = "checkpoint";
+pub(super) const NAME: &str = "checkpoint";
 
 /// The length of a blob's number and place in the file.
 pub(crate) const PLACE_LEN: usize = 24;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::{
-    Disk,
+    Disk, checkpoint,
     failure::split_damage,
     record::Meta,
     small_file::{self, Fsync},
@@ -109,6 +109,7 @@ impl Home {
 
         // A killed process may have left a copy half created or half deleted, or a rename that is not durable yet.
         self.prepare()?;
+        self.finish_salvage()?;
         self.remove_dir(NEW_COPY)?;
         self.remove_dir(OLD_COPY)?;
         self.fsync.dir(&self.path)?;
@@ -142,6 +143,16 @@ impl Home {
             self.store(knowledge)?;
         }
         Ok(Inventory { knowledge: Some(knowledge), has_copy })
+    }
+
+    /// Puts the new copy of a salvage in place, if the salvage was interrupted after it had set the old copy aside.
+    fn finish_salvage(&self) -> io::Result<()> {
+        // Only a salvage creates a copy with a checkpoint, and publishes that last.
+        let is_salvaged = fs::try_exists(&self.path.join(NEW_COPY).join(checkpoint::NAME))?;
+        if is_salvaged && !self.has_copy()? {
+            self.rename(NEW_COPY, COPY)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn store(&self, knowledge: Knowledge) -> io::Result<()> {

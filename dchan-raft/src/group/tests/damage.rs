@@ -205,6 +205,32 @@ async fn a_salvage_keeps_all_that_can_be_read() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_power_failure_during_a_salvage_loses_nothing() {
+    for changes in 0.. {
+        let mut cluster = Cluster::running(1).await;
+        fastrand::seed(changes);
+        cluster.kill(1).await;
+        let machine = cluster.machines[&1].clone();
+        let salvage =
+            || machine.process().enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+        machine.state().fuse = Some(changes);
+        let is_whole = salvage().is_ok();
+        machine.state().fuse = None;
+        if !machine.has("/replicated/damaged-1") {
+            salvage().unwrap();
+        }
+
+        cluster.start(1).await;
+        cluster.leader().await;
+        cluster.add(10..11, 10).await;
+        cluster.check().await;
+        if is_whole {
+            return assert!(changes > 10);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_copy_of_several_is_not_salvaged() {
     let mut cluster = Cluster::running(2).await;
     cluster.kill(1).await;
