@@ -1,8 +1,9 @@
-//! Waits for the ends of jobs. One task asks the leader for all of them, which answers as soon as one has ended.
+//! Waits for the ends of jobs, with one task for all callers on a node.
 //!
-//! The task polls instead while it has too many jobs for one request, and if the leader cannot hold the request.
+//! The task polls the leader once, and then sends a long poll, which the leader holds until one of the jobs has ended.
+//! It only polls, with pauses, while it has too many jobs for one request, or if the leader cannot hold a request.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use dchan_core::{JobId, Namespace, internal::environment};
 use parking_lot::Mutex;
@@ -28,11 +29,13 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// How long the task only polls after a leader has refused to hold a request.
 const REFUSAL_TIME: Duration = Duration::from_secs(60);
 
+/// A caller that waits for the end of one job.
 struct Waiter {
     job: (Namespace, JobId),
     reply: oneshot::Sender<Result<JobEnd, ClientError>>,
 }
 
+/// The waiters of a node. Its task runs for as long as there are any.
 pub(super) struct EndWatcher {
     search: Arc<LeaderSearch>,
     runtime: Handle,
@@ -55,45 +58,58 @@ impl EndWatcher {
         })
     }
 
+    /// Waits until a job has ended, and returns how.
     pub(super) async fn wait(
         self: &Arc<Self>,
         queue: Namespace,
         job: JobId,
     ) -> Result<JobEnd, ClientError> {
         let (reply, replied) = oneshot::channel();
-        let start = || {
-            self.runtime.spawn(environment::task(self.clone().poll_all()));
-            Vec::new()
-        };
-        self.new
-            .lock()
-            .get_or_insert_with(start)
-            .push(Waiter { job: (queue, job), reply });
+        self.add(Waiter { job: (queue, job), reply });
         self.has_new.notify_one();
-        let stopped = || Err(ClientError::NoQuorum("the runtime of this node has stopped".into()));
-        replied.await.unwrap_or_else(|_| stopped())
+
+        match replied.await {
+            Ok(result) => result,
+            Err(_) => Err(ClientError::NoQuorum("the runtime of this node has stopped".into())),
+        }
     }
 
+    /// Passes a waiter to the task, and starts the task unless it runs.
+    fn add(self: &Arc<Self>, waiter: Waiter) {
+        let mut new = self.new.lock();
+        if new.is_none() {
+            self.runtime.spawn(environment::task(self.clone().poll_all()));
+        }
+        new.get_or_insert_default().push(waiter);
+    }
+
+    /// The task: asks the leader until no waiter is left.
     async fn poll_all(self: Arc<Self>) {
-        let (mut waiters, mut pause) = (Vec::new(), MIN_PAUSE);
-        while self.take_new(&mut waiters) {
+        let mut waiters = Vec::new();
+        let mut pause = MIN_PAUSE;
+        while self.update_waiters(&mut waiters).is_continue() {
             let began = Instant::now();
-            match self.ask(waiters.iter().map(|it| it.job.clone()).collect()).await {
-                Ok(ends) => waiters = waiters.into_iter().zip(ends).filter_map(answer).collect(),
-                // A caller may have stopped waiting.
+            match self.ask(jobs_of(&waiters)).await {
+                Ok(ends) => waiters = answer_ended(waiters, ends),
                 Err(error) => {
-                    waiters.drain(..).for_each(|it| _ = it.reply.send(Err(error.clone())))
+                    for waiter in waiters.drain(..) {
+                        let _has_stopped_waiting = waiter.reply.send(Err(error.clone()));
+                    }
                 }
             }
-            let earliest = Instant::now() + began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
-            while let Some(ends) = self.next_ends(&waiters).await {
-                waiters = waiters.into_iter().zip(ends).filter_map(answer).collect();
+
+            // While waiters remain, the next poll waits about as long as this one has taken, even if new waiters come.
+            let earliest_poll = Instant::now() + began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
+
+            while let Some(ends) = self.long_poll(&waiters).await {
+                waiters = answer_ended(waiters, ends);
             }
             if waiters.is_empty() {
                 continue;
             }
-            sleep_until(earliest).await;
-            pause = match timeout_at(earliest + pause, self.until_new()).await {
+
+            sleep_until(earliest_poll).await;
+            pause = match timeout_at(earliest_poll + pause, self.until_new()).await {
                 Ok(()) => MIN_PAUSE,
                 Err(_) => (pause * 3 / 2).min(MAX_PAUSE),
             };
@@ -101,20 +117,21 @@ impl EndWatcher {
     }
 
     /// Waits until the leader tells of an end. Returns `None` if it does not, or if a new waiter comes first.
-    async fn next_ends(&self, waiters: &[Waiter]) -> Option<Vec<Option<JobEnd>>> {
+    async fn long_poll(&self, waiters: &[Waiter]) -> Option<Vec<Option<JobEnd>>> {
         let is_refused = self.refused_at.lock().is_some_and(|at| at.elapsed() < REFUSAL_TIME);
         if is_refused || !(1..=MAX_ENDS).contains(&waiters.len()) {
             return None;
         }
-        let request =
-            Request::Query(Query::NextEnds(waiters.iter().map(|it| it.job.clone()).collect()));
-        // It asks each founder once. The next poll waits for a failover, and reports errors.
+
+        let request = Request::Query(Query::NextEnds(jobs_of(waiters)));
+        // Each founder is asked only once. It is the next poll that waits for a failover, and reports errors.
         let mut attempts = Attempts::until(Instant::now());
         let answer = tokio::select! {
             biased;
             () = self.until_new() => return None,
             answer = self.search.ask(&request, &mut attempts) => answer,
         };
+
         match answer {
             Ok(Answer::Ends(ends))
                 if ends.len() == waiters.len() && ends.iter().any(Option::is_some) =>
@@ -129,19 +146,25 @@ impl EndWatcher {
         }
     }
 
+    /// Waits until there is a waiter that the task has not taken.
     async fn until_new(&self) {
         while self.new.lock().as_ref().is_none_or(Vec::is_empty) {
             self.has_new.notified().await;
         }
     }
 
-    /// Updates the waiters. Returns `false` if none is left, and the task must end.
-    fn take_new(&self, waiters: &mut Vec<Waiter>) -> bool {
+    /// Adds the new waiters, and removes those that have stopped waiting. If none is left, the task must end.
+    fn update_waiters(&self, waiters: &mut Vec<Waiter>) -> ControlFlow<()> {
         let mut new = self.new.lock();
-        waiters.extend(new.take().into_iter().flatten());
+        waiters.extend(new.take().unwrap_or_default());
         waiters.retain(|waiter| !waiter.reply.is_closed());
-        *new = (!waiters.is_empty()).then(Vec::new);
-        new.is_some()
+
+        if waiters.is_empty() {
+            // `new` stays `None`, so the next waiter starts another task.
+            return ControlFlow::Break(());
+        }
+        *new = Some(Vec::new());
+        ControlFlow::Continue(())
     }
 
     /// Returns how each job has ended, or `None` if it has not.
@@ -149,9 +172,12 @@ impl EndWatcher {
         &self,
         jobs: Vec<(Namespace, JobId)>,
     ) -> Result<Vec<Option<JobEnd>>, ClientError> {
-        let (mut all, mut jobs) = (Vec::new(), jobs.into_iter());
-        while let count @ 1.. = jobs.len().min(MAX_ENDS) {
-            let request = Request::Query(Query::Ends(jobs.by_ref().take(count).collect()));
+        let mut all = Vec::new();
+        let mut jobs = jobs.into_iter();
+        while !jobs.as_slice().is_empty() {
+            let chunk: Vec<_> = jobs.by_ref().take(MAX_ENDS).collect();
+            let count = chunk.len();
+            let request = Request::Query(Query::Ends(chunk));
             match self.search.ask(&request, &mut Attempts::since(Instant::now())).await? {
                 Answer::Ends(ends) if ends.len() == count => all.extend(ends),
                 _ => return Err(ClientError::unexpected()),
@@ -161,12 +187,20 @@ impl EndWatcher {
     }
 }
 
-/// Tells a waiter how its job has ended, or returns it if that has not.
-fn answer((waiter, end): (Waiter, Option<JobEnd>)) -> Option<Waiter> {
-    let Some(end) = end else {
-        return Some(waiter);
-    };
-    // The caller may have stopped waiting.
-    let _ = waiter.reply.send(Ok(end));
-    None
+fn jobs_of(waiters: &[Waiter]) -> Vec<(Namespace, JobId)> {
+    waiters.iter().map(|waiter| waiter.job.clone()).collect()
+}
+
+/// Answers the waiters whose jobs have ended, and returns the others. `ends` has an item for each waiter.
+fn answer_ended(waiters: Vec<Waiter>, ends: Vec<Option<JobEnd>>) -> Vec<Waiter> {
+    let mut remaining = Vec::new();
+    for (waiter, end) in waiters.into_iter().zip(ends) {
+        match end {
+            Some(end) => {
+                let _has_stopped_waiting = waiter.reply.send(Ok(end));
+            }
+            None => remaining.push(waiter),
+        }
+    }
+    remaining
 }

@@ -32,6 +32,7 @@ impl Client {
     /// Fails if no node is known to have them, and most founders are down, silent or unable to read their files.
     pub fn is_in_use(&self) -> Erased<'_, Result<bool, ClientError>> {
         Erased::new(async move {
+            // Founders that are only slow get a second, longer chance.
             match self.ask_if_in_use(STATUS_TIMEOUT).await {
                 Err(_) => self.ask_if_in_use(LATE_STATUS_TIMEOUT).await,
                 known => known,
@@ -48,30 +49,40 @@ impl Client {
         if self.has_members() {
             return Ok(true);
         }
-        // The view shows the members a moment after their birth or their start. A membership without votes has no
-        // founders.
+
+        // The view shows the members only a moment after their birth or their start, so the founders are asked, too.
+        // A membership without votes has no founders.
         let founders = self.node.founders().await.unwrap_or_default();
         let (listed, down): (Vec<_>, Vec<_>) = founders.iter().partition(|founder| founder.listed);
         let asked = listed
             .iter()
             .map(|founder| self.node.ask_live_node(founder.id, STATUS, (), within, within));
-        let mut doubts: Vec<_> =
+
+        // For each founder that cannot tell, the reason why.
+        let mut unknown: Vec<_> =
             down.iter().map(|founder| format!("{}: it is down", founder.addr)).collect();
-        for (founder, answer) in listed.iter().zip(join_all(asked).await) {
-            let doubt = match answer {
+        let answers = join_all(asked).await;
+        for (founder, answer) in listed.iter().zip(answers) {
+            let reason = match answer {
                 Ok(Status { is_known: true, .. }) => return Ok(true),
                 Ok(Status { fault, .. }) => fault,
+                // A founder without this service has no replica.
                 Err(CallError::NoServer { .. }) => None,
                 Err(error) => Some(error.to_string()),
             };
-            doubts.extend(doubt.map(|reason| format!("{}: {reason}", founder.addr)));
+            if let Some(reason) = reason {
+                unknown.push(format!("{}: {reason}", founder.addr));
+            }
         }
-        if doubts.len() <= founders.len() / 2 {
+
+        // At least half of the founders know no queues, and any majority that had them would include one of these.
+        if unknown.len() <= founders.len() / 2 {
             return Ok(false);
         }
-        let doubts = doubts.join("; ");
+
+        let reasons = unknown.join("; ");
         Err(ClientError::NoQuorum(format!(
-            "it is unknown whether the cluster has replicated queues ({doubts})"
+            "it is unknown whether the cluster has replicated queues ({reasons})"
         )))
     }
 
@@ -79,11 +90,12 @@ impl Client {
     pub fn is_leader(&self, at: NodeId) -> Erased<'_, Result<bool, ClientError>> {
         Erased::new(async move {
             let may_lead = match self.status_of(at).await {
-                // A follower may name a leader that has failed, so only the leader itself can tell.
                 Ok(status) => status.is_known,
                 Err(CallError::NoServer { .. }) => false,
                 Err(_) => self.has_members(),
             };
+
+            // A follower may name a leader that has failed, so only the leader itself can tell.
             Ok(may_lead && self.copies().await?.leader == at)
         })
     }
@@ -98,6 +110,7 @@ impl Client {
                 Err(MembershipError::NoFounders) => return Ok(None),
                 Err(error) => return Err(ClientError::NoQuorum(error.to_string())),
             };
+
             // A founder that has lost its disk has a new id, and is about to get the vote of its address.
             let is_founder = founders
                 .iter()
@@ -105,6 +118,7 @@ impl Client {
             if !is_founder || !self.is_in_use().await? {
                 return Ok(None);
             }
+
             let copies = self.copies().await?.all;
             let own = copies.into_iter().find(|copy| copy.node == me && copy.is_founder);
             Ok(match own.map(|copy| (copy.state, copy.votes)) {
@@ -198,6 +212,7 @@ impl Client {
     ) -> Result<PushOutcome, ClientError> {
         let ExportedJob { id, state, attempts, reason, unique, headers, message, .. } = job;
         let pushed_at = job.pushed_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+
         // An attempt that was running has no outcome here, so it does not count.
         let attempts = attempts.saturating_sub(u32::from(state == JobState::Running));
         let past = Past {
@@ -206,18 +221,31 @@ impl Client {
             reason: reason.map(|reason| truncated(&reason, MAX_REASON_LEN).into()),
             is_failed: state == JobState::Failed,
         };
-        let new = NewJob {
+
+        let metadata = NewJob {
             delay: millis(job.due_in),
             unique: unique.map(Into::into),
             remember: millis(remember),
             past: Some(past),
             ..NewJob::new(id)
         };
-        let (group, expires_in) = (job.group.map(Into::into), job.expires_in.map(millis));
-        let options = PushOptions { priority: job.priority, group, expires_in, replaces: false };
+        let options = PushOptions {
+            priority: job.priority,
+            group: job.group.map(Into::into),
+            expires_in: job.expires_in.map(millis),
+            replaces: false,
+        };
+
+        // A job counts up to 255 attempts by itself, and its retry options have the rest.
         let retries = Retries { overflow: attempts.saturating_sub(u8::MAX.into()), ..job.retries };
-        let extras = (retries != Retries::NONE).then(|| Box::new(PushExtras { retries, at: None }));
-        match self.push_with(queue, new, options, extras, &headers, message).await? {
+        // Extras need format 2, so a job that can do without them has none.
+        let extras = if retries == Retries::NONE {
+            None
+        } else {
+            Some(Box::new(PushExtras { retries, at: None }))
+        };
+
+        match self.push_with(queue, metadata, options, extras, &headers, message).await? {
             Outcome::Added => Ok(PushOutcome::Added(id)),
             Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
             _ => Err(ClientError::unexpected()),

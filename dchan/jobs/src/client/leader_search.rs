@@ -1,4 +1,7 @@
 //! Sends a request to the leader, and repeats it until a leader has answered.
+//!
+//! The search begins with the last leader, and follows the redirects of the nodes that it asks. In one *round*, it asks
+//! each node that may lead once. While a node is slow to answer, it *probes* the others, in case that node is frozen.
 
 use std::{collections::BTreeMap, future::pending, time::Duration};
 
@@ -19,8 +22,9 @@ use crate::{
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may be silent before the others are asked. A repeat does no harm, so this is short.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time without an answer, the other nodes are asked whether they lead by now, and then at this interval.
+/// After this time without an answer, the other nodes are asked whether they lead by now.
 const FIRST_PROBE: Duration = Duration::from_millis(700);
+/// The pause between two probes of one node.
 const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// The pause after all nodes have been asked in vain.
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
@@ -32,7 +36,7 @@ pub(super) struct LeaderSearch {
     node: Node,
     /// The node that has answered last.
     leader: Mutex<Option<NodeId>>,
-    /// A circuit breaker: when each process has last failed to answer. It does not apply to a restarted node.
+    /// A circuit breaker: when each process has last failed to answer. A restarted node is another process.
     failures: Mutex<BTreeMap<Boot, Instant>>,
 }
 
@@ -53,12 +57,14 @@ impl Attempts {
         Self::until(since + LEADER_TIMEOUT)
     }
 
+    /// Begins a request that gives up after the first round that ends at `deadline` or later.
     pub(super) fn until(deadline: Instant) -> Self {
         Self { deadline, may_have_run: false, is_leader_too_old: false, reasons: BTreeMap::new() }
     }
 
-    /// Returns the error for a request that gives up, as certain as its attempts allow.
-    pub(super) fn end(&self, error: ClientError) -> ClientError {
+    /// Returns the error for a request that gives up. If an earlier attempt may have run, the error must not say that
+    /// nothing has changed.
+    pub(super) fn final_error(&self, error: ClientError) -> ClientError {
         match error {
             ClientError::NoQuorum(reason)
             | ClientError::Unable(reason)
@@ -84,44 +90,49 @@ impl LeaderSearch {
         request: &Request,
         attempts: &mut Attempts,
     ) -> Result<Answer, ClientError> {
-        let (mut next, mut asked) = (*self.leader.lock(), Vec::new());
+        let mut likely_leader = *self.leader.lock();
+        let mut asked = Vec::new();
         loop {
-            let at = match next.take().filter(|at| !asked.contains(at) && !self.is_avoided(*at)) {
-                Some(at) => at,
-                None => match self.candidates().await?.into_iter().find(|at| !asked.contains(at)) {
-                    Some(at) => at,
-                    None if Instant::now() >= attempts.deadline => {
-                        return Err(self.no_leader(attempts).await);
-                    }
-                    None => {
-                        asked.clear();
-                        sleep(ROUND_PAUSE).await;
-                        continue;
-                    }
-                },
+            let Some(at) = self.next_to_ask(likely_leader.take(), &asked).await? else {
+                // The round is over, and has found no leader.
+                if Instant::now() >= attempts.deadline {
+                    return Err(self.no_leader(attempts).await);
+                }
+                asked.clear();
+                sleep(ROUND_PAUSE).await;
+                continue;
             };
             asked.push(at);
+
+            // A failure counts against the process that is asked, even if the node restarts meanwhile.
             let process = self.process_of(at);
-            let (service, within) = (request.service(), time_limit(request.weight() as u64));
+            let service = request.service();
+            let within = time_limit(request.weight() as u64);
             let answer = tokio::select! {
                 biased;
                 answer = self.node.ask_live_node(at, service, request.clone(), SILENCE_TIMEOUT, within) => answer,
                 successor = self.successor_of(at) => {
+                    // The old leader may have committed the request before it fell silent.
                     attempts.may_have_run = true;
+
+                    // The successor is asked next, even if it has been asked in this round or has failed lately.
                     asked.retain(|other| *other != successor);
                     self.failures.lock().retain(|process, _| Some(*process) != self.process_of(successor));
                     Ok(Answer::NotLeader { leader: Some(successor), reason: String::new() })
                 }
             };
+
+            // A node of an older release may not know the request. That case is rare, so its future is boxed.
             let answer = match answer {
                 Err(CallError::WrongRequest) => {
                     Box::pin(self.ask_older(at, request, attempts)).await
                 }
                 answer => answer,
             };
+
             let reason = match answer {
                 Ok(Answer::NotLeader { leader, reason }) => {
-                    next = leader;
+                    likely_leader = leader;
                     if leader.is_some() {
                         "its last leader was another founder".into()
                     } else {
@@ -148,9 +159,28 @@ impl LeaderSearch {
         }
     }
 
-    /// Waits until a node other than `old` proves that it leads. A frozen leader is silent for longer than that takes.
+    /// Returns the node to ask next, or `None` if all that may lead have been `asked` in this round.
+    async fn next_to_ask(
+        &self,
+        likely_leader: Option<NodeId>,
+        asked: &[NodeId],
+    ) -> Result<Option<NodeId>, ClientError> {
+        if let Some(at) = likely_leader
+            && !asked.contains(&at)
+            && !self.is_avoided(at)
+        {
+            return Ok(Some(at));
+        }
+
+        let candidates = self.candidates().await?;
+        Ok(candidates.into_iter().find(|at| !asked.contains(at)))
+    }
+
+    /// Waits until a node other than `old` proves that it leads. If `old` is frozen, the election of its successor is
+    /// over before a request to `old` fails.
     async fn successor_of(&self, old: NodeId) -> NodeId {
         sleep(FIRST_PROBE).await;
+
         // The usual request is answered before this, and should not pay for the size of this future.
         Box::pin(async {
             let view = self.node.view().borrow().clone();
@@ -179,26 +209,27 @@ impl LeaderSearch {
         request: &Request,
         attempts: &mut Attempts,
     ) -> Result<Answer, CallError> {
-        Ok(match self.ask_if_leader(at).await? {
+        match self.ask_if_leader(at).await? {
             Answer::Generation(_) => {
                 attempts.is_leader_too_old = true;
-                let addr =
-                    self.node.view().borrow().nodes.get(&at).map(|entry| entry.addr.to_string());
-                // A query needs no format, but release 0.4 lacks some of them.
+
+                let leader = match self.node.view().borrow().nodes.get(&at) {
+                    Some(entry) => entry.addr.to_string(),
+                    None => format!("node {at}"),
+                };
+                // A query needs no format, but release 0.4 lacks some queries.
                 let format = request.format().max(Format::Two);
-                Answer::Refused(needs_upgrade(
-                    format,
-                    &addr.unwrap_or_else(|| format!("node {at}")),
-                ))
+                Ok(Answer::Refused(needs_upgrade(format, &leader)))
             }
-            Answer::NotLeader { leader, reason } => Answer::NotLeader {
+            Answer::NotLeader { leader, reason } => Ok(Answer::NotLeader {
                 leader,
                 reason: format!("its dchan is too old for this request, and {reason}"),
-            },
-            answer => answer,
-        })
+            }),
+            answer => Ok(answer),
+        }
     }
 
+    /// Sends a query that each release with replicated queues knows. Only a leader answers it with [`Answer::Generation`].
     async fn ask_if_leader(&self, at: NodeId) -> Result<Answer, CallError> {
         let request = Request::Query(Query::Generation);
         self.node
@@ -227,6 +258,8 @@ impl LeaderSearch {
                     "the founder {} has no data directory, or its program has no queues",
                     entry.addr
                 );
+
+                // Without any replica, this founder keeps the group from being founded. Otherwise another node may lead.
                 if has_members(&self.node) {
                     Ok(reason)
                 } else {
@@ -237,22 +270,28 @@ impl LeaderSearch {
                 Ok("it is starting, or runs dchan 0.3 or earlier".into())
             }
             (error, _) => {
+                // The node is down or out of reach, so all requests avoid it for a while.
                 let mut failures = self.failures.lock();
                 failures.retain(|_, since| since.elapsed() < AVOID_DURATION);
-                failures.extend(process.map(|process| (process, Instant::now())));
+                if let Some(process) = process {
+                    failures.insert(process, Instant::now());
+                }
                 Ok(error.to_string())
             }
         }
     }
 
-    /// Returns the nodes that may lead. Former founders do until the group has moved to the new ones.
+    /// Returns the nodes that may lead. Former founders are among them until the group has moved to the new ones.
     async fn candidates(&self) -> Result<Vec<NodeId>, ClientError> {
         let mut all: Vec<_> = self.founders().await?.iter().map(|founder| founder.id).collect();
         let view = self.node.view().borrow().clone();
         all.extend(members(&view).map(|(id, _)| *id));
+
+        // If all have failed lately, asking them again is better than asking nobody.
         if !all.iter().all(|at| self.is_avoided(*at)) {
             all.retain(|at| !self.is_avoided(*at));
         }
+
         Ok(all)
     }
 
@@ -267,16 +306,18 @@ impl LeaderSearch {
     }
 
     fn is_avoided(&self, at: NodeId) -> bool {
-        let failed = self
-            .process_of(at)
-            .and_then(|process| self.failures.lock().get(&process).copied());
-        failed.is_some_and(|since| since.elapsed() < AVOID_DURATION)
+        let Some(process) = self.process_of(at) else {
+            return false;
+        };
+        let failed_at = self.failures.lock().get(&process).copied();
+        failed_at.is_some_and(|since| since.elapsed() < AVOID_DURATION)
     }
 
     fn process_of(&self, node: NodeId) -> Option<Boot> {
         self.node.view().borrow().nodes.get(&node).map(|entry| entry.boot)
     }
 
+    /// Returns the error for a request that has found no leader, with what each node has answered.
     async fn no_leader(&self, attempts: &Attempts) -> ClientError {
         // The founders may well have a leader, which this node cannot reach until it is restarted.
         let health = self.node.health();
@@ -284,17 +325,22 @@ impl LeaderSearch {
             return ClientError::NoQuorum(format!("this node is {health}"));
         }
 
-        let (founders, view) =
-            (self.founders().await.unwrap_or_default(), self.node.view().borrow().clone());
-        let describe = |(at, reason): (&NodeId, &String)| {
-            let founder =
-                founders.iter().find(|founder| founder.id == *at).map(|founder| &founder.addr);
-            match founder.or(view.nodes.get(at).map(|entry| &entry.addr)) {
+        let founders = self.founders().await.unwrap_or_default();
+        let view = self.node.view().borrow().clone();
+        let mut reasons = Vec::new();
+        for (at, reason) in &attempts.reasons {
+            // A founder that is down may have left the view, and a former founder is only in the view.
+            let founder = founders.iter().find(|founder| founder.id == *at);
+            let addr = match founder {
+                Some(founder) => Some(&founder.addr),
+                None => view.nodes.get(at).map(|entry| &entry.addr),
+            };
+            reasons.push(match addr {
                 Some(addr) => format!("{addr}: {reason}"),
                 None => format!("node {at}: {reason}"),
-            }
-        };
-        let reasons: Vec<_> = attempts.reasons.iter().map(describe).collect();
+            });
+        }
+
         ClientError::NoQuorum(format!(
             "no leader of the replicated queues has answered ({})",
             reasons.join("; ")

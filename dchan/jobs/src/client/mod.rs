@@ -1,4 +1,7 @@
 //! The client of the replicated queues, which every node has. It knows no types of jobs.
+//!
+//! A *command* changes a queue. It goes through the `session`, which makes it take effect once. A *query* changes nothing,
+//! so it goes straight to `leader_search`, which repeats any request until a leader has answered.
 
 mod ends;
 mod inspect;
@@ -42,15 +45,19 @@ use crate::{
 /// The number of parts of large jobs that a node has in flight.
 const MAX_PARTS_IN_FLIGHT: usize = 4;
 
+/// The warning for a handler that pushes a job with the id of its own job.
 const OWN_ID: &str = "a push has added nothing, because it has the id of a job that this node is running. A follow-up \
     needs an id of its own, such as `job.id().child(label)`";
 
+/// Sends the commands and queries of one node to the leader.
 pub struct Client {
     node: Node,
     search: Arc<LeaderSearch>,
     session: Arc<Session>,
     ends: Arc<EndWatcher>,
+    /// Has a permit for each part of a large job that may be in flight.
     parts: Semaphore,
+    /// Limits the warnings about how queues are used.
     log: LogLimit,
 }
 
@@ -79,15 +86,16 @@ pub enum ClientError {
 impl Client {
     /// Call it in the node's runtime.
     pub fn new(node: &Node) -> Self {
-        let (node, parts) = (node.that_lets_stop(), Semaphore::new(MAX_PARTS_IN_FLIGHT));
+        let node = node.that_lets_stop();
         let search = Arc::new(LeaderSearch::new(node.clone()));
         tokio::spawn(environment::task(Box::pin(orphans::run(node.clone(), search.clone()))));
+
         Self {
             node,
             session: Session::new(search.clone()),
             ends: EndWatcher::new(search.clone()),
             search,
-            parts,
+            parts: Semaphore::new(MAX_PARTS_IN_FLIGHT),
             log: LogLimit::default(),
         }
     }
@@ -120,7 +128,8 @@ impl Client {
         queue: &Namespace,
         bound: Option<u64>,
     ) -> Result<(), ClientError> {
-        // Removing a bound that is not there must not begin the format that bounds need.
+        // Any `SetBound` moves the queues to format 3, which older founders cannot read. So it is not sent to remove a
+        // bound that is not there.
         if bound.is_none() {
             let status = if self.is_in_use().await? {
                 self.status(queue).await?
@@ -131,6 +140,7 @@ impl Client {
                 return Ok(());
             }
         }
+
         self.submit(queue, Action::SetBound(bound)).await.map(drop)
     }
 
@@ -147,11 +157,11 @@ impl Client {
         })
     }
 
-    /// Adds a job. One of up to [`PART_LEN`] bytes joins the next batch at once, so that its future is small.
+    /// Adds a job. One of up to [`PART_LEN`] bytes joins the next bundle at once, so that its future is small.
     pub(crate) fn push_with<'a>(
         &'a self,
         queue: &'a Namespace,
-        mut job: NewJob,
+        job: NewJob,
         options: PushOptions,
         extras: Option<Box<PushExtras>>,
         headers: &Headers,
@@ -159,23 +169,48 @@ impl Client {
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
         let id = job.id;
         let size = (message.schema.len() + message.value.len()) as u64;
-        let submitted = self.check_push(queue, &job, &options, size).map(|()| {
-            let mut content = content::encode(headers, &message);
-            if content.len() <= PART_LEN {
-                return Either::Left(
-                    self.submit(queue, Action::Push { job, size, content, options, extras }),
-                );
+
+        // This happens before the future is first polled, so that pushes keep the order of their calls.
+        let submitted = match self.check_push(queue, &job, &options, size) {
+            Ok(()) => {
+                let content = content::encode(headers, &message);
+                Ok(self.submit_push(queue, job, size, content, options, extras))
             }
-            Either::Right(Erased::new(async move {
-                let parts = content.split_to((content.len() - 1) / PART_LEN * PART_LEN);
-                job.upload = Some(self.upload(parts).await?);
-                self.submit(queue, Action::Push { job, size, content, options, extras }).await
-            }))
-        });
-        async move { self.on_pushed(queue, id, size, submitted?.await?) }
+            Err(error) => Err(error),
+        };
+
+        async move {
+            let outcome = submitted?.await?;
+            self.on_pushed(queue, id, size, outcome)
+        }
     }
 
-    /// Refuses a push that is invalid, and warns of one that is doubtful.
+    /// Submits the push of a small job at once, and that of a large job after the upload of its first parts.
+    fn submit_push<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        mut job: NewJob,
+        size: u64,
+        mut content: Bytes,
+        options: PushOptions,
+        extras: Option<Box<PushExtras>>,
+    ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
+        if content.len() <= PART_LEN {
+            let push = Action::Push { job, size, content, options, extras };
+            return Either::Left(self.submit(queue, push));
+        }
+
+        Either::Right(Erased::new(async move {
+            // The last part stays in `content`, and travels with the push. It has at least one byte.
+            let whole_parts = (content.len() - 1) / PART_LEN;
+            let first_parts = content.split_to(whole_parts * PART_LEN);
+            job.upload = Some(self.upload(first_parts).await?);
+
+            self.submit(queue, Action::Push { job, size, content, options, extras }).await
+        }))
+    }
+
+    /// Refuses a push that is invalid, and warns of options that can hardly be meant.
     fn check_push(
         &self,
         queue: &Namespace,
@@ -187,24 +222,26 @@ impl Client {
         if size > limit {
             return Err(ClientError::TooLarge { size, limit });
         }
-        if let Some(len) = job.unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN) {
+        let len = job.unique.as_deref().map_or(0, str::len);
+        if len > MAX_TEXT_LEN {
             let reason = format!("the unique key has {len} bytes: expected at most {MAX_TEXT_LEN}");
             return Err(ClientError::Refused(reason));
         }
         options.check(job).map_err(ClientError::Refused)?;
+
+        // An imported or moved job has what is left of its delay and its expiry, which no caller has chosen.
         if job.past.is_none() {
+            let delay = Duration::from_millis(job.delay);
             let expiry = options.expires_in.map(Duration::from_millis);
-            for doubt in warnings::push_warnings(
-                job.unique.as_deref(),
-                Duration::from_millis(job.delay),
-                expiry,
-            ) {
-                self.warn(queue, doubt);
+            for warning in warnings::push_warnings(job.unique.as_deref(), delay, expiry) {
+                self.warn(queue, warning);
             }
         }
+
         Ok(())
     }
 
+    /// Turns the outcomes that mean a failed push into errors, and warns if a handler has pushed its own job.
     fn on_pushed(
         &self,
         queue: &Namespace,
@@ -229,10 +266,10 @@ impl Client {
         }
     }
 
-    /// Logs a warning about a doubtful use of a queue, unless there have been many like it.
-    pub fn warn(&self, queue: &Namespace, doubt: &'static str) {
-        if let Some(held) = self.log.pass(doubt) {
-            warn!(target: targets::REPLICATED, %queue, suppressed = held.lines(), "{doubt}");
+    /// Logs a warning about how a queue is used, unless there have been many like it.
+    pub fn warn(&self, queue: &Namespace, warning: &'static str) {
+        if let Some(held) = self.log.pass(warning) {
+            warn!(target: targets::REPLICATED, %queue, suppressed = held.lines(), "{warning}");
         }
     }
 
@@ -246,23 +283,25 @@ impl Client {
 
     /// Makes a delayed job ready, with the attempts and the expiry that it has. Returns whether there was such a job.
     pub async fn run_now(&self, queue: &Namespace, id: JobId) -> Result<bool, ClientError> {
-        let view = self.find(Some(queue.clone()), id).await?.pop().and_then(|found| found.view);
-        let Some(job) = view.map(|view| view.job).filter(|job| job.state == JobState::Delayed)
-        else {
+        let found = self.find(Some(queue.clone()), id).await?.pop();
+        let Some(view) = found.and_then(|found| found.view) else {
             return Ok(false);
         };
+        let job = view.job;
+        if job.state != JobState::Delayed {
+            return Ok(false);
+        }
 
         // A retry does the same for a job that has nothing to reset, and needs no later format.
         let action = match (job.attempts, job.expires_in) {
             (0, None) => Action::Change(QueueChange::Retry(Some(id)), None),
             _ => Action::RunNow(id),
         };
-        Ok(self
-            .change_in_parts(queue, &|_| action.clone())
-            .await?
-            .is_some_and(|jobs| jobs > 0))
+        let changed = self.repeat_change(queue, &|_| action.clone()).await?;
+        Ok(changed.is_some_and(|jobs| jobs > 0))
     }
 
+    /// Adds or replaces a schedule.
     pub(crate) async fn schedule(
         &self,
         queue: &Namespace,
@@ -270,9 +309,10 @@ impl Client {
         recurring: Recurring,
     ) -> Result<(), ClientError> {
         recurring.timing.check().map_err(ClientError::Refused)?;
-        for doubt in recurring.timing.warnings() {
-            warn!(target: targets::REPLICATED, %queue, schedule = &*name, "{doubt}");
+        for warning in recurring.timing.warnings() {
+            warn!(target: targets::REPLICATED, %queue, schedule = &*name, "{warning}");
         }
+
         match self.submit(queue, Action::Schedule(name, Box::new(recurring))).await? {
             Outcome::Changed { .. } => Ok(()),
             _ => Err(ClientError::unexpected()),
@@ -310,6 +350,7 @@ impl Client {
         }
     }
 
+    /// Submits the change of a schedule, and returns whether there is such a schedule.
     async fn change_schedule(
         &self,
         queue: &Namespace,
@@ -329,29 +370,29 @@ impl Client {
         change: QueueChange,
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
-            self.change_in_parts(queue, &|cursor| Action::Change(change.clone(), cursor))
+            self.repeat_change(queue, &|cursor| Action::Change(change.clone(), cursor))
                 .await
         })
     }
 
     /// Cancels all jobs of a group, and returns their number.
     pub async fn cancel_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
-        Ok(self
-            .change_in_parts(queue, &|_| Action::CancelGroup(group.into()))
-            .await?
-            .unwrap_or(0))
+        let cancelled = self.repeat_change(queue, &|_| Action::CancelGroup(group.into())).await?;
+        Ok(cancelled.unwrap_or(0))
     }
 
     /// Retries the failed jobs of a group, and returns their number.
     pub async fn retry_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
-        Ok(self
-            .change_in_parts(queue, &|cursor| Action::RetryGroup(group.into(), cursor))
-            .await?
-            .unwrap_or(0))
+        let retried = self
+            .repeat_change(queue, &|cursor| Action::RetryGroup(group.into(), cursor))
+            .await?;
+        Ok(retried.unwrap_or(0))
     }
 
-    /// Repeats a change until the leader has no cursor for a rest.
-    fn change_in_parts<'a>(
+    /// Applies a change that may take several entries. Returns the number of affected jobs, or `None` if there is no queue.
+    ///
+    /// While jobs remain, the leader answers with a cursor, from which `action` makes the next command.
+    fn repeat_change<'a>(
         &'a self,
         queue: &'a Namespace,
         action: &'a (dyn Fn(Option<Cursor>) -> Action + Sync),
@@ -362,17 +403,22 @@ impl Client {
             loop {
                 match self.submit(queue, action(cursor)).await {
                     Ok(Outcome::Changed { jobs, rest }) => {
-                        (total, cursor) = (total + jobs as usize, rest)
+                        total += jobs as usize;
+                        cursor = rest;
                     }
-                    Ok(Outcome::NoQueue) => return Ok(cursor.map(|_| total)),
+                    Ok(Outcome::NoQueue) if cursor.is_none() => return Ok(None),
+                    // The queue was deleted between two commands.
+                    Ok(Outcome::NoQueue) => return Ok(Some(total)),
                     Ok(_) => return Err(ClientError::unexpected()),
                     Err(error) if total == 0 => return Err(error),
+                    // By itself, the error might say that nothing has changed.
                     Err(error) => {
                         return Err(ClientError::Unconfirmed(format!(
                             "after {total} jobs, {error}"
                         )));
                     }
                 }
+
                 if cursor.is_none() {
                     return Ok(Some(total));
                 }
@@ -382,23 +428,26 @@ impl Client {
 
     /// Deletes a queue with its jobs and settings, and returns the number of deleted jobs.
     pub async fn delete(&self, queue: &Namespace) -> Result<usize, ClientError> {
-        let refused = |reason: &str| Err(ClientError::Refused(reason.into()));
-        if self.status(queue).await?.is_some_and(|status| status.jobs.running > 0) {
-            return refused(
-                "workers have jobs of the queue: pause it, and wait until they are done",
-            );
+        let status = self.status(queue).await?;
+        if status.is_some_and(|status| status.jobs.running > 0) {
+            return Err(ClientError::Refused(
+                "workers have jobs of the queue: pause it, and wait until they are done".into(),
+            ));
         }
+
+        // The founders delete only an empty queue.
         let jobs = self.change(queue, QueueChange::DiscardAll(None)).await?.unwrap_or(0);
         let deleted = self.submit(queue, Action::Delete).await;
         match deleted.map_err(|error| error.after_discarding(jobs))? {
-            Outcome::HasJobs => refused(&format!(
+            Outcome::HasJobs => Err(ClientError::Refused(format!(
                 "{jobs} jobs are discarded, but the queue stays, as it is still in use"
-            )),
+            ))),
             _ => Ok(jobs),
         }
     }
 
-    /// Prepares a queue for jobs from a disk: it gets the settings that it lacks, and each pause once.
+    /// Prepares a queue for the jobs of a local queue. It gets those of the `settings` that it lacks. A `pause` takes effect
+    /// only the first time that the queue gets it.
     pub async fn adopt(
         &self,
         queue: &Namespace,
@@ -418,7 +467,7 @@ impl Client {
         self.submit(queue, Action::Release(jobs, keep)).await.map(drop)
     }
 
-    /// Returns the token if the offer has the lease afterwards.
+    /// Acquires, renews or releases the lease of a singleton. Returns its token if the offer has the lease afterwards.
     pub(crate) async fn lease(&self, request: LeaseRequest) -> Result<Option<i64>, ClientError> {
         match self.ask(Request::Lease(request)).await? {
             Answer::Lease(token) => Ok(token),
@@ -432,17 +481,20 @@ impl Client {
         self.ask(Request::Outcomes(outcomes)).await.map(drop)
     }
 
-    /// Adds a command to the next batch at once. The future is small, so it needs no box.
+    /// Adds a command to the next bundle at once. The future is small, so it needs no box.
     pub(crate) fn submit(
         &self,
         queue: &Namespace,
         action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
-        let submitted = action
-            .check()
-            .map(|()| self.session.submit(Command { queue: queue.clone(), action }));
+        // The leader would refuse the whole bundle for one invalid command.
+        let submitted = match action.check() {
+            Ok(()) => Ok(self.session.submit(Command { queue: queue.clone(), action })),
+            Err(reason) => Err(ClientError::Refused(reason)),
+        };
+
         async move {
-            match submitted.map_err(ClientError::Refused)?.await? {
+            match submitted?.await? {
                 Outcome::TooManySchedules => Err(ClientError::Refused(format!(
                     "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"
                 ))),
@@ -461,16 +513,19 @@ impl Client {
 
     /// Sends the first parts of a large job. They have no effect until its push follows.
     async fn upload(&self, content: Bytes) -> Result<Upload, ClientError> {
-        let (upload, parts) = (environment::unpredictable(), (content.len() / PART_LEN) as u32);
-        let send = |index: u32| {
-            let content = content.slice(index as usize * PART_LEN..).slice(..PART_LEN);
-            self.send_part(Request::Part { upload, index, content })
-        };
+        let upload = environment::unpredictable();
+        let parts = (content.len() / PART_LEN) as u32;
+
         stream::iter(0..parts)
-            .map(send)
+            .map(|index: u32| {
+                let start = index as usize * PART_LEN;
+                let content = content.slice(start..start + PART_LEN);
+                self.send_part(Request::Part { upload, index, content })
+            })
             .buffer_unordered(MAX_PARTS_IN_FLIGHT)
             .try_collect::<()>()
             .await?;
+
         Ok(Upload { id: upload, parts })
     }
 
@@ -489,11 +544,10 @@ impl Client {
     /// Returns the status of all replicated queues, in the order of their names.
     pub async fn queues(&self) -> Result<Vec<QueueStatus>, ClientError> {
         let mut all: Vec<QueueStatus> = Vec::new();
+        // An empty page ends the list. The limit ends it even if the pages never do.
         while all.len() <= MAX_QUEUES {
-            match self
-                .query(Query::Queues { after: all.last().map(|last| last.name.clone()) })
-                .await?
-            {
+            let after = all.last().map(|last| last.name.clone());
+            match self.query(Query::Queues { after }).await? {
                 Answer::Queues(page) if page.is_empty() => break,
                 Answer::Queues(page) => all.extend(page),
                 _ => return Err(ClientError::unexpected()),
@@ -529,16 +583,16 @@ impl Client {
         self.jobs_of(queue, None, state, after, most).await
     }
 
+    /// Returns the number of unfinished jobs of a group in each state.
     pub async fn group_counts(
         &self,
         queue: &Namespace,
         group: &str,
     ) -> Result<JobCounts, ClientError> {
         check_name("group", group).map_err(ClientError::Refused)?;
-        match self
-            .query(Query::GroupCounts { queue: queue.clone(), group: group.into() })
-            .await?
-        {
+
+        let query = Query::GroupCounts { queue: queue.clone(), group: group.into() };
+        match self.query(query).await? {
             Answer::Counts(counts) => Ok(counts),
             _ => Err(ClientError::unexpected()),
         }
@@ -553,18 +607,21 @@ impl Client {
         after: Option<u64>,
         most: usize,
     ) -> Result<Vec<QueueJob>, ClientError> {
-        group
-            .iter()
-            .try_for_each(|group| check_name("group", group))
-            .map_err(ClientError::Refused)?;
+        if let Some(group) = group {
+            check_name("group", group).map_err(ClientError::Refused)?;
+        }
+
         let mut all: Vec<QueueJob> = Vec::new();
         while all.len() < most {
-            let (after, most) = (all.last().map(|last| last.number).or(after), most - all.len());
+            // Each page continues after the last job so far, and asks only for as many as are missing.
+            let after = all.last().map(|last| last.number).or(after);
+            let most = most - all.len();
             let queue = queue.clone();
             let query = match group {
                 Some(group) => Query::GroupJobs { queue, group: group.into(), state, after, most },
                 None => Query::Jobs { queue, state, after, most },
             };
+
             match self.query(query).await? {
                 Answer::Jobs(page) if page.is_empty() => break,
                 Answer::Jobs(page) => all.extend(page),
@@ -574,6 +631,7 @@ impl Client {
         Ok(all)
     }
 
+    /// Returns the state of a job, or how it has ended.
     pub async fn job_status(
         &self,
         queue: &Namespace,
@@ -600,12 +658,14 @@ impl Client {
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<JobEnd>, ClientError> {
-        Ok(self.ends.ask(vec![(queue.clone(), job)]).await?.pop().flatten())
+        let mut ends = self.ends.ask(vec![(queue.clone(), job)]).await?;
+        Ok(ends.pop().flatten())
     }
 
     /// Returns the schedules of a queue, in the order of their names.
     pub async fn schedules(&self, queue: &Namespace) -> Result<Vec<ScheduleStatus>, ClientError> {
         let mut all: Vec<ScheduleStatus> = Vec::new();
+        // An empty page ends the list. The limit ends it even if the pages never do.
         while all.len() <= MAX_SCHEDULES {
             let after = all.last().map(|last| last.name.as_str().into());
             match self.query(Query::Schedules { queue: queue.clone(), after }).await? {
@@ -627,6 +687,8 @@ impl Client {
             let Some(first) = self.read_part(queue, job, 0).await? else {
                 return Ok(None);
             };
+
+            // A job within the limit may have two more parts: one for its remainder, and one for its headers.
             let limit = QueueHost(&self.node).max_message();
             if first.parts as u64 > limit / PART_LEN as u64 + 2 {
                 return Err(ClientError::TooLarge {
@@ -634,16 +696,22 @@ impl Client {
                     limit,
                 });
             }
+
             let mut whole = Vec::from(first.content);
             for part in 1..first.parts {
                 match self.read_part(queue, job, part).await? {
                     Some(next) if next.job == first.job => whole.extend_from_slice(&next.content),
+                    // The job has ended, and a later one may have its id by now.
                     _ => return Ok(None),
                 }
             }
-            let unreadable =
-                || ClientError::Refused("this version of dchan cannot read the job".into());
-            content::decode(&whole.into()).map(Some).ok_or_else(unreadable)
+
+            match content::decode(&whole.into()) {
+                Some(decoded) => Ok(Some(decoded)),
+                None => {
+                    Err(ClientError::Refused("this version of dchan cannot read the job".into()))
+                }
+            }
         })
     }
 
@@ -665,9 +733,10 @@ impl Client {
 
     /// Sends a request for which it does not matter whether a failed attempt has taken effect.
     pub(crate) fn ask(&self, request: Request) -> Erased<'_, Result<Answer, ClientError>> {
-        Erased::new(
-            async move { self.search.ask(&request, &mut Attempts::since(Instant::now())).await },
-        )
+        Erased::new(async move {
+            let mut attempts = Attempts::since(Instant::now());
+            self.search.ask(&request, &mut attempts).await
+        })
     }
 
     /// Like [`ask`](Self::ask), but returns `None` if the leader runs a release that does not know the request.
@@ -687,6 +756,7 @@ impl Client {
 }
 
 impl ClientError {
+    /// Returns the error for an answer of the wrong kind, after which nothing is known about the request.
     pub(crate) fn unexpected() -> Self {
         Self::Unconfirmed("the leader's answer does not fit the request".into())
     }

@@ -1,7 +1,8 @@
 //! Stops the handlers of jobs that have gone on without their worker.
 //!
-//! A leader gives a job to another worker once the first one is cut off or frozen. If that one returns, it has an
-//! *orphan*: a job whose lane is lost. It asks the leader about each, and only a certain answer stops the handler.
+//! A leader gives a job to another worker once the first one is cut off or frozen. If the first one returns, it has
+//! an *orphan*: a running job whose lane is lost. Its node asks the leader about each orphan, and stops the handler only
+//! if the leader knows that the loan is *void*: the job is done, is cancelled, or is at another worker.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,17 +29,26 @@ const OLD_LEADER_PAUSE: Duration = Duration::from_secs(60);
 
 /// Runs until the node closes.
 pub(super) async fn run(node: Node, search: Arc<LeaderSearch>) {
-    let host = QueueHost(&node);
+    tokio::select! {
+        biased;
+        () = node.closing() => {}
+        () = watch(QueueHost(&node), &search) => {}
+    }
+}
+
+/// Looks for orphans whenever this process has jobs. Never returns.
+async fn watch(host: QueueHost<'_>, search: &LeaderSearch) {
     let log = LogLimit::default();
-    let watching = async {
-        loop {
-            host.fenced_job_begun().await;
-            while let Some(orphans) = next_orphans(host).await {
-                for part in orphans.chunks(MAX_ENDS) {
-                    let Err(error) = stop_void(host, &search, part, &log).await else {
-                        continue;
-                    };
+    loop {
+        // A process without jobs needs no timer.
+        host.fenced_job_begun().await;
+
+        while let Some(orphans) = next_orphans(host).await {
+            for chunk in orphans.chunks(MAX_ENDS) {
+                if let Err(error) = stop_void(host, search, chunk, &log).await {
                     debug!(target: targets::REPLICATED, %error, "it is unknown whether jobs have gone to other workers");
+
+                    // A leader of release 0.4 does not know the question, and will refuse it again.
                     if matches!(error, ClientError::Refused(_)) {
                         sleep(OLD_LEADER_PAUSE).await;
                     }
@@ -46,21 +56,21 @@ pub(super) async fn run(node: Node, search: Arc<LeaderSearch>) {
                 }
             }
         }
-    };
-    tokio::select! {
-        biased;
-        () = node.closing() => {}
-        () = watching => {}
     }
 }
 
 /// Returns the orphans after a pause, or `None` if the process has no job at all.
 async fn next_orphans(host: QueueHost<'_>) -> Option<Vec<BegunJob>> {
     sleep(PERIOD).await;
+
     let begun = host.begun_fenced();
-    (!begun.is_empty()).then(|| begun.into_iter().filter(|job| job.is_orphan).collect())
+    if begun.is_empty() {
+        return None;
+    }
+    Some(begun.into_iter().filter(|job| job.is_orphan).collect())
 }
 
+/// Asks the leader about these orphans, and stops the handlers of those whose loans are void.
 async fn stop_void(
     host: QueueHost<'_>,
     search: &LeaderSearch,
@@ -69,11 +79,11 @@ async fn stop_void(
 ) -> Result<(), ClientError> {
     let loans = orphans.iter().map(|job| (job.queue.clone(), job.id, job.stamp)).collect();
     let request = Request::Query(Query::Loans(loans));
-    let Answer::Loans(verdicts) =
-        search.ask(&request, &mut Attempts::since(Instant::now())).await?
-    else {
+    let mut attempts = Attempts::since(Instant::now());
+    let Answer::Loans(verdicts) = search.ask(&request, &mut attempts).await? else {
         return Err(ClientError::unexpected());
     };
+
     let void: Vec<_> = orphans
         .iter()
         .zip(verdicts)
@@ -82,10 +92,20 @@ async fn stop_void(
     if void.is_empty() {
         return Ok(());
     }
-    let loans: Vec<_> = void.iter().map(|(job, _)| (job.id, job.stamp)).collect();
-    let stopped = host.cancel_fenced(host.0.id(), 0, &loans).await;
-    let stopped = stopped.map_err(|error| ClientError::NoQuorum(error.to_string()))?;
-    for (job, why) in void.into_iter().filter(|(job, _)| stopped.contains(&(job.id, job.stamp))) {
+
+    // This node asks its own workers, as a leader would. A fence of 0 leaves the fence of the process as it is.
+    let void_loans: Vec<_> = void.iter().map(|(job, _)| (job.id, job.stamp)).collect();
+    let stopped = host
+        .cancel_fenced(host.0.id(), 0, &void_loans)
+        .await
+        .map_err(|error| ClientError::NoQuorum(error.to_string()))?;
+
+    for (job, why) in void {
+        // The handler may have ended by itself meanwhile.
+        if !stopped.contains(&(job.id, job.stamp)) {
+            continue;
+        }
+
         let reason = match why {
             Void::Done => "another worker has completed it",
             Void::Cancelled => "it was cancelled",
@@ -95,5 +115,6 @@ async fn stop_void(
             warn!(target: targets::REPLICATED, queue = %job.queue, job = %job.id, suppressed = held.lines(), "a job that this worker has kept while it was out of reach is stopped: {reason}");
         }
     }
+
     Ok(())
 }

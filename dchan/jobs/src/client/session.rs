@@ -1,4 +1,8 @@
-//! Sends the commands of a node in batches, one at a time, so that they take effect once and in order.
+//! Sends the commands of a node to the leader, so that they take effect once and in order (protocol rule 60).
+//!
+//! A *bundle* is the commands that travel in one request. A *session* numbers its bundles, and has only one of them in
+//! flight, so the founders recognise a repeat by its number (`state/sessions`). The commands that are submitted meanwhile
+//! wait for the next bundle, and share its commit.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -20,17 +24,19 @@ use crate::{
     protocol::{Answer, Cause, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request},
 };
 
-/// How often the task yields without getting a command, before it gives up on the callers of its last batch.
+/// How often the sending task yields without getting a command, before it stops waiting for the callers of its last bundle.
 const MAX_IDLE_YIELDS: usize = 4;
 
 /// How long a command waits for a cancelled job that is in its way.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest and the longest pause before it is repeated. Each repeat costs a commit.
-const STOPPING_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The range of the pause before a command is repeated that waits for a cancelled job. Each repeat costs a commit.
+const MIN_REPEAT_PAUSE: Duration = Duration::from_millis(50);
+const MAX_REPEAT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Who waits for the outcome of a command.
 struct Caller {
     reply: oneshot::Sender<Result<Outcome, ClientError>>,
+    /// When the command was first submitted.
     since: Instant,
 }
 
@@ -41,22 +47,66 @@ struct Refused {
     reason: String,
 }
 
+/// The session of one node. It has a task that sends bundles for as long as commands wait.
 pub(super) struct Session {
     search: Arc<LeaderSearch>,
     runtime: Handle,
     waiting: Mutex<Waiting>,
 }
 
+/// The commands that are in no bundle yet.
 struct Waiting {
     commands: VecDeque<(Command, Caller)>,
-    /// The id of the last batch. The task that sends batches takes it for as long as it runs.
-    last: Option<BatchId>,
-    /// The format that the queues are known to have. Commands that need a later one get batches of their own, because a
-    /// batch is refused as a whole.
+    /// The id of the last bundle. It is `None` while the sending task runs, which has the id for that time.
+    last_id: Option<BatchId>,
+    /// The format that the queues are known to have. Commands that need a later one get bundles of their own, because a
+    /// bundle is refused as a whole.
     format: Format,
 }
 
+/// The commands for one request. There is at least one.
+struct Bundle {
+    commands: Vec<Command>,
+    /// The caller of each command.
+    callers: Vec<Caller>,
+    /// When the newest of the commands was submitted.
+    newest: Instant,
+}
+
 impl Waiting {
+    /// Takes as many of the oldest commands as fit into one bundle. Returns `None` if no caller waits.
+    fn take_bundle(&mut self) -> Option<Bundle> {
+        let mut commands: Vec<Command> = Vec::new();
+        let mut callers = Vec::new();
+        let mut newest = None;
+        let mut weight = 0;
+
+        while commands.len() < MAX_BATCH_COMMANDS
+            && let Some((command, caller)) = self.commands.pop_front()
+        {
+            // The caller has dropped its future, which withdraws a command that is not sent yet.
+            if caller.reply.is_closed() {
+                continue;
+            }
+
+            // The first command is taken whatever it weighs, so that it cannot block those behind it.
+            weight += command.weight();
+            if let Some(first) = commands.first()
+                && (weight > MAX_BATCH_WEIGHT
+                    || self.format_for(first) != self.format_for(&command))
+            {
+                self.commands.push_front((command, caller));
+                break;
+            }
+
+            newest = newest.max(Some(caller.since));
+            commands.push(command);
+            callers.push(caller);
+        }
+
+        Some(Bundle { commands, callers, newest: newest? })
+    }
+
     /// Returns the format that the queues have at least, once this command is applied.
     fn format_for(&self, command: &Command) -> Format {
         command.action.format().max(self.format)
@@ -66,57 +116,69 @@ impl Waiting {
 impl Session {
     /// Call it in the node's runtime.
     pub(super) fn new(search: Arc<LeaderSearch>) -> Arc<Self> {
-        let last = Some(BatchId { session: environment::unpredictable(), sequence: 0, seen: 0 });
-        let waiting = Mutex::new(Waiting { commands: VecDeque::new(), last, format: Format::One });
-        Arc::new(Self { search, runtime: Handle::current(), waiting })
+        let id = BatchId { session: environment::unpredictable(), sequence: 0, seen: 0 };
+        let waiting = Waiting { commands: VecDeque::new(), last_id: Some(id), format: Format::One };
+        Arc::new(Self { search, runtime: Handle::current(), waiting: Mutex::new(waiting) })
     }
 
-    /// Adds a command to the next batch at once. It is not sent if the future is dropped before that batch begins.
+    /// Adds a command to the next bundle at once. It is not sent if the future is dropped before that bundle is taken.
     pub(super) fn submit(
         self: &Arc<Self>,
         command: Command,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
         let (reply, replied) = oneshot::channel();
         self.enqueue(command, Caller { reply, since: Instant::now() });
-        let stopped =
-            || Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()));
-        async move { replied.await.unwrap_or_else(|_| stopped()) }
-    }
 
-    fn enqueue(self: &Arc<Self>, command: Command, caller: Caller) {
-        let mut waiting = self.waiting.lock();
-        waiting.commands.push_back((command, caller));
-        if let Some(last) = waiting.last.take() {
-            self.runtime.spawn(environment::task(self.clone().send_all(last)));
+        async move {
+            match replied.await {
+                Ok(result) => result,
+                Err(_) => {
+                    Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()))
+                }
+            }
         }
     }
 
-    /// Sends batches until no command waits.
+    /// Adds a command to those that wait, and starts the sending task unless it runs.
+    fn enqueue(self: &Arc<Self>, command: Command, caller: Caller) {
+        let mut waiting = self.waiting.lock();
+        waiting.commands.push_back((command, caller));
+
+        if let Some(last_id) = waiting.last_id.take() {
+            self.runtime.spawn(environment::task(self.clone().send_all(last_id)));
+        }
+    }
+
+    /// The sending task: sends bundles until no command waits. `id` is that of the session's last bundle.
     async fn send_all(self: Arc<Self>, mut id: BatchId) {
-        // Waiting behind batches that succeed does not count towards the timeout.
-        let mut answered = None;
-        while let Some((commands, callers, newest)) = self.next_batch(id) {
-            let mut attempts =
-                Attempts::since(answered.map_or(newest, |answered| newest.max(answered)));
+        let mut last_answer = None;
+        while let Some(Bundle { commands, callers, newest }) = self.next_bundle(id) {
+            // Waiting behind bundles that succeed does not count towards the timeout.
+            let since = last_answer.map_or(newest, |answered| newest.max(answered));
+            let mut attempts = Attempts::since(since);
+
             id.sequence += 1;
             let mut request = Request::batch(id, commands);
             let sent = self.send(&mut id, &mut request, &mut attempts).await;
-            let expected = self.count() + callers.len();
+
+            // Each caller that is about to get its answer may well submit another command.
+            let expected = self.count_waiting() + callers.len();
             match sent {
                 Ok(results) => {
-                    answered = Some(Instant::now());
+                    last_answer = Some(Instant::now());
                     let commands = request.commands().iter();
                     for ((command, caller), result) in commands.zip(callers).zip(results) {
                         self.conclude(command, caller, result);
                     }
                 }
                 Err(error) => {
-                    let error = attempts.end(error);
+                    let error = attempts.final_error(error);
                     for caller in callers {
                         let _has_stopped_waiting = caller.reply.send(Err(error.clone()));
                     }
                 }
             }
+
             self.gather(expected.min(MAX_BATCH_COMMANDS)).await;
         }
     }
@@ -129,14 +191,15 @@ impl Session {
         result: Result<Outcome, Refused>,
     ) {
         let is_held_up = matches!(result, Err(Refused { cause: Cause::CancelledJob, .. }));
+
         // The push of a large job cannot be repeated, because the founders have dropped its parts.
         if !is_held_up || command.has_parts() || caller.since.elapsed() >= STOPPING_TIMEOUT {
             let _has_stopped_waiting = caller.reply.send(result.map_err(Refused::into_error));
             return;
         }
 
-        let (shortest, longest) = STOPPING_PAUSES;
-        let pause = (caller.since.elapsed() / 2).clamp(shortest, longest);
+        // The pause grows with the time that the command has waited, so that a slow worker costs few commits.
+        let pause = (caller.since.elapsed() / 2).clamp(MIN_REPEAT_PAUSE, MAX_REPEAT_PAUSE);
         let session = self.clone();
         let command = command.clone();
         self.runtime.spawn(environment::task(async move {
@@ -145,47 +208,42 @@ impl Session {
         }));
     }
 
-    /// Lets the callers that were just woken join the next batch, while they keep coming and fewer than `expected`
+    /// Lets the callers that were just woken join the next bundle, while they keep coming and fewer than `expected`
     /// commands wait. Those that run on other threads would otherwise need a commit of their own.
     async fn gather(&self, expected: usize) {
-        let (mut count, mut idle) = (0, 0);
-        while count < expected && idle < MAX_IDLE_YIELDS {
+        let mut count = 0;
+        let mut idle_yields = 0;
+        while count < expected && idle_yields < MAX_IDLE_YIELDS {
             yield_now().await;
-            let before = std::mem::replace(&mut count, self.count());
-            idle = if count > before { 0 } else { idle + 1 };
+
+            let before = count;
+            count = self.count_waiting();
+            if count > before {
+                idle_yields = 0;
+            } else {
+                idle_yields += 1;
+            }
         }
     }
 
-    fn count(&self) -> usize {
+    fn count_waiting(&self) -> usize {
         self.waiting.lock().commands.len()
     }
 
-    /// Returns the oldest commands, their callers and the time of the newest one. If there are none, the task must end.
-    fn next_batch(&self, last: BatchId) -> Option<(Vec<Command>, Vec<Caller>, Instant)> {
+    /// Takes the bundle that follows `last_id`. If there is none, the sending task must end.
+    fn next_bundle(&self, last_id: BatchId) -> Option<Bundle> {
         let mut waiting = self.waiting.lock();
-        let (mut commands, mut callers, mut newest, mut weight) = (Vec::new(), Vec::new(), None, 0);
-        while commands.len() < MAX_BATCH_COMMANDS
-            && let Some((command, caller)) = waiting.commands.pop_front()
-        {
-            if caller.reply.is_closed() {
-                continue;
-            }
-            weight += command.weight();
-            if commands.first().is_some_and(|first| {
-                weight > MAX_BATCH_WEIGHT
-                    || waiting.format_for(first) != waiting.format_for(&command)
-            }) {
-                waiting.commands.push_front((command, caller));
-                break;
-            }
-            commands.push(command);
-            newest = newest.max(Some(caller.since));
-            callers.push(caller);
+        let bundle = waiting.take_bundle();
+
+        if bundle.is_none() {
+            // The next command finds the id, and starts another task. As the lock is still held, no command is missed.
+            waiting.last_id = Some(last_id);
         }
-        waiting.last = newest.is_none().then_some(last);
-        Some((commands, callers, newest?))
+
+        bundle
     }
 
+    /// Sends one bundle, and returns the result of each command. Takes over the `seen` of each answer into `id`.
     async fn send(
         &self,
         id: &mut BatchId,
@@ -197,18 +255,24 @@ impl Session {
             match self.search.ask(request, attempts).await? {
                 Answer::Applied { outcomes, seen, full, refusals } if outcomes.len() == count => {
                     id.seen = seen;
+
+                    // The leader has accepted the bundle, so the queues have the format that it needs.
                     let mut waiting = self.waiting.lock();
                     waiting.format = waiting.format.max(request.format());
-                    return Ok(results(outcomes, full, refusals));
+                    return Ok(into_results(outcomes, full, refusals));
                 }
                 Answer::Full(reason) => return Err(ClientError::Full(reason)),
                 Answer::Forgotten { seen } => {
-                    let is_news = std::mem::replace(&mut id.seen, seen) != seen;
+                    let has_seen_more = seen != id.seen;
+                    id.seen = seen;
+
+                    // The founders do not know this session, and cannot tell whether the bundle is a repeat. If no
+                    // attempt can have run, it is none, and the leader's `seen` lets them accept it as a new one.
                     match request {
-                        Request::Batch(batch, _) | Request::Batch2(batch, _)
-                            if is_news && !attempts.may_have_run =>
+                        Request::Batch(sent_id, _) | Request::Batch2(sent_id, _)
+                            if has_seen_more && !attempts.may_have_run =>
                         {
-                            *batch = *id
+                            *sent_id = *id;
                         }
                         _ => {
                             return Err(ClientError::NoQuorum(
@@ -235,7 +299,7 @@ impl Refused {
 }
 
 /// Turns the outcomes that are refusals into errors. A leader of release 0.5 or before gives only the one reason `full`.
-fn results(
+fn into_results(
     outcomes: Vec<Outcome>,
     full: Option<String>,
     refusals: Vec<Refusal>,
@@ -249,13 +313,15 @@ fn results(
         });
     }
 
-    for Refusal { commands, reason, cause } in refusals {
+    // A later leader also gives the cause and the reason for each refused command.
+    for Refusal { commands: positions, reason, cause } in refusals {
         let refusal = Refused { cause, reason };
-        for command in commands {
-            if let Some(Err(error)) = results.get_mut(command) {
+        for position in positions {
+            if let Some(Err(error)) = results.get_mut(position) {
                 *error = refusal.clone();
             }
         }
     }
+
     results
 }
