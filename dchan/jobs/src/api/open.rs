@@ -1,3 +1,5 @@
+//! Opens a replicated queue: checks its options, and sends those that are set to the leader.
+
 use std::{
     fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, pin::Pin, sync::Arc,
     time::Duration,
@@ -30,7 +32,7 @@ pub struct OpenJobs<T> {
     message: PhantomData<fn(T)>,
 }
 
-/// The builder without the type of its jobs.
+/// The builder without the type of its jobs, so that the code which opens a queue is compiled only once.
 struct Opening {
     node: Node,
     replicated: Arc<Replicated>,
@@ -43,6 +45,7 @@ struct Opening {
     bound: BoundChange,
 }
 
+/// What opening does to the bound of the queue.
 #[derive(Clone, Copy)]
 enum BoundChange {
     Keep,
@@ -182,38 +185,54 @@ impl<T: 'static> IntoFuture for OpenJobs<T> {
 }
 
 impl Opening {
+    /// Creates the queue unless it exists, applies the options, and returns its name.
     fn open(&self) -> Erased<'_, Result<Namespace, OpenQueueError>> {
         Erased::new(async move {
             let name = Namespace::new(&self.name)?;
             self.check().map_err(OpenQueueError::Limit)?;
+
             let client = self.replicated.client();
             if self.settings.keep_outcomes == Some(Duration::ZERO) {
                 client.warn(&name, warnings::KEEPS_NO_OUTCOMES);
             }
+
             inherit_pause(client, &*self.local, &name).await?;
-            // What an older founder may refuse comes first, so that a refusal changes nothing.
+
+            // An older founder refuses a command that needs a later format. Such commands come first, so that a refusal
+            // changes nothing. The bound needs the latest format, and the settings or the limits may need format 2.
             if let BoundChange::Set(bound) = self.bound {
                 client.set_bound(&name, bound).await?;
             }
-            let opens_first = self.settings.format() > Format::One;
-            if opens_first {
+            if self.settings.format() > Format::One {
+                client.open(&name, self.settings.clone()).await?;
+                self.set_limits(&name).await?;
+            } else {
+                self.set_limits(&name).await?;
                 client.open(&name, self.settings.clone()).await?;
             }
-            if self.clears_limits || self.limits != Limits::default() || self.group_rate.is_some() {
-                client.limit(&name, self.limits, self.clears_limits, self.group_rate).await?;
-            }
-            if !opens_first {
-                client.open(&name, self.settings.clone()).await?;
-            }
+
+            // This node may still have jobs in a local queue of the same name.
             self.local.clone().hand_over(&name).await?;
             Ok(name)
         })
     }
 
+    /// Sends the limits, unless the builder leaves them all as they are.
+    async fn set_limits(&self, name: &Namespace) -> Result<(), ClientError> {
+        if !self.clears_limits && self.limits == Limits::default() && self.group_rate.is_none() {
+            return Ok(());
+        }
+
+        let client = self.replicated.client();
+        client.limit(name, self.limits, self.clears_limits, self.group_rate).await
+    }
+
     /// Returns why an option is out of range.
     fn check(&self) -> Result<(), String> {
         Retries::new(self.settings.attempts, self.settings.backoff).check()?;
-        self.group_rate.iter().try_for_each(|rate| rate.check("rate_per_group"))?;
+        if let Some(rate) = self.group_rate {
+            rate.check("rate_per_group")?;
+        }
         if let BoundChange::Set(bound) = self.bound {
             check_bound(bound)?;
         }

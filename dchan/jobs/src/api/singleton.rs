@@ -1,4 +1,7 @@
 //! Runs a task while this node has its lease. `leader/leases` is the other side.
+//!
+//! Each node that runs a singleton makes an *offer*: it asks the leader for the lease until it gets it, and then renews
+//! it. A node counts the lease from the moment at which it sent its request, so it stops before the leader revokes it.
 
 use std::{fmt, future::poll_fn, panic::AssertUnwindSafe, sync::Arc, task::Poll, time::Duration};
 
@@ -24,6 +27,7 @@ use crate::{
 /// How long a lease is valid after its last confirmed renewal was sent.
 const VALID_FOR: Duration = Duration::from_secs(10);
 
+/// How often the holder renews its lease.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
 
 /// How often a node asks for a lease that another one has.
@@ -64,14 +68,23 @@ pub enum SingletonError {
 /// One run of the application's task. An error is the reason of its failure.
 type Task<'a> = BoxFuture<'a, Result<(), String>>;
 
-/// One request for the lease, and the tenure that follows. Dropping it releases the lease.
+/// How one run of the task has ended.
+enum RunEnd {
+    Returned,
+    /// The task has returned an error or has panicked, for this reason.
+    Failed(String),
+    LeaseLost,
+}
+
+/// One try to get the lease, and the time for which this node then holds it. Dropping the offer releases the lease.
 struct Offer<'a> {
     singleton: &'a Singleton,
+    /// The random number by which the leader recognises the requests of this offer.
     id: u64,
-    /// False while the last answer was that it does not have the lease.
+    /// Whether the leader may have granted the lease, so that it must be released. A request without an answer counts.
     may_hold: bool,
     lease: Option<Lease>,
-    /// Holds up a graceful shutdown.
+    /// A graceful shutdown waits until all such receivers are dropped, and thus until the lease is released.
     stopping: watch::Receiver<bool>,
 }
 
@@ -109,12 +122,14 @@ impl Singleton {
         self.run_boxed(Box::new(start)).await
     }
 
+    /// Does the work of `run` without its type parameters, so that it is compiled only once.
     fn run_boxed<'a>(
         self,
         mut start: Box<dyn FnMut(Lease) -> Task<'a> + Send + 'a>,
     ) -> BoxFuture<'a, Result<(), SingletonError>> {
         Box::pin(async move {
             check_name("singleton", &self.name).map_err(SingletonError::Refused)?;
+
             let mut stopping = self.replicated.is_stopping.subscribe();
             tokio::select! {
                 biased;
@@ -125,41 +140,47 @@ impl Singleton {
         })
     }
 
+    /// Runs the task whenever this node gets the lease. Returns only if the founders refuse the singleton.
     async fn keep_offering<'a>(
         &self,
         start: &mut (dyn FnMut(Lease) -> Task<'a> + Send + 'a),
     ) -> Result<(), SingletonError> {
         let name = &*self.name;
-        let mut ends = 0_u32;
+        let mut recent_ends = 0_u32;
         loop {
             let mut offer = Offer::new(self);
             let lease = offer.acquire().await?;
             info!(target: SINGLETON, name, token = lease.token, "a singleton begins on this node");
+
             let began = Instant::now();
-            let result = tokio::select! {
+            let end = tokio::select! {
                 biased;
-                () = offer.keep_renewing(&lease) => None,
-                result = lease.guard(start(lease.clone())) => result,
+                () = offer.keep_renewing(&lease) => RunEnd::LeaseLost,
+                end = lease.guard(start(lease.clone())) => end,
             };
+            // The task is dropped by now, so another node may get the lease.
             drop(offer);
-            match result {
-                Some(Ok(())) => {
+
+            match end {
+                RunEnd::Returned => {
                     info!(target: SINGLETON, name, "a singleton has returned, and is offered again")
                 }
-                Some(Err(reason)) => {
+                RunEnd::Failed(reason) => {
                     warn!(target: SINGLETON, name, reason, "a singleton has failed, and is offered again")
                 }
-                None => {
+                RunEnd::LeaseLost => {
                     warn!(target: SINGLETON, name, "a singleton is stopped, because its lease could not be renewed");
+                    // The task is not at fault, so it needs no backoff.
                     continue;
                 }
             }
-            ends = if began.elapsed() > BACKOFF.longest {
-                1
-            } else {
-                ends.saturating_add(1)
-            };
-            sleep(BACKOFF.after(ends)).await;
+
+            // The backoff grows while the task keeps ending soon, and begins anew after a long run.
+            if began.elapsed() > BACKOFF.longest {
+                recent_ends = 0;
+            }
+            recent_ends = recent_ends.saturating_add(1);
+            sleep(BACKOFF.after(recent_ends)).await;
         }
     }
 }
@@ -190,17 +211,21 @@ impl Lease {
         self.deadline.lock().instant()
     }
 
-    /// Polls a task only while the lease is valid, as a timer can be late. Returns `None` once it is not.
-    async fn guard(&self, task: Task<'_>) -> Option<Result<(), String>> {
+    /// Runs a task, and checks the lease before each poll, because the timer for the end of the lease can be late.
+    async fn guard(&self, task: Task<'_>) -> RunEnd {
         let mut task = AssertUnwindSafe(task).catch_unwind();
-        let polling = poll_fn(|cx| {
-            if self.is_valid() {
-                task.poll_unpin(cx).map(Some)
-            } else {
-                Poll::Ready(None)
+        poll_fn(|cx| {
+            if !self.is_valid() {
+                return Poll::Ready(RunEnd::LeaseLost);
             }
-        });
-        Some(polling.await?.unwrap_or_else(|panic| Err(describe_panic(&*panic))))
+
+            task.poll_unpin(cx).map(|caught| match caught {
+                Ok(Ok(())) => RunEnd::Returned,
+                Ok(Err(reason)) => RunEnd::Failed(reason),
+                Err(panic) => RunEnd::Failed(describe_panic(&*panic)),
+            })
+        })
+        .await
     }
 }
 
@@ -210,23 +235,24 @@ impl<'a> Offer<'a> {
         Self { singleton, id: environment::unpredictable(), may_hold: false, lease: None, stopping }
     }
 
+    /// Asks for the lease until this node has it. Fails only if the founders refuse the singleton.
     async fn acquire(&mut self) -> Result<Lease, SingletonError> {
         let Singleton { node, replicated, name } = self.singleton;
         let log = LogLimit::default();
         loop {
+            // The lease counts from before the request, because the leader may grant it long before its answer arrives.
             let deadline = Deadline::after(VALID_FOR);
             let half_time = Deadline::after(VALID_FOR / 2);
+
             self.may_hold = true;
-            match replicated
-                .client()
-                .lease(self.request(LeaseAction::Acquire(node.addr().as_str().into())))
-                .await
-            {
+            let request = self.request(LeaseAction::Acquire(node.addr().as_str().into()));
+            match replicated.client().lease(request).await {
                 // Much of the lease has passed already. Asking again renews it.
                 Ok(Some(_)) if half_time.has_passed() => continue,
                 Ok(Some(token)) => {
-                    let deadline = Arc::new(Mutex::new(deadline));
-                    return Ok(self.lease.insert(Lease { token, deadline }).clone());
+                    let lease = Lease { token, deadline: Arc::new(Mutex::new(deadline)) };
+                    self.lease = Some(lease.clone());
+                    return Ok(lease);
                 }
                 Ok(None) => self.may_hold = false,
                 Err(ClientError::Refused(reason) | ClientError::Unable(reason)) => {
@@ -238,30 +264,40 @@ impl<'a> Offer<'a> {
                     }
                 }
             }
+
             sleep(OFFER_PERIOD).await;
         }
     }
 
-    /// Returns when the lease has ended.
+    /// Renews the lease, and returns when it has ended.
     async fn keep_renewing(&self, lease: &Lease) {
-        let mut next = lease.deadline() - VALID_FOR + RENEWAL_PERIOD;
+        let acquired_at = lease.deadline() - VALID_FOR;
+        let mut next_renewal = acquired_at + RENEWAL_PERIOD;
         loop {
-            sleep_until(next.min(lease.deadline())).await;
+            sleep_until(next_renewal.min(lease.deadline())).await;
             if !lease.is_valid() {
                 return;
             }
 
             let sent = Instant::now();
             let renewed = Deadline::after(VALID_FOR);
-            let renewing =
-                self.singleton.replicated.client().lease(self.request(LeaseAction::Renew));
-            match timeout_at(lease.deadline(), renewing).await {
-                _ if !lease.is_valid() => return,
+            let request = self.request(LeaseAction::Renew);
+            let renewing = self.singleton.replicated.client().lease(request);
+            let answer = timeout_at(lease.deadline(), renewing).await;
+
+            // A late answer must not revive a lease that others have already seen as ended.
+            if !lease.is_valid() {
+                return;
+            }
+            match answer {
                 Ok(Ok(Some(token))) if token == lease.token => *lease.deadline.lock() = renewed,
+                // The lease holds until its deadline, and the next renewal may find a leader.
                 Ok(Err(error)) => debug!(target: SINGLETON, %error, "a lease is not renewed"),
+                // The leader has revoked the lease, or the deadline has passed.
                 Ok(Ok(_)) | Err(_) => return,
             }
-            next = sent + RENEWAL_PERIOD;
+
+            next_renewal = sent + RENEWAL_PERIOD;
         }
     }
 
@@ -272,12 +308,16 @@ impl<'a> Offer<'a> {
 
 impl Drop for Offer<'_> {
     fn drop(&mut self) {
+        // The task may have passed clones of the lease to other threads, which must see its end before the release.
         if let Some(lease) = &self.lease {
             *lease.deadline.lock() = Deadline::after(Duration::ZERO);
         }
+
         if !self.may_hold {
             return;
         }
+
+        // The release lets another node begin without waiting for the lease to expire.
         let request = self.request(LeaseAction::Release);
         let replicated = self.singleton.replicated.clone();
         let stopping = self.stopping.clone();
@@ -285,6 +325,8 @@ impl Drop for Offer<'_> {
             if let Err(error) = replicated.client().lease(request).await {
                 debug!(target: SINGLETON, %error, "a lease is not released, and expires by itself");
             }
+
+            // A graceful shutdown may go on from here.
             drop(stopping);
         }));
     }

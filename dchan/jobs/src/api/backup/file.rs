@@ -29,11 +29,13 @@ const MAX_FRAME_LEN: u32 = 4 << 20;
 /// The file is fsynced after so many bytes. One large fsync would hold up a founder on the same disk.
 const SYNC_LEN: usize = 4 << 20;
 
-/// Writes a temporary file, which is removed unless it is finished.
+/// Writes a temporary file, which is removed unless it is finished. So an earlier backup is only replaced by a whole one.
 pub(super) struct Writer {
     file: NamedTempFile,
+    /// The name that the file gets when it is finished.
     path: PathBuf,
     checksum: Hasher,
+    /// The number of bytes since the last fsync.
     unsynced: usize,
 }
 
@@ -49,11 +51,14 @@ impl Writer {
             },
             Err(error) => return Err(error),
         };
+
+        // The temporary file is in the same directory, because a rename cannot cross file systems.
         let dir = path.parent().ok_or_else(no_regular_file)?;
         let file = tempfile::Builder::new()
             .prefix("dchan-backup-")
             .suffix(".part")
             .tempfile_in(dir)?;
+
         Ok(Self { file, path, checksum: Hasher::new(), unsynced: 0 })
     }
 
@@ -70,12 +75,14 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends one frame.
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
         self.checksum.update(frame);
         let file = self.file.as_file_mut();
         file.write_all(&(frame.len() as u32).to_le_bytes())?;
         file.write_all(frame)?;
         file.write_all(&self.checksum.clone().finalize().to_le_bytes())?;
+
         self.unsynced += frame.len();
         if self.unsynced >= SYNC_LEN {
             self.unsynced = 0;
@@ -90,7 +97,8 @@ impl Writer {
         self.file.persist(&self.path)?;
 
         // The backup is whole by now. Many network file systems cannot fsync a directory.
-        if let Some(dir) = self.path.parent().filter(|_| cfg!(unix))
+        if cfg!(unix)
+            && let Some(dir) = self.path.parent()
             && let Err(error) = File::open(dir).and_then(|dir| dir.sync_all())
         {
             warn!(target: targets::BACKUP, %error, path = %self.path.display(), "the backup is written, but its directory cannot be fsynced: a power failure may undo it");
@@ -100,6 +108,7 @@ impl Writer {
     }
 }
 
+/// Reads a backup from its start to its end, and verifies each frame.
 pub(super) struct Reader {
     file: File,
     checksum: Hasher,
@@ -114,9 +123,10 @@ impl Reader {
     }
 
     /// Goes to the start of the file, and reads all that precedes the records.
-    pub(super) fn head(&mut self) -> Result<(Head, Additions), BackupError> {
+    pub(super) fn read_head(&mut self) -> Result<(Head, Additions), BackupError> {
         self.file.rewind()?;
         self.checksum.reset();
+
         let mut magic = Vec::new();
         (&self.file).take(MAGIC.len() as u64).read_to_end(&mut magic)?;
         if magic != MAGIC {
@@ -124,47 +134,63 @@ impl Reader {
                 "the file is no backup of dchan, or was converted as text".into(),
             ));
         }
-        match self.number()? {
-            1 => Ok((self.frame()?, Additions::default())),
-            2 => Ok((self.frame()?, self.frame()?)),
-            version => Err(BackupError::Invalid(format!(
+
+        let version = self.read_u32()?;
+        match version {
+            1 => Ok((self.read_frame()?, Additions::default())),
+            2 => {
+                let head = self.read_frame()?;
+                let additions = self.read_frame()?;
+                Ok((head, additions))
+            }
+            _ => Err(BackupError::Invalid(format!(
                 "the backup has version {version}: expected 1 or 2. Upgrade dchan"
             ))),
         }
     }
 
-    /// Returns `None` at the end of the backup.
-    pub(super) fn sections(&mut self) -> Result<Option<Vec<Section>>, BackupError> {
-        let sections: Vec<_> = self.frame()?;
+    /// Returns the sections of the next frame, or `None` at the end of the backup.
+    pub(super) fn read_sections(&mut self) -> Result<Option<Vec<Section>>, BackupError> {
+        let sections: Vec<_> = self.read_frame()?;
         if !sections.is_empty() {
             return Ok(Some(sections));
         }
+
+        // The empty frame must be the last thing in the file.
         match self.file.read(&mut [0])? {
             0 => Ok(None),
             _ => Err(BackupError::Invalid("the file goes on after the end of the backup".into())),
         }
     }
 
-    fn frame<T: DeserializeOwned>(&mut self) -> Result<T, BackupError> {
+    fn read_frame<T: DeserializeOwned>(&mut self) -> Result<T, BackupError> {
         let at = self.file.stream_position()?;
         let damaged = || BackupError::Invalid(format!("the backup is damaged after byte {at}"));
-        let len = Some(self.number()?).filter(|len| *len <= MAX_FRAME_LEN).ok_or_else(damaged)?;
-        let mut bytes = vec![0; len as usize];
-        self.fill(&mut bytes)?;
-        self.checksum.update(&bytes);
-        if self.number()? != self.checksum.clone().finalize() {
+
+        // No checksum has covered the length yet, so it must not cause a huge allocation.
+        let len = self.read_u32()?;
+        if len > MAX_FRAME_LEN {
             return Err(damaged());
         }
+        let mut bytes = vec![0; len as usize];
+        self.read_exact(&mut bytes)?;
+
+        self.checksum.update(&bytes);
+        let stored_checksum = self.read_u32()?;
+        if stored_checksum != self.checksum.clone().finalize() {
+            return Err(damaged());
+        }
+
         dchan_core::decode(&bytes).ok_or_else(damaged)
     }
 
-    fn number(&mut self) -> Result<u32, BackupError> {
+    fn read_u32(&mut self) -> Result<u32, BackupError> {
         let mut bytes = [0; 4];
-        self.fill(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(u32::from_le_bytes(bytes))
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         self.file.read_exact(bytes).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 BackupError::Invalid("the backup is cut off or damaged".into())

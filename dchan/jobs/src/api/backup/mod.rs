@@ -1,4 +1,7 @@
 //! Backups of all queues, and their restore.
+//!
+//! A backup is a head, followed by *frames*. A frame has *sections*, each of which has some *records* of one queue. The
+//! frame without sections ends the backup. `take` writes such a `file`, and `restore` reads it.
 
 mod file;
 mod restore;
@@ -35,6 +38,7 @@ pub struct Backup {
     on_progress: Box<OnProgress>,
 }
 
+/// Gets the number of jobs so far, and the number of all jobs.
 type OnProgress = dyn Fn(u64, u64) + Send + Sync;
 
 /// What a backup contains.
@@ -132,6 +136,7 @@ impl BackupSummary {
         }
     }
 
+    /// Adds the records of one frame.
     fn count(&mut self, frame: &[Section]) {
         for record in frame.iter().flat_map(|section| &section.records) {
             match record {

@@ -26,24 +26,27 @@ use crate::{
 };
 
 /// The number of records for each queue.
-type Counts = BTreeMap<Namespace, u64>;
+type RecordCounts = BTreeMap<Namespace, u64>;
 
-/// A file that is whole, and open after its head.
-struct Checked {
+/// A file that has been read once, and is whole. Its reader stands after the head.
+///
+/// `records`, `memory` and `summary` cover only the queues that are to be restored.
+struct CheckedFile {
     reader: Reader,
     head: Head,
     additions: Additions,
-    /// These three cover only the queues that are to be restored.
-    records: Counts,
-    /// What they will take on each founder, in bytes.
+    records: RecordCounts,
+    /// The memory that the queues will take on each founder, in bytes.
     memory: u64,
     summary: BackupSummary,
 }
 
+/// Restores a backup. All checks come before the first change.
 pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     let client = backup.replicated.client();
     let file = open(backup.path.clone(), backup.only.clone()).await?;
 
+    // The queues that are not restored stay, and need their memory, too.
     let mut memory = file.memory;
     for queue in queues(client).await? {
         if file.records.contains_key(&queue.name) {
@@ -54,7 +57,7 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     }
     check_memory(&backup.replicated.node, memory).await?;
 
-    // Only these can need an upgrade of the founders, so they come before all other changes.
+    // Bounds need the latest format, which older founders refuse. So they come before all other changes.
     let bounds = file
         .additions
         .bounds
@@ -62,12 +65,14 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
         .filter(|(queue, _)| file.records.contains_key(queue));
     try_join_all(bounds.map(|(queue, bound)| client.set_bound(queue, Some(*bound)))).await?;
 
+    // The fencing tokens of singletons must exceed those that the cluster of the backup has handed out.
     match client.ask(Request::RestoreToken(file.head.last_token)).await? {
         Answer::Committed => {}
         Answer::Full(reason) => return Err(ClientError::Full(reason).into()),
         _ => return Err(ClientError::unexpected().into()),
     }
-    fill(&backup, file)
+
+    send_records(&backup, file)
         .await
         .map_err(|error| BackupError::Unfinished(Box::new(error)))
 }
@@ -111,7 +116,8 @@ pub fn check_backup(
     })
 }
 
-async fn open(path: PathBuf, only: Vec<Namespace>) -> Result<Checked, BackupError> {
+/// Opens and checks a file, on a thread that may block.
+async fn open(path: PathBuf, only: Vec<Namespace>) -> Result<CheckedFile, BackupError> {
     blocking(move || check_file(Reader::open(&path)?, &only)).await
 }
 
@@ -120,15 +126,22 @@ pub fn resume_restored(client: &Client) -> Erased<'_, Result<usize, QueueError>>
     Erased::new(async move {
         let mut restored = queues(client).await?;
         restored.retain(|queue| queue.restore.is_some());
-        if let Some(queue) = restored.iter().find(|it| it.restore.is_some_and(|it| !it.is_whole)) {
-            return Err(refusal(
-                &queue.name,
-                "has only a part of its backup: repeat the restore first",
-            ));
+
+        for queue in &restored {
+            if queue.restore.is_some_and(|restore| !restore.is_whole) {
+                return Err(refusal(
+                    &queue.name,
+                    "has only a part of its backup: repeat the restore first",
+                ));
+            }
         }
-        let resume =
-            |queue: &QueueStatus| submit(client, queue.name.clone(), Action::ResumeRestored);
-        count_resumed(&join_all(restored.iter().map(resume)).await)
+
+        let mut resumes = Vec::new();
+        for queue in &restored {
+            resumes.push(submit(client, queue.name.clone(), Action::ResumeRestored));
+        }
+        let results = join_all(resumes).await;
+        count_resumed(&results)
     })
 }
 
@@ -136,12 +149,19 @@ pub fn resume_restored(client: &Client) -> Erased<'_, Result<usize, QueueError>>
 fn count_resumed(results: &[Result<(), QueueError>]) -> Result<usize, QueueError> {
     let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
     let resumed = results.len() - errors.len();
+
+    // An unconfirmed change goes before other errors, because its queue may have been resumed.
     let unconfirmed = errors.iter().find(|error| matches!(error, QueueError::Unconfirmed(_)));
-    let reason = match unconfirmed.or(errors.first()).copied() {
-        None => return Ok(resumed),
-        Some(error) if resumed == 0 => return Err(error.clone()),
-        Some(QueueError::Unconfirmed(reason)) => reason.clone(),
-        Some(error) => error.to_string(),
+    let Some(error) = unconfirmed.or(errors.first()).copied() else {
+        return Ok(resumed);
+    };
+    if resumed == 0 {
+        return Err(error.clone());
+    }
+
+    let reason = match error {
+        QueueError::Unconfirmed(reason) => reason.clone(),
+        error => error.to_string(),
     };
     let all = results.len();
     Err(QueueError::Unconfirmed(format!(
@@ -149,27 +169,30 @@ fn count_resumed(results: &[Result<(), QueueError>]) -> Result<usize, QueueError
     )))
 }
 
-/// Reads the whole file. Blocks.
-fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupError> {
-    let (head, additions) = reader.head()?;
-    additions
-        .bounds
-        .iter()
-        .try_for_each(|(_, bound)| check_bound(Some(*bound)))
-        .map_err(BackupError::Invalid)?;
+/// Reads and checks the whole file, and counts what it has for the queues `only`, or for all. Blocks.
+fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<CheckedFile, BackupError> {
+    let (head, additions) = reader.read_head()?;
+    for (_, bound) in &additions.bounds {
+        check_bound(Some(*bound)).map_err(BackupError::Invalid)?;
+    }
 
     let mut summary = BackupSummary::new(&head);
     let mut memory = RestoredMemory::default();
-    let mut counts = Counts::new();
-    while let Some(mut sections) = reader.sections()? {
+    let mut counts = RecordCounts::new();
+    while let Some(mut sections) = reader.read_sections()? {
         sections.retain(|section| only.is_empty() || only.contains(&section.queue));
         summary.count(&sections);
+
         for Section { queue, records } in sections {
             check_records(&records).map_err(BackupError::Invalid)?;
-            let is_first = matches!(records.first(), Some(Record::Queue(_)));
-            if is_first == counts.contains_key(&queue) || counts.len() > MAX_QUEUES {
+
+            // The first section of a queue begins with the record of the queue itself, and no later section does.
+            let declares_queue = matches!(records.first(), Some(Record::Queue(_)));
+            let is_new_queue = !counts.contains_key(&queue);
+            if declares_queue != is_new_queue || counts.len() > MAX_QUEUES {
                 return Err(BackupError::Invalid("the queues of the backup are malformed".into()));
             }
+
             memory.add(&records);
             *counts.entry(queue).or_default() += records.len() as u64;
         }
@@ -183,19 +206,22 @@ fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupE
         .into());
     }
 
-    reader.head()?;
-    Ok(Checked { reader, head, additions, records: counts, memory: memory.total(), summary })
+    // Goes back to the first record, for the restore.
+    reader.read_head()?;
+    Ok(CheckedFile { reader, head, additions, records: counts, memory: memory.total(), summary })
 }
 
 const NOT_EMPTY: &str = "has jobs, and a restore fills only empty queues. To restore others and keep this one, name them with \
      `dchan restore FILE --queue NAME`. To replace this one, export and discard its jobs";
 
+/// Checks that an existing queue can take the records of the backup with this head.
 fn check_queue(queue: &QueueStatus, head: &Head) -> Result<(), QueueError> {
     match queue.restore {
         Some(restore) if restore.backup != head.id => Err(refusal(
             &queue.name,
             "is being restored from another backup: finish that, or delete the queue after exporting any newer jobs",
         )),
+        // This is a repeat, and the queue still has all records that it has got.
         Some(restore) if !restore.is_changed => Ok(()),
         _ if queue.jobs == JobCounts::default() => Ok(()),
         Some(_) => Err(refusal(
@@ -206,36 +232,48 @@ fn check_queue(queue: &QueueStatus, head: &Head) -> Result<(), QueueError> {
     }
 }
 
-async fn fill(backup: &Backup, file: Checked) -> Result<BackupSummary, BackupError> {
-    let Checked { mut reader, head, records, summary: whole, .. } = file;
+/// Reads the file a second time, and sends its records to the leader, one frame at a time.
+async fn send_records(backup: &Backup, file: CheckedFile) -> Result<BackupSummary, BackupError> {
+    let CheckedFile { mut reader, head, records, summary: whole, .. } = file;
     let client = backup.replicated.client();
     let position = |record| RestorePosition { backup: head.id, record };
+
     let mut summary = BackupSummary::new(&head);
-    let mut sent = Counts::new();
-    while let (Some(mut sections), rest) =
-        blocking(move || Ok((reader.sections()?, reader))).await?
-    {
-        reader = rest;
+    let mut sent = RecordCounts::new();
+    loop {
+        // The reader moves to a thread that may block, and comes back with the frame.
+        let (frame, returned) = blocking(move || Ok((reader.read_sections()?, reader))).await?;
+        let Some(mut sections) = frame else {
+            break;
+        };
+        reader = returned;
+
         sections.retain(|section| records.contains_key(&section.queue));
         summary.count(&sections);
+
+        // Each command has the position of its first record, so that a repeated restore adds only what a queue lacks.
         let mut commands = Vec::new();
         for Section { queue, records } in sections {
-            let next = sent.entry(queue.clone()).or_default();
-            commands.push(submit(
-                client,
-                queue,
-                Action::Restore(position(*next), encode(&records)),
-            ));
-            *next += records.len() as u64;
+            let next_record = sent.entry(queue.clone()).or_default();
+            let action = Action::Restore(position(*next_record), encode(&records));
+            commands.push(submit(client, queue, action));
+            *next_record += records.len() as u64;
         }
         try_join_all(commands).await?;
         (backup.on_progress)(summary.jobs, whole.jobs);
     }
-    let complete = |(queue, end)| submit(client, queue, Action::Restored(position(end)));
-    try_join_all(records.into_iter().map(complete)).await?;
+
+    // Only a queue that is marked as whole can be resumed.
+    let mut commands = Vec::new();
+    for (queue, end) in records {
+        commands.push(submit(client, queue, Action::Restored(position(end))));
+    }
+    try_join_all(commands).await?;
+
     Ok(summary)
 }
 
+/// Submits a command of a restore, and turns the outcomes that mean a failure into errors.
 async fn submit(client: &Client, queue: Namespace, action: Action) -> Result<(), QueueError> {
     match client.submit(&queue, action).await? {
         Outcome::Changed { .. } => Ok(()),
@@ -245,6 +283,7 @@ async fn submit(client: &Client, queue: Namespace, action: Action) -> Result<(),
     }
 }
 
+/// Lists the queues. A cluster that has never had any has no leader to ask.
 async fn queues(client: &Client) -> Result<Vec<QueueStatus>, ClientError> {
     if client.is_in_use().await? {
         client.queues().await

@@ -13,30 +13,34 @@ use crate::{
     protocol::{Answer, BackupRequest, Request},
 };
 
-/// How often a backup begins. Only the leader that has taken a snapshot can read it.
+/// How often a backup is begun. It begins anew after a failover, because only the old leader has its snapshot.
 const MAX_ATTEMPTS: usize = 3;
 
+/// Writes a backup of all queues.
 pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     if !backup.replicated.client().is_in_use().await? {
         return Err(QueueError::Refused("the cluster has no replicated queues".into()).into());
     }
+
     for _ in 0..MAX_ATTEMPTS {
         if let Some(summary) = attempt(&backup).await? {
             return Ok(summary);
         }
     }
+
     let reason = format!(
         "the backup was interrupted {MAX_ATTEMPTS} times: the leader has changed, or the writing has stalled"
     );
     Err(QueueError::NoQuorum(reason).into())
 }
 
-/// Returns `None` if the snapshot is gone before its end.
+/// Has the leader take a snapshot, and writes that to the file. Returns `None` if the snapshot is gone before its end.
 async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> {
-    let ask = |request| backup.replicated.client().ask(Request::Backup(request));
+    let client = backup.replicated.client();
     let path = backup.path.clone();
     let mut writer = blocking(move || Ok(Writer::create(&path)?)).await?;
-    let (head, additions) = begin(backup.replicated.client()).await?;
+
+    let (head, additions) = begin(client).await?;
     let own_head = head.clone();
     writer = blocking(move || {
         writer.write_head(&own_head, &additions)?;
@@ -46,20 +50,26 @@ async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> 
 
     let mut summary = BackupSummary::new(&head);
     for index in 0.. {
-        let frame = match ask(BackupRequest::Frame { backup: head.id, index }).await? {
+        let request = Request::Backup(BackupRequest::Frame { backup: head.id, index });
+        let frame = match client.ask(request).await? {
             Answer::BackupFrame(Some(frame)) => frame,
             Answer::BackupFrame(None) => return Ok(None),
             _ => return Err(ClientError::unexpected().into()),
         };
         let sections: Vec<Section> =
             dchan_core::decode(&frame).ok_or_else(ClientError::unexpected)?;
+
+        // The empty frame is written too, as it marks the end of the file.
         writer = write(writer, frame).await?;
         if sections.is_empty() {
             break;
         }
+
         summary.count(&sections);
         (backup.on_progress)(summary.jobs, head.jobs);
     }
+
+    // A file that lacks jobs must not get the name of a backup.
     if summary.jobs != head.jobs {
         return Err(ClientError::unexpected().into());
     }
@@ -67,12 +77,14 @@ async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> 
     Ok(Some(summary))
 }
 
+/// Has the leader take a snapshot, and returns all that precedes its records.
 async fn begin(client: &Client) -> Result<(Head, Additions), ClientError> {
     let answer = match client.ask_if_known(Request::Backup(BackupRequest::Begin2)).await? {
         Some(answer) => answer,
         // A leader of release 0.5 knows only the earlier request, and its queues have nothing that version 1 lacks.
         None => client.ask(Request::Backup(BackupRequest::Begin)).await?,
     };
+
     match answer {
         Answer::BackupBegun2(head, additions) => Ok((head, additions)),
         Answer::BackupBegun(head) => Ok((head, Additions::default())),
@@ -80,6 +92,7 @@ async fn begin(client: &Client) -> Result<(Head, Additions), ClientError> {
     }
 }
 
+/// Appends a frame on a thread that may block, and gives the writer back.
 async fn write(mut writer: Writer, frame: Bytes) -> Result<Writer, BackupError> {
     blocking(move || {
         writer.write(&frame)?;

@@ -1,3 +1,5 @@
+//! The operations on the jobs of one group.
+
 use dchan_core::JobCounts;
 
 use crate::{JobState, QueueError, QueueJob, ReplicatedQueue};
@@ -26,11 +28,8 @@ impl JobGroup {
         most: usize,
     ) -> Result<Vec<QueueJob>, QueueError> {
         let after = after.map(|job| job.number);
-        Ok(self
-            .queue
-            .client()
-            .jobs_of(self.queue.name(), Some(&self.name), state, after, most)
-            .await?)
+        let client = self.queue.client();
+        Ok(client.jobs_of(self.queue.name(), Some(&self.name), state, after, most).await?)
     }
 
     /// Makes each failed job ready once, and resets its attempt count. Returns their number.

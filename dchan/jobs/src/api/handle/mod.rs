@@ -1,3 +1,5 @@
+//! The handle of a replicated queue. Its methods add the type of the jobs to those of the `client`.
+
 mod group;
 mod push;
 mod push_all;
@@ -200,12 +202,8 @@ impl<T> ReplicatedQueue<T> {
 
     /// Returns the number of unfinished jobs in each state.
     pub async fn counts(&self) -> Result<JobCounts, QueueError> {
-        Ok(self
-            .client()
-            .status(&self.name)
-            .await?
-            .map(|status| status.jobs)
-            .unwrap_or_default())
+        let status = self.client().status(&self.name).await?;
+        Ok(status.map(|status| status.jobs).unwrap_or_default())
     }
 
     /// Lists up to `most` jobs that are in `state`, in push order.
@@ -218,7 +216,8 @@ impl<T> ReplicatedQueue<T> {
         after: Option<&QueueJob>,
         most: usize,
     ) -> Result<Vec<QueueJob>, QueueError> {
-        Ok(self.client().jobs(&self.name, state, after.map(|job| job.number), most).await?)
+        let after = after.map(|job| job.number);
+        Ok(self.client().jobs(&self.name, state, after, most).await?)
     }
 
     /// Returns the jobs of one [group](ReplicatedPush::group), to count, list, retry or cancel them.
@@ -241,8 +240,11 @@ impl<T> ReplicatedQueue<T> {
         let Some((_, message)) = self.client().read(&self.name, job).await? else {
             return Ok(None);
         };
-        let read = self.node.read_stored(&self.name, &message);
-        read.map(Some).map_err(|misfit| QueueError::Unreadable(misfit.to_string()))
+
+        match self.node.read_stored(&self.name, &message) {
+            Ok(job) => Ok(Some(job)),
+            Err(mismatch) => Err(QueueError::Unreadable(mismatch.to_string())),
+        }
     }
 
     /// Makes a failed or delayed job ready immediately, and resets its attempt count.
@@ -272,19 +274,22 @@ impl<T> ReplicatedQueue<T> {
 
     /// Returns whether the queue is [paused](Self::pause).
     pub async fn is_paused(&self) -> Result<bool, QueueError> {
-        Ok(self.client().status(&self.name).await?.is_some_and(|status| status.is_paused))
+        let status = self.client().status(&self.name).await?;
+        Ok(status.is_some_and(|status| status.is_paused))
     }
 
     /// Applies a change, which may concern many jobs, and returns their number.
     pub async fn change(&self, change: QueueChange) -> Result<usize, QueueError> {
         loop {
-            match self.client().change(&self.name, change.clone()).await? {
-                // The queue was deleted, and a push would create it again without the pause.
-                None if change == QueueChange::Pause => {
-                    self.client().open(&self.name, Settings::default()).await?
-                }
-                jobs => return Ok(jobs.unwrap_or(0)),
+            if let Some(jobs) = self.client().change(&self.name, change.clone()).await? {
+                return Ok(jobs);
             }
+
+            // The queue was deleted. Only a pause still matters, because a push would create the queue again without it.
+            if change != QueueChange::Pause {
+                return Ok(0);
+            }
+            self.client().open(&self.name, Settings::default()).await?;
         }
     }
 

@@ -1,3 +1,5 @@
+//! The push of one job: its options, its encoding and its span. The `client` does the rest.
+
 use std::{
     fmt,
     future::IntoFuture,
@@ -23,10 +25,12 @@ use crate::{
 pub struct ReplicatedPush<T> {
     queue: ReplicatedQueue<T>,
     job: T,
-    new: NewJob,
+    metadata: NewJob,
     options: PushOptions,
+    /// `None` unless one of these options is set, because founders of release 0.4 refuse them.
     extras: Option<Box<PushExtras>>,
     headers: Headers,
+    /// Whether the caller has replaced the random id.
     has_own_id: bool,
 }
 
@@ -35,7 +39,7 @@ impl<T> ReplicatedPush<T> {
         Self {
             queue,
             job,
-            new: NewJob::new(JobId(fastrand::u128(..))),
+            metadata: NewJob::new(JobId(fastrand::u128(..))),
             options: PushOptions::default(),
             extras: None,
             headers: Headers::default(),
@@ -49,7 +53,9 @@ impl<T> ReplicatedPush<T> {
     /// clock only measures the time during which all of them were down.
     #[doc(alias = "delay")]
     pub fn after(mut self, delay: Duration) -> Self {
-        self.new.delay = millis(delay);
+        self.metadata.delay = millis(delay);
+
+        // A time from an earlier call of `at` would override the delay.
         if let Some(extras) = &mut self.extras {
             extras.at = None;
         }
@@ -62,7 +68,7 @@ impl<T> ReplicatedPush<T> {
     #[doc(alias = "scheduled_at")]
     pub fn at(mut self, time: SystemTime) -> Self {
         // Only warnings depend on this estimate.
-        self.new.delay = millis(delay_until(time));
+        self.metadata.delay = millis(delay_until(time));
         self.extras.get_or_insert_default().set_at(time);
         self
     }
@@ -85,7 +91,7 @@ impl<T> ReplicatedPush<T> {
     /// its key.
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
-        self.new.unique = Some(key.into().into());
+        self.metadata.unique = Some(key.into().into());
         self
     }
 
@@ -131,7 +137,7 @@ impl<T> ReplicatedPush<T> {
     /// [cancelled](ReplicatedQueue::cancel) and its worker is still stopping it, the push waits for up to 10 s, and then
     /// fails with [`PushError::Disk`]. A job above 256 KiB fails at once.
     pub fn id(mut self, id: JobId) -> Self {
-        self.new.id = id;
+        self.metadata.id = id;
         self.has_own_id = true;
         self
     }
@@ -142,7 +148,7 @@ impl<T> ReplicatedPush<T> {
     /// Each remembered id takes about 120 bytes of memory on each founder.
     #[doc(alias = "idempotency")]
     pub fn remember(mut self, time: Duration) -> Self {
-        self.new.remember = millis(time);
+        self.metadata.remember = millis(time);
         self
     }
 
@@ -153,27 +159,37 @@ impl<T> ReplicatedPush<T> {
     }
 }
 
-/// Begins a push. Small jobs are added in the order of these calls.
+/// Begins a push at once, and returns the future of its result. Small jobs are added in the order of these calls.
 pub(super) fn begin<T: Serialize + 'static>(
     queue: &ReplicatedQueue<T>,
     job: T,
-    new: NewJob,
+    metadata: NewJob,
     options: PushOptions,
     extras: Option<Box<PushExtras>>,
     mut headers: Headers,
 ) -> impl Future<Output = Result<PushOutcome, PushError<T>>> {
-    let id = new.id;
-    let begun = StoredMessage::new(&job).map(|message| {
-        let span = begin_pushing(queue.name(), id, &mut headers);
-        (span, queue.client().push_with(queue.name(), new, options, extras, &headers, message))
-    });
+    let id = metadata.id;
+    let begun = match StoredMessage::new(&job) {
+        Ok(message) => {
+            let name = queue.name();
+            let span = begin_pushing(name, id, &mut headers);
+            let pushing =
+                queue.client().push_with(name, metadata, options, extras, &headers, message);
+            Ok((span, pushing))
+        }
+        Err(error) => Err(error),
+    };
+
+    // The future keeps the job only to give it back with an error.
     async move {
         let (span, pushing) = match begun {
             Ok(begun) => begun,
             Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
         };
+
         let pushed = pushing.await;
         span.end(pushed.as_ref().err().map(kind_of));
+
         match pushed {
             Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),
             Ok(Outcome::Known { id, state }) => Ok(PushOutcome::Known { id, state }),
@@ -191,13 +207,14 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { queue, job, new, options, extras, headers, has_own_id } = self;
+        let Self { queue, job, metadata, options, extras, headers, has_own_id } = self;
         Box::pin(async move {
-            if new.remember > 0 && !has_own_id {
+            if metadata.remember > 0 && !has_own_id {
                 queue.client().warn(queue.name(), warnings::REMEMBERS_RANDOM_ID);
             }
             headers.check().map_err(PushError::Headers)?;
-            begin(&queue, job, new, options, extras, headers).await
+
+            begin(&queue, job, metadata, options, extras, headers).await
         })
     }
 }
@@ -205,7 +222,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
 impl<T> fmt::Debug for ReplicatedPush<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReplicatedPush")
-            .field("id", &self.new.id)
+            .field("id", &self.metadata.id)
             .finish_non_exhaustive()
     }
 }

@@ -1,3 +1,5 @@
+//! The push of many jobs, which keeps enough single pushes in flight to fill the bundles of the session.
+
 use std::{
     collections::VecDeque,
     fmt,
@@ -19,8 +21,8 @@ use crate::{
     protocol::{MAX_BATCH_COMMANDS, PushExtras},
 };
 
-/// One batch is encoded while another is committed.
-const MAX_OPEN: usize = 2 * MAX_BATCH_COMMANDS;
+/// The number of pushes in flight. One bundle is encoded while another is committed.
+const MAX_IN_FLIGHT: usize = 2 * MAX_BATCH_COMMANDS;
 
 /// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
 ///
@@ -52,6 +54,7 @@ impl<T> PushAll<T> {
 
     /// [Delays](crate::ReplicatedPush::after) the jobs.
     pub fn after(mut self, delay: Duration) -> Self {
+        // A time from an earlier call of `at` would override the delay.
         if let Some(extras) = &mut self.extras {
             extras.at = None;
         }
@@ -99,25 +102,25 @@ impl<T> PushAll<T> {
 
 impl<T: Serialize + Send + 'static> PushAll<T> {
     async fn run(mut self) -> Result<Vec<JobId>, PushAllError<T>> {
-        let (mut added, mut errors, mut open) = (Vec::new(), Vec::new(), FuturesOrdered::new());
+        let mut added = Vec::new();
+        let mut errors = Vec::new();
+        let mut in_flight = FuturesOrdered::new();
         loop {
+            // After an error, no push begins. Those in flight are still awaited, so that each job is accounted for.
             while errors.is_empty()
-                && open.len() < MAX_OPEN
+                && in_flight.len() < MAX_IN_FLIGHT
                 && let Some(job) = self.jobs.pop_front()
             {
-                let new =
-                    NewJob { delay: millis(self.delay), ..NewJob::new(JobId(fastrand::u128(..))) };
+                let id = JobId(fastrand::u128(..));
+                let metadata = NewJob { delay: millis(self.delay), ..NewJob::new(id) };
                 let options = self.options.clone();
-                open.push_back(push::begin(
-                    &self.queue,
-                    job,
-                    new,
-                    options,
-                    self.extras.clone(),
-                    Headers::default(),
-                ));
+                let extras = self.extras.clone();
+                let pushing =
+                    push::begin(&self.queue, job, metadata, options, extras, Headers::default());
+                in_flight.push_back(pushing);
             }
-            match open.next().await {
+
+            match in_flight.next().await {
                 Some(Ok(outcome)) => added.push(outcome.id()),
                 Some(Err(error)) => errors.push(error),
                 None if errors.is_empty() => return Ok(added),
@@ -148,7 +151,10 @@ impl<T> fmt::Display for PushAllError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = self.added.len() + self.errors.len() + self.unsent.len();
         write!(f, "only {} of {all} jobs are confirmed", self.added.len())?;
-        self.errors.first().map_or(Ok(()), |error| write!(f, ": {error}"))
+        if let Some(error) = self.errors.first() {
+            write!(f, ": {error}")?;
+        }
+        Ok(())
     }
 }
 

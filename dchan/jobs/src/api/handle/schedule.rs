@@ -1,5 +1,8 @@
+//! The declaration of a schedule.
+
 use std::{fmt, future::IntoFuture, pin::Pin};
 
+use bytes::Bytes;
 use dchan_core::{Headers, StoredMessage};
 use serde::Serialize;
 
@@ -14,19 +17,20 @@ pub struct DeclareSchedule<T> {
     queue: ReplicatedQueue<T>,
     name: String,
     job: T,
-    /// Without its content.
+    /// Its content stays empty until the builder is awaited, and `job` is encoded.
     recurring: Recurring,
 }
 
 impl<T> DeclareSchedule<T> {
     pub(crate) fn new(queue: ReplicatedQueue<T>, name: String, timing: Timing, job: T) -> Self {
-        let (priority, group, content) = Default::default();
-        Self {
-            queue,
-            name,
-            job,
-            recurring: Recurring { timing, priority, group, may_overlap: false, content },
-        }
+        let recurring = Recurring {
+            timing,
+            priority: Priority::default(),
+            group: None,
+            may_overlap: false,
+            content: Bytes::new(),
+        };
+        Self { queue, name, job, recurring }
     }
 
     /// Lets each tick add a job, even while that of the previous tick is waiting, delayed or running.
@@ -58,9 +62,12 @@ impl<T: Serialize + Send + 'static> IntoFuture for DeclareSchedule<T> {
             let message = StoredMessage::new(&job).map_err(|error| {
                 QueueError::Refused(format!("the job cannot be encoded: {error}"))
             })?;
+
+            // The header for the time of the tick is only a placeholder, which the leader fills in for each job.
             let headers =
                 Headers::from_iter([(NAME_HEADER, name.as_str()), (content::TICK_HEADER, "")]);
             let recurring = Recurring { content: content::encode(&headers, &message), ..recurring };
+
             Ok(queue.client().schedule(queue.name(), name.into(), recurring).await?)
         })
     }
