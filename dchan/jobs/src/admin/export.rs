@@ -22,7 +22,7 @@ pub struct Export<'a> {
     after: Option<u64>,
     /// The number of the first job that was pushed after the export began.
     end: Option<u64>,
-    /// The retry options in the last page.
+    /// The retry options of the jobs in the last page, by their numbers.
     retries: Vec<(u64, Retries)>,
 }
 

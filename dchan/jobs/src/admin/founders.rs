@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use dchan_core::{Addr, CallError, FounderChange, MembershipError, Node, NodeId, internal::Erased};
+use dchan_core::{
+    Addr, CallError, Founder, FounderChange, MembershipError, Node, NodeId, internal::Erased,
+};
 use dchan_raft::internal::{Replica, ReplicaState};
 use tokio::time::{Instant, sleep};
 
@@ -24,24 +26,32 @@ pub fn change_founders<'a>(
     change: FounderChange,
 ) -> Erased<'a, Result<(), MembershipError>> {
     Erased::new(async move {
-        // While most founders are silent, the change waits for them. They are asked again after it.
+        // If most founders are silent, it is unknown whether there are queues. The change then waits for the founders, and
+        // they are asked again after it.
         let is_in_use = client.is_in_use().await == Ok(true);
         if is_in_use {
             check(node, client, &change)
                 .await
                 .map_err(MembershipError::FoundersNotChanged)?;
         }
+
         // A membership without founders refuses the change itself.
-        let before = node.founders().await.unwrap_or_default().iter().map(|one| one.id).collect();
+        let founders = node.founders().await.unwrap_or_default();
+        let before = founders.iter().map(|founder| founder.id).collect();
         node.change_founders(change.clone()).await?;
+
         // The first queue may have been opened during the change.
-        let unknown = |error: ClientError| MembershipError::QueuesNotMoved(error.to_string());
-        if is_in_use || client.is_in_use().await.map_err(unknown)? {
-            wait_for_move(node, client, &change, &before)
-                .await
-                .map_err(MembershipError::QueuesNotMoved)?;
+        if !is_in_use {
+            match client.is_in_use().await {
+                Ok(true) => {}
+                Ok(false) => return Ok(()),
+                Err(error) => return Err(MembershipError::QueuesNotMoved(error.to_string())),
+            }
         }
-        Ok(())
+
+        wait_for_move(node, client, &change, &before)
+            .await
+            .map_err(MembershipError::QueuesNotMoved)
     })
 }
 
@@ -81,7 +91,7 @@ async fn find_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, S
     }
 }
 
-/// Asks for the copies until most voters work. Just after a recovery, the leader can still report the lost ones.
+/// Asks for the copies until most voters work. Just after a recovery, the leader can still report the lost voters.
 async fn wait_for_majority<F>(mut ask: impl FnMut() -> F) -> Result<(), String>
 where
     F: Future<Output = Result<Vec<Replica>, ClientError>>,
@@ -100,6 +110,7 @@ where
     }
 }
 
+/// Returns whether most voters have a working copy.
 fn has_majority(copies: &[Replica]) -> bool {
     let voters = copies.iter().filter(|copy| copy.votes);
     let working = voters.clone().filter(|copy| !matches!(copy.state, ReplicaState::Missing(_)));
@@ -109,29 +120,38 @@ fn has_majority(copies: &[Replica]) -> bool {
 /// The reason why a node cannot keep a copy.
 struct Unfit {
     reason: String,
-    /// Otherwise the node may only be starting.
+    /// Whether waiting is of no use. If it is not set, the node may only be starting.
     is_final: bool,
 }
 
+/// Asks the node at this address once whether it can keep a copy, and returns its id if it can.
 async fn check_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, Unfit> {
     let view = node.view().borrow().clone();
     let mut unfit =
         Unfit { reason: "no node of the cluster has this address".into(), is_final: false };
+
     // The view may still have an earlier node with the same address.
     let listed: Vec<_> = view.nodes.iter().filter(|(_, entry)| entry.addr == *addr).collect();
     for (id, entry) in &listed {
-        let (reason, is_final) = match client.status_of(**id).await.map(|status| status.fault) {
+        unfit = match client.status_of(**id).await.map(|status| status.fault) {
             Ok(None) => return Ok(**id),
-            Ok(Some(fault)) => (fault, true),
-            Err(CallError::NoServer { .. }) if !entry.tags.contains_key(QUEUES_TAG) => {
-                ("it has no data directory, or its program has no queues".into(), true)
-            }
+            Ok(Some(fault)) => Unfit { reason: fault, is_final: true },
+            Err(CallError::NoServer { .. }) if !entry.tags.contains_key(QUEUES_TAG) => Unfit {
+                reason: "it has no data directory, or its program has no queues".into(),
+                is_final: true,
+            },
             Err(CallError::NoServer { .. }) => {
-                ("it is down, or runs dchan 0.3 or earlier".into(), false)
+                Unfit { reason: "it is down, or runs dchan 0.3 or earlier".into(), is_final: false }
             }
-            Err(error) => (format!("it does not answer ({error})"), false),
+            Err(error) => {
+                Unfit { reason: format!("it does not answer ({error})"), is_final: false }
+            }
         };
-        unfit = Unfit { reason, is_final: is_final && listed.len() == 1 };
+    }
+
+    // With several nodes at the address, the reason may be that of the earlier one.
+    if listed.len() > 1 {
+        unfit.is_final = false;
     }
     Err(unfit)
 }
@@ -143,42 +163,56 @@ async fn wait_for_move(
     change: &FounderChange,
     before: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let mut progress = Instant::now();
+    let mut last_progress = Instant::now();
     loop {
         let founders = node.founders().await.map_err(|error| error.to_string())?;
         let copies = client.copies().await.map_err(|error| error.to_string())?.all;
-        // This node, too, may learn of the change late.
-        let has = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
+
+        // This node, too, may learn of the change late, and must not take the former founders for the goal.
         let ids: BTreeSet<_> = founders.iter().map(|founder| founder.id).collect();
-        let is_current = ids != *before
-            || change.added.iter().all(has)
-                && (change.removed == change.added || !change.removed.iter().any(has));
-        let voters = copies.iter().filter(|copy| copy.votes).map(|copy| copy.node);
-        // The lost copy of a founder has the same node as its new one.
-        let is_settled = copies.iter().all(|copy| copy.votes == copy.is_founder);
-        if is_current && is_settled && voters.collect::<BTreeSet<_>>() == ids {
+        let knows_change = ids != *before || fits_change(&founders, change);
+        if knows_change && are_voters(&ids, &copies) {
             return Ok(());
         }
+
+        // A large copy may take any time to catch up.
         if copies.iter().any(|copy| copy.state == ReplicaState::CatchingUp) {
-            progress = Instant::now();
-        } else if progress.elapsed() >= STALL_TIMEOUT {
+            last_progress = Instant::now();
+        } else if last_progress.elapsed() >= STALL_TIMEOUT {
             return Err(describe_stall(&copies));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
+/// Returns whether the founders have the addresses that the change asks for.
+fn fits_change(founders: &[Founder], change: &FounderChange) -> bool {
+    let is_founder = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
+    let has_added = change.added.iter().all(is_founder);
+    // The address of a founder stays if its replacement has the same one.
+    let lacks_removed = change.removed == change.added || !change.removed.iter().any(is_founder);
+    has_added && lacks_removed
+}
+
+/// Returns whether the copies of these founders vote, and no others.
+fn are_voters(founders: &BTreeSet<NodeId>, copies: &[Replica]) -> bool {
+    let voters: BTreeSet<_> =
+        copies.iter().filter(|copy| copy.votes).map(|copy| copy.node).collect();
+    // Comparing nodes is not enough, because the lost copy of a founder has the same node as its new one.
+    voters == *founders && copies.iter().all(|copy| copy.votes == copy.is_founder)
+}
+
+/// Returns why the queues do not move: the first missing copy that they depend on, if there is one.
 fn describe_stall(copies: &[Replica]) -> String {
-    let missing =
-        copies.iter().filter(|copy| copy.is_founder || copy.votes).find_map(|copy| {
-            match (&copy.addr, &copy.state) {
-                (Some(addr), ReplicaState::Missing(reason)) => {
-                    Some(format!("the copy on {addr} is missing ({reason})"))
-                }
-                _ => None,
-            }
-        });
-    missing.unwrap_or_else(|| format!("their voters have not changed for {STALL_TIMEOUT:?}"))
+    for copy in copies.iter().filter(|copy| copy.is_founder || copy.votes) {
+        if let Some(addr) = &copy.addr
+            && let ReplicaState::Missing(reason) = &copy.state
+        {
+            return format!("the copy on {addr} is missing ({reason})");
+        }
+    }
+
+    format!("their voters have not changed for {STALL_TIMEOUT:?}")
 }
 
 #[cfg(test)]

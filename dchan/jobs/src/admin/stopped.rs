@@ -25,8 +25,13 @@ impl StoppedQueues {
     ///
     /// Fails if the node is running, if there is no copy, or if its checkpoint is damaged.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let within = dir.join(DIR_NAME);
-        StoppedCopy::open(if within.is_dir() { &within } else { dir }).map(Self)
+        let subdirectory = dir.join(DIR_NAME);
+        let dir = if subdirectory.is_dir() {
+            subdirectory.as_path()
+        } else {
+            dir
+        };
+        StoppedCopy::open(dir).map(Self)
     }
 
     /// Returns whether a data directory has a copy that its node uses.
@@ -36,12 +41,24 @@ impl StoppedQueues {
 
     /// Reads the content of all jobs, and returns the first damage in the copy.
     pub fn find_damage(&self) -> Option<String> {
+        if let Some(damage) = self.damage() {
+            return Some(damage.into());
+        }
+
         let jobs = self.0.state().jobs();
-        let numbers = self.names().into_iter().flat_map(|name| self.numbers(&name));
-        let mut blobs =
-            numbers.filter_map(|number| Some(jobs.get(number)?.blobs(number))).flatten();
-        let in_log = self.damage().map(String::from);
-        in_log.or_else(|| blobs.find_map(|blob| Some(self.0.read_blob(blob).err()?.to_string())))
+        for name in self.names() {
+            for number in self.numbers(&name) {
+                let Some(job) = jobs.get(number) else {
+                    continue;
+                };
+                for blob in job.blobs(number) {
+                    if let Err(error) = self.0.read_blob(blob) {
+                        return Some(error.to_string());
+                    }
+                }
+            }
+        }
+        None
     }
 
     /// Replaces the copy by what can be read of it, and sets the old one aside. Returns the number of lost contents or
@@ -74,22 +91,32 @@ impl StoppedQueues {
         &self,
         queue: &Namespace,
     ) -> impl Iterator<Item = (JobId, io::Result<ExportedJob>)> {
-        let read = |number| {
-            self.0.state().jobs().get(number).map(|job| (job.id(), self.read(number, job)))
-        };
-        self.numbers(queue).into_iter().filter_map(read)
+        self.numbers(queue).into_iter().filter_map(move |number| {
+            let job = self.0.state().jobs().get(number)?;
+            Some((job.id(), self.read(number, job)))
+        })
     }
 
+    /// Returns the numbers of the jobs of a queue, in push order.
     fn numbers(&self, queue: &Namespace) -> Vec<JobNumber> {
-        let (jobs, queue) = (self.0.state().jobs(), self.0.state().number_of(queue));
-        let of =
-            |queue| Phase::ALL.into_iter().flat_map(move |phase| jobs.in_phase(queue, phase, 0));
-        let mut numbers: Vec<_> = queue.into_iter().flat_map(of).collect();
+        let state = self.0.state();
+        let Some(queue) = state.number_of(queue) else {
+            return Vec::new();
+        };
+
+        let jobs = state.jobs();
+        let mut numbers: Vec<JobNumber> = Vec::new();
+        for phase in Phase::ALL {
+            numbers.extend(jobs.in_phase(queue, phase, 0));
+        }
+
+        // A cancelled job stays in the state only until its worker has stopped it.
         numbers.retain(|number| !jobs.options(*number).is_cancelled);
         numbers.sort_unstable();
         numbers
     }
 
+    /// Reads one job with its content.
     fn read(&self, number: JobNumber, job: &Job) -> io::Result<ExportedJob> {
         let mut whole = Vec::new();
         for blob in job.blobs(number) {
@@ -99,17 +126,15 @@ impl StoppedQueues {
         }
         let (headers, message) = content::decode(&whole.into())
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
+
         let state = self.0.state();
         let shown = if state.is_last_loan(number, job) {
             JobState::Running
         } else {
             job.phase.idle_state()
         };
-        Ok(ExportedJob::new(
-            describe_for_export(state, number, job, shown, group_time(self.0.now())),
-            self.0.state().jobs().retries(number).clone(),
-            headers,
-            message,
-        ))
+        let description = describe_for_export(state, number, job, shown, group_time(self.0.now()));
+        let retries = state.jobs().retries(number).clone();
+        Ok(ExportedJob::new(description, retries, headers, message))
     }
 }

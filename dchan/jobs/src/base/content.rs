@@ -14,10 +14,12 @@ pub(crate) const LOST: &str = "its content was damaged, and is lost";
 /// Returns the headers, the schema and the value of a job as one string of bytes.
 pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
     let headers: Vec<(&str, &str)> = headers.iter().collect();
-    // This is exact without headers, unless the schema is long.
-    let content = Vec::with_capacity(2 + message.schema.len() + message.value.len());
+
+    // The number of headers and the length of the schema take a byte each. So the capacity is exact for a job without
+    // headers, unless its schema is long.
+    let buffer = Vec::with_capacity(2 + message.schema.len() + message.value.len());
     // Encoding strings cannot fail.
-    let mut content = postcard::to_io(&(headers, &message.schema), content).unwrap_or_default();
+    let mut content = postcard::to_io(&(headers, &message.schema), buffer).unwrap_or_default();
     content.extend_from_slice(&message.value);
     content.into()
 }
@@ -28,6 +30,8 @@ pub fn decode(content: &Bytes) -> Option<(Headers, StoredMessage)> {
         postcard::take_from_bytes::<(Vec<(&str, &str)>, &[u8])>(content).ok()?;
     let headers: Headers = headers.into_iter().collect();
     headers.check().ok()?;
-    let (schema, value) = (content.slice_ref(schema), content.slice_ref(value));
-    Some((headers, StoredMessage { schema, value }))
+
+    let message =
+        StoredMessage { schema: content.slice_ref(schema), value: content.slice_ref(value) };
+    Some((headers, message))
 }

@@ -1,3 +1,5 @@
+//! A hash function whose results are the same in all releases.
+
 /// A 64-bit hash finalizer. It must never change, because nodes of all versions must map a key to
 /// the same number.
 pub fn hash_u64(number: u64) -> u64 {

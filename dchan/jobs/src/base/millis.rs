@@ -1,3 +1,5 @@
+//! The unit of time in the log and in requests.
+
 use std::time::Duration;
 
 /// A duration or a time of the group, in milliseconds.

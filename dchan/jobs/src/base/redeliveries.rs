@@ -32,7 +32,8 @@ impl Redeliveries {
 
     /// Removes the entry of a job whose worker was lost, and returns it if its stamp matches.
     pub fn take_lost(&mut self, id: JobId, stamp: Option<u64>) -> Option<LentJob> {
-        self.lost.remove(&id).filter(|(lent, _)| *lent == stamp).map(|(_, lent)| lent)
+        let (lent_stamp, lent) = self.lost.remove(&id)?;
+        (lent_stamp == stamp).then_some(lent)
     }
 
     /// Records that no worker could decode a job. Returns its next delay: exponential backoff with
@@ -40,7 +41,10 @@ impl Redeliveries {
     pub fn on_unreadable(&mut self, id: JobId) -> Duration {
         let times = self.unreadable.entry(id).or_default();
         *times = times.saturating_add(1);
-        UNREADABLE_BACKOFF.after(*times).mul_f64(1.0 - fastrand::f64() / 4.0)
+
+        let delay = UNREADABLE_BACKOFF.after(*times);
+        let jitter = fastrand::f64() / 4.0;
+        delay.mul_f64(1.0 - jitter)
     }
 
     /// Returns the number of jobs that no worker could decode when they were last offered.
@@ -48,6 +52,7 @@ impl Redeliveries {
         self.unreadable.len()
     }
 
+    /// Forgets the jobs for which `is_over` holds.
     pub(crate) fn forget_if(&mut self, is_over: impl Fn(JobId) -> bool) {
         self.lost.retain(|id, _| !is_over(*id));
         self.unreadable.retain(|id, _| !is_over(*id));
@@ -55,9 +60,11 @@ impl Redeliveries {
 
     /// Forgets jobs that have an outcome, or have left the queue.
     pub fn forget(&mut self, jobs: &[u128]) {
+        // Usually no job has returned, and no id needs to be hashed.
         if self.lost.is_empty() && self.unreadable.is_empty() {
             return;
         }
+
         for id in jobs.iter().copied().map(JobId) {
             self.lost.remove(&id);
             self.unreadable.remove(&id);

@@ -1,3 +1,5 @@
+//! The time of day, which a test cluster can replace.
+
 use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -29,8 +31,8 @@ impl WallClock {
         match self {
             Self::System => environment::wall_clock(),
             Self::Simulated(reading) => {
-                let (time, at) = *reading.lock();
-                time + at.elapsed()
+                let (time, taken_at) = *reading.lock();
+                time + taken_at.elapsed()
             }
         }
     }
@@ -48,7 +50,7 @@ impl WallClock {
     }
 }
 
-/// Returns the delay that a time of day stands for, by this node's clock.
+/// Returns how long it is until `time` by this node's clock, or zero if that has passed.
 pub fn delay_until(time: SystemTime) -> Duration {
     time.duration_since(environment::wall_clock()).unwrap_or_default()
 }

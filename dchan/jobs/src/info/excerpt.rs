@@ -7,15 +7,21 @@ use serde::{Deserialize, Deserializer};
 
 /// The number of characters in an excerpt.
 const EXCERPT_CHARS: usize = 80;
+/// The bytes of text that are produced for each character that is shown. A character needs at most half of that.
+const BYTES_PER_CHAR: usize = 8;
 
 /// Extends the start of a job to the job's length with zeros. That keeps the length prefixes in the
 /// value valid. The padding is not shown.
 pub fn padded(mut start: &[u8], len: usize) -> Bytes {
     if start.len() < len {
-        // Text must not be cut in the middle of a UTF-8 character.
-        let partial = start.iter().rev().take(4).position(|byte| byte & 0xc0 != 0x80);
-        start = &start[..start.len() - partial.map_or(0, |more| more + 1)];
+        // Text must not end in the middle of a UTF-8 character. So the last character is dropped, whole or not: its
+        // first byte, and up to three continuation bytes, which have the form 10xxxxxx.
+        let continuations = start.iter().rev().take(4).position(|byte| byte & 0xc0 != 0x80);
+        if let Some(continuations) = continuations {
+            start = &start[..start.len() - continuations - 1];
+        }
     }
+
     let mut body = vec![0; len];
     body[..start.len()].copy_from_slice(start);
     body.into()
@@ -40,18 +46,22 @@ struct Shown<const CHARS: usize>(String);
 
 impl<'de, const CHARS: usize> Deserialize<'de> for Shown<CHARS> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (mut json, mut bytes) = (String::new(), None);
-        let written =
-            from.deserialize_byte_buf(JsonWriter::new(&mut json, CHARS * 8).with_bytes(&mut bytes));
+        let max_len = CHARS * BYTES_PER_CHAR;
+        let mut json = String::new();
+        let mut bytes = None;
+        let writer = JsonWriter::new(&mut json, max_len).with_bytes(&mut bytes);
+        let written = from.deserialize_byte_buf(writer);
+
+        // A value that is only a string of bytes is shown as text, and not as JSON.
         if let Some(bytes) = bytes {
-            let most = bytes.len().min(CHARS * 8);
-            return Ok(Self(String::from_utf8_lossy(&bytes[..most]).into()));
+            let len = bytes.len().min(max_len);
+            return Ok(Self(String::from_utf8_lossy(&bytes[..len]).into()));
         }
+
         // A long value ends with an error, but its start has been written by then.
         if json.is_empty() {
-            written.map(|()| Self(json))
-        } else {
-            Ok(Self(json))
+            written?;
         }
+        Ok(Self(json))
     }
 }

@@ -1,3 +1,5 @@
+//! A job as an export has it.
+
 use std::time::{Duration, SystemTime};
 
 use dchan_core::{Headers, JobId, StoredMessage};
@@ -26,19 +28,17 @@ pub struct ExportedJob {
 impl ExportedJob {
     /// Combines the listing of a job with its retry options and its content.
     pub fn new(job: QueueJob, retries: Retries, headers: Headers, message: StoredMessage) -> Self {
-        let QueueJob { id, state, attempts, pushed_at, due_in, reason, unique, .. } = job;
-        let QueueJob { priority, group, expires_in, .. } = job;
         Self {
-            id,
-            state,
-            attempts,
-            pushed_at,
-            due_in,
-            reason,
-            unique,
-            priority,
-            group,
-            expires_in,
+            id: job.id,
+            state: job.state,
+            attempts: job.attempts,
+            pushed_at: job.pushed_at,
+            due_in: job.due_in,
+            reason: job.reason,
+            unique: job.unique,
+            priority: job.priority,
+            group: job.group,
+            expires_in: job.expires_in,
             retries,
             headers,
             message,

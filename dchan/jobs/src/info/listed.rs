@@ -37,9 +37,9 @@ pub struct Selection {
 pub struct JobList {
     /// The jobs of this page.
     pub jobs: Vec<JobView>,
-    /// Those of the whole queue or group.
+    /// The number of jobs in each state, in the whole queue or group.
     pub counts: JobCounts,
-    /// `None` on the last page.
+    /// Where the next page begins. `None` on the last page.
     pub next: Option<u64>,
 }
 
@@ -54,7 +54,7 @@ pub struct JobView {
     pub runtime: Option<Duration>,
     /// The time since the job failed for good.
     pub failed_ago: Option<Duration>,
-    /// Only in a list, and only if the content was quick to read.
+    /// The start of the content. It is set only in a list, and only if the content was quick to read.
     pub excerpt: Option<String>,
 }
 
@@ -75,14 +75,14 @@ pub struct Listed {
     pub oldest: Option<Duration>,
     /// The jobs that workers have.
     pub running: Vec<QueueJob>,
-    /// The most recent failure comes first.
+    /// The failed jobs. The most recent failure comes first.
     pub failed: Vec<QueueJob>,
     /// The delayed jobs, whose reasons tell why jobs are retried.
     pub delayed: Vec<QueueJob>,
 }
 
 impl Listed {
-    /// `text` returns the excerpt of a job.
+    /// Writes the jobs into the report of their queue. `text` returns the excerpt of a job.
     pub fn add_to(self, report: &mut QueueReport, mut text: impl FnMut(&QueueJob) -> String) {
         report.oldest = self.oldest.map(|wait| wait.as_secs_f64());
         report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
@@ -93,25 +93,30 @@ impl Listed {
 
 /// Groups failed jobs by their reason. The most frequent reasons come first.
 fn by_reason(failed: &[QueueJob], mut text: impl FnMut(&QueueJob) -> String) -> Vec<FailedReport> {
-    let groups =
-        group_reasons(failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job)));
-    let mut job = |job: &&QueueJob| FailedJob {
-        id: job.id,
-        text: text(job),
-        attempts: job.attempts,
-        age: age(job.pushed_at),
-    };
-    let report = |ReasonGroup { reason, count, members }: ReasonGroup<&QueueJob>| {
-        let jobs = members.iter().take(MAX_SHOWN_PER_REASON).map(&mut job).collect();
-        FailedReport { reason, count, jobs }
-    };
-    groups.into_iter().take(MAX_SHOWN_REASONS).map(report).collect()
+    let reasons = failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job));
+    let groups = group_reasons(reasons);
+
+    let mut reports = Vec::new();
+    for ReasonGroup { reason, count, members } in groups.into_iter().take(MAX_SHOWN_REASONS) {
+        let mut jobs = Vec::new();
+        for job in members.into_iter().take(MAX_SHOWN_PER_REASON) {
+            jobs.push(FailedJob {
+                id: job.id,
+                text: text(job),
+                attempts: job.attempts,
+                age: age(job.pushed_at),
+            });
+        }
+        reports.push(FailedReport { reason, count, jobs });
+    }
+    reports
 }
 
 /// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
 fn most_frequent(jobs: &[QueueJob]) -> Option<(String, usize)> {
     let reasons = jobs.iter().filter_map(|job| Some((job.reason.as_deref()?, 1, ())));
-    group_reasons(reasons).into_iter().next().map(|most| (most.reason, most.count))
+    let largest = group_reasons(reasons).into_iter().next()?;
+    Some((largest.reason, largest.count))
 }
 
 /// Returns the time since a job was pushed, in seconds.

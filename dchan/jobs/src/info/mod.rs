@@ -169,7 +169,8 @@ pub struct QueueStatus {
     /// The memory that a replicated queue takes on each founder, in bytes. It is 0 if the leader runs 0.5 or earlier.
     #[serde(default)]
     pub memory: u64,
-    /// The same for the size of its jobs on the disk.
+    /// The disk space that the jobs of a replicated queue take on each founder, in bytes. It is 0 if the leader runs 0.5 or
+    /// earlier.
     #[serde(default)]
     pub disk: u64,
 }
@@ -177,10 +178,11 @@ pub struct QueueStatus {
 /// The restore of a queue, until it is resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreStatus {
+    /// The id of the backup.
     pub(crate) backup: u64,
-    /// The queue has all that the backup has for it.
+    /// Whether the queue has all that the backup has for it.
     pub is_whole: bool,
-    /// It may have lost jobs since.
+    /// Whether the queue may have lost jobs since the restore began.
     pub(crate) is_changed: bool,
 }
 
@@ -233,6 +235,9 @@ pub enum QueueChange {
 
 /// Truncates the reason of a failure to at most `max_len` bytes, at a character boundary.
 pub fn truncated(reason: &str, max_len: usize) -> &str {
-    let is_end = |at: &usize| reason.is_char_boundary(*at);
-    &reason[..(0..=reason.len().min(max_len)).rev().find(is_end).unwrap_or_default()]
+    let mut end = reason.len().min(max_len);
+    while !reason.is_char_boundary(end) {
+        end -= 1;
+    }
+    &reason[..end]
 }

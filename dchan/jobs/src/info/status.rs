@@ -1,3 +1,5 @@
+//! What a replicated queue tells about one job or one schedule.
+
 use std::{fmt, time::SystemTime};
 
 use dchan_core::JobId;

@@ -1,4 +1,4 @@
-//! All that these queues need of the local queues that nodes may have under the same names.
+//! What the replicated queues need of the local queues, which nodes may have under the same names.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     entry::{Origin, Settings},
 };
 
-/// How long the leader gets to say that a queue exists, which only saves asking all nodes about a pause.
+/// How long the leader gets to say that a queue exists. Its answer only saves asking all nodes about a pause.
 const EXISTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The local queues of a cluster, as one node sees them.
@@ -37,6 +37,7 @@ pub async fn inherit_pause(
     if exists || !local.is_paused(name).await {
         return Ok(());
     }
+
     let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
     client.adopt(name, Settings::default(), Some(pause)).await
 }

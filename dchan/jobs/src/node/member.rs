@@ -50,7 +50,7 @@ impl Member {
         config: GroupConfig,
         wall_clock: WallClock,
     ) -> Result<Arc<Self>, OpenError> {
-        let (group, (leader, is_stopping)) = (Group::start(node, config), Default::default());
+        let group = Group::start(node, config);
         let (smallest, budget) = watch::channel(None);
         tokio::spawn(environment::task(budget::follow(node.that_lets_stop(), smallest)));
 
@@ -59,10 +59,12 @@ impl Member {
             group,
             wall_clock: wall_clock.clone(),
             budget,
-            leader,
-            is_stopping,
+            leader: watch::Sender::default(),
+            is_stopping: AtomicBool::new(false),
         });
         tokio::spawn(environment::task(member.clone().lead()));
+
+        // The node keeps its services, so they must not keep the member alive.
         for service in SERVICES {
             let member = Arc::downgrade(&member);
             node.serve_nodes_to_the_end(service, move |request| {
@@ -75,11 +77,14 @@ impl Member {
                 }
             })?;
         }
+
         let status = member.group.status();
-        node.serve_nodes_to_the_end(STATUS, move |()| once_read(status.clone()))?;
+        node.serve_nodes_to_the_end(STATUS, move |()| status_once_read(status.clone()))?;
         node.serve_nodes_to_the_end(WALL_CLOCK, move |()| std::future::ready(wall_clock.now()))?;
-        let known = Arc::downgrade(&member);
-        QueueHost(node).report_replica(move || known.upgrade()?.metrics());
+
+        let weak_member = Arc::downgrade(&member);
+        QueueHost(node).report_replica(move || weak_member.upgrade()?.metrics());
+
         Ok(member)
     }
 
@@ -96,7 +101,7 @@ impl Member {
     pub(crate) async fn step_down(self: Arc<Self>) {
         self.is_stopping.store(true, SeqCst);
         if let Some(leader) = self.leader() {
-            // A sole founder has no handover, and needs the same for its next start.
+            // A sole founder has nobody to hand over to, but its next start needs these commits just as a successor does.
             let _is_late = timeout(PREPARE_TIMEOUT, leader.prepare_handover()).await;
         }
         self.group.step_down(STEP_DOWN_TIMEOUT).await;
@@ -112,79 +117,116 @@ impl Member {
                 self.wall_clock.clone(),
                 self.budget.clone(),
             );
+
+            // `step_down` sets the flag before it looks for a leader, so one of the two sees what the other has done.
             self.leader.send_replace(Some(leader.clone()));
             if self.is_stopping.load(SeqCst) {
                 leader.stop_feeding();
             }
+
             leader.run().await;
             self.leader.send_replace(None);
         }
     }
 
+    /// Answers a client's request if this node leads, and redirects the client otherwise.
     async fn answer(&self, request: Request) -> Answer {
         if let Err(reason) = request.check(QueueHost(&self.node).max_message()) {
             return Answer::Refused(reason);
         }
-        let is_unborn = |status: &Status| !status.is_known && status.fault.is_none();
-        if request.needs_group() && is_unborn(&self.group.status().borrow()) {
+
+        // The first request that creates something founds the group (protocol rule 65).
+        if request.needs_group() && self.is_unborn() {
             match self.group.found().await {
-                // The client may have little time left, after a long wait for a node that had to answer.
-                Ok(()) => drop(timeout(FIRST_ELECTION_TIMEOUT, self.elected()).await),
+                // The birth may have waited long for a node, so the client may have no time left to ask again. The request
+                // therefore waits here for the first election.
+                Ok(()) => {
+                    let _is_late = timeout(FIRST_ELECTION_TIMEOUT, self.elected()).await;
+                }
                 Err(FoundError::Unable(reason)) => return Answer::Unable(reason),
                 Err(FoundError::Unanswered(reason)) => {
                     return Answer::NotLeader { leader: None, reason };
                 }
             }
         }
+
         let Some(leader) = self.leader() else {
             return self.redirect();
         };
-        leader.answer(request).await.unwrap_or_else(|| {
-            let reason = wait_for_copies(&self.group.status().borrow().copies)
-                .unwrap_or_else(|| "no majority of the founders follows it".into());
-            Answer::NotLeader { leader: None, reason }
-        })
+        if let Some(answer) = leader.answer(request).await {
+            return answer;
+        }
+
+        // This node is elected, but cannot act as the leader.
+        let reason = describe_missing_copies(&self.group.status().borrow().copies)
+            .unwrap_or_else(|| "no majority of the founders follows it".into());
+        Answer::NotLeader { leader: None, reason }
+    }
+
+    /// Returns whether the cluster has no group, as far as this node knows. A node with a fault cannot tell.
+    fn is_unborn(&self) -> bool {
+        let receiver = self.group.status();
+        let status = receiver.borrow();
+        !status.is_known && status.fault.is_none()
     }
 
     /// Waits until this node leads, or knows that another one does.
     async fn elected(&self) {
-        let (mut own, mut status) = (self.leader.subscribe(), self.group.status());
-        let is_other =
-            |status: &Status| status.leader.is_some_and(|leader| leader != self.node.id());
+        let mut own_leader = self.leader.subscribe();
+        let mut status = self.group.status();
         tokio::select! {
             biased;
-            _ = own.wait_for(Option::is_some) => {}
-            _ = status.wait_for(is_other) => {}
+            _ = own_leader.wait_for(Option::is_some) => {}
+            _ = status.wait_for(|status| status.leader.is_some_and(|leader| leader != self.node.id())) => {}
         }
     }
 
     /// Tells a client where to ask.
     fn redirect(&self) -> Answer {
         let Status { is_known, leader, fault, copies, .. } = self.group.status().borrow().clone();
-        let reason = fault.or_else(|| wait_for_copies(&copies)).unwrap_or_else(|| match is_known {
-            true => "it knows no leader, which a majority of the founders must elect".into(),
-            false => "it knows no replicated queues".into(),
-        });
-        Answer::NotLeader { leader: leader.filter(|leader| *leader != self.node.id()), reason }
+        let reason = if let Some(fault) = fault {
+            fault
+        } else if let Some(missing) = describe_missing_copies(&copies) {
+            missing
+        } else if is_known {
+            "it knows no leader, which a majority of the founders must elect".into()
+        } else {
+            "it knows no replicated queues".into()
+        };
+
+        // The status may name this node before its `Leader` has started, or after that has ended.
+        let leader = leader.filter(|leader| *leader != self.node.id());
+        Answer::NotLeader { leader, reason }
     }
 }
 
 /// Says which copies an elected leader lacks while no majority follows it.
-pub(crate) fn wait_for_copies(copies: &[Replica]) -> Option<String> {
-    let missing = copies.iter().filter_map(|copy| match (&copy.state, &copy.addr) {
-        (ReplicaState::Missing(reason), Some(addr)) => Some(format!("{addr}: {reason}")),
-        _ => None,
-    });
-    let missing = missing.collect::<Vec<_>>().join(", ");
-    (!missing.is_empty())
-        .then(|| format!("it is elected, and waits for a majority of the copies [{missing}]"))
+pub(crate) fn describe_missing_copies(copies: &[Replica]) -> Option<String> {
+    let mut missing = Vec::new();
+    for copy in copies {
+        if let ReplicaState::Missing(reason) = &copy.state
+            && let Some(addr) = &copy.addr
+        {
+            missing.push(format!("{addr}: {reason}"));
+        }
+    }
+    if missing.is_empty() {
+        return None;
+    }
+
+    let missing = missing.join(", ");
+    Some(format!("it is elected, and waits for a majority of the copies [{missing}]"))
 }
 
-/// Returns the status once the node has read its directory, or has failed to. An earlier one would deny that the cluster
-/// has queues.
-async fn once_read(mut status: watch::Receiver<Status>) -> Status {
-    let is_stopped = status.wait_for(|it| it.has_read || it.fault.is_some()).await.is_err();
-    let mut status = status.borrow().clone();
+/// Returns the status once the node has read its directory, or has failed to. An earlier status would deny that the
+/// cluster has queues.
+async fn status_once_read(mut receiver: watch::Receiver<Status>) -> Status {
+    let is_stopped = receiver
+        .wait_for(|status| status.has_read || status.fault.is_some())
+        .await
+        .is_err();
+
+    let mut status = receiver.borrow().clone();
     if is_stopped {
         status.fault = Some("it has stopped before it has read its files".into());
     }

@@ -1,3 +1,5 @@
+//! What each node has of the replicated queues, from its start to its shutdown: a client, and with a disk a member.
+
 use std::sync::{Arc, OnceLock};
 
 use dchan_core::{
@@ -43,7 +45,9 @@ impl Replicated {
     /// Keeps a copy of the queues whenever this node is a founder. Call it once, in the node's runtime.
     pub fn keep(&self, config: GroupConfig, wall_clock: WallClock) {
         match Member::start(&self.node, config, wall_clock) {
-            Ok(member) => _ = self.member.get_or_init(|| member),
+            Ok(member) => {
+                self.member.get_or_init(|| member);
+            }
             Err(error) => {
                 warn!(target: targets::REPLICATED, %error, "this node cannot keep replicated queues")
             }
@@ -74,28 +78,37 @@ impl Replicated {
 
     /// Begins a graceful shutdown: stops the singletons, and hands the leadership to another founder at once.
     ///
-    /// The farewell then reports the last outcomes of this node's workers. A new leader that has not learned of them
-    /// would run these jobs again.
+    /// The returned calls are made once the workers have finished, and report their last outcomes. A new leader that has
+    /// not learned of these would run the jobs again.
     pub fn begin_shutdown(self: &Arc<Self>) -> Farewell {
         self.is_stopping.send_replace(true);
-        let step_down = |member: &Arc<Member>| {
-            self.runtime.spawn(environment::task(member.clone().step_down()))
-        };
-        let (this, stepping_down) = (self.clone(), self.member.get().map(step_down));
+
+        let mut stepping_down = None;
+        if let Some(member) = self.member.get() {
+            stepping_down = Some(self.runtime.spawn(environment::task(member.clone().step_down())));
+        }
+
+        let this = self.clone();
         let calls = Box::pin(async move {
             if let Some(task) = stepping_down
                 && let Err(error) = task.await
             {
                 debug!(target: targets::REPLICATED, %error, "the leadership is not handed over");
             }
+
+            // A node that still leads reports even without outcomes of its own. The answer follows the commit of all
+            // outcomes that it has got from the workers of other nodes.
             let outcomes = QueueHost(&this.node).fenced_outcomes(MAX_LAST_OUTCOMES);
             if (this.is_elected() || !outcomes.is_empty())
                 && let Err(error) = this.client.report(outcomes).await
             {
                 debug!(target: targets::REPLICATED, %error, "the last outcomes of replicated jobs are not confirmed");
             }
+
+            // Each singleton keeps a receiver until it has released its lease.
             this.is_stopping.closed().await;
         });
+
         Farewell { share: LAST_OUTCOMES_SHARE, calls }
     }
 

@@ -12,7 +12,7 @@ use dchan_report::{
 use crate::{
     leader::Leader,
     node::{
-        member::{Member, wait_for_copies},
+        member::{Member, describe_missing_copies},
         replicated::Replicated,
     },
 };
@@ -30,8 +30,15 @@ impl Replicated {
             memory: leader.memory_shortage(),
             disk: leader.disk_shortage(),
         });
-        let lack_of_majority = wait_for_copies(&status.copies).filter(|_| leader.is_none());
-        let without_majority = member.leader().filter(|_| leader.is_none());
+
+        // A node that is elected without a majority reports only what it waits for, and the names of its queues.
+        let mut lack_of_majority = None;
+        let mut elected = None;
+        if leader.is_none() {
+            lack_of_majority = describe_missing_copies(&status.copies);
+            elected = member.leader();
+        }
+
         Some(ReplicaReport {
             has_copy: member.has_copy(&status),
             fault: status.fault,
@@ -39,7 +46,7 @@ impl Replicated {
             diverged: status.diverged,
             leader,
             lack_of_majority,
-            unreported_queues: without_majority.map(|it| it.queue_names()).unwrap_or_default(),
+            unreported_queues: elected.map(|elected| elected.queue_names()).unwrap_or_default(),
         })
     }
 
@@ -72,14 +79,16 @@ impl Member {
         if !self.has_copy(&status) {
             return None;
         }
+
         let mut metrics = ReplicaMetrics::default();
-        metrics.leader = self.leader_with_majority().map(|leader| {
-            let mut led = leader.metrics();
-            count_copies(&status.copies, &mut led);
-            led
-        });
+        if let Some(leader) = self.leader_with_majority() {
+            let mut leader_metrics = leader.metrics();
+            count_copies(&status.copies, &mut leader_metrics);
+            metrics.leader = Some(leader_metrics);
+        }
         let follows = status.leader.is_some_and(|leader| leader != self.node.id());
         metrics.has_leader = follows || metrics.leader.is_some();
+
         metrics.fault = status.fault;
         let DiskSpeed { writes, slowness } = self.group().disk_speed();
         metrics.writes = writes;
@@ -115,25 +124,32 @@ fn count_copies(copies: &[Replica], metrics: &mut QueueLeaderMetrics) {
 
 /// Describes the copies that the queues depend on, in the order of their addresses.
 pub fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
-    let row = |copy: &Replica| {
-        let mut row = CopyRow::default();
-        row.node = name_of(copy);
-        (row.state, row.reason) = match &copy.state {
-            ReplicaState::InStep => (CopyState::InStep, String::new()),
-            ReplicaState::CatchingUp => (CopyState::CatchingUp, String::new()),
-            ReplicaState::Missing(reason) => (CopyState::Missing, reason.clone()),
-        };
-        row.leads = copy.node == leader;
-        row.founder = copy.is_founder;
-        row.votes = copy.votes;
-        row
-    };
-    let mut rows: Vec<_> =
-        copies.iter().filter(|copy| copy.is_founder || copy.votes).map(row).collect();
-    rows.sort_by(|a, b| (&a.node, !a.founder).cmp(&(&b.node, !b.founder)));
+    let mut rows: Vec<_> = copies
+        .iter()
+        .filter(|copy| copy.is_founder || copy.votes)
+        .map(|copy| copy_row(leader, copy))
+        .collect();
+
+    // A founder's new copy comes before the lost one at the same address.
+    rows.sort_by(|left, right| (&left.node, !left.founder).cmp(&(&right.node, !right.founder)));
     rows
 }
 
+fn copy_row(leader: NodeId, copy: &Replica) -> CopyRow {
+    let mut row = CopyRow::default();
+    row.node = name_of(copy);
+    (row.state, row.reason) = match &copy.state {
+        ReplicaState::InStep => (CopyState::InStep, String::new()),
+        ReplicaState::CatchingUp => (CopyState::CatchingUp, String::new()),
+        ReplicaState::Missing(reason) => (CopyState::Missing, reason.clone()),
+    };
+    row.leads = copy.node == leader;
+    row.founder = copy.is_founder;
+    row.votes = copy.votes;
+    row
+}
+
+/// Returns the names of the founders whose copies are neither in step nor making progress.
 fn stalled_names(status: &Status) -> Vec<String> {
     let founders = status.copies.iter().filter(|copy| copy.is_founder);
     founders
@@ -142,6 +158,7 @@ fn stalled_names(status: &Status) -> Vec<String> {
         .collect()
 }
 
+/// Returns the address of the node that has a copy, or its id if the address is unknown.
 fn name_of(copy: &Replica) -> String {
     copy.addr.as_ref().map_or_else(|| copy.node.to_string(), ToString::to_string)
 }

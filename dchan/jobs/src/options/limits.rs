@@ -37,12 +37,15 @@ impl Limits {
     pub(crate) fn check(&self) -> Result<(), String> {
         check_jobs("at_once", self.at_once)?;
         check_jobs("at_once_per_group", self.per_group)?;
-        self.rate.map_or(Ok(()), |rate| rate.check("rate"))
+        if let Some(rate) = self.rate {
+            rate.check("rate")?;
+        }
+        Ok(())
     }
 }
 
 impl Rate {
-    /// Returns why the rate is invalid. `name` is that of its option.
+    /// Returns why the rate is invalid. The message calls the option `name`.
     pub(crate) fn check(self, name: &str) -> Result<(), String> {
         let Self { jobs, per } = self;
         check_jobs(name, Some(jobs))?;
@@ -83,6 +86,7 @@ impl fmt::Display for Limits {
             self.per_group.map(|jobs| format!("{jobs} at once per group")),
             self.rate.map(|rate| rate.to_string()),
         ];
-        f.write_str(&all.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        let set: Vec<_> = all.into_iter().flatten().collect();
+        f.write_str(&set.join(", "))
     }
 }

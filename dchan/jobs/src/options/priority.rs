@@ -1,3 +1,5 @@
+//! The priorities of jobs.
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

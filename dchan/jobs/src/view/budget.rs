@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use dchan_core::{Addr, Founder, Node, NodeEntry, NodeId, View};
 use tokio::sync::watch;
 
-/// Its value is the limit in bytes, followed by `" detected"` unless the user has set it.
+/// The tag with a node's memory limit. Its value is the limit in bytes, followed by `" detected"` unless the user has set it.
 pub const MEMORY_TAG: &str = "dchan.memory";
 const DETECTED: &str = " detected";
 
@@ -47,6 +47,7 @@ impl MaxMemory {
 }
 
 impl Budget {
+    /// Returns the budget that a node has announced, if it has.
     pub(crate) fn of(node: &NodeEntry) -> Option<Self> {
         let value = node.tags.get(MEMORY_TAG)?;
         let detected = value.strip_suffix(DETECTED);
@@ -66,6 +67,7 @@ impl Budget {
     /// The rest is for what cannot be refused. A job takes a third more while it waits for a retry, and checkpoints,
     /// backups and snapshots need copies of some tables.
     pub(crate) fn capacity(&self) -> u64 {
+        // The queues get three quarters of what the base leaves, but between one and five eighths of the limit.
         let beyond_base = self.limit.saturating_sub(BASE_MEMORY) / 4 * 3;
         beyond_base.clamp(self.limit / 8, self.limit / 8 * 5)
     }
@@ -91,6 +93,7 @@ pub(crate) async fn follow(node: Node, smallest: watch::Sender<Option<Budget>>) 
         // A membership without votes has no founders.
         let founders = node.founders().await.unwrap_or_default();
 
+        // Former founders drop out, because only the present ones are put back.
         let mut earlier = std::mem::take(&mut known);
         for founder in founders {
             let budget = match present.nodes.get(&founder.id) {

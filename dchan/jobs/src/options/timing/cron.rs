@@ -1,4 +1,7 @@
 //! Cron expressions with time zones.
+//!
+//! A change of a zone's clocks leaves out some local times, which are its *gap*, or repeats some, which are its *fold*.
+//! A *local second* counts the seconds since 1970 as the zone's clocks show them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -64,15 +67,21 @@ impl Cron {
         if expression.len() > MAX_LEN {
             return Err(CronError::Expression(format!("it has more than {MAX_LEN} bytes")));
         }
-        let (expression, parsed) = cron_syntax::parse(expression).map_err(CronError::Expression)?;
-        if expression.len() > MAX_LEN {
+
+        // The expression that is stored may be a rewritten one, and longer.
+        let (stored, parsed) = cron_syntax::parse(expression).map_err(CronError::Expression)?;
+        if stored.len() > MAX_LEN {
             return Err(CronError::Expression(format!(
                 "its ranges take more than {MAX_LEN} bytes as lists"
             )));
         }
+
         let cron =
-            Self { expression: expression.into(), parsed, zone_name: "UTC", zone: TimeZone::UTC };
-        cron.next_after_millis(0).map(|_| cron).ok_or(CronError::Never)
+            Self { expression: stored.into(), parsed, zone_name: "UTC", zone: TimeZone::UTC };
+        if cron.next_after_millis(0).is_none() {
+            return Err(CronError::Never);
+        }
+        Ok(cron)
     }
 
     /// Sets the time zone, by its IANA name, such as `America/New_York`, in any case. The rules of the zones are
@@ -90,19 +99,20 @@ impl Cron {
 
     /// Returns the first of its times after `time`.
     pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
-        let wall = time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()?;
-        UNIX_EPOCH.checked_add(Duration::from_millis(self.next_after_millis(wall)?))
+        let since_1970 = time.duration_since(UNIX_EPOCH).ok()?;
+        let wall = Millis::try_from(since_1970.as_millis()).ok()?;
+        let next = self.next_after_millis(wall)?;
+        UNIX_EPOCH.checked_add(Duration::from_millis(next))
     }
 
+    /// Like [`next_after`](Self::next_after), in milliseconds since 1970.
     pub(crate) fn next_after_millis(&self, wall: Millis) -> Option<Millis> {
-        let start = Timestamp::from_second((wall / 1000).try_into().ok()?).ok()?;
-        let next = self
-            .parsed
-            .find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false)
-            .ok()?;
-        Millis::try_from(next.timestamp().as_millisecond())
-            .ok()
-            .filter(|next| *next > wall)
+        let second = i64::try_from(wall / 1000).ok()?;
+        let start = Timestamp::from_second(second).ok()?.to_zoned_datetime(self.zone.clone());
+        let found = self.parsed.find_next_occurrence(&start, false).ok()?;
+
+        let next = Millis::try_from(found.timestamp().as_millisecond()).ok()?;
+        (next > wall).then_some(next)
     }
 
     /// Describes the first tick after `now` that a change of the clocks moves, and the first that it does not repeat.
@@ -110,41 +120,57 @@ impl Cron {
         let Ok(now) = Timestamp::try_from(now) else {
             return Vec::new();
         };
-        let changes = || {
-            self.zone
-                .following(now)
-                .take(MAX_CLOCK_CHANGES)
-                .map(|change| change.timestamp().as_second())
-        };
+        let changes: Vec<_> = self
+            .zone
+            .following(now)
+            .take(MAX_CLOCK_CHANGES)
+            .map(|change| change.timestamp().as_second())
+            .collect();
+
         let zone = self.zone_name;
-        let skipped = changes().find_map(|change| self.skipped_time(change)).map(|time| {
-            format!(
+        let mut warnings = Vec::new();
+        if let Some(time) = changes.iter().find_map(|change| self.skipped_time(*change)) {
+            warnings.push(format!(
                 "daylight saving leaves out {time} in {zone}. The schedule then ticks right after the gap, whereas \
                  some schedulers skip that tick"
-            )
-        });
-        let repeated = changes().find_map(|change| self.repeated_time(change)).map(|time| {
-            format!(
+            ));
+        }
+        if let Some(time) = changes.iter().find_map(|change| self.repeated_time(*change)) {
+            warnings.push(format!(
                 "daylight saving repeats {time} in {zone}. The schedule then ticks once, whereas some schedulers \
                  tick twice"
-            )
-        });
-        skipped.into_iter().chain(repeated).collect()
+            ));
+        }
+        warnings
     }
 
     /// Returns a local time that the change of the clocks at this second leaves out, and whose tick is made up.
     fn skipped_time(&self, change: i64) -> Option<DateTime> {
-        let gap = self.local(change - 1)? + 1..self.local(change)?;
+        // The range is empty unless the clocks go forward.
+        let gap_start = self.local(change - 1)? + 1;
+        let gap = gap_start..self.local(change)?;
         let time = self.first_match(gap.start).filter(|time| gap.contains(time))?;
+
+        // If the end of the gap matches by itself, the tick at the change is no moved one.
         let ticks_anyway = self.first_match(gap.end) == Some(gap.end);
-        civil(time).filter(|_| self.ticks_at(change) && !ticks_anyway)
+        if !self.ticks_at(change) || ticks_anyway {
+            return None;
+        }
+        civil(time)
     }
 
     /// Returns a local time that the change of the clocks at this second repeats, and that does not tick again.
     fn repeated_time(&self, change: i64) -> Option<DateTime> {
-        let fold = self.local(change)?..self.local(change - 1)? + 1;
+        // The range is empty unless the clocks go back.
+        let fold_end = self.local(change - 1)? + 1;
+        let fold = self.local(change)?..fold_end;
         let time = self.first_match(fold.start).filter(|time| fold.contains(time))?;
-        civil(time).filter(|_| !self.ticks_at(change + time - fold.start))
+
+        let second_occurrence = change + (time - fold.start);
+        if self.ticks_at(second_occurrence) {
+            return None;
+        }
+        civil(time)
     }
 
     /// Converts seconds since 1970 to the same count on the zone's clocks.
@@ -155,10 +181,13 @@ impl Cron {
 
     /// Returns the first local second from this one on that matches the expression, even if the zone lacks it.
     fn first_match(&self, local: i64) -> Option<i64> {
+        // UTC has neither gaps nor folds, so each local time occurs in it once.
         let start = Timestamp::from_second(local).ok()?.to_zoned_datetime(TimeZone::UTC);
-        Some(self.parsed.find_next_occurrence(&start, true).ok()?.timestamp().as_second())
+        let found = self.parsed.find_next_occurrence(&start, true).ok()?;
+        Some(found.timestamp().as_second())
     }
 
+    /// Returns whether the schedule ticks at this second since 1970.
     fn ticks_at(&self, second: i64) -> bool {
         let Ok(wall @ 1..) = Millis::try_from(second * 1000) else {
             return false;
@@ -173,6 +202,7 @@ impl From<Cron> for Timing {
     }
 }
 
+/// Returns the date and the time of day of a local second.
 fn civil(local: i64) -> Option<DateTime> {
     Some(TimeZone::UTC.to_datetime(Timestamp::from_second(local).ok()?))
 }

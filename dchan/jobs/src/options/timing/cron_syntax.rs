@@ -5,6 +5,7 @@
 
 use croner::parser::{CronParser, FixedTimeRule, Year};
 
+/// One field of an expression, with the range of its values. Its text is a list of *items*, such as `1-5` or `*/10`.
 struct Field {
     name: &'static str,
     first: u32,
@@ -49,34 +50,41 @@ pub(super) fn parse(expression: &str) -> Result<(String, croner::Cron), String> 
         Ok(parsed) => return Ok((joined, parsed)),
         Err(refusal) => refusal,
     };
+
+    // These forms of other schedulers cannot be rewritten, so the error says what to do instead.
     let first = texts.first().map(|first| first.to_ascii_uppercase()).unwrap_or_default();
+    if first.starts_with("CRON_TZ=") || first.starts_with("TZ=") {
+        return Err("the time zone is no part of it: set that with `--zone` or `Cron::zone`".into());
+    }
+    if first == "@EVERY" {
+        return Err("an interval is none: use `--every` or `dchan::every`".into());
+    }
+
     match texts[..] {
-        _ if first.starts_with("CRON_TZ=") || first.starts_with("TZ=") => {
-            return Err(
-                "the time zone is no part of it: set that with `--zone` or `Cron::zone`".into()
-            );
-        }
-        _ if first == "@EVERY" => {
-            return Err("an interval is none: use `--every` or `dchan::every`".into());
-        }
         [_] if first.starts_with('@') => return Err(refusal),
-        [_, _, _, _, _, _, "*"] => _ = texts.pop(),
+        // A seventh field is the year, and "any year" can be left out.
+        [_, _, _, _, _, _, "*"] => {
+            texts.pop();
+        }
+        // `?` belongs in a day field. In these places, it shows that the first field is the minute, and the last a year.
         [_, _, _, _, "?", _] | [_, _, "?", _, _, _] | [_, _, _, _, _, _, _] => {
             return Err("it cannot have a year, and a sixth field is the second, in front".into());
         }
-        _ if !(5..=6).contains(&texts.len()) => {
-            return Err(format!("it has {} fields", texts.len()));
-        }
-        _ => {}
+        [_, _, _, _, _] | [_, _, _, _, _, _] => {}
+        _ => return Err(format!("it has {} fields", texts.len())),
     }
+
+    // Each field is first parsed alone, among wildcards, so that an error can name it.
     let rewritten: Vec<_> = with_fields(&texts).map(|(field, text)| field.rewrite(text)).collect();
     for (at, (field, text)) in with_fields(&texts).enumerate() {
         let mut alone = vec!["*"; texts.len()];
         alone[at] = &rewritten[at];
         parse_strictly(&alone.join(" ")).map_err(|why| field.describe(text, &why))?;
     }
+
     let joined = rewritten.join(" ");
-    parse_strictly(&joined).map(|parsed| (joined, parsed))
+    let parsed = parse_strictly(&joined)?;
+    Ok((joined, parsed))
 }
 
 /// Returns how a valid expression may differ from what its author means.
@@ -89,26 +97,33 @@ pub(super) fn warnings(expression: &str) -> Vec<String> {
         .filter_map(|(field, text)| field.step_warning(text))
         .collect();
 
+    // If both day fields are restricted, a day matches if either of them does. `+` demands both.
     let is_any = |text: &str| matches!(text.split(',').next(), Some("*" | "?"));
-    let is_either = !is_any(day) && !is_any(weekday) && !weekday.starts_with('+');
-    if is_either && (day.starts_with('*') || weekday.starts_with('*')) {
+    let matches_either = !is_any(day) && !is_any(weekday) && !weekday.starts_with('+');
+    if matches_either && (day.starts_with('*') || weekday.starts_with('*')) {
         warnings.push(format!(
             "the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`, whereas \
              crontab(5) would demand both. For that, write `+{weekday}`"
         ));
     }
-    if is_either && !day.starts_with('*') && (weekday.contains('#') || day.contains(['W', 'w'])) {
+    if matches_either
+        && !day.starts_with('*')
+        && (weekday.contains('#') || day.contains(['W', 'w']))
+    {
         warnings.push(format!(
-"the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`. To demand \
+            "the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`. To demand \
              both, write `+{weekday}`"
-));
+        ));
     }
+
     if matches!(&*day.to_ascii_uppercase(), "29W" | "30W" | "31W") {
         warnings.push(format!(
             "`{day}` leaves out the months without that day. The last weekday of each month is `LW`"
         ));
     }
     warnings.extend(texts.iter().filter_map(|text| list_warning(text)));
+
+    // `?` shows that the expression may have been written for Quartz, which numbers the weekdays differently.
     let has_number = weekday
         .split([',', '-'])
         .any(|value| value.starts_with(|c: char| c.is_ascii_digit()));
@@ -118,22 +133,25 @@ pub(super) fn warnings(expression: &str) -> Vec<String> {
              the same in both"
         ));
     }
+
     warnings
 }
 
+/// Warns of a list that has `*`, or a range that ends where it begins.
 fn list_warning(text: &str) -> Option<String> {
     if text.contains(',') && text.split(',').any(|item| item == "*") {
         return Some(format!("`{text}` matches every value, because it has `*`"));
     }
-    let is_single = |item: &&str| {
+
+    let range = text.split(',').find(|item| {
         item.split_once('-').is_some_and(|(start, end)| start.eq_ignore_ascii_case(end))
-    };
-    let range = text.split(',').find(is_single)?;
+    })?;
     Some(format!(
         "the range `{range}` has one value, whereas some schedulers read it as all values"
     ))
 }
 
+/// Parses an expression with croner alone, without rewriting it.
 fn parse_strictly(expression: &str) -> Result<croner::Cron, String> {
     let parser = CronParser::builder()
         .year(Year::Disallowed)
@@ -148,60 +166,95 @@ fn with_fields<'a>(texts: &[&'a str]) -> impl Iterator<Item = (&'static Field, &
         .zip(texts.iter().copied())
 }
 
+/// Returns the number after the `/` of an item.
+fn step_of(item: &str) -> Option<u32> {
+    let (_, step) = item.split_once('/')?;
+    step.parse().ok()
+}
+
 impl Field {
+    /// Returns the text of this field in a form that croner takes, as far as there is one.
     fn rewrite(&self, text: &str) -> String {
         let mut text = text.to_ascii_uppercase();
+        // croner knows only the first three letters of a name.
         for name in self.names {
             text = text.replace(name, &name[..3]);
         }
-        let (sign, list) = text.split_at(usize::from(text.starts_with('+')));
-        let items = list
+
+        // A `+` before the weekday is no part of the first item.
+        let (sign, list) = match text.strip_prefix('+') {
+            Some(list) => ("+", list),
+            None => ("", text.as_str()),
+        };
+        let items: Vec<_> = list
             .split(',')
-            .map(|item| self.rewrite_item(item).unwrap_or_else(|| item.into()));
-        format!("{sign}{}", items.collect::<Vec<_>>().join(","))
+            .map(|item| self.rewrite_item(item).unwrap_or_else(|| item.into()))
+            .collect();
+        format!("{sign}{}", items.join(","))
     }
 
     /// Rewrites a step from one value, or a range that wraps. Returns `None` for anything else.
     fn rewrite_item(&self, item: &str) -> Option<String> {
         let (range, step) = item.split_once('/').unwrap_or((item, "1"));
         let step: usize = step.parse().ok().filter(|step| *step > 0)?;
+
         let Some((start, end)) = range.split_once('-') else {
-            let start = self.value(range).filter(|_| range != item)?;
-            let range = if start == self.first {
-                "*".into()
-            } else {
-                format!("{start}-{}", self.last)
-            };
-            return Some(format!("{range}/{step}"));
+            // A single value without a step stays as it is.
+            if range == item {
+                return None;
+            }
+
+            // `5/15` becomes `5-59/15`, and `0/15` becomes `*/15`.
+            let start = self.value(range)?;
+            if start == self.first {
+                return Some(format!("*/{step}"));
+            }
+            return Some(format!("{start}-{}/{step}", self.last));
         };
+
         let start = self.value(start)?;
         let end = self.value(end)?;
-        // Schedulers disagree on steps across the end of a week, a month or a year.
-        if start <= end || (step > 1 && (self.name == DAY.name || !self.names.is_empty())) {
+        if start <= end {
             return None;
         }
+
+        // Schedulers disagree on steps across the end of a week, a month or a year.
+        let is_date = self.name == DAY.name || !self.names.is_empty();
+        if step > 1 && is_date {
+            return None;
+        }
+
+        // `22-2` becomes `22-23,0-2`. A range with a step, or from Sunday as 7, becomes a list of its values.
         if step == 1 && start <= self.last {
             return Some(format!("{start}-{},{}-{end}", self.last, self.first));
         }
         let values = (start..=self.last).chain(self.first..=end).step_by(step);
-        Some(values.map(|value| value.to_string()).collect::<Vec<_>>().join(","))
+        let values: Vec<_> = values.map(|value| value.to_string()).collect();
+        Some(values.join(","))
     }
 
     /// Reads a number or a short name. Sunday may also be 7.
     fn value(&self, text: &str) -> Option<u32> {
         let named = self.names.iter().zip(self.first..).find(|(name, _)| name[..3] == *text);
-        let value = named.map(|(_, value)| value).or_else(|| text.parse().ok())?;
+        let value: u32 = match named {
+            Some((_, value)) => value,
+            None => text.parse().ok()?,
+        };
         (self.first..=self.highest()).contains(&value).then_some(value)
     }
 
+    /// Returns the highest number that may be written, which is 7 for the day of the week.
     fn highest(&self) -> u32 {
         self.last + u32::from(self.name == WEEKDAY.name)
     }
 
+    /// Returns the error for a text of this field that croner has refused with the message `why`.
     fn describe(&self, text: &str, why: &str) -> String {
         if let Some(why) = self.rewrite(text).split(',').find_map(|item| self.refuse_range(item)) {
             return format!("the {} is {text:?}, but {why}", self.name);
         }
+
+        // Only the last clause of croner's message is kept.
         let why = why.rsplit(": ").next().unwrap_or(why).trim_end_matches('.');
         format!(
             "the {} is {text:?}, but ranges from {} to {}: {why}",
@@ -221,14 +274,10 @@ impl Field {
         wraps.then_some("schedulers disagree on steps in a range that wraps: list the values")
     }
 
+    /// Warns of a step that exceeds the range of this field, such as `*/90` for the minute.
     fn step_warning(&self, text: &str) -> Option<String> {
         let values = self.last - self.first + 1;
-        let is_beyond = |item: &&str| {
-            item.split_once('/')
-                .and_then(|(_, step)| step.parse::<u32>().ok())
-                .is_some_and(|step| step > values)
-        };
-        let item = text.split(',').find(is_beyond)?;
+        let item = text.split(',').find(|item| step_of(item).is_some_and(|step| step > values))?;
         Some(format!(
             "the step of `{item}` exceeds the {values} values of the {}, so it matches only its first one. For a fixed \
              interval, use `--every` or `dchan::every`",

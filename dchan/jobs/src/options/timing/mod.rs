@@ -20,7 +20,7 @@ const MIN_INTERVAL: Millis = 100;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing(pub(crate) Rule);
 
-/// It is part of the log's format.
+/// The two kinds of timings. The type is part of the log's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Rule {
     Every(Millis),
@@ -43,6 +43,7 @@ impl Timing {
                 "the interval of the schedule is {interval} ms: expected at least {MIN_INTERVAL} ms"
             )),
             Rule::Every(_) => Ok(()),
+            // Looking for a tick parses the expression, and finds the zone.
             Rule::Cron { .. } => self.next_by_wall(0).map(drop),
         }
     }
@@ -78,8 +79,11 @@ impl Timing {
         let Rule::Cron { expression, zone } = &self.0 else {
             return Ok(None);
         };
-        let cron = Cron::new(expression).and_then(|cron| cron.zone(zone));
-        Ok(cron.map_err(|error| error.to_string())?.next_after_millis(wall))
+
+        let cron = Cron::new(expression)
+            .and_then(|cron| cron.zone(zone))
+            .map_err(|error| error.to_string())?;
+        Ok(cron.next_after_millis(wall))
     }
 
     #[cfg(not(feature = "cron"))]
@@ -106,8 +110,11 @@ impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
         let time = millis(self.0);
-        let unit = units.into_iter().find(|(unit, _)| time.is_multiple_of(*unit));
-        let (unit, name) = unit.unwrap_or((1, "ms"));
-        write!(f, "{}{name}", time / unit)
+        for (unit, name) in units {
+            if time.is_multiple_of(unit) {
+                return write!(f, "{}{name}", time / unit);
+            }
+        }
+        write!(f, "{time}ms")
     }
 }

@@ -7,15 +7,19 @@ pub(super) fn memory_limit() -> Option<u64> {
     limit_under(Path::new("/"))
 }
 
+/// Like [`memory_limit`], with `proc` and `sys` in this directory.
 fn limit_under(root: &Path) -> Option<u64> {
     let mut limits = cgroup_limits(root);
-    limits.extend(
-        number_after("MemTotal:", &root.join("proc/meminfo")).map(|kibibytes| kibibytes * 1024),
-    );
+    if let Some(kibibytes) = number_after("MemTotal:", &root.join("proc/meminfo")) {
+        limits.push(kibibytes * 1024);
+    }
 
-    // These limits also count what is only reserved, such as the stacks of threads and the heaps of the allocator.
+    // These limits also count what is only reserved, such as the stacks of threads and the heaps of the allocator. So
+    // only half of them is taken to be usable.
     for name in ["Max address space", "Max data size"] {
-        limits.extend(number_after(name, &root.join("proc/self/limits")).map(|bytes| bytes / 2));
+        if let Some(bytes) = number_after(name, &root.join("proc/self/limits")) {
+            limits.push(bytes / 2);
+        }
     }
 
     limits.into_iter().min()
