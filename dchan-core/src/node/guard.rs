@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::{Inner, open::CAPACITY};
 use crate::{
-    Boot, Namespace, NodeId, ReceiverId, View,
+    Boot, Namespace, NodeId, ReceiverId,
     call::Transfer,
     channel::{HostNode, OpenError, PassedSender},
     codec::FieldMatching,
