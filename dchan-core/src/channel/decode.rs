@@ -18,7 +18,7 @@ use crate::{
     codec::schema::DecodeSlot,
     headers::HeaderBlock,
     inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
-    lane::{Encodable, ErasedQueue, Meta, SlotId},
+    lane::{AccountId, Encodable, ErasedQueue, Meta},
     router::{LocalItem, Values},
     wire::{Flags, Record, RecordCursor, Records},
 };
@@ -28,7 +28,7 @@ const MAX_SPARE_QUEUE_BYTES: usize = 16 * 1024;
 
 /// The batch that a receiver is processing.
 pub(super) struct DecodedBatch {
-    pub(super) lane: SlotId,
+    pub(super) lane: AccountId,
     pub(super) from: NodeId,
     /// The number of the first message in its lane.
     first: u64,
@@ -134,7 +134,7 @@ impl DecodedBatch {
         settles_on_next: bool,
         own_values: TypeId,
     ) -> Self {
-        let Batch { slot, from, first, bytes, body, announced_type, .. } = batch;
+        let Batch { account, from, first, bytes, body, announced_type, .. } = batch;
 
         let announced_type = match announced_type {
             Some(announced) if announced.fits() => None,
@@ -166,7 +166,7 @@ impl DecodedBatch {
             }),
         };
 
-        Self { lane: slot, from, first, bytes, items, announced_type, error: None }
+        Self { lane: account, from, first, bytes, items, announced_type, error: None }
     }
 
     /// Whether at most one message may be returned to the application before it is settled. That holds for values of

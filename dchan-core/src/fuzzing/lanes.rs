@@ -11,7 +11,7 @@ use crate::{
     Boot, FrameBatch, LaneId, Namespace, NodeId, ReceiverId,
     headers::HeaderBlock,
     inbox::{AckUrgency, Batch, Body, Core, InPlace, Inbox, Next, Source, Upstream},
-    lane::{Epoch, LaneFault, Outbound, SlotId, Volume},
+    lane::{AccountId, Epoch, LaneFault, Outbound, Volume},
     wire::{
         CHUNK, Chunk, Closed, Credit, DataHeader, Flags, HEADER, LaneFrame, MessageType,
         RECORD_HEADER, ReceiverKind, Report, Resumed, Skipped, Want, put_record_header,
@@ -53,7 +53,7 @@ struct Receiving {
 }
 
 struct Lane {
-    slot: SlotId,
+    account: AccountId,
     frame_no: u64,
     seq: u64,
 }
@@ -128,8 +128,8 @@ impl Receiving {
         let id = LaneId(LaneId::FIRST.0 + self.lanes.len() as u64);
         let source = Source::Remote { node: NodeId(2), lane: id, upstream: Arc::new(Nobody) };
         let attach = self.attach(input);
-        let slot = self.inbox.with(|core| core.open(source, self.epoch, &attach));
-        self.lanes.extend(slot.map(|slot| Lane { slot, frame_no: 0, seq: 0 }));
+        let account = self.inbox.with(|core| core.open(source, self.epoch, &attach));
+        self.lanes.extend(account.map(|account| Lane { account, frame_no: 0, seq: 0 }));
     }
 
     fn attach(&self, input: &mut Input<'_>) -> crate::wire::Attach {
@@ -177,13 +177,14 @@ impl Receiving {
     }
 
     fn say(&mut self, at: usize, what: u8, input: &mut Input<'_>) {
-        let Lane { slot, frame_no, seq } = self.lanes[at];
+        let Lane { account, frame_no, seq } = self.lanes[at];
         let epoch = input.near(self.epoch);
         let said = match what {
             6..=10 => {
                 let (header, records) = self.records(frame_no, seq, input);
-                let put =
-                    |core: &mut Core| core.on_data(slot, epoch, &header, records, &self.in_place);
+                let put = |core: &mut Core| {
+                    core.on_data(account, epoch, &header, records, &self.in_place)
+                };
                 let said = self.inbox.with(put);
                 self.lanes[at].frame_no += 1;
                 self.lanes[at].seq += u64::from(header.count);
@@ -203,7 +204,7 @@ impl Receiving {
                 let chunk = Chunk { first, last, flags: Flags::default(), total, body };
                 self.lanes[at].frame_no += 1;
                 self.lanes[at].seq += u64::from(last);
-                self.inbox.with(|core| core.on_chunk(slot, epoch, &header, chunk))
+                self.inbox.with(|core| core.on_chunk(account, epoch, &header, chunk))
             }
             13 => {
                 let want = Want {
@@ -213,12 +214,12 @@ impl Receiving {
                     need_bytes: input.number(),
                     flush_below: input.number(),
                 };
-                self.inbox.with(|core| core.on_want(slot, epoch, &want))
+                self.inbox.with(|core| core.on_want(account, epoch, &want))
             }
             14 => {
                 self.epoch += u64::from(input.flag());
                 let attach = self.attach(input);
-                self.inbox.with(|core| core.attach(slot, self.epoch, &attach));
+                self.inbox.with(|core| core.attach(account, self.epoch, &attach));
                 Ok(())
             }
             _ => {
@@ -227,19 +228,19 @@ impl Receiving {
                     _ if what >= 240 => {
                         let (number, trace) = (input.byte(), vec![input.byte(); 9].into());
                         self.inbox.with(|core| {
-                            core.on_message_type(slot, epoch, &MessageType { number, trace })
+                            core.on_message_type(account, epoch, &MessageType { number, trace })
                         });
                     }
-                    0 => self.inbox.with(|core| core.detach(slot)),
-                    1 => self.inbox.with(|core| core.on_fin(slot, epoch)),
-                    _ => self.inbox.with(|core| core.sender_lost(slot, epoch.is_multiple_of(2))),
+                    0 => self.inbox.with(|core| core.detach(account)),
+                    1 => self.inbox.with(|core| core.on_fin(account, epoch)),
+                    _ => self.inbox.with(|core| core.sender_lost(account, epoch.is_multiple_of(2))),
                 }
                 Ok(())
             }
         };
         if let Err(fault) = said {
             check_error(&fault);
-            self.inbox.with(|core| core.sender_lost(slot, false));
+            self.inbox.with(|core| core.sender_lost(account, false));
         }
     }
 

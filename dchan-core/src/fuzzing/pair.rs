@@ -8,7 +8,7 @@ use super::lanes::{Nobody, namespace, receiver};
 use crate::{
     FrameBatch, LaneId, NodeId, codec,
     inbox::{Body, Core, InPlace, Inbox, Next, Source},
-    lane::{Epoch, Outbound, SlotId, Volume},
+    lane::{AccountId, Epoch, Outbound, Volume},
     wire::{Attach, Control, Credit, Flags, LaneFrame, Records, Resumed},
 };
 
@@ -24,7 +24,7 @@ pub struct Pair {
     sender: Outbound,
     inbox: Arc<Inbox>,
     in_place: InPlace,
-    slot: SlotId,
+    account: AccountId,
     frames: FrameBatch,
     /// The messages that the receiver is processing.
     present: Records,
@@ -51,14 +51,15 @@ impl Pair {
             settled: 0,
             wanting: true,
         };
-        let slot = inbox.with(|core| core.open(source, EPOCH, &attach)).expect("it is open");
+        let account = inbox.with(|core| core.open(source, EPOCH, &attach)).expect("it is open");
         let mut sender = Outbound::new(LaneId::FIRST, namespace(), receiver());
         let mut frames = FrameBatch::new();
         sender.poll(EPOCH, &mut frames, usize::MAX);
         frames.pop().expect("it introduces itself");
         let (present, consumed) = Default::default();
         let in_place = InPlace::default();
-        let mut pair = Self { sender, inbox, in_place, slot, frames, present, consumed, lost: 0 };
+        let mut pair =
+            Self { sender, inbox, in_place, account, frames, present, consumed, lost: 0 };
         let resumed = Resumed { next_frame: 0, largest: LARGEST, credit: pair.granted() };
         pair.sender.on_resumed(EPOCH, &resumed).expect("an honest answer");
         assert!(pair.sender.credit() > 0);
@@ -116,8 +117,9 @@ impl Pair {
             else {
                 continue;
             };
-            let put =
-                |core: &mut Core| core.on_data(self.slot, EPOCH, &header, records, &self.in_place);
+            let put = |core: &mut Core| {
+                core.on_data(self.account, EPOCH, &header, records, &self.in_place)
+            };
             self.inbox.with(put).expect("an honest frame");
         }
         self.sender.sent() - before
@@ -159,7 +161,7 @@ impl Pair {
     }
 
     fn granted(&self) -> Credit {
-        match self.inbox.with(|core| core.due(self.slot, LaneId::FIRST, EPOCH)).pop() {
+        match self.inbox.with(|core| core.due(self.account, LaneId::FIRST, EPOCH)).pop() {
             Some(Control::Credit(credit)) => credit,
             other => panic!("expected credit, found {other:?}"),
         }

@@ -26,7 +26,7 @@ use super::{Batch, Body, Inbox, LocalSender, Source, Upstream, announced_type::A
 use crate::{
     LaneId, NodeId,
     headers::HeaderBlock,
-    lane::{Epoch, ErasedQueue, Inbound, Ledger, SlotId, Volume, Window},
+    lane::{AccountId, Epoch, ErasedQueue, Inbound, Ledger, Volume, Window},
     wire::{Closed, Credit, NackReason, ReceiverKind, Report, Resumed},
 };
 
@@ -37,7 +37,7 @@ pub(crate) struct Core {
     inbox: Weak<Inbox>,
     window: Window,
     /// A sorted vector, because there are usually few lanes.
-    lanes: LiteMap<SlotId, InLane>,
+    lanes: LiteMap<AccountId, InLane>,
     /// The batches of all lanes that wait for the receiver, in the order of their arrival.
     queue: VecDeque<Batch>,
     /// An empty queue of values, for the next message of a sender in this process.
@@ -57,7 +57,7 @@ pub(crate) struct Core {
     senders: done::Senders,
 
     /// Lanes whose acknowledgement is [scheduled](Self::ack_soon).
-    pending_acks: Vec<SlotId>,
+    pending_acks: Vec<AccountId>,
     /// [`Inbox::flush_acks`] will be called with a heartbeat.
     flush_scheduled: bool,
 
@@ -102,7 +102,7 @@ struct InLane {
 
 /// The batch that the receiver is currently consuming.
 struct CurrentBatch {
-    slot: SlotId,
+    account: AccountId,
     /// The messages of the batch that are settled.
     settled: Volume,
     /// All messages of the batch.
@@ -269,8 +269,8 @@ impl Core {
 
     /// Announces the kind of receiver to the sending node of a lane, if that node supports it. Does nothing unless
     /// the lane is attached to connection `epoch`.
-    pub(crate) fn tell_kind(&mut self, slot: SlotId, epoch: Epoch) {
-        if let Some(lane) = self.lanes.get(&slot)
+    pub(crate) fn tell_kind(&mut self, account: AccountId, epoch: Epoch) {
+        if let Some(lane) = self.lanes.get(&account)
             && let Source::Remote { lane: id, upstream, .. } = &lane.source
             && lane.inbound.is_attached(epoch)
         {

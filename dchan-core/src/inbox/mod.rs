@@ -8,7 +8,7 @@
 //!   *acknowledgement* tells the sending node which messages are settled.
 //! - A *local* sender is one in this process. It keeps no copy of a message, so it must get back those that are not
 //!   taken. A sending node keeps its messages until they are acknowledged.
-//! - A `slot` of the type [`SlotId`] identifies a lane. It is unrelated to the slots of a worker, which hold jobs.
+//! - Each lane has an *account* in the receiver's flow control window, and is identified by its [`AccountId`].
 
 mod announced_type;
 mod core;
@@ -36,7 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::{
     Namespace, NodeId, ReceiverId,
     changes::Changes,
-    lane::{ErasedQueue, Meta, SlotId, Volume},
+    lane::{AccountId, ErasedQueue, Meta, Volume},
     metrics::CallTimes,
     wire::{Flags, Records},
 };
@@ -102,7 +102,7 @@ impl Progress {
 
 /// Consecutive messages of one lane.
 pub(crate) struct Batch {
-    pub(crate) slot: SlotId,
+    pub(crate) account: AccountId,
     pub(crate) from: NodeId,
     /// The number of the first message in the lane.
     pub(crate) first: u64,

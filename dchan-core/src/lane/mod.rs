@@ -41,7 +41,7 @@ pub(crate) use send_buffer::{EncodeFault, EncodedOnce, RecordWriter, SharedEncod
 pub(crate) use shared::{Carriage, Carrier, Piece, SharedMessage, Slice};
 #[cfg(test)]
 pub(crate) use window::Grants;
-pub(crate) use window::{SlotId, Window};
+pub(crate) use window::{AccountId, Window};
 
 use crate::wire::CHUNK;
 

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Identifies a lane, and its account, in a [`Window`].
-pub(crate) type SlotId = u64;
+pub(crate) type AccountId = u64;
 
 /// The flow control window of one receiver.
 ///
@@ -43,16 +43,16 @@ pub(crate) struct Window {
     stored: u64,
     /// The map is a sorted vector, because there are usually few lanes. A B-tree would allocate eleven entries in each
     /// of ten thousand receivers.
-    accounts: LiteMap<SlotId, Account>,
+    accounts: LiteMap<AccountId, Account>,
     /// How many lanes want credit.
     wanting: u64,
     /// The capacity is divided into at least this many shares.
     min_shares: u64,
     /// Lanes that wait for credit, in the order in which they are served.
-    credit_waiters: VecDeque<SlotId>,
+    credit_waiters: VecDeque<AccountId>,
     /// The lane that was granted credit for an *oversize* message, which is larger than the free capacity, until that
     /// message has arrived.
-    oversize: Option<SlotId>,
+    oversize: Option<AccountId>,
     /// Counts how many waiting lanes were served. Used as a clock to find idle lanes.
     tick: u64,
     /// All lanes above their share were asked to return credit. They would give the same answer, so they are not asked
@@ -61,7 +61,7 @@ pub(crate) struct Window {
     /// A lane that was asked for credit has kept some that it can spare. The request may have overtaken that credit, so
     /// it is repeated at the next heartbeat.
     has_kept_spare: bool,
-    next_id: SlotId,
+    next_id: AccountId,
     /// The size of the largest message that a sending node may request credit for.
     largest: u64,
     /// The receiver is a worker. It grants message credit only to lanes in which a message is waiting: see [`worker`].
@@ -81,9 +81,9 @@ const _: () = assert!(MAX_CAPACITY_MESSAGES + MAX_MESSAGES_IN_FRAME + 100 <= Fra
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Grants {
     /// Lanes that have more credit.
-    pub(crate) granted: Vec<SlotId>,
+    pub(crate) granted: Vec<AccountId>,
     /// Lanes that are asked to return credit.
-    pub(crate) reclaim: Vec<SlotId>,
+    pub(crate) reclaim: Vec<AccountId>,
 }
 
 impl Window {
@@ -122,7 +122,7 @@ impl Window {
     }
 
     /// Adds a lane, which gets no credit before [`attach`](Self::attach).
-    pub(crate) fn add(&mut self) -> SlotId {
+    pub(crate) fn add(&mut self) -> AccountId {
         let id = self.next_id;
         self.next_id += 1;
         self.accounts.insert(id, Account::default());
@@ -131,7 +131,7 @@ impl Window {
 
     /// Begins a lane, or resumes it in a new connection. Credit that it did not use in the last one is free for all
     /// lanes, and it waits for new credit if it is `wanting`.
-    pub(crate) fn attach(&mut self, id: SlotId, wanting: bool) {
+    pub(crate) fn attach(&mut self, id: AccountId, wanting: bool) {
         self.detach(id);
         self.change(id, |account| account.is_attached = true);
         self.set_wanting(id, wanting);
@@ -140,7 +140,7 @@ impl Window {
 
     /// Frees the unused credit of a lane that is over, or whose connection is gone. Messages that have arrived still
     /// count, but the chunks of an incomplete large message do not, as they were discarded.
-    pub(crate) fn detach(&mut self, id: SlotId) {
+    pub(crate) fn detach(&mut self, id: AccountId) {
         self.set_wanting(id, false);
         self.forget_oversize(id);
 
@@ -150,7 +150,7 @@ impl Window {
     }
 
     /// Removes a lane, and frees all capacity that it uses.
-    pub(crate) fn remove(&mut self, id: SlotId) {
+    pub(crate) fn remove(&mut self, id: AccountId) {
         self.detach(id);
 
         // The messages that nobody will take count as taken, which frees their credit.
@@ -163,7 +163,7 @@ impl Window {
 
     /// Counts the messages that end in an arrived frame, and the bytes of messages in it. Returns an error, and changes
     /// nothing, if the lane had no credit for them. In bytes, a lane may exceed its credit by up to a chunk.
-    pub(crate) fn on_received(&mut self, id: SlotId, volume: Volume) -> Result<(), LaneFault> {
+    pub(crate) fn on_received(&mut self, id: AccountId, volume: Volume) -> Result<(), LaneFault> {
         let tick = self.tick;
         let counted = self.change(id, |account| account.on_received(volume, tick));
         if let Some(Err(fault)) = counted {
@@ -185,7 +185,7 @@ impl Window {
     /// Counts messages of a sender in this process. The sender has checked that there is credit for them. It may exceed
     /// the limit in bytes, with a message that had another receiver before.
     #[inline]
-    pub(crate) fn on_received_local(&mut self, id: SlotId, volume: Volume) {
+    pub(crate) fn on_received_local(&mut self, id: AccountId, volume: Volume) {
         let Some(account) = self.accounts.get_mut(&id) else {
             return;
         };
@@ -199,7 +199,7 @@ impl Window {
     }
 
     /// Frees the capacity of taken messages, and queues the lanes that are short of credit.
-    pub(crate) fn on_taken(&mut self, id: SlotId, volume: Volume) {
+    pub(crate) fn on_taken(&mut self, id: AccountId, volume: Volume) {
         self.change(id, |account| account.taken += volume);
         self.stored = self.stored.saturating_sub(volume.bytes);
 
@@ -213,7 +213,7 @@ impl Window {
 
     /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early report of taken messages.
     /// Returns an error if no correct node can have sent it.
-    pub(crate) fn on_want(&mut self, id: SlotId, want: &Want) -> Result<(), LaneFault> {
+    pub(crate) fn on_want(&mut self, id: AccountId, want: &Want) -> Result<(), LaneFault> {
         let Some(account) = self.accounts.get(&id) else {
             return Ok(());
         };
@@ -245,7 +245,7 @@ impl Window {
 
     /// Takes back the credit that a sender in this process has not used, except the `reserved` messages that permits
     /// hold. If the sender waits for credit (`wanting`), it keeps its share. Returns whether any credit was returned.
-    pub(crate) fn return_credit(&mut self, id: SlotId, reserved: u64, wanting: bool) -> bool {
+    pub(crate) fn return_credit(&mut self, id: AccountId, reserved: u64, wanting: bool) -> bool {
         let share = self.share();
         let is_worker = self.is_worker;
         let returned = self.change(id, |account| {
@@ -287,7 +287,7 @@ impl Window {
     }
 
     /// Records that a sender in this process waits for credit, and queues its lane if that is short of credit.
-    pub(crate) fn request_credit(&mut self, id: SlotId) {
+    pub(crate) fn request_credit(&mut self, id: AccountId) {
         self.set_wanting(id, true);
 
         // If none of the lane's messages are stored, permits hold all its credit, and no taken message would bring
@@ -299,7 +299,7 @@ impl Window {
     }
 
     /// Whether a lane wants no credit.
-    pub(crate) fn wants_no_credit(&self, id: SlotId) -> bool {
+    pub(crate) fn wants_no_credit(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(|account| !account.wanting)
     }
 
@@ -312,7 +312,7 @@ impl Window {
 
     /// How many messages a sender in this process may still send, including those that permits have reserved. 0 if its
     /// credit in bytes is used up.
-    pub(crate) fn unused(&self, id: SlotId) -> u64 {
+    pub(crate) fn unused(&self, id: AccountId) -> u64 {
         let Some(account) = self.accounts.get(&id) else {
             return 0;
         };
@@ -327,7 +327,7 @@ impl Window {
 
     /// Whether a local sender has sent a message ahead of its lane's credit, and no grant has covered it yet. A worker
     /// has at most one such lane.
-    pub(crate) fn is_overdrawn(&self, id: SlotId) -> bool {
+    pub(crate) fn is_overdrawn(&self, id: AccountId) -> bool {
         if self.is_worker {
             return self.excess() > 0;
         }
@@ -335,7 +335,7 @@ impl Window {
     }
 
     /// Whether the lane of a local sender has credit for everything that it sent up to the total `received`.
-    pub(crate) fn covers(&self, id: SlotId, received: Volume) -> bool {
+    pub(crate) fn covers(&self, id: AccountId, received: Volume) -> bool {
         self.accounts.get(&id).is_some_and(|account| {
             let limit = account.limit();
             received.messages <= limit.messages && received.bytes <= limit.bytes
@@ -343,7 +343,7 @@ impl Window {
     }
 
     /// How much has arrived through a lane since its beginning.
-    pub(crate) fn received(&self, id: SlotId) -> Volume {
+    pub(crate) fn received(&self, id: AccountId) -> Volume {
         self.accounts.get(&id).map_or_else(Volume::default, |account| account.received)
     }
 
@@ -353,7 +353,7 @@ impl Window {
     }
 
     /// Records whether a lane wants credit, which changes the shares of all lanes.
-    fn set_wanting(&mut self, id: SlotId, wanting: bool) {
+    fn set_wanting(&mut self, id: AccountId, wanting: bool) {
         let Some(account) = self.accounts.get_mut(&id) else {
             return;
         };
@@ -376,7 +376,7 @@ impl Window {
 
     /// Ends the lane's grant for a message larger than the free capacity, if it has one: the message has arrived, or
     /// never will.
-    fn forget_oversize(&mut self, id: SlotId) {
+    fn forget_oversize(&mut self, id: AccountId) {
         if self.oversize == Some(id) {
             self.oversize = None;
         }
@@ -384,7 +384,7 @@ impl Window {
 
     /// Changes the account of a lane, and keeps the sum of what all lanes use up to date. Returns the result of
     /// `change`, or `None` if the lane does not exist.
-    fn change<T>(&mut self, id: SlotId, change: impl FnOnce(&mut Account) -> T) -> Option<T> {
+    fn change<T>(&mut self, id: AccountId, change: impl FnOnce(&mut Account) -> T) -> Option<T> {
         let account = self.accounts.get_mut(&id)?;
         let before = account.used();
         let result = change(account);
@@ -417,7 +417,7 @@ impl Window {
     /// Returns the credit that a lane was granted since its beginning, including what it has returned in this
     /// connection. The caller must send it together with an acknowledgement of the taken messages, because these count
     /// as acknowledged from now on.
-    pub(crate) fn announce_limit(&mut self, id: SlotId) -> Volume {
+    pub(crate) fn announce_limit(&mut self, id: AccountId) -> Volume {
         let Some(account) = self.accounts.get_mut(&id) else {
             return Volume::default();
         };
@@ -426,18 +426,18 @@ impl Window {
     }
 
     /// Whether some taken messages have not been acknowledged to the sending node.
-    pub(crate) fn has_unsent_ack(&self, id: SlotId) -> bool {
+    pub(crate) fn has_unsent_ack(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(Account::has_unsent_ack)
     }
 
     /// Whether at least [`ACK_BATCH`](crate::lane::ACK_BATCH) messages or bytes were taken and not reported, so that
     /// the report does not wait for a heartbeat.
-    pub(crate) fn has_full_ack_batch(&self, id: SlotId) -> bool {
+    pub(crate) fn has_full_ack_batch(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(Account::has_full_ack_batch)
     }
 
     /// Whether the sending node waits for a report of messages that were taken.
-    pub(crate) fn is_ack_awaited(&self, id: SlotId) -> bool {
+    pub(crate) fn is_ack_awaited(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(|account| {
             account.has_unsent_ack() && account.acked.messages < account.flush_below
         })

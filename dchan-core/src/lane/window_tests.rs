@@ -10,7 +10,7 @@ fn window(messages: u64, bytes: u64) -> Window {
     Window::new(Volume::new(messages, bytes))
 }
 
-fn lanes(window: &mut Window, count: usize) -> Vec<SlotId> {
+fn lanes(window: &mut Window, count: usize) -> Vec<AccountId> {
     let ids: Vec<_> = (0..count).map(|_| window.add()).collect();
     ids.iter().for_each(|id| window.attach(*id, true));
     ids

@@ -25,7 +25,7 @@ enum Step {
 
 #[derive(Debug, Default)]
 struct Sender {
-    id: SlotId,
+    id: AccountId,
     is_local: bool,
     is_waiting: bool,
     is_asked: bool,
@@ -35,7 +35,7 @@ struct Sender {
 struct World {
     window: Window,
     senders: Vec<Sender>,
-    inbox: VecDeque<(SlotId, Volume)>,
+    inbox: VecDeque<(AccountId, Volume)>,
 }
 
 impl World {
@@ -123,9 +123,9 @@ impl World {
     /// A sender in another process returns the credit that permits do not hold.
     fn answer(&mut self, at: usize) {
         let Sender { id, is_waiting, reserved, .. } = self.senders[at];
-        let slot = &self.window.accounts[&id];
-        let given = slot.unused().saturating_sub(Volume::for_permits(reserved));
-        let want = want(slot.returned + given, is_waiting, 0);
+        let account = &self.window.accounts[&id];
+        let given = account.unused().saturating_sub(Volume::for_permits(reserved));
+        let want = want(account.returned + given, is_waiting, 0);
         self.window.on_want(id, &want).unwrap();
         self.senders[at].is_asked = false;
     }

@@ -15,7 +15,7 @@ use super::peer::LateOutcomes;
 use crate::{
     Breach, LaneId, ReceiverId,
     inbox::Inbox,
-    lane::{Epoch, SlotId},
+    lane::{AccountId, Epoch},
     link::ProtocolError,
     wire::{Closed, LaneFrame},
 };
@@ -81,8 +81,8 @@ pub(super) enum PendingRequest {
 /// The state of one incoming lane.
 #[derive(Clone)]
 pub(super) enum InEntry {
-    /// The lane delivers to this inbox, in which it has this slot.
-    Open(Arc<Inbox>, SlotId),
+    /// The lane delivers to this inbox, in which it has this account.
+    Open(Arc<Inbox>, AccountId),
     /// The lane is closed. Kept until the sending node confirms it, its process is gone, or that node is not in the
     /// membership view and was unreachable for `times.lane`.
     Tombstone(Closed),
@@ -111,10 +111,10 @@ impl InLanes {
         self.entries.get(&id).filter(|_| self.is_current(epoch))
     }
 
-    /// The inbox and the slot of a lane that the peer names in the connection `epoch`, if that lane is open.
-    pub(super) fn open_lane(&self, epoch: Epoch, id: LaneId) -> Option<(Arc<Inbox>, SlotId)> {
+    /// The inbox and the account of a lane that the peer names in the connection `epoch`, if that lane is open.
+    pub(super) fn open_lane(&self, epoch: Epoch, id: LaneId) -> Option<(Arc<Inbox>, AccountId)> {
         match self.get(epoch, id)? {
-            InEntry::Open(inbox, slot) => Some((inbox.clone(), *slot)),
+            InEntry::Open(inbox, account) => Some((inbox.clone(), *account)),
             InEntry::Tombstone(_) => None,
         }
     }
@@ -148,7 +148,7 @@ impl InLanes {
         epoch: Epoch,
         id: LaneId,
         inbox: Arc<Inbox>,
-        slot: SlotId,
+        account: AccountId,
     ) -> bool {
         if !self.is_current(epoch) {
             return false;
@@ -156,7 +156,7 @@ impl InLanes {
 
         *self.open_by_receiver.entry(inbox.id).or_default() += 1;
         self.open_count += 1;
-        self.put(id, Some(InEntry::Open(inbox, slot)));
+        self.put(id, Some(InEntry::Open(inbox, account)));
         true
     }
 
@@ -279,7 +279,7 @@ impl InLanes {
 
     /// Removes all lanes of a process that is gone, and returns the open ones, which the caller must end. No lane can
     /// be added from now on in that process's last connection, `last`, or in older ones.
-    pub(super) fn retire_epoch(&mut self, last: Epoch) -> Vec<(Arc<Inbox>, SlotId)> {
+    pub(super) fn retire_epoch(&mut self, last: Epoch) -> Vec<(Arc<Inbox>, AccountId)> {
         let open = self.open_lanes();
 
         // The lanes count as removed, because their frames may still arrive: `Bye` can overtake the frames of any lane,
@@ -291,12 +291,12 @@ impl InLanes {
         open
     }
 
-    /// The inbox and the slot of each open lane.
-    pub(super) fn open_lanes(&self) -> Vec<(Arc<Inbox>, SlotId)> {
+    /// The inbox and the account of each open lane.
+    pub(super) fn open_lanes(&self) -> Vec<(Arc<Inbox>, AccountId)> {
         let mut lanes = Vec::new();
         for entry in self.entries.values() {
-            if let InEntry::Open(inbox, slot) = entry {
-                lanes.push((inbox.clone(), *slot));
+            if let InEntry::Open(inbox, account) = entry {
+                lanes.push((inbox.clone(), *account));
             }
         }
         lanes

@@ -16,7 +16,7 @@ use crate::{
     Breach, LaneId,
     id::JobOrigin,
     inbox::{AckUrgency, Inbox, Source, Upstream},
-    lane::{Epoch, LaneFault, SlotId},
+    lane::{AccountId, Epoch, LaneFault},
     link::ProtocolError,
     wire::{
         Attach, Closed, Control, Credit, Features, LaneFrame, Notice, ReceiverKind, Reference,
@@ -41,10 +41,10 @@ impl Peer {
 
     /// Ends the open lanes that `InLanes::retire_epoch` has returned. Complete messages that have arrived on them are
     /// still delivered.
-    pub(super) fn end_retired(&self, lanes: Vec<(Arc<Inbox>, SlotId)>) {
+    pub(super) fn end_retired(&self, lanes: Vec<(Arc<Inbox>, AccountId)>) {
         self.fewer_lanes.notify_waiters();
-        for (inbox, slot) in lanes {
-            inbox.with(|core| core.sender_lost(slot, false));
+        for (inbox, account) in lanes {
+            inbox.with(|core| core.sender_lost(account, false));
         }
     }
 
@@ -52,8 +52,8 @@ impl Peer {
     /// kept, because the peer may reconnect and ask for them.
     pub(super) fn give_up_incoming(&self) {
         let lanes = self.incoming.lock().open_lanes();
-        for (inbox, slot) in lanes {
-            inbox.with(|core| core.sender_lost(slot, true));
+        for (inbox, account) in lanes {
+            inbox.with(|core| core.sender_lost(account, true));
         }
     }
 
@@ -96,8 +96,8 @@ impl Peer {
 
         let mut incoming = self.incoming.lock();
         incoming.on_sender_frame(epoch, id, &frame);
-        let (inbox, slot) = match incoming.get(epoch, id) {
-            Some(InEntry::Open(inbox, slot)) => (inbox.clone(), *slot),
+        let (inbox, account) = match incoming.get(epoch, id) {
+            Some(InEntry::Open(inbox, account)) => (inbox.clone(), *account),
             // The lane was closed while this frame was in flight. The sending node still has the messages.
             Some(InEntry::Tombstone(_)) => return Ok(messages),
             None => {
@@ -114,27 +114,27 @@ impl Peer {
         }
         let handled = inbox.with(|core| match frame {
             LaneFrame::Data(header, records) => {
-                core.on_data(slot, epoch, &header, records, &self.shared.in_place)
+                core.on_data(account, epoch, &header, records, &self.shared.in_place)
             }
-            LaneFrame::Chunk(header, chunk) => core.on_chunk(slot, epoch, &header, chunk),
-            LaneFrame::Want(want) => core.on_want(slot, epoch, &want),
+            LaneFrame::Chunk(header, chunk) => core.on_chunk(account, epoch, &header, chunk),
+            LaneFrame::Want(want) => core.on_want(account, epoch, &want),
             LaneFrame::Fin => {
-                core.on_fin(slot, epoch);
+                core.on_fin(account, epoch);
                 Ok(())
             }
             LaneFrame::MessageType(message_type) => {
-                core.on_message_type(slot, epoch, &message_type);
+                core.on_message_type(account, epoch, &message_type);
                 Ok(())
             }
             LaneFrame::TypeSchema(schema) => {
-                core.on_schema(slot, epoch, &schema);
+                core.on_schema(account, epoch, &schema);
                 Ok(())
             }
             // Handled above.
             LaneFrame::Attach(_) | LaneFrame::ClosedAck | LaneFrame::Notice(_) => Ok(()),
         });
 
-        handled.map_err(|fault| self.fail_incoming(epoch, id, &inbox, slot, &fault))?;
+        handled.map_err(|fault| self.fail_incoming(epoch, id, &inbox, account, &fault))?;
         Ok(messages)
     }
 
@@ -189,7 +189,7 @@ impl Peer {
         epoch: Epoch,
         id: LaneId,
         inbox: &Arc<Inbox>,
-        slot: SlotId,
+        account: AccountId,
         fault: &LaneFault,
     ) -> ProtocolError {
         if let Some(held) = self.may_log("lane") {
@@ -199,7 +199,7 @@ impl Peer {
 
         self.incoming.lock().forget(epoch, id);
         self.fewer_lanes.notify_waiters();
-        inbox.with(|core| core.sender_lost(slot, false));
+        inbox.with(|core| core.sender_lost(account, false));
         ProtocolError::in_lane(id, fault)
     }
 
@@ -208,12 +208,12 @@ impl Peer {
     fn on_attach(self: &Arc<Self>, epoch: Epoch, id: LaneId, attach: &Attach) {
         let entry = self.incoming.lock().get(epoch, id).cloned();
         match entry {
-            Some(InEntry::Open(inbox, slot)) if attach.settled == Attach::GIVEN_UP => {
-                inbox.with(|core| core.sender_lost(slot, true));
+            Some(InEntry::Open(inbox, account)) if attach.settled == Attach::GIVEN_UP => {
+                inbox.with(|core| core.sender_lost(account, true));
                 self.repeat_late(epoch, id);
             }
-            Some(InEntry::Open(inbox, slot)) => {
-                inbox.with(|core| core.attach(slot, epoch, attach));
+            Some(InEntry::Open(inbox, account)) => {
+                inbox.with(|core| core.attach(account, epoch, attach));
             }
             Some(InEntry::Tombstone(closed)) => self.control_in(epoch, Control::Closed(closed)),
             None if attach.fresh => {
@@ -254,23 +254,23 @@ impl Peer {
             // The last frames of an old connection may be handled while the next one exists already. If both bring
             // the same lane, it must stay one lane: a second one would keep its credit for ever.
             let known = match self.incoming.lock().get(epoch, id) {
-                Some(InEntry::Open(there, slot)) if Arc::ptr_eq(there, &inbox) => Some(*slot),
+                Some(InEntry::Open(there, account)) if Arc::ptr_eq(there, &inbox) => Some(*account),
                 _ => None,
             };
-            if let Some(slot) = known {
-                core.attach(slot, epoch, attach);
+            if let Some(account) = known {
+                core.attach(account, epoch, attach);
                 return true;
             }
 
-            let Some(slot) = core.open(source, epoch, attach) else {
+            let Some(account) = core.open(source, epoch, attach) else {
                 return false;
             };
-            core.set_job_origin(slot, origin);
+            core.set_job_origin(account, origin);
 
             // The lane enters the table under the lock of the inbox, before another task can learn of it or end it.
-            let is_current = self.incoming.lock().begin(epoch, id, inbox.clone(), slot);
+            let is_current = self.incoming.lock().begin(epoch, id, inbox.clone(), account);
             if !is_current {
-                core.sender_lost(slot, false);
+                core.sender_lost(account, false);
             }
             true
         });
@@ -295,8 +295,8 @@ impl Peer {
     /// removed. Does nothing if the lane has ended.
     pub(super) fn on_report_ack(&self, epoch: Epoch, ack: &ReportAck) {
         let lane = self.incoming.lock().open_lane(epoch, ack.lane);
-        if let Some((inbox, slot)) = lane {
-            inbox.with(|core| core.on_report_ack(slot, ack));
+        if let Some((inbox, account)) = lane {
+            inbox.with(|core| core.on_report_ack(account, ack));
         }
     }
 
@@ -309,10 +309,10 @@ impl Peer {
             return;
         };
         let lanes = self.incoming.lock().open_lanes();
-        for (inbox, slot) in lanes {
+        for (inbox, account) in lanes {
             inbox.with(|core| {
-                core.tell_kind(slot, epoch);
-                core.on_features(slot, epoch, by_number);
+                core.tell_kind(account, epoch);
+                core.on_features(account, epoch, by_number);
             });
         }
     }
@@ -337,11 +337,11 @@ impl Peer {
     /// Takes the control messages that are due in one lane from its inbox. There are none if the lane has ended.
     fn take_updates(&self, epoch: Epoch, id: LaneId) -> Vec<Control> {
         let lane = self.incoming.lock().open_lane(epoch, id);
-        let Some((inbox, slot)) = lane else {
+        let Some((inbox, account)) = lane else {
             return Vec::new();
         };
 
-        let due = inbox.with(|core| core.due(slot, id, epoch));
+        let due = inbox.with(|core| core.due(account, id, epoch));
         if due.contains(&Control::Reclaim(id)) {
             // The peer's time to return the credit begins now.
             self.incoming.lock().add_request(epoch, id, PendingRequest::Credit);

@@ -245,10 +245,10 @@ async fn worker_with_peer() -> (Node, crate::Worker<u8>, Arc<Peer>, Attach) {
     (node, worker, peer, attach)
 }
 
-/// The inbox of an incoming lane, and its slot there.
-fn live(peer: &Peer, lane: LaneId) -> (Arc<Inbox>, SlotId) {
+/// The inbox of an incoming lane, and its account there.
+fn live(peer: &Peer, lane: LaneId) -> (Arc<Inbox>, AccountId) {
     match peer.incoming.lock().get(1, lane) {
-        Some(InEntry::Open(inbox, slot)) => (inbox.clone(), *slot),
+        Some(InEntry::Open(inbox, account)) => (inbox.clone(), *account),
         _ => panic!("lane {lane} is not open"),
     }
 }
@@ -273,10 +273,10 @@ async fn credit_never_goes_backwards_while_places_are_reclaimed() {
     let want = Want { returned_messages, returned_bytes, wanting: true, need_bytes, flush_below };
     peer.open_incoming(1, LANE, &attach);
     peer.open_incoming(1, OTHER, &attach);
-    let ((inbox, slot), (_, other)) = (live(&peer, LANE), live(&peer, OTHER));
-    inbox.with(|core| core.on_want(slot, 1, &want)).unwrap();
+    let ((inbox, account), (_, other)) = (live(&peer, LANE), live(&peer, OTHER));
+    inbox.with(|core| core.on_want(account, 1, &want)).unwrap();
     inbox
-        .with(|core| core.on_want(slot, 1, &Want { wanting: false, ..want }))
+        .with(|core| core.on_want(account, 1, &Want { wanting: false, ..want }))
         .unwrap();
     written(&peer, &[]);
 
@@ -286,7 +286,7 @@ async fn credit_never_goes_backwards_while_places_are_reclaimed() {
         let Ok(LaneFrame::Data(header, records)) = LaneFrame::decode(frame(0, 0, &[1])) else {
             panic!("no data frame");
         };
-        core.on_data(slot, 1, &header, records, &peer.shared.in_place).unwrap();
+        core.on_data(account, 1, &header, records, &peer.shared.in_place).unwrap();
     });
     // Another thread is still sending the notifications.
     let effects = inbox.with_deferred_effects(|core| core.take_effects(false));
@@ -310,12 +310,17 @@ async fn credit_never_goes_backwards_while_places_are_reclaimed() {
 async fn the_first_reports_of_a_connection_are_not_overtaken() {
     let (_node, _worker, peer, attach) = worker_with_peer().await;
     peer.open_incoming(1, LANE, &attach);
-    let (inbox, slot) = live(&peer, LANE);
+    let (inbox, account) = live(&peer, LANE);
     written(&peer, &[]);
     peer.outbox().unwrap().on_features(Features::OURS);
     let effects = inbox.with_deferred_effects(|core| {
-        core.on_features(slot, 1, true);
-        core.settle_job(crate::inbox::InboxJobId { slot, number: 0 }, Flags::default(), None, None);
+        core.on_features(account, 1, true);
+        core.settle_job(
+            crate::inbox::InboxJobId { account, number: 0 },
+            Flags::default(),
+            None,
+            None,
+        );
         core.take_effects(false)
     });
     let mut sent = written(&peer, &[LANE]);

@@ -1,16 +1,16 @@
 //! In-process lanes. They pass values without network or encoding, but have the same semantics as remote lanes.
 //!
 //! A local lane has no buffer: it puts each message straight into the receiver's inbox, which also keeps the lane's
-//! credit. The lane itself keeps only the [`account`] of its messages. The inbox reports back through a [`Handle`].
+//! credit. The lane itself keeps only the [`tally`] of its messages. The inbox reports back through a [`Handle`].
 //!
 //! # Locks
 //!
-//! The inbox is locked before the account. When the inbox changes, it notifies its lanes, and these call their routers.
+//! The inbox is locked before the tally. When the inbox changes, it notifies its lanes, and these call their routers.
 //! A method that runs under the lock of the router's state therefore *defers* these notifications, and its caller sends
 //! them with [`LocalLane::run_deferred_effects`] once that lock is released.
 
-mod account;
 mod handle;
+mod tally;
 mod types;
 
 use std::{
@@ -24,8 +24,8 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{
-    account::{Account, TrackedMessage},
     handle::Handle,
+    tally::{Tally, TrackedMessage},
     types::LocalTypes,
 };
 use super::{
@@ -36,7 +36,7 @@ use crate::{
     NodeId, ReceiverId,
     id::JobOrigin,
     inbox::{AckUrgency, Body, Core, Inbox, LocalSender, Stream},
-    lane::{Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned, SlotId},
+    lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
     peers::Ahead,
     wire::{Flags, NackReason, ReceiverKind},
 };
@@ -45,7 +45,7 @@ use crate::{
 pub(crate) struct LocalLane {
     inbox: Arc<Inbox>,
     /// Identifies the lane in its inbox.
-    id: SlotId,
+    id: AccountId,
     /// The origin from which the ids of its jobs are derived.
     job_origin: JobOrigin,
     router: Weak<Router>,
@@ -54,9 +54,9 @@ pub(crate) struct LocalLane {
     /// The receiver has begun to close, or the router has ended the lane.
     stopped: AtomicBool,
     kind: ReceiverKind,
-    /// Lock it with [`account`](Self::account).
-    account: Mutex<Account>,
-    /// How many messages were put into the inbox without the lock of the account, which counts them later. These are
+    /// Lock it with [`tally`](Self::tally).
+    tally: Mutex<Tally>,
+    /// How many messages were put into the inbox without the lock of the tally, which counts them later. These are
     /// the messages without a receipt for a plain receiver. Changed under the lock of the inbox.
     appended: AtomicU64,
     /// How many calls in the lane are not answered.
@@ -103,7 +103,7 @@ impl LocalLane {
                 router,
                 reserved: AtomicU64::new(0),
                 stopped: AtomicBool::new(opened.is_none()),
-                account: Mutex::default(),
+                tally: Mutex::default(),
                 appended: AtomicU64::new(0),
                 open_calls: AtomicUsize::new(0),
                 ahead: Ahead::default(),
@@ -119,11 +119,11 @@ impl LocalLane {
         self.inbox.with(|_| ());
     }
 
-    /// Locks the account, and brings it up to date.
-    fn account(&self) -> MutexGuard<'_, Account> {
-        let mut account = self.account.lock();
-        account.catch_up(self.appended.load(Ordering::Acquire));
-        account
+    /// Locks the tally, and brings it up to date.
+    fn tally(&self) -> MutexGuard<'_, Tally> {
+        let mut tally = self.tally.lock();
+        tally.catch_up(self.appended.load(Ordering::Acquire));
+        tally
     }
 
     /// The receiver that the lane leads to.
@@ -270,9 +270,9 @@ impl LocalLane {
                 self.append(core, value, LocalItem { value: (), bytes, flags, meta });
 
                 if let Some(key_slot) = key_slot {
-                    let mut account = self.account();
-                    account.hold_key(key_slot.key());
-                    key_slot.on_accepted(account.next);
+                    let mut tally = self.tally();
+                    tally.hold_key(key_slot.key());
+                    key_slot.on_accepted(tally.next);
                 }
                 Some(())
             },
@@ -290,9 +290,9 @@ impl LocalLane {
             let appended = self.appended.load(Ordering::Relaxed);
             self.appended.store(appended + 1, Ordering::Release);
         } else {
-            let mut account = self.account();
-            account.ledger.accepted += 1;
-            account.add(self.leads_to_worker(), Outcome::NoReceiver, receipt);
+            let mut tally = self.tally();
+            tally.ledger.accepted += 1;
+            tally.add(self.leads_to_worker(), Outcome::NoReceiver, receipt);
         }
 
         core.put_local(
@@ -322,8 +322,8 @@ impl LocalLane {
             return Err(Box::new(message));
         }
 
-        let mut account = self.account();
-        account.add(
+        let mut tally = self.tally();
+        tally.add(
             self.leads_to_worker(),
             message.outcome_if_dropped(),
             message.meta.receipt.as_ref(),
@@ -331,9 +331,9 @@ impl LocalLane {
         if !self.leads_to_worker()
             && let Some(key) = message.meta.key.take()
         {
-            account.hold_key(key);
+            tally.hold_key(key);
         }
-        drop(account);
+        drop(tally);
 
         // A message that was encoded for another process is checked against the receiver's type, as it would be there.
         message.content.prepend_schema();
@@ -359,7 +359,7 @@ impl LocalLane {
         // message in.
         let is_settled = self
             .inbox
-            .with_deferred_effects(|_| !self.is_open() && self.account().ledger.in_flight == 0);
+            .with_deferred_effects(|_| !self.is_open() && self.tally().ledger.in_flight == 0);
         if is_settled && let Some(router) = self.router.upgrade() {
             router.remove_local(self, Vec::new());
         }
@@ -368,31 +368,31 @@ impl LocalLane {
     /// How many messages the lane has accepted, and how many had which outcome. Those that the receiver has taken of
     /// its current batch may still count as in flight: see [`sync`](Self::sync).
     pub(super) fn ledger(&self) -> Ledger {
-        self.account().ledger
+        self.tally().ledger
     }
 
-    /// Closes the account of a lane that was removed, and returns its last ledger. Jobs without an outcome end as
+    /// Closes the tally of a lane that was removed, and returns its last ledger. Jobs without an outcome end as
     /// unknown. `returned` is the number of messages that the receiver has returned.
     pub(super) fn end(&self, returned: u64) -> Ledger {
-        let mut account = self.account();
-        for job in account.lose_jobs() {
+        let mut tally = self.tally();
+        for job in tally.lose_jobs() {
             job.settle_receipt();
         }
 
         // All other messages in flight were returned, and take their receipts with them.
-        let Account { ledger, tracked, .. } = &mut *account;
+        let Tally { ledger, tracked, .. } = &mut *tally;
         tracked.clear();
         ledger.rerouted += returned;
         ledger.in_flight = 0;
         std::mem::take(ledger)
     }
 
-    /// Closes the account of the lane as the node stops: what its receiver settles later does not count. Returns the
+    /// Closes the tally of the lane as the node stops: what its receiver settles later does not count. Returns the
     /// last ledger, and the messages whose receipts the caller must settle.
     pub(super) fn give_up(&self) -> (Ledger, VecDeque<TrackedMessage>) {
-        let mut account = self.account();
-        let lost_jobs = account.lose_jobs();
-        let Account { ledger, tracked, .. } = &mut *account;
+        let mut tally = self.tally();
+        let lost_jobs = tally.lose_jobs();
+        let Tally { ledger, tracked, .. } = &mut *tally;
 
         // A message that an earlier receiver may have taken ends as unknown. All others have had no receiver.
         let unknown =
@@ -412,19 +412,19 @@ impl LocalLane {
 
     /// How many messages the lane has accepted since it was opened.
     pub(super) fn accepted(&self) -> u64 {
-        self.account().next
+        self.tally().next
     }
 
     /// How far the receiver has got with the lane's messages.
     pub(super) fn progress(&self) -> Progress {
-        let account = self.account();
-        let settled = match account.jobs.first_key_value() {
+        let tally = self.tally();
+        let settled = match tally.jobs.first_key_value() {
             // A worker settles in any order, so only the jobs before its oldest open one are known to be settled.
             Some((oldest, _)) => *oldest,
-            None if self.leads_to_worker() => account.next,
-            None => account.settled,
+            None if self.leads_to_worker() => tally.next,
+            None => tally.settled,
         };
-        Progress { settled, unsettled: account.ledger.in_flight }
+        Progress { settled, unsettled: tally.ledger.in_flight }
     }
 
     /// The number of messages that the receiver holds at most.
@@ -455,18 +455,18 @@ impl LocalLane {
 
     /// Records the final outcome of a job, which no other worker gets, and settles its receipt.
     fn finish_job(&self, number: u64, outcome: Outcome) {
-        let mut account = self.account();
-        let Some(job) = account.remove_job(number) else {
+        let mut tally = self.tally();
+        let Some(job) = tally.remove_job(number) else {
             return;
         };
         match outcome {
-            Outcome::Taken => account.ledger.taken += 1,
-            Outcome::Undecodable => account.ledger.dropped.decode += 1,
+            Outcome::Taken => tally.ledger.taken += 1,
+            Outcome::Undecodable => tally.ledger.dropped.decode += 1,
             Outcome::Failed | Outcome::Unknown | Outcome::NoReceiver => {
-                account.ledger.dropped.failed += 1;
+                tally.ledger.dropped.failed += 1;
             }
         }
-        drop(account);
+        drop(tally);
 
         if let Some(receipt) = job.receipt {
             receipt.settle(outcome);
@@ -476,13 +476,13 @@ impl LocalLane {
     /// Removes the job `number`, which its worker has returned unfinished for the reason `why`, and returns it for
     /// another receiver. `value` is the content of the job. The result is empty if the job was given up before.
     pub(super) fn take_back_job(&self, number: u64, why: NackReason, value: Body) -> Vec<Returned> {
-        let mut account = self.account();
-        let was_open = account.remove_job(number).is_some();
+        let mut tally = self.tally();
+        let was_open = tally.remove_job(number).is_some();
         if !was_open {
             return Vec::new();
         }
-        account.ledger.rerouted += 1;
-        drop(account);
+        tally.ledger.rerouted += 1;
+        drop(tally);
 
         let mut jobs = into_messages(value);
         if !self.inbox.namespace.is_service() {

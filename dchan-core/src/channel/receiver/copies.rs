@@ -11,14 +11,14 @@ use crate::{
     NodeId,
     channel::decode::Item,
     inbox::{MAX_STREAMS, Stream},
-    lane::{CopyMark, SlotId},
+    lane::{AccountId, CopyMark},
 };
 
 /// Tracks which broadcasts a receiver has received.
 #[derive(Debug, Default)]
 pub(super) struct BroadcastTracker {
     /// The stream of each lane. Beyond [`MAX_STREAMS`] entries, the oldest lanes are forgotten.
-    lanes: BTreeMap<SlotId, Stream>,
+    lanes: BTreeMap<AccountId, Stream>,
     /// The number of the next broadcast of each stream.
     next: BTreeMap<Stream, u64>,
     /// The send time of the newest retained broadcast that was received, in microseconds since the Unix epoch.
@@ -29,7 +29,7 @@ pub(super) struct BroadcastTracker {
 
 impl BroadcastTracker {
     /// Counts a copy that follows the last one of its lane.
-    fn on_next(&mut self, lane: SlotId) {
+    fn on_next(&mut self, lane: AccountId) {
         if let Some(stream) = self.lanes.get(&lane)
             && let Some(next) = self.next.get_mut(stream)
         {
@@ -51,7 +51,7 @@ impl BroadcastTracker {
 
     /// Counts a copy that has a mark, and returns whether to deliver it. A retained broadcast for new receivers is not
     /// delivered if this receiver already got that broadcast or a newer one.
-    fn on_marked(&mut self, lane: SlotId, from: NodeId, mark: CopyMark) -> bool {
+    fn on_marked(&mut self, lane: AccountId, from: NodeId, mark: CopyMark) -> bool {
         let CopyMark { stream, number, time, is_late } = mark;
         let stream = (from, stream);
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Core, with_node_entries};
 use crate::{
     inbox::{AnnouncedType, Batch, Body, InPlace},
-    lane::{Arrival, ArrivalBody, Epoch, ErasedQueue, LaneFault, SlotId, Volume},
+    lane::{AccountId, Arrival, ArrivalBody, Epoch, ErasedQueue, LaneFault, Volume},
     wire::{Chunk, DataHeader, Flags, MessageType, Records, TypeSchema, Want},
 };
 
@@ -14,36 +14,36 @@ impl Core {
     /// sending node has violated the protocol.
     pub(crate) fn on_data(
         &mut self,
-        slot: SlotId,
+        account: AccountId,
         epoch: Epoch,
         header: &DataHeader,
         records: Records,
         in_place: &InPlace,
     ) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return Ok(());
         };
 
         let has_caught_up = self.queue.is_empty();
         let records = in_place.keep_or_copy(records, has_caught_up);
-        let admit = |volume| self.window.on_received(slot, volume);
+        let admit = |volume| self.window.on_received(account, volume);
         let Some((arrival, bytes)) = lane.inbound.on_data(epoch, header, records, admit)? else {
             return Ok(());
         };
 
-        self.enqueue(slot, arrival, bytes)
+        self.enqueue(account, arrival, bytes)
     }
 
     /// As [`on_data`](Self::on_data), for a part of a large message, which is queued for the receiver after its last
     /// part.
     pub(crate) fn on_chunk(
         &mut self,
-        slot: SlotId,
+        account: AccountId,
         epoch: Epoch,
         header: &DataHeader,
         chunk: Chunk,
     ) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return Ok(());
         };
 
@@ -56,17 +56,22 @@ impl Core {
         let total = chunk.total;
         let chunk = Chunk { body: InPlace::keep_or_copy_chunk(chunk.body), ..chunk };
 
-        let admit = |volume| self.window.on_received(slot, volume);
+        let admit = |volume| self.window.on_received(account, volume);
         match lane.inbound.on_chunk(epoch, header, chunk, max, admit)? {
-            Some(Some(arrival)) => self.enqueue(slot, arrival, total),
+            Some(Some(arrival)) => self.enqueue(account, arrival, total),
             Some(None) | None => Ok(()),
         }
     }
 
     /// Queues messages for the receiver, or returns them if it is a worker that takes no new jobs. An error means that
     /// no correct node would have sent them now; the messages are handled regardless.
-    fn enqueue(&mut self, slot: SlotId, arrival: Arrival, bytes: u64) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get(&slot) else {
+    fn enqueue(
+        &mut self,
+        account: AccountId,
+        arrival: Arrival,
+        bytes: u64,
+    ) -> Result<(), LaneFault> {
+        let Some(lane) = self.lanes.get(&account) else {
             return Ok(());
         };
         let acks_confirmed = lane.inbound.check_unconfirmed(self.window.max_unconfirmed());
@@ -81,9 +86,9 @@ impl Core {
         let first = lane.inbound.received() - count;
         let announced_type = lane.types.unverified();
         self.queue
-            .push_back(Batch { slot, from, first, count, bytes, body, announced_type });
+            .push_back(Batch { account, from, first, count, bytes, body, announced_type });
 
-        let reports_confirmed = self.on_jobs(slot, count);
+        let reports_confirmed = self.on_jobs(account, count);
         if self.takes_no_jobs {
             // The jobs were in transit when the worker closed, and the worker may be gone by now.
             self.return_unbegun();
@@ -95,8 +100,8 @@ impl Core {
 
     /// Whether the lane of a sender in this process still accepts messages: neither has the sender finished, nor has
     /// the receiver begun to close. `true` does not mean that there is credit.
-    pub(crate) fn takes_local(&self, slot: SlotId) -> bool {
-        self.lanes.get(&slot).is_some_and(|lane| !lane.ended)
+    pub(crate) fn takes_local(&self, account: AccountId) -> bool {
+        self.lanes.get(&account).is_some_and(|lane| !lane.ended)
     }
 
     /// Stores a message of a sender in this process. The caller has checked that there is credit, and that the lane
@@ -108,25 +113,25 @@ impl Core {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn put_local(
         &mut self,
-        slot: SlotId,
+        account: AccountId,
         bytes: u64,
         announced_type: Option<Arc<AnnouncedType>>,
         put: impl FnOnce(Option<&mut Body>, &mut Option<Box<dyn ErasedQueue>>) -> Option<Body>,
     ) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
         let first = lane.inbound.received();
         lane.inbound.receive_local(1);
         let from = lane.source.node();
-        self.window.on_received_local(slot, Volume::new(1, bytes));
+        self.window.on_received_local(account, Volume::new(1, bytes));
 
-        let mut last = self.queue.back_mut().filter(|batch| batch.slot == slot);
+        let mut last = self.queue.back_mut().filter(|batch| batch.account == account);
         let body = put(last.as_mut().map(|batch| &mut batch.body), &mut self.spare);
         if let Some(body) = body {
             self.queue.push_back(Batch {
-                slot,
+                account,
                 from,
                 first,
                 count: 1,
@@ -141,7 +146,7 @@ impl Core {
 
         if self.is_worker {
             // This fails only for unconfirmed reports, and a local sender gets no reports.
-            let _cannot_fail = self.on_jobs(slot, 1);
+            let _cannot_fail = self.on_jobs(account, 1);
         }
         if self.window.excess() > 0 {
             // A job was admitted without a slot. Other lanes may have unused slots, which can be reclaimed for it.
@@ -152,9 +157,13 @@ impl Core {
 
     /// Creates the type of a local sender's next message from the trace of that message. Later messages of the same
     /// type can share it.
-    pub(crate) fn describe_local(&self, slot: SlotId, trace: &[u8]) -> Option<Arc<AnnouncedType>> {
+    pub(crate) fn describe_local(
+        &self,
+        account: AccountId,
+        trace: &[u8],
+    ) -> Option<Arc<AnnouncedType>> {
         let inbox = self.inbox.upgrade()?;
-        let lane = self.lanes.get(&slot)?;
+        let lane = self.lanes.get(&account)?;
 
         let from = lane.source.node();
         let next = lane.inbound.received();
@@ -165,11 +174,11 @@ impl Core {
     /// with its own type when it decodes them.
     pub(crate) fn on_message_type(
         &mut self,
-        slot: SlotId,
+        account: AccountId,
         epoch: Epoch,
         message_type: &MessageType,
     ) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
@@ -185,8 +194,8 @@ impl Core {
     }
 
     /// As [`on_message_type`](Self::on_message_type), for a type with a schema.
-    pub(crate) fn on_schema(&mut self, slot: SlotId, epoch: Epoch, schema: &TypeSchema) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    pub(crate) fn on_schema(&mut self, account: AccountId, epoch: Epoch, schema: &TypeSchema) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
@@ -204,11 +213,11 @@ impl Core {
     /// Returns an error if no correct node can have sent it.
     pub(crate) fn on_want(
         &mut self,
-        slot: SlotId,
+        account: AccountId,
         epoch: Epoch,
         want: &Want,
     ) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get(&slot) else {
+        let Some(lane) = self.lanes.get(&account) else {
             return Ok(());
         };
         // A lane that has ended has no credit to return.
@@ -216,32 +225,32 @@ impl Core {
             return Ok(());
         }
 
-        self.window.on_want(slot, want)?;
+        self.window.on_want(account, want)?;
         self.balance(None);
-        if self.window.is_ack_awaited(slot) {
-            self.send_credit(slot);
+        if self.window.is_ack_awaited(account) {
+            self.send_credit(account);
         }
         Ok(())
     }
 
     /// Whether a sender in this process has sent more messages than it had credit for, and these wait.
-    pub(crate) fn is_local_overdrawn(&self, slot: SlotId) -> bool {
-        self.window.is_overdrawn(slot)
+    pub(crate) fn is_local_overdrawn(&self, account: AccountId) -> bool {
+        self.window.is_overdrawn(account)
     }
 
     /// Whether a sender in this process has credit for its messages up to `received`, which is an earlier result of
     /// [`local_received`](Self::local_received).
-    pub(crate) fn covers_local(&self, slot: SlotId, received: Volume) -> bool {
-        self.window.covers(slot, received)
+    pub(crate) fn covers_local(&self, account: AccountId, received: Volume) -> bool {
+        self.window.covers(account, received)
     }
 
     /// How much a sender in this process has sent.
-    pub(crate) fn local_received(&self, slot: SlotId) -> Volume {
-        self.window.received(slot)
+    pub(crate) fn local_received(&self, account: AccountId) -> Volume {
+        self.window.received(account)
     }
 
     /// How many messages a sender in this process has unused credit for, including credit that permits have reserved.
-    pub(crate) fn local_credit(&self, slot: SlotId) -> u64 {
-        self.window.unused(slot)
+    pub(crate) fn local_credit(&self, account: AccountId) -> u64 {
+        self.window.unused(account)
     }
 }

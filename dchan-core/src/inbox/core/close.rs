@@ -3,7 +3,7 @@
 use super::{Core, Effect, InLane, State};
 use crate::{
     inbox::{Batch, Source},
-    lane::SlotId,
+    lane::AccountId,
     wire::Closed,
 };
 
@@ -37,7 +37,7 @@ impl Core {
         self.state = State::Closing;
 
         let mut local = Vec::new();
-        for (&slot, lane) in self.lanes.iter() {
+        for (&account, lane) in self.lanes.iter() {
             match &lane.source {
                 Source::Remote { lane: id, upstream, .. } => {
                     let epoch = lane.inbound.newest();
@@ -45,14 +45,14 @@ impl Core {
                 }
                 Source::Local { sender, .. } => {
                     self.effects.push(Effect::StopLocal(sender.clone()));
-                    local.push(slot);
+                    local.push(account);
                 }
             }
         }
 
         // A sending node ends its lane with `Fin`. A local lane has no messages in transit, so it ends at once.
-        for slot in local {
-            self.end_lane(slot);
+        for account in local {
+            self.end_lane(account);
         }
 
         self.finish_closing();
@@ -76,26 +76,26 @@ impl Core {
         }
 
         let mut batches: Vec<Batch> = rest.into_iter().chain(self.queue.drain(..)).collect();
-        for (slot, mut lane) in std::mem::take(&mut self.lanes) {
+        for (account, mut lane) in std::mem::take(&mut self.lanes) {
             match lane.source {
                 // These batches must not overtake the values that the receiver holds, so they stay in the queue.
-                Source::Local { ref sender, .. } if held == Some(slot) => {
+                Source::Local { ref sender, .. } if held == Some(account) => {
                     self.effects.push(Effect::StopLocal(sender.clone()));
-                    self.queue = remove_batches_of(slot, &mut batches).into();
+                    self.queue = remove_batches_of(account, &mut batches).into();
                     lane.ended = true;
-                    self.lanes.insert(slot, lane);
-                    self.window.detach(slot);
+                    self.lanes.insert(account, lane);
+                    self.window.detach(account);
                 }
                 Source::Local { sender, .. } => {
-                    let returned = remove_batches_of(slot, &mut batches);
+                    let returned = remove_batches_of(account, &mut batches);
                     self.effects.push(Effect::StopLocal(sender.clone()));
                     self.effects.push(Effect::Returned(sender, returned));
-                    self.window.remove(slot);
+                    self.window.remove(account);
                 }
                 // A sending node still has its messages, and only needs to know how many are settled.
                 Source::Remote { .. } => {
                     self.effects.extend(lane.closed_effect());
-                    self.window.remove(slot);
+                    self.window.remove(account);
                 }
             }
         }
@@ -107,12 +107,12 @@ impl Core {
 
     /// Returns the lane of the current batch if its sender is in this process and the batch has unsettled messages.
     /// Only the receiver has their values.
-    pub(super) fn held_by_receiver(&self) -> Option<SlotId> {
+    pub(super) fn held_by_receiver(&self) -> Option<AccountId> {
         let current = self.current.as_ref()?;
-        let lane = self.lanes.get(&current.slot)?;
+        let lane = self.lanes.get(&current.account)?;
         let is_local = matches!(lane.source, Source::Local { .. });
         if is_local && current.has_unsettled() {
-            Some(current.slot)
+            Some(current.account)
         } else {
             None
         }
@@ -142,9 +142,9 @@ impl Core {
 }
 
 /// Removes and returns the batches of one lane, in their order.
-fn remove_batches_of(slot: SlotId, batches: &mut Vec<Batch>) -> Vec<Batch> {
+fn remove_batches_of(account: AccountId, batches: &mut Vec<Batch>) -> Vec<Batch> {
     let (removed, others) =
-        std::mem::take(batches).into_iter().partition(|batch| batch.slot == slot);
+        std::mem::take(batches).into_iter().partition(|batch| batch.account == account);
     *batches = others;
     removed
 }

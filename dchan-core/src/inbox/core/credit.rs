@@ -10,7 +10,7 @@ use super::{Core, Effect};
 use crate::{
     LaneId,
     inbox::{LocalSender, Source, Upstream},
-    lane::{Epoch, SlotId},
+    lane::{AccountId, Epoch},
     wire::{Control, Credit, Skipped},
 };
 
@@ -24,30 +24,30 @@ pub(super) struct CreditRoute {
 impl Core {
     /// The control messages that the sending node of a lane must get next, in this order. The caller sends them: taken
     /// messages and outcomes count as reported from now on. Empty if the lane is not in connection `epoch`.
-    pub(crate) fn due(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Vec<Control> {
-        let repeated = self.repeated_reports(slot, id, epoch);
+    pub(crate) fn due(&mut self, account: AccountId, id: LaneId, epoch: Epoch) -> Vec<Control> {
+        let repeated = self.repeated_reports(account, id, epoch);
         let mut due: Vec<_> = repeated.into_iter().map(Control::Report).collect();
 
-        if let Some(lane) = self.lanes.get_mut(&slot)
+        if let Some(lane) = self.lanes.get_mut(&account)
             && lane.inbound.is_attached(epoch)
         {
             let must_reclaim = lane.work.take_reclaim();
             // The credit acknowledges the arrival of jobs, and new reports may name only acknowledged jobs.
-            due.push(Control::Credit(self.credit_of(slot, id)));
+            due.push(Control::Credit(self.credit_of(account, id)));
             if must_reclaim {
                 due.push(Control::Reclaim(id));
             }
         }
 
-        due.extend(self.reports(slot, id, epoch).into_iter().map(Control::Report));
+        due.extend(self.reports(account, id, epoch).into_iter().map(Control::Report));
         due
     }
 
     /// The credit frame for the sending node of a lane, which the caller sends: taken messages count as reported from
     /// now on.
-    pub(super) fn credit_of(&mut self, slot: SlotId, id: LaneId) -> Credit {
-        let limit = self.window.announce_limit(slot);
-        let (settled, skipped) = match self.lanes.get(&slot) {
+    pub(super) fn credit_of(&mut self, account: AccountId, id: LaneId) -> Credit {
+        let limit = self.window.announce_limit(account);
+        let (settled, skipped) = match self.lanes.get(&account) {
             Some(lane) => (lane.inbound.settled(), lane.inbound.skipped()),
             None => (0, Skipped::default()),
         };
@@ -62,17 +62,17 @@ impl Core {
 
     /// Reports taken messages and outcomes of jobs to the sending node of a lane at once, with its current credit. Does
     /// nothing if there are none to report, even if there is new credit, or if the sender is in this process.
-    pub(super) fn send_credit(&mut self, slot: SlotId) {
-        if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(slot) {
+    pub(super) fn send_credit(&mut self, account: AccountId) {
+        if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(account) {
             self.effects.push(Effect::SendCredit(upstream, epoch, lane));
         }
     }
 
     /// Returns where to send the credit of a lane. `None` if its sending node knows of all taken messages and outcomes
     /// of jobs, or is in this process.
-    pub(super) fn credit_route(&self, slot: SlotId) -> Option<CreditRoute> {
-        let lane = self.lanes.get(&slot)?;
-        if !self.window.has_unsent_ack(slot) && !lane.work.has_unsent() {
+    pub(super) fn credit_route(&self, account: AccountId) -> Option<CreditRoute> {
+        let lane = self.lanes.get(&account)?;
+        if !self.window.has_unsent_ack(account) && !lane.work.has_unsent() {
             return None;
         }
 
@@ -86,7 +86,7 @@ impl Core {
     /// other senders are asked to return some.
     ///
     /// The lane `attaching` is not notified, because its sending node gets its credit with the answer to `Attach`.
-    pub(super) fn balance(&mut self, attaching: Option<SlotId>) {
+    pub(super) fn balance(&mut self, attaching: Option<AccountId>) {
         // Local senders return credit at once, so another round can grant it to the lanes that still wait.
         loop {
             let has_reclaimed = self.balance_once(attaching);
@@ -108,15 +108,15 @@ impl Core {
     }
 
     /// One round of [`balance`](Self::balance). Returns whether local senders have returned credit.
-    fn balance_once(&mut self, attaching: Option<SlotId>) -> bool {
+    fn balance_once(&mut self, attaching: Option<AccountId>) -> bool {
         let grants = self.window.balance();
 
-        for slot in grants.granted {
-            let Some(lane) = self.lanes.get(&slot) else {
+        for account in grants.granted {
+            let Some(lane) = self.lanes.get(&account) else {
                 continue;
             };
             match &lane.source {
-                Source::Remote { .. } if attaching == Some(slot) => {}
+                Source::Remote { .. } if attaching == Some(account) => {}
                 Source::Remote { lane: id, upstream, .. } => {
                     let epoch = lane.inbound.epoch();
                     self.effects.push(Effect::SendCredit(upstream.clone(), epoch, *id));
@@ -128,8 +128,8 @@ impl Core {
         }
 
         let mut has_reclaimed = false;
-        for slot in grants.reclaim {
-            let Some(lane) = self.lanes.get_mut(&slot) else {
+        for account in grants.reclaim {
+            let Some(lane) = self.lanes.get_mut(&account) else {
                 continue;
             };
             let epoch = lane.inbound.epoch();
@@ -144,7 +144,7 @@ impl Core {
                     self.effects.push(Effect::Reclaim(upstream, epoch, id));
                 }
                 Source::Local { sender, .. } => {
-                    has_reclaimed |= self.reclaim_local(slot, &sender);
+                    has_reclaimed |= self.reclaim_local(account, &sender);
                 }
             }
         }
@@ -153,8 +153,9 @@ impl Core {
 
     /// Takes back the credit that a sender in this process has not used, nor reserved for permits. A sender that waits
     /// for credit keeps its share. Returns whether any credit was taken back.
-    fn reclaim_local(&mut self, slot: SlotId, sender: &Arc<dyn LocalSender>) -> bool {
-        let has_reclaimed = self.window.return_credit(slot, sender.reserved(), sender.is_waiting());
+    fn reclaim_local(&mut self, account: AccountId, sender: &Arc<dyn LocalSender>) -> bool {
+        let has_reclaimed =
+            self.window.return_credit(account, sender.reserved(), sender.is_waiting());
         if has_reclaimed {
             self.effects.push(Effect::Granted(sender.clone()));
         }
@@ -170,15 +171,15 @@ impl Core {
 
     /// Requests credit for a local sender that found none and moved on to another receiver. Does nothing if its lane
     /// already wants credit.
-    pub(crate) fn request_local_credit_if_idle(&mut self, slot: SlotId) {
-        if self.window.wants_no_credit(slot) {
-            self.request_local_credit(slot);
+    pub(crate) fn request_local_credit_if_idle(&mut self, account: AccountId) {
+        if self.window.wants_no_credit(account) {
+            self.request_local_credit(account);
         }
     }
 
     /// Requests credit for a sender in this process that waits for it. The lane may have some as soon as this returns.
-    pub(crate) fn request_local_credit(&mut self, slot: SlotId) {
-        self.window.request_credit(slot);
+    pub(crate) fn request_local_credit(&mut self, account: AccountId) {
+        self.window.request_credit(account);
         self.balance(None);
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     NodeId,
     id::JobOrigin,
     inbox::{LocalSender, Source, announced_type::AnnouncedTypes},
-    lane::{Epoch, Inbound, SlotId},
+    lane::{AccountId, Epoch, Inbound},
     wire::{Attach, Resumed},
 };
 
@@ -20,19 +20,24 @@ impl InLane {
 
 impl Core {
     /// Adds a lane of another node, and answers its `Attach`. `None` if the receiver accepts no new lanes.
-    pub(crate) fn open(&mut self, source: Source, epoch: Epoch, attach: &Attach) -> Option<SlotId> {
+    pub(crate) fn open(
+        &mut self,
+        source: Source,
+        epoch: Epoch,
+        attach: &Attach,
+    ) -> Option<AccountId> {
         if self.state != State::Open {
             return None;
         }
 
-        let slot = self.add_lane(source);
-        self.attach(slot, epoch, attach);
-        Some(slot)
+        let account = self.add_lane(source);
+        self.attach(account, epoch, attach);
+        Some(account)
     }
 
     /// Adds a lane that has neither a connection nor credit yet.
-    fn add_lane(&mut self, source: Source) -> SlotId {
-        let slot = self.window.add();
+    fn add_lane(&mut self, source: Source) -> AccountId {
+        let account = self.window.add();
         let expects_closed = matches!(source, Source::Remote { .. });
         let lane = InLane {
             source,
@@ -43,15 +48,15 @@ impl Core {
             types: AnnouncedTypes::default(),
         };
 
-        self.lanes.insert(slot, lane);
+        self.lanes.insert(account, lane);
         self.senders.attached = true;
-        slot
+        account
     }
 
     /// Sets the origin from which the ids of a lane's jobs are derived. The sending side uses the same origin, so the
     /// ids need not be sent (protocol rule 26).
-    pub(crate) fn set_job_origin(&mut self, slot: SlotId, origin: JobOrigin) {
-        if let Some(lane) = self.lanes.get_mut(&slot) {
+    pub(crate) fn set_job_origin(&mut self, account: AccountId, origin: JobOrigin) {
+        if let Some(lane) = self.lanes.get_mut(&account) {
             lane.work.set_origin(origin);
         }
     }
@@ -59,9 +64,9 @@ impl Core {
     /// Moves a lane to connection `epoch`, if that is newer than its last one, and answers its `Attach`. If this node
     /// has given the lane up, and no job of it is left, the sending node learns instead how the lane ended, as soon as
     /// the stored messages are taken.
-    pub(crate) fn attach(&mut self, slot: SlotId, epoch: Epoch, attach: &Attach) {
+    pub(crate) fn attach(&mut self, account: AccountId, epoch: Epoch, attach: &Attach) {
         let is_open = self.state == State::Open;
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
@@ -73,7 +78,7 @@ impl Core {
             lane.work.recover();
         }
         if lane.ended {
-            self.remove_if_drained(slot);
+            self.remove_if_drained(account);
             return;
         }
 
@@ -93,16 +98,16 @@ impl Core {
 
         // A worker lends no slot before it knows the features of the sending node: see `attach_worker`.
         let wants_credit = attach.wanting && is_open;
-        self.window.attach(slot, wants_credit && !self.is_worker);
-        self.balance(Some(slot));
-        let credit = self.credit_of(slot, id);
+        self.window.attach(account, wants_credit && !self.is_worker);
+        self.balance(Some(account));
+        let credit = self.credit_of(account, id);
 
-        self.tell_kind(slot, epoch);
+        self.tell_kind(account, epoch);
         // The answer is an effect, so that later effects cannot overtake it. The sending node ignores credit and
         // reports that arrive before the answer.
         let resumed = Resumed { next_frame, largest: self.max_message, credit };
         self.effects.push(Effect::Resumed(upstream.clone(), epoch, resumed));
-        self.attach_worker(slot, epoch, wants_credit);
+        self.attach_worker(account, epoch, wants_credit);
         if !is_open {
             // `Stop` follows the answer, so that messages which the last connection lost go to other receivers, too.
             self.effects.push(Effect::Stop(upstream, epoch, id));
@@ -117,38 +122,38 @@ impl Core {
         &mut self,
         node: NodeId,
         sender: Arc<dyn LocalSender>,
-    ) -> Option<SlotId> {
+    ) -> Option<AccountId> {
         if self.state != State::Open {
             return None;
         }
 
-        let slot = self.add_lane(Source::Local { node, sender });
+        let account = self.add_lane(Source::Local { node, sender });
         // A plain receiver grants credit in advance. A worker lends a slot only to a lane in which a job is waiting.
-        self.window.attach(slot, !self.is_worker);
+        self.window.attach(account, !self.is_worker);
         self.balance(None);
-        Some(slot)
+        Some(account)
     }
 
     /// Takes an incoming lane out of its connection, which is gone. Its unused credit is free for other lanes, and
     /// messages that have arrived stay.
-    pub(crate) fn detach(&mut self, slot: SlotId) {
-        if let Some(lane) = self.lanes.get_mut(&slot) {
+    pub(crate) fn detach(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.get_mut(&account) {
             lane.inbound.detach();
-            self.window.detach(slot);
+            self.window.detach(account);
             self.balance(None);
             self.finish_closing();
         }
     }
 
     /// Handles `Fin` from the sending node: the lane ends, and messages that have arrived are still delivered.
-    pub(crate) fn on_fin(&mut self, slot: SlotId, epoch: Epoch) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    pub(crate) fn on_fin(&mut self, account: AccountId, epoch: Epoch) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
         lane.inbound.on_fin(epoch);
         if lane.inbound.is_finished() {
-            self.end_lane(slot);
+            self.end_lane(account);
         }
     }
 
@@ -156,8 +161,8 @@ impl Core {
     /// protocol. Buffered messages are still delivered, jobs that finish from now on are [late](Upstream::done_late),
     /// and the loss is reported to the receiver if it asked for that. `may_ask` means that the node may later ask how
     /// the lane ended.
-    pub(crate) fn sender_lost(&mut self, slot: SlotId, may_ask: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    pub(crate) fn sender_lost(&mut self, account: AccountId, may_ask: bool) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
         lane.inbound.abandon();
@@ -178,39 +183,39 @@ impl Core {
             self.lost.push_back(node);
         }
 
-        self.end_lane(slot);
+        self.end_lane(account);
     }
 
     /// Ends a lane with jobs that is in no connection, as its sending node does not know it any more.
-    pub(crate) fn give_up_detached_jobs(&mut self, slot: SlotId) {
-        if let Some(lane) = self.lanes.get(&slot)
+    pub(crate) fn give_up_detached_jobs(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.get(&account)
             && lane.work.must_report()
             && !lane.inbound.has_connection()
         {
-            self.sender_lost(slot, true);
+            self.sender_lost(account, true);
         }
     }
 
     /// Ends the lane of a sender in this process, which sends nothing more.
-    pub(crate) fn finish_local(&mut self, slot: SlotId) {
-        if self.lanes.contains_key(&slot) {
-            self.end_lane(slot);
+    pub(crate) fn finish_local(&mut self, account: AccountId) {
+        if self.lanes.contains_key(&account) {
+            self.end_lane(account);
         }
     }
 
     /// Marks a lane as ended, and frees its unused credit. It is removed when its last message is settled, and no
     /// outcome of a job must still be confirmed.
-    pub(super) fn end_lane(&mut self, slot: SlotId) {
-        if let Some(lane) = self.lanes.get_mut(&slot) {
+    pub(super) fn end_lane(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.get_mut(&account) {
             lane.ended = true;
         }
         if self.answers_calls {
             // A server delays its reports, and the lane cannot be removed before they are confirmed.
-            self.send_credit(slot);
+            self.send_credit(account);
         }
 
-        self.window.detach(slot);
-        self.remove_if_drained(slot);
+        self.window.detach(account);
+        self.remove_if_drained(account);
         self.balance(None);
         self.finish_closing();
         self.wake();
@@ -218,8 +223,8 @@ impl Core {
 
     /// Removes a lane if it has ended, all of its messages are settled, and no outcome of a job must still be
     /// confirmed. Tells its sending node how it ended.
-    pub(super) fn remove_if_drained(&mut self, slot: SlotId) {
-        let Some(lane) = self.lanes.get(&slot) else {
+    pub(super) fn remove_if_drained(&mut self, account: AccountId) {
+        let Some(lane) = self.lanes.get(&account) else {
             return;
         };
         if !lane.ended || !lane.inbound.is_drained() || !lane.work.is_over() {
@@ -227,9 +232,9 @@ impl Core {
         }
 
         self.effects.extend(lane.closed_effect());
-        self.note_uncounted(slot);
-        self.lanes.remove(&slot);
-        self.pending_acks.retain(|pending| *pending != slot);
-        self.window.remove(slot);
+        self.note_uncounted(account);
+        self.lanes.remove(&account);
+        self.pending_acks.retain(|pending| *pending != account);
+        self.window.remove(account);
     }
 }

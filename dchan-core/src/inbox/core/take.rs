@@ -3,7 +3,7 @@
 use super::{Core, CurrentBatch, Effect, Next, State, credit::CreditRoute};
 use crate::{
     inbox::{AckUrgency, Batch, Source},
-    lane::{ErasedQueue, Ledger, SlotId, Volume},
+    lane::{AccountId, ErasedQueue, Ledger, Volume},
 };
 
 impl Core {
@@ -13,19 +13,19 @@ impl Core {
         let Some(current) = &mut self.current else {
             return;
         };
-        let slot = current.slot;
+        let account = current.account;
 
         let newly_taken = consumed.saturating_sub(current.settled);
         if newly_taken.messages > 0 {
             current.settled = consumed;
             let outcomes = Ledger { taken: newly_taken.messages, ..Ledger::default() };
-            self.settle_messages(slot, newly_taken, outcomes);
+            self.settle_messages(account, newly_taken, outcomes);
         }
 
         match urgency {
             AckUrgency::None => {}
-            AckUrgency::Soon => self.ack_soon(slot),
-            AckUrgency::Now => self.send_credit(slot),
+            AckUrgency::Soon => self.ack_soon(account),
+            AckUrgency::Now => self.send_credit(account),
         }
     }
 
@@ -56,17 +56,17 @@ impl Core {
 
     /// Schedules an acknowledgement of the messages that were taken from a lane. It is sent with the next heartbeat or,
     /// unless the messages are requests, as soon as the receiver finds no other message.
-    pub(super) fn ack_soon(&mut self, slot: SlotId) {
-        if !self.pending_acks.contains(&slot) {
-            self.pending_acks.push(slot);
+    pub(super) fn ack_soon(&mut self, account: AccountId) {
+        if !self.pending_acks.contains(&account) {
+            self.pending_acks.push(account);
         }
     }
 
     /// Adds the scheduled acknowledgements to the next frame for each sending node, which is usually the application's
     /// reply. They stay scheduled, so they are sent at once if the application asks for more messages before that.
     fn piggyback_pending_acks(&mut self) {
-        for &slot in &self.pending_acks {
-            if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(slot) {
+        for &account in &self.pending_acks {
+            if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(account) {
                 self.effects.push(Effect::PiggybackCredit(upstream, epoch, lane));
             }
         }
@@ -74,8 +74,8 @@ impl Core {
 
     /// Sends the scheduled acknowledgements now.
     pub(super) fn send_pending_acks(&mut self) {
-        for slot in std::mem::take(&mut self.pending_acks) {
-            self.send_credit(slot);
+        for account in std::mem::take(&mut self.pending_acks) {
+            self.send_credit(account);
         }
     }
 
@@ -87,10 +87,10 @@ impl Core {
         };
         let volume = Volume::new(1, bytes);
         current.settled += volume;
-        let slot = current.slot;
+        let account = current.account;
 
         // A sending node finds the message in the lane's list of skipped messages, and a local sender in `outcomes`.
-        if let Some(lane) = self.lanes.get_mut(&slot)
+        if let Some(lane) = self.lanes.get_mut(&account)
             && matches!(lane.source, Source::Remote { .. })
         {
             lane.inbound.record_skipped();
@@ -98,30 +98,30 @@ impl Core {
         let mut outcomes = Ledger::default();
         outcomes.dropped.decode = 1;
 
-        self.settle_messages(slot, volume, outcomes);
-        self.send_credit(slot);
+        self.settle_messages(account, volume, outcomes);
+        self.send_credit(account);
     }
 
     /// Settles the next messages of a lane, and frees their buffer capacity. Only a local sender needs their
     /// `outcomes`.
-    fn settle_messages(&mut self, slot: SlotId, volume: Volume, outcomes: Ledger) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    fn settle_messages(&mut self, account: AccountId, volume: Volume, outcomes: Ledger) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
         lane.inbound.take(volume.messages);
-        self.window.on_taken(slot, volume);
+        self.window.on_taken(account, volume);
 
         // A local sender is told at once. A sending node is told at once only if it waits (protocol rule 17).
         if let Source::Local { sender, .. } = &lane.source {
             self.effects.push(Effect::Settled(sender.clone(), outcomes));
-        } else if self.window.is_ack_awaited(slot) {
-            self.send_credit(slot);
-        } else if self.window.has_full_ack_batch(slot) {
-            self.ack_soon(slot);
+        } else if self.window.is_ack_awaited(account) {
+            self.send_credit(account);
+        } else if self.window.has_full_ack_batch(account) {
+            self.ack_soon(account);
         }
 
         self.balance(None);
-        self.remove_if_drained(slot);
+        self.remove_if_drained(account);
     }
 
     /// Removes the next batch from the queue, and makes it the current one. `None` if the queue is empty, or the node
@@ -134,7 +134,7 @@ impl Core {
 
         let batch = self.queue.pop_front()?;
         self.current = Some(CurrentBatch {
-            slot: batch.slot,
+            account: batch.account,
             settled: Volume::default(),
             total: Volume::new(batch.count, batch.bytes),
         });
@@ -183,7 +183,7 @@ impl Core {
         let lane = match &self.current {
             // The receiver takes messages without the lock, and may not come back before the end of its batch. Until
             // then, only a flush finds the messages that it has taken.
-            Some(current) if current.has_unsettled() => self.lanes.get(&current.slot),
+            Some(current) if current.has_unsettled() => self.lanes.get(&current.account),
             // A flush serves all lanes, so any connection will do.
             _ if self.waits_for_heartbeat() => {
                 self.lanes.values().find(|lane| lane.inbound.has_connection())

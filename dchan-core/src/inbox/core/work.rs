@@ -24,7 +24,7 @@ use crate::{
     LaneId, NodeId,
     id::JobOrigin,
     inbox::{AnnouncedType, Body, Source},
-    lane::{Epoch, LaneFault, Reports, SlotId, Volume},
+    lane::{AccountId, Epoch, LaneFault, Reports, Volume},
     wire::{Flags, NackReason, Report, ReportAck},
 };
 
@@ -71,7 +71,7 @@ pub(super) struct Work {
 /// [`JobId`](crate::JobId) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InboxJobId {
-    pub(crate) slot: SlotId,
+    pub(crate) account: AccountId,
     pub(crate) number: u64,
 }
 
@@ -216,27 +216,27 @@ impl Core {
     fn is_next_taken_at_once(&self) -> bool {
         self.queue
             .front()
-            .is_some_and(|batch| batch.count == 1 && self.has_old_sender(batch.slot))
+            .is_some_and(|batch| batch.count == 1 && self.has_old_sender(batch.account))
     }
 
     /// Whether the sending node of a lane is known to settle jobs in order, and not by number.
-    fn has_old_sender(&self, slot: SlotId) -> bool {
+    fn has_old_sender(&self, account: AccountId) -> bool {
         self.lanes
-            .get(&slot)
+            .get(&account)
             .is_some_and(|lane| lane.work.settling == Settling::InOrder)
     }
 
     /// Records that a job is about to begin. The job of an old sender counts as taken from here on, unless it may be
     /// delivered twice.
     fn begin_job(&mut self, mut job: Arrived) -> Arrived {
-        let slot = job.id.slot;
-        if let Some(lane) = self.lanes.get_mut(&slot)
+        let account = job.id.account;
+        if let Some(lane) = self.lanes.get_mut(&account)
             && lane.work.settling == Settling::InOrder
             && !job.flags.has(Flags::AT_LEAST_ONCE)
         {
             lane.inbound.take(1);
             job.is_taken = true;
-            self.send_credit(slot);
+            self.send_credit(account);
         }
 
         self.activity.on_begun(&job);
@@ -246,7 +246,7 @@ impl Core {
     /// Removes the next job, and frees its bytes of buffer capacity.
     fn pop_job(&mut self) -> Option<Arrived> {
         let batch = self.queue.front_mut()?;
-        let id = InboxJobId { slot: batch.slot, number: batch.first };
+        let id = InboxJobId { account: batch.account, number: batch.first };
         let from = batch.from;
         let announced_type = match &batch.announced_type {
             Some(announced) if !announced.fits() => Some(announced.clone()),
@@ -258,9 +258,9 @@ impl Core {
             self.queue.pop_front();
         }
         // Only the bytes are freed here. The job keeps its slot until it is settled (protocol rule 28).
-        self.window.on_taken(id.slot, Volume::new(0, bytes));
+        self.window.on_taken(id.account, Volume::new(0, bytes));
 
-        let lane = self.lanes.get(&id.slot);
+        let lane = self.lanes.get(&id.account);
         let is_local = lane.is_some_and(|lane| matches!(lane.source, Source::Local { .. }));
         let origin = lane.map(|lane| lane.work.origin).unwrap_or_default();
         let first_id = origin.job(id.number);
@@ -271,11 +271,11 @@ impl Core {
 
     /// Counts jobs that have arrived. Their lane counts them as taken, unless it is that of an old sender. Returns an
     /// error if the sending node has left too many reports unconfirmed. Does nothing for a plain receiver.
-    pub(super) fn on_jobs(&mut self, slot: SlotId, count: u64) -> Result<(), LaneFault> {
+    pub(super) fn on_jobs(&mut self, account: AccountId, count: u64) -> Result<(), LaneFault> {
         if !self.is_worker {
             return Ok(());
         }
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return Ok(());
         };
 
@@ -300,10 +300,10 @@ impl Core {
         nack: Option<NackReason>,
         value: Option<Body>,
     ) -> Option<u64> {
-        let InboxJobId { slot, number } = job;
+        let InboxJobId { account, number } = job;
         self.activity.on_settled(job, nack.as_ref());
 
-        let lane = self.lanes.get_mut(&slot)?;
+        let lane = self.lanes.get_mut(&account)?;
         lane.work.unsettled = lane.work.unsettled.saturating_sub(1);
         lane.work.remember_outcome(number, nack.as_ref(), self.history.as_ref());
 
@@ -321,7 +321,7 @@ impl Core {
                 });
             }
             Source::Remote { .. } if lane.work.settling == Settling::InOrder => {
-                self.settle_for_old_sender(slot, flags, nack);
+                self.settle_for_old_sender(account, flags, nack);
             }
             Source::Remote { lane: id, upstream, .. } => match nack {
                 None if lane.work.lost => {
@@ -335,12 +335,12 @@ impl Core {
         }
 
         // The job's slot is free again. Its bytes were freed when it left the inbox.
-        self.window.on_taken(slot, Volume::new(1, 0));
-        self.report_outcome(slot, is_urgent);
+        self.window.on_taken(account, Volume::new(1, 0));
+        self.report_outcome(account, is_urgent);
         self.balance(None);
 
         // The end of the lane, or of a closing worker, may have waited only for this job.
-        self.remove_if_drained(slot);
+        self.remove_if_drained(account);
         self.finish_closing();
         if self.state == State::Closing && self.unsettled_jobs() == 0 {
             self.wake();
@@ -350,8 +350,8 @@ impl Core {
 
     /// Reports the outcomes of a lane's jobs to the sending node: at once if `is_urgent`, otherwise possibly later,
     /// together with other outcomes or with the next heartbeat.
-    fn report_outcome(&mut self, slot: SlotId, is_urgent: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    fn report_outcome(&mut self, account: AccountId, is_urgent: bool) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
         if lane.work.report_queued {
@@ -359,7 +359,7 @@ impl Core {
             return;
         }
 
-        let is_due = self.window.has_full_ack_batch(slot) || self.window.is_ack_awaited(slot);
+        let is_due = self.window.has_full_ack_batch(account) || self.window.is_ack_awaited(account);
         let may_delay = if self.answers_calls {
             // The caller has its answer: the report goes with many others, or with the next heartbeat.
             self.state == State::Open && !lane.ended
@@ -371,16 +371,21 @@ impl Core {
         if is_urgent || is_due || !may_delay {
             // An old sender gets only credit, and no report.
             lane.work.report_queued = lane.work.settling == Settling::ByNumber;
-            self.send_credit(slot);
+            self.send_credit(account);
         } else {
-            self.ack_soon(slot);
+            self.ack_soon(account);
             self.schedule_flush();
         }
     }
 
     /// Settles a job of an old sender (protocol rule 31).
-    fn settle_for_old_sender(&mut self, slot: SlotId, flags: Flags, nack: Option<NackReason>) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    fn settle_for_old_sender(
+        &mut self,
+        account: AccountId,
+        flags: Flags,
+        nack: Option<NackReason>,
+    ) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
         if !flags.has(Flags::AT_LEAST_ONCE) {
@@ -409,7 +414,7 @@ impl Core {
                 lane.inbound.abandon();
                 // This drains the lane, so that it can be removed.
                 lane.inbound.take(1);
-                self.window.detach(slot);
+                self.window.detach(account);
             }
         }
     }
@@ -442,9 +447,9 @@ impl Core {
         self.close();
 
         // A closing worker does not delay the outcomes that it has.
-        let slots: Vec<SlotId> = self.lanes.keys().copied().collect();
-        for slot in slots {
-            self.send_credit(slot);
+        let accounts: Vec<AccountId> = self.lanes.keys().copied().collect();
+        for account in accounts {
+            self.send_credit(account);
         }
 
         self.return_unbegun();
@@ -467,10 +472,10 @@ impl Core {
     /// Returns all jobs in the inbox to their senders, for other workers.
     pub(super) fn return_unbegun(&mut self) {
         while let Some(job) = self.pop_job() {
-            let slot = job.id.slot;
-            if self.has_old_sender(slot) {
+            let account = job.id.account;
+            if self.has_old_sender(account) {
                 // An old sender has only one job here, so closing its lane affects no other job.
-                self.give_back_to_old_sender(slot);
+                self.give_back_to_old_sender(account);
             } else {
                 self.return_job(job);
             }
@@ -478,21 +483,21 @@ impl Core {
     }
 
     /// Closes the lane of an old sender, which then gives its job to another receiver.
-    fn give_back_to_old_sender(&mut self, slot: SlotId) {
-        if let Some(lane) = self.lanes.remove(&slot) {
+    fn give_back_to_old_sender(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.remove(&account) {
             self.effects.extend(lane.closed_effect());
-            self.window.remove(slot);
+            self.window.remove(account);
         }
     }
 
     /// Records that a local sender needs no more slots, and lends its unused ones to waiting lanes. If no lane is
     /// waiting, a sender with unused slots keeps them, and nothing is recorded. The `reserved` slots that permits hold
     /// stay in any case. Returns whether any lane was waiting.
-    pub(crate) fn return_local_places(&mut self, slot: SlotId, reserved: u64) -> bool {
+    pub(crate) fn return_local_places(&mut self, account: AccountId, reserved: u64) -> bool {
         // A job that was admitted without a slot waits for one, too.
         let is_needed = self.window.has_credit_waiters() || self.window.excess() > 0;
-        if is_needed || self.window.unused(slot) == 0 {
-            self.window.return_credit(slot, reserved, false);
+        if is_needed || self.window.unused(account) == 0 {
+            self.window.return_credit(account, reserved, false);
             self.balance(None);
         }
         is_needed
@@ -502,11 +507,11 @@ impl Core {
 
     /// Prepares a lane of a worker for connection `epoch`, and [handles](Self::on_features) the features of its sending
     /// node if that has announced them in this connection. Does nothing for a plain receiver.
-    pub(super) fn attach_worker(&mut self, slot: SlotId, epoch: Epoch, wants_credit: bool) {
+    pub(super) fn attach_worker(&mut self, account: AccountId, epoch: Epoch, wants_credit: bool) {
         if !self.is_worker {
             return;
         }
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
         let Source::Remote { upstream, .. } = &lane.source else {
@@ -521,15 +526,15 @@ impl Core {
         lane.work.must_reclaim = false;
 
         if let Some(by_number) = upstream.settles_by_number(epoch) {
-            self.on_features(slot, epoch, by_number);
+            self.on_features(account, epoch, by_number);
         }
     }
 
     /// Prepares a worker's lane for jobs, once its sending node has announced its features on connection `epoch`. A
     /// node that settles `by_number` gets an empty report, which identifies the receiver as a worker, and all
     /// unacknowledged reports. Any other node gets one slot at a time (protocol rule 31).
-    pub(crate) fn on_features(&mut self, slot: SlotId, epoch: Epoch, by_number: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    pub(crate) fn on_features(&mut self, account: AccountId, epoch: Epoch, by_number: bool) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
         if !self.is_worker || !lane.inbound.is_attached(epoch) {
@@ -544,29 +549,29 @@ impl Core {
         lane.work.may_report = by_number;
         lane.work.must_repeat = by_number;
         if !by_number {
-            self.window.limit_to_one_place(slot);
+            self.window.limit_to_one_place(account);
         }
 
         if self.state == State::Open && !lane.ended {
             // Only the request in an old sender's `Attach` counts. A node that settles by number learns from the first
             // report that this is a worker, and then requests a slot if a message is waiting.
             let wants_slot = lane.work.wants_credit && !by_number;
-            self.window.want_places(slot, wants_slot);
+            self.window.want_places(account, wants_slot);
             self.balance(None);
         }
 
-        self.send_credit(slot);
+        self.send_credit(account);
     }
 
     /// The reports with which a lane begins in connection `epoch`, if they were not sent yet: an empty one, and all
     /// unconfirmed ones. The caller sends them before the [new ones](Self::reports).
     pub(super) fn repeated_reports(
         &mut self,
-        slot: SlotId,
+        account: AccountId,
         id: LaneId,
         epoch: Epoch,
     ) -> Vec<Report> {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return Vec::new();
         };
         if !lane.inbound.is_attached(epoch) || !lane.work.must_repeat {
@@ -581,8 +586,8 @@ impl Core {
 
     /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`, or if its
     /// sending node has not announced there that it settles by number.
-    pub(super) fn reports(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Vec<Report> {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    pub(super) fn reports(&mut self, account: AccountId, id: LaneId, epoch: Epoch) -> Vec<Report> {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return Vec::new();
         };
         lane.work.report_queued = false;
@@ -596,9 +601,9 @@ impl Core {
     /// Reports all outcomes that are known, because all lanes are about to be removed. The connection's writer will not
     /// find the lanes, so the effects carry the reports.
     pub(super) fn send_last_reports(&mut self) {
-        let slots: Vec<SlotId> = self.lanes.keys().copied().collect();
-        for slot in slots {
-            let Some(lane) = self.lanes.get(&slot) else {
+        let accounts: Vec<AccountId> = self.lanes.keys().copied().collect();
+        for account in accounts {
+            let Some(lane) = self.lanes.get(&account) else {
                 continue;
             };
             let Source::Remote { lane: id, upstream, .. } = lane.source.clone() else {
@@ -606,28 +611,28 @@ impl Core {
             };
             let epoch = lane.inbound.epoch();
 
-            for report in self.repeated_reports(slot, id, epoch) {
+            for report in self.repeated_reports(account, id, epoch) {
                 self.effects.push(Effect::Report(upstream.clone(), epoch, report));
             }
 
-            let reports = self.reports(slot, id, epoch);
+            let reports = self.reports(account, id, epoch);
             if !reports.is_empty() {
                 // The credit goes first: it says which jobs have arrived, and reports may only name those.
-                let credit = self.credit_of(slot, id);
+                let credit = self.credit_of(account, id);
                 self.effects.push(Effect::Credit(upstream.clone(), epoch, credit));
             }
             for report in reports {
                 self.effects.push(Effect::Report(upstream.clone(), epoch, report));
             }
 
-            self.note_uncounted(slot);
+            self.note_uncounted(account);
         }
     }
 
     /// Records that the sending node has confirmed a report and those before it. Removes the lane and closes the inbox
     /// if they waited only for this.
-    pub(crate) fn on_report_ack(&mut self, slot: SlotId, ack: &ReportAck) {
-        let Some(lane) = self.lanes.get_mut(&slot) else {
+    pub(crate) fn on_report_ack(&mut self, account: AccountId, ack: &ReportAck) {
+        let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
@@ -637,7 +642,7 @@ impl Core {
             lane.work.lost = true;
         }
 
-        self.remove_if_drained(slot);
+        self.remove_if_drained(account);
         self.finish_closing();
     }
 

@@ -123,8 +123,8 @@ impl World {
         let receiver = &mut self.receivers[r];
         for lane in receiver.lanes.iter_mut().filter(|(key, _)| key.0 == s).map(|(_, lane)| lane) {
             lane.inbound.detach();
-            if let Some(slot) = lane.slot {
-                receiver.window.detach(slot);
+            if let Some(account) = lane.account {
+                receiver.window.detach(account);
             }
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::{
-    super::{Arrival, ArrivalBody, Inbound, LaneFault, SlotId, Volume, Window},
+    super::{AccountId, Arrival, ArrivalBody, Inbound, LaneFault, Volume, Window},
     Epoch, Faults, Mutation, Rules, Step, World,
     sender::{MAX_MESSAGE_BYTES, read},
     worker::{CONTROL, Work},
@@ -47,7 +47,7 @@ pub(super) struct Receiver {
 pub(super) struct Lane {
     pub(super) inbound: Inbound,
     /// `None` only with `Mutation::OldInboxNotCounted`.
-    pub(super) slot: Option<SlotId>,
+    pub(super) account: Option<AccountId>,
     abandoned: bool,
     /// How many messages of the batch were taken or skipped.
     settled: usize,
@@ -155,10 +155,10 @@ impl World {
                 let closed = Closed { lane: id, settled: 0, skipped: Skipped::default() };
                 return self.say(r, key.0, &Control::Closed(closed));
             }
-            let slot = Some(receiver.window.add());
+            let account = Some(receiver.window.add());
             let inbound = Inbound::default();
             let work = Work::default();
-            let lane = Lane { inbound, slot, abandoned: false, settled: 0, work };
+            let lane = Lane { inbound, account, abandoned: false, settled: 0, work };
             receiver.lanes.insert(key, lane);
             receiver.most_lanes = receiver.most_lanes.max(receiver.lanes.len() as u64);
         }
@@ -166,12 +166,12 @@ impl World {
         if lane.abandoned || !lane.inbound.attach(epoch, attach.settled) {
             return;
         }
-        let Some(slot) = lane.slot else {
+        let Some(account) = lane.account else {
             return;
         };
         let next_frame = lane.inbound.next_frame();
         let is_worker = receiver.is_worker;
-        receiver.window.attach(slot, attach.wanting && !is_worker);
+        receiver.window.attach(account, attach.wanting && !is_worker);
         let grants = receiver.window.balance();
         let Some(credit) = receiver.credit(key) else {
             return;
@@ -185,7 +185,7 @@ impl World {
         if is_worker {
             self.introduce_worker(r, key);
         }
-        self.tell_grants(r, &grants, Some(slot));
+        self.tell_grants(r, &grants, Some(account));
         if draining {
             self.say(r, key.0, &Control::Stop(id));
         }
@@ -225,8 +225,8 @@ impl World {
         }
         lane.settled += 1;
         let at = lane.settled - 1;
-        if let Some(slot) = lane.slot {
-            receiver.window.on_taken(slot, Volume::new(1, len));
+        if let Some(account) = lane.account {
+            receiver.window.on_taken(account, Volume::new(1, len));
         }
         if flags.has(Flags::TRACKED) {
             receiver.flush_below.insert(key);
@@ -273,31 +273,31 @@ impl World {
         let receiver = &self.receivers[r];
         let idle = receiver.inbox.is_empty();
         let owes = |(key, lane): &(&Key, &Lane)| {
-            let Some(slot) = lane.slot else {
+            let Some(account) = lane.account else {
                 return false;
             };
             let window = &receiver.window;
             lane.work.reports.has_unsent() && lane.inbound.has_connection()
-                || window.is_ack_awaited(slot)
-                || window.has_full_ack_batch(slot) && idle
-                || window.has_unsent_ack(slot) && receiver.flush_below.contains(key)
+                || window.is_ack_awaited(account)
+                || window.has_full_ack_batch(account) && idle
+                || window.has_unsent_ack(account) && receiver.flush_below.contains(key)
         };
         let keys: Vec<Key> = receiver.lanes.iter().filter(owes).map(|(key, _)| *key).collect();
         self.receivers[r].flush_below.clear();
         keys.into_iter().for_each(|key| self.tell_credit(r, key));
     }
 
-    fn tell_grants(&mut self, r: usize, grants: &super::super::Grants, told: Option<SlotId>) {
+    fn tell_grants(&mut self, r: usize, grants: &super::super::Grants, told: Option<AccountId>) {
         let receiver = &self.receivers[r];
-        let key_of = |slot: &SlotId| {
+        let key_of = |account: &AccountId| {
             receiver
                 .lanes
                 .iter()
-                .find(|(_, lane)| lane.slot == Some(*slot))
+                .find(|(_, lane)| lane.account == Some(*account))
                 .map(|(key, _)| *key)
         };
         let reclaim: Vec<Key> = grants.reclaim.iter().filter_map(key_of).collect();
-        let granted = grants.granted.iter().filter(|slot| Some(**slot) != told);
+        let granted = grants.granted.iter().filter(|account| Some(**account) != told);
         let granted: Vec<Key> = granted.filter_map(key_of).collect();
         granted.into_iter().for_each(|key| self.tell_credit(r, key));
         for key in reclaim {
@@ -324,8 +324,8 @@ impl Receiver {
         let Some(lane) = self.lanes.get_mut(&key) else {
             return Ok(());
         };
-        let (slot, window) = (lane.slot, &mut self.window);
-        let admit = |volume| slot.map_or(Ok(()), |slot| window.on_received(slot, volume));
+        let (account, window) = (lane.account, &mut self.window);
+        let admit = |volume| account.map_or(Ok(()), |account| window.on_received(account, volume));
         match frame {
             LaneFrame::Data(header, records) => {
                 if let Some((arrival, _)) = lane.inbound.on_data(epoch, &header, records, admit)? {
@@ -338,8 +338,8 @@ impl Receiver {
                 complete.flatten().into_iter().for_each(|arrival| self.deliver(key, arrival));
             }
             LaneFrame::Want(want) if lane.inbound.is_attached(epoch) => {
-                if let Some(slot) = lane.slot {
-                    self.window.on_want(slot, &want)?;
+                if let Some(account) = lane.account {
+                    self.window.on_want(account, &want)?;
                 }
             }
             LaneFrame::Fin => lane.inbound.on_fin(epoch),
@@ -372,7 +372,7 @@ impl Receiver {
     /// The credit frame for a lane. `None` if the lane has no connection.
     fn credit(&mut self, key: Key) -> Option<Credit> {
         let lane = self.lanes.get(&key)?;
-        let limit = self.window.announce_limit(lane.slot?);
+        let limit = self.window.announce_limit(lane.account?);
         Some(Credit {
             lane: LaneId(key.1),
             settled: lane.inbound.settled(),

@@ -118,8 +118,8 @@ impl super::Receiver {
             None => lane.work.reports.add_done(job.number),
             Some(why) => lane.work.reports.add_nacked(job.number, why),
         }
-        if let Some(slot) = lane.slot {
-            self.window.on_taken(slot, Volume::new(1, job.len));
+        if let Some(account) = lane.account {
+            self.window.on_taken(account, Volume::new(1, job.len));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! *share*, which is the capacity divided by the number of lanes that want credit. If too little is free, it *reclaims*
 //! credit: it asks other lanes to return what they have not used.
 
-use super::{Account, Grants, SlotId, Window};
+use super::{Account, AccountId, Grants, Window};
 use crate::lane::Volume;
 
 /// The fewest ticks of the window without a message after which a lane counts as idle.
@@ -56,7 +56,7 @@ impl Window {
 
     /// Queues a lane that wants credit, if it uses at most half of its share or lacks credit for a large message. For a
     /// worker, the test is whether the lane has few unused slots.
-    pub(super) fn enqueue_if_short(&mut self, id: SlotId) {
+    pub(super) fn enqueue_if_short(&mut self, id: AccountId) {
         if self.is_worker {
             self.enqueue_if_short_of_slots(id);
             return;
@@ -78,7 +78,7 @@ impl Window {
         }
 
         if self.is_worker {
-            let ids: Vec<SlotId> = self.accounts.keys().copied().collect();
+            let ids: Vec<AccountId> = self.accounts.keys().copied().collect();
             for id in ids {
                 self.enqueue_if_short_of_slots(id);
             }
@@ -100,7 +100,7 @@ impl Window {
     }
 
     /// Puts a lane into the queue for credit, unless it wants none, is there already, or was asked to return some.
-    pub(super) fn enqueue(&mut self, id: SlotId) {
+    pub(super) fn enqueue(&mut self, id: AccountId) {
         if self.accounts.get(&id).is_some_and(Account::may_join_queue) {
             self.credit_waiters.push_back(id);
             self.change(id, |account| account.is_queued = true);
@@ -143,7 +143,7 @@ impl Window {
         }
 
         let others = self.credit_waiters.iter().copied().skip(1);
-        let out_of_turn: Vec<SlotId> = if waits_for_oversize {
+        let out_of_turn: Vec<AccountId> = if waits_for_oversize {
             // An oversize message may take long to arrive, and must not hold up the lanes that need no such grant.
             others.filter(|id| !self.is_short_of_bytes(*id)).collect()
         } else {
@@ -163,20 +163,20 @@ impl Window {
     }
 
     /// Whether a lane has unused credit that it should return if asked.
-    pub(super) fn has_spare(&self, id: SlotId) -> bool {
+    pub(super) fn has_spare(&self, id: AccountId) -> bool {
         self.accounts
             .get(&id)
             .is_some_and(|account| account.to_spare(self.share()) != Volume::default())
     }
 
     /// Whether a lane is waiting for credit for a large message.
-    fn is_short_of_bytes(&self, id: SlotId) -> bool {
+    fn is_short_of_bytes(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(Account::is_short_of_bytes)
     }
 
     /// Raises the limit of a lane towards its share, and as far as its large message needs. Reclaims credit from other
     /// lanes if too little is free.
-    fn top_up(&mut self, id: SlotId, grants: &mut Grants) -> TopUp {
+    fn top_up(&mut self, id: AccountId, grants: &mut Grants) -> TopUp {
         let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
         else {
             return TopUp::Served;
@@ -229,7 +229,7 @@ impl Window {
 
     /// Asks the lanes with spare credit to return it, because the lane `waiter` cannot have its share. Does nothing if
     /// they were asked before, and nothing has changed since.
-    fn reclaim_for(&mut self, waiter: SlotId, grants: &mut Grants) {
+    fn reclaim_for(&mut self, waiter: AccountId, grants: &mut Grants) {
         if self.asked_all {
             return;
         }

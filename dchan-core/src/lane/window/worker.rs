@@ -5,7 +5,7 @@
 //! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
 //! returns it unless a message is about to use it.
 
-use super::{Grants, SlotId, Window};
+use super::{AccountId, Grants, Window};
 use crate::{lane::Volume, wire::CHUNK};
 
 /// The result of lending a worker's slots to a waiting lane.
@@ -30,7 +30,7 @@ impl Window {
     /// Limits a lane to one slot, because its sending node does not settle jobs individually (protocol rule 31). The
     /// lane keeps an unused slot for at least one heartbeat, because such a node returns it at once when asked, even if
     /// a message is about to use it.
-    pub(crate) fn limit_to_one_place(&mut self, id: SlotId) {
+    pub(crate) fn limit_to_one_place(&mut self, id: AccountId) {
         if let Some(account) = self.accounts.get_mut(&id) {
             account.has_one_slot = true;
         }
@@ -38,7 +38,7 @@ impl Window {
 
     /// Records whether a message in the lane is waiting for a slot. If so, and the lane is short of slots, queues the
     /// lane.
-    pub(crate) fn want_places(&mut self, id: SlotId, wanting: bool) {
+    pub(crate) fn want_places(&mut self, id: AccountId, wanting: bool) {
         self.set_wanting(id, wanting);
         self.enqueue_if_short_of_slots(id);
     }
@@ -71,7 +71,7 @@ impl Window {
     }
 
     /// Queues a lane that wants slots, if it has few unused ones or too few bytes for its next message.
-    pub(super) fn enqueue_if_short_of_slots(&mut self, id: SlotId) {
+    pub(super) fn enqueue_if_short_of_slots(&mut self, id: AccountId) {
         let Some(account) = self.accounts.get(&id) else {
             return;
         };
@@ -116,7 +116,7 @@ impl Window {
     }
 
     /// Lends free slots to one waiting lane, with the bytes for their jobs.
-    fn lend(&mut self, id: SlotId, grants: &mut Grants) -> Lent {
+    fn lend(&mut self, id: AccountId, grants: &mut Grants) -> Lent {
         let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
         else {
             return Lent::Served;
@@ -188,7 +188,7 @@ impl Window {
 
     /// Records that arriving jobs have used slots of a lane, and queues the lane if that leaves it short. Does nothing
     /// at a plain receiver.
-    pub(super) fn on_jobs_arrived(&mut self, id: SlotId) {
+    pub(super) fn on_jobs_arrived(&mut self, id: AccountId) {
         if !self.is_worker {
             return;
         }

@@ -135,10 +135,10 @@ impl Peer {
         drop(incoming);
 
         let mut has_jobs = false;
-        for (inbox, slot) in lanes {
+        for (inbox, account) in lanes {
             has_jobs |= inbox.with(|core| {
-                core.detach(slot);
-                core.must_report(slot)
+                core.detach(account);
+                core.must_report(account)
             });
         }
 
@@ -171,8 +171,8 @@ impl Peer {
         let lanes = incoming.open_lanes();
         drop(incoming);
 
-        for (inbox, slot) in lanes {
-            inbox.with(|core| core.give_up_detached_jobs(slot));
+        for (inbox, account) in lanes {
+            inbox.with(|core| core.give_up_detached_jobs(account));
         }
     }
 
@@ -245,9 +245,9 @@ impl Peer {
 
         // Jobs that are not late were in an ordinary report. If they do not count, other workers finished them first.
         if !counted.counts
-            && let Some((inbox, slot)) = lane
+            && let Some((inbox, account)) = lane
         {
-            inbox.with(|core| core.on_done_elsewhere(slot, &not_late));
+            inbox.with(|core| core.on_done_elsewhere(account, &not_late));
         }
     }
 

@@ -50,7 +50,7 @@ impl LocalSender for Handle {
 
         let mut messages: Vec<_> =
             batches.into_iter().flat_map(|batch| into_messages(batch.body)).collect();
-        lane.account().restore_keys(&mut messages);
+        lane.tally().restore_keys(&mut messages);
 
         if let Some(router) = lane.router.upgrade() {
             let returned = messages.into_iter().map(|message| Returned::new(message, None));
@@ -63,7 +63,7 @@ impl LocalSender for Handle {
         let Some(lane) = self.0.upgrade() else {
             return;
         };
-        let Some(receipts) = lane.account().count_settled(settled) else {
+        let Some(receipts) = lane.tally().count_settled(settled) else {
             return;
         };
 

@@ -15,7 +15,7 @@ use super::{Settling, Work};
 use crate::{
     LaneId,
     inbox::{InboxJobId, Source, Upstream, core::Core},
-    lane::SlotId,
+    lane::AccountId,
     wire::NackReason,
 };
 
@@ -33,7 +33,7 @@ pub(in crate::inbox::core) struct Uncounted {
 
 /// A removed lane with outcomes that do not count, unless its sending node has said otherwise since.
 struct RemovedLane {
-    slot: SlotId,
+    account: AccountId,
     /// The last report whose outcomes count.
     last_counted: u64,
     id: LaneId,
@@ -105,8 +105,8 @@ impl Work {
 
 impl Core {
     /// Whether the sending node of a lane waits for outcomes of jobs.
-    pub(crate) fn must_report(&self, slot: SlotId) -> bool {
-        self.lanes.get(&slot).is_some_and(|lane| lane.work.must_report())
+    pub(crate) fn must_report(&self, account: AccountId) -> bool {
+        self.lanes.get(&account).is_some_and(|lane| lane.work.must_report())
     }
 
     /// Returns whether the outcome of a job counts for the sending node, or `None` if that node has yet to confirm it.
@@ -115,7 +115,7 @@ impl Core {
         if self.uncounted.jobs.contains(&job) {
             return Some(Verdict::Known(false));
         }
-        let Some(lane) = self.lanes.get(&job.slot) else {
+        let Some(lane) = self.lanes.get(&job.account) else {
             return Some(self.uncounted.verdict(job, report));
         };
 
@@ -141,8 +141,8 @@ impl Core {
 
     /// Remembers a lane that is about to be removed, if some outcomes of its jobs do not count for its sending node, as
     /// far as is known.
-    pub(in crate::inbox::core) fn note_uncounted(&mut self, slot: SlotId) {
-        let Some(lane) = self.lanes.get(&slot) else {
+    pub(in crate::inbox::core) fn note_uncounted(&mut self, account: AccountId) {
+        let Some(lane) = self.lanes.get(&account) else {
             return;
         };
         let Source::Remote { lane: id, upstream, .. } = &lane.source else {
@@ -160,14 +160,14 @@ impl Core {
         self.uncounted.lanes.truncate(MAX_UNCOUNTED - 1);
         self.uncounted
             .lanes
-            .push_front(RemovedLane { slot, last_counted, id: *id, upstream });
+            .push_front(RemovedLane { account, last_counted, id: *id, upstream });
     }
 
     /// Records that another worker had finished these jobs before, so that they do not count here.
-    pub(crate) fn on_done_elsewhere(&mut self, slot: SlotId, jobs: &[u64]) {
+    pub(crate) fn on_done_elsewhere(&mut self, account: AccountId, jobs: &[u64]) {
         for number in jobs {
             self.uncounted.jobs.truncate(MAX_UNCOUNTED - 1);
-            self.uncounted.jobs.push_front(InboxJobId { slot, number: *number });
+            self.uncounted.jobs.push_front(InboxJobId { account, number: *number });
         }
     }
 }
@@ -175,7 +175,7 @@ impl Core {
 impl Uncounted {
     /// Returns whether the outcome of a job counts, after its lane was removed.
     fn verdict(&self, job: InboxJobId, report: u64) -> Verdict {
-        let Some(lane) = self.lanes.iter().find(|lane| lane.slot == job.slot) else {
+        let Some(lane) = self.lanes.iter().find(|lane| lane.account == job.account) else {
             return Verdict::Known(true);
         };
         if report <= lane.last_counted {

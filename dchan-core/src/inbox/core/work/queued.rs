@@ -94,7 +94,7 @@ impl Core {
         let Some(stored) = body.meta().and_then(StoredJob::of) else {
             return;
         };
-        let Some(lane) = self.lanes.get_mut(&job.slot) else {
+        let Some(lane) = self.lanes.get_mut(&job.account) else {
             return;
         };
 
@@ -122,7 +122,7 @@ impl Core {
             return false;
         }
         // If the lane has ended, the leader may have lent the job to another worker.
-        if self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost) {
+        if self.lanes.get(&job.account).is_none_or(|lane| lane.ended || lane.work.lost) {
             return false;
         }
 

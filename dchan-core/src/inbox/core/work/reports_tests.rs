@@ -54,8 +54,8 @@ fn worker() -> (std::sync::Arc<Inbox>, Source, Attach) {
     (inbox, Source::Remote { node: NodeId(2), lane: LANE, upstream }, attach)
 }
 
-fn done(core: &mut Core, slot: SlotId, number: u64) -> u64 {
-    core.settle_job(InboxJobId { slot, number }, Flags::default(), None, None)
+fn done(core: &mut Core, account: AccountId, number: u64) -> u64 {
+    core.settle_job(InboxJobId { account, number }, Flags::default(), None, None)
         .unwrap()
 }
 
@@ -64,16 +64,16 @@ fn done(core: &mut Core, slot: SlotId, number: u64) -> u64 {
 fn no_report_overtakes_those_that_the_last_connection_has_lost() {
     let (inbox, source, attach) = worker();
     inbox.with(|core| {
-        let slot = core.open(source, 1, &attach).unwrap();
-        core.on_features(slot, 1, true);
-        let first = done(core, slot, 0);
-        assert_eq!(core.reports(slot, LANE, 1).len(), 1);
-        core.attach(slot, 2, &attach);
-        let second = done(core, slot, 1);
-        assert_eq!(core.reports(slot, LANE, 2), []);
-        core.on_features(slot, 2, true);
+        let account = core.open(source, 1, &attach).unwrap();
+        core.on_features(account, 1, true);
+        let first = done(core, account, 0);
+        assert_eq!(core.reports(account, LANE, 1).len(), 1);
+        core.attach(account, 2, &attach);
+        let second = done(core, account, 1);
+        assert_eq!(core.reports(account, LANE, 2), []);
+        core.on_features(account, 2, true);
         let numbers: Vec<u64> =
-            core.reports(slot, LANE, 2).iter().map(|report| report.number).collect();
+            core.reports(account, LANE, 2).iter().map(|report| report.number).collect();
         assert_eq!((first, numbers), (1, vec![second]));
     });
 }
@@ -83,12 +83,12 @@ fn no_report_overtakes_those_that_the_last_connection_has_lost() {
 fn a_lane_that_ends_before_the_features_are_known_gets_its_reports() {
     let (inbox, source, attach) = worker();
     inbox.with(|core| {
-        let slot = core.open(source, 1, &attach).unwrap();
-        core.on_features(slot, 1, true);
-        done(core, slot, 0);
-        core.attach(slot, 2, &attach);
-        core.on_fin(slot, 2);
-        core.on_features(slot, 2, true);
-        assert_eq!(core.reports(slot, LANE, 2).len(), 1);
+        let account = core.open(source, 1, &attach).unwrap();
+        core.on_features(account, 1, true);
+        done(core, account, 0);
+        core.attach(account, 2, &attach);
+        core.on_fin(account, 2);
+        core.on_features(account, 2, true);
+        assert_eq!(core.reports(account, LANE, 2).len(), 1);
     });
 }

@@ -55,11 +55,11 @@ impl World {
             let lane = receiver.lanes.get_mut(&key).unwrap();
             lane.abandoned = true;
             lane.inbound.abandon();
-            if let Some(slot) = lane.slot {
-                receiver.window.detach(slot);
+            if let Some(account) = lane.account {
+                receiver.window.detach(account);
                 if rules.mutation == Mutation::OldInboxNotCounted {
-                    receiver.window.remove(slot);
-                    lane.slot = None;
+                    receiver.window.remove(account);
+                    lane.account = None;
                 }
             }
             self.close_if_done(r, key);
@@ -82,8 +82,8 @@ impl Receiver {
     /// Ends a lane, and remembers how it ended unless the sending process is gone.
     pub(super) fn bury(&mut self, key: Key) -> Closed {
         let lane = self.lanes.remove(&key).unwrap();
-        if let Some(slot) = lane.slot {
-            self.window.remove(slot);
+        if let Some(account) = lane.account {
+            self.window.remove(account);
         }
         let (settled, skipped) = (lane.inbound.settled(), lane.inbound.skipped());
         if !lane.abandoned {

@@ -1,6 +1,6 @@
 //! Outcome accounting for in-process lanes.
 //!
-//! The messages of a lane are numbered from 0. A plain receiver settles them in that order, so the account needs
+//! The messages of a lane are numbered from 0. A plain receiver settles them in that order, so the tally needs
 //! entries only for the few messages that are *tracked*. A worker settles its jobs in any order, so each job has an
 //! entry.
 
@@ -13,7 +13,7 @@ use crate::lane::{ByNumber, Key, Ledger, Message, Outcome, ReceiptCell};
 
 /// The ledger of a lane within a process, and the receipts of its messages.
 #[derive(Default)]
-pub(super) struct Account {
+pub(super) struct Tally {
     pub(super) ledger: Ledger,
     /// How many messages are settled, if the receiver is no worker.
     pub(super) settled: u64,
@@ -21,7 +21,7 @@ pub(super) struct Account {
     pub(super) tracked: VecDeque<TrackedMessage>,
     /// The number of the next message.
     pub(super) next: u64,
-    /// How many of the messages that the lane has accepted without this account are [counted](Self::catch_up).
+    /// How many of the messages that the lane has accepted without this tally are [counted](Self::catch_up).
     appended: u64,
     /// Messages at a worker, by number.
     pub(super) jobs: BTreeMap<u64, OpenJob>,
@@ -51,8 +51,8 @@ impl TrackedMessage {
     }
 }
 
-impl Account {
-    /// Counts the new plain messages that the lane has accepted without this account. `appended` is their total.
+impl Tally {
+    /// Counts the new plain messages that the lane has accepted without this tally. `appended` is their total.
     pub(super) fn catch_up(&mut self, appended: u64) {
         let new = appended - self.appended;
         self.appended = appended;
