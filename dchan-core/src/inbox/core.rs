@@ -243,7 +243,7 @@ impl Core {
     /// and the bytes of the jobs that have not started. Call this before any lane is opened.
     pub(crate) fn work(&mut self, capacity: Volume) {
         let largest = with_node_entries(self.max_message);
-        self.window = Window::new(capacity).largest(largest).lends_places();
+        self.window = Window::new(capacity).largest(largest).lends_slots();
         self.activity.track_start_times(capacity.messages);
         self.is_worker = true;
     }

@@ -113,7 +113,7 @@ fn a_large_message_that_waits_for_another_one_holds_up_no_small_ones() {
 }
 
 #[test]
-fn a_large_message_without_a_place_holds_up_no_other() {
+fn a_large_message_without_message_credit_holds_up_no_other() {
     let mut window = window(4, 400);
     lanes(&mut window, 1);
     window.balance();

@@ -253,7 +253,7 @@ fn what_is_taken_is_a_reason_to_ask_again() {
     lanes(&mut window, 1);
     assert_eq!(window.balance().reclaim, [first]);
     window.on_want(first, &want(NONE, true, 0)).unwrap();
-    // An empty message frees only its place.
+    // An empty message frees only one message of credit.
     window.on_received(first, Volume::new(1, 0)).unwrap();
     assert_eq!(window.balance(), Grants::default());
     window.on_taken(first, Volume::new(1, 0));
@@ -398,7 +398,7 @@ fn whoever_reads_may_be_behind_by_what_the_inbox_and_a_frame_hold() {
 #[test]
 fn an_idle_worker_lends_a_free_quarter_of_its_slots() {
     for (jobs, unused) in [(24, 76), (25, 100), (49, 100)] {
-        let mut window = window(100, 1 << 20).lends_places();
+        let mut window = window(100, 1 << 20).lends_slots();
         let id = lanes(&mut window, 1)[0];
         window.balance();
         window.on_received(id, Volume::new(jobs, jobs)).unwrap();
@@ -414,7 +414,7 @@ fn an_idle_worker_lends_a_free_quarter_of_its_slots() {
 
 #[test]
 fn an_odd_slot_does_not_move_between_two_local_lanes_without_end() {
-    let mut window = window(3, 1 << 20).lends_places();
+    let mut window = window(3, 1 << 20).lends_slots();
     let ids = lanes(&mut window, 2);
     window.enqueue_all_short();
     window.balance();

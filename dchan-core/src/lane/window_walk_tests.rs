@@ -39,11 +39,11 @@ struct World {
 }
 
 impl World {
-    fn new(capacity: Volume, places: &[bool]) -> Self {
+    fn new(capacity: Volume, are_local: &[bool]) -> Self {
         let mut window = Window::new(capacity);
-        let ids = lanes(&mut window, places.len());
+        let ids = lanes(&mut window, are_local.len());
         let sender = |(id, &is_local)| Sender { id, is_local, ..Sender::default() };
-        let senders = ids.into_iter().zip(places).map(sender).collect();
+        let senders = ids.into_iter().zip(are_local).map(sender).collect();
         let mut world = Self { window, senders, inbox: VecDeque::new() };
         world.distribute();
         world
@@ -211,12 +211,12 @@ proptest! {
     fn sharing_ends_and_leaves_nobody_out(
         messages in 1..20_u64,
         bytes in 10..1_000_u64,
-        places in vec(any::<bool>(), 1..5),
+        are_local in vec(any::<bool>(), 1..5),
         steps in vec((any::<Index>(), step()), 0..200),
     ) {
-        let mut world = World::new(Volume::new(messages, bytes), &places);
+        let mut world = World::new(Volume::new(messages, bytes), &are_local);
         for (at, step) in &steps {
-            world.apply(at.index(places.len()), step);
+            world.apply(at.index(are_local.len()), step);
         }
         world.rest();
         let (room, share) = (world.window.free_credit(), world.window.share());

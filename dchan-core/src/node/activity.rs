@@ -174,7 +174,7 @@ impl Inbox {
 
     fn kind(&self) -> ActivityKind {
         self.read(|core| {
-            let places = core.places();
+            let places = core.slots();
             let running = core.begun_jobs();
 
             // A server is a worker too, so it must be recognised first.
@@ -212,7 +212,7 @@ impl Inbox {
             Some(WorkerMetrics {
                 id: self.id,
                 namespace: self.namespace.clone(),
-                slots: core.places(),
+                slots: core.slots(),
                 running: core.begun_jobs(),
                 done: core.activity().done,
                 attempts_failed: core.activity().failed,
@@ -224,7 +224,7 @@ impl Inbox {
     /// Returns the metrics of a server, or `None` until the server has started.
     fn server_metrics(&self, service: &str) -> Option<ServerMetrics> {
         let calls = self.calls.get()?;
-        let (slots, running) = self.read(|core| (core.places(), core.begun_jobs()));
+        let (slots, running) = self.read(|core| (core.slots(), core.begun_jobs()));
         Some(ServerMetrics {
             id: self.id,
             service: service.into(),

@@ -265,7 +265,7 @@ fn written(peer: &Peer, due: &[LaneId]) -> Vec<Control> {
 
 /// The writer runs on another thread, between a change of the inbox and its notifications.
 #[tokio::test(start_paused = true)]
-async fn credit_never_goes_backwards_while_places_are_reclaimed() {
+async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     const OTHER: LaneId = LaneId(18);
     let (_node, _worker, peer, attach) = worker_with_peer().await;
     peer.outbox().unwrap().on_features(Features::OURS);
@@ -280,7 +280,7 @@ async fn credit_never_goes_backwards_while_places_are_reclaimed() {
         .unwrap();
     written(&peer, &[]);
 
-    // The first lane has all places, the other one asks for some, and a job arrives.
+    // The first lane has all slots, the other one asks for some, and a job arrives.
     inbox.with_deferred_effects(|core| {
         core.on_want(other, 1, &want).unwrap();
         let Ok(LaneFrame::Data(header, records)) = LaneFrame::decode(frame(0, 0, &[1])) else {

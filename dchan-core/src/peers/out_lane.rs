@@ -6,7 +6,7 @@
 
 mod admission;
 mod ahead;
-mod connection_slot;
+mod attachment;
 mod events;
 mod load;
 
@@ -19,7 +19,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use self::{admission::CountedCredit, connection_slot::ConnectionSlot, load::KnownLoad};
+use self::{admission::CountedCredit, attachment::Attachment, load::KnownLoad};
 pub(crate) use self::{admission::Missing, ahead::Ahead};
 use super::{Peer, Source, shared::ViewSync};
 use crate::{
@@ -90,7 +90,7 @@ pub(crate) struct OutLane {
 #[repr(C)]
 pub(crate) struct OutLaneState {
     counted: CountedCredit,
-    slot: ConnectionSlot,
+    attachment: Attachment,
     /// The lane itself, as a state machine without I/O.
     pub(crate) lane: Outbound,
     /// The part of the node's memory budget that the lane has reserved.
@@ -141,28 +141,30 @@ impl OutLaneState {
 
     /// Whether the receiver has answered in this connection, and its node is not silent.
     pub(crate) fn is_answered(&self) -> bool {
-        !self.slot.suspended && self.lane.is_attached()
+        !self.attachment.suspended && self.lane.is_attached()
     }
 
     /// Returns whether the lane was blocked by its connection's backlog, and clears that state.
     #[cfg(test)]
     pub(crate) fn stops_waiting(&mut self) -> bool {
-        std::mem::take(&mut self.slot.waits_for_room)
+        std::mem::take(&mut self.attachment.waits_for_room)
     }
 
-    /// Takes the lane out of its connection, and puts it into `slot`.
-    fn move_to(&mut self, slot: ConnectionSlot) {
+    /// Takes the lane out of its connection, and gives it a new `attachment`.
+    fn move_to(&mut self, attachment: Attachment) {
         if self.lane.is_attached() {
             self.lapsed_limit = self.lane.limit();
         }
         self.lane.detach();
-        self.slot = slot;
+        self.attachment = attachment;
     }
 
     /// Whether the lane has a connection and frames to send, and is not in the queue of that connection.
     #[inline]
     fn is_to_be_queued(&self) -> bool {
-        !self.slot.queued && self.slot.epoch != 0 && self.lane.has_frames_for(self.slot.epoch)
+        !self.attachment.queued
+            && self.attachment.epoch != 0
+            && self.lane.has_frames_for(self.attachment.epoch)
     }
 }
 
@@ -182,7 +184,7 @@ impl OutLane {
             view_sync: shared.view_sync.clone(),
             state: Mutex::new(OutLaneState {
                 counted: CountedCredit::default(),
-                slot: ConnectionSlot::default(),
+                attachment: Attachment::default(),
                 lane,
                 allowance: Allowance::new(shared.budget.clone(), me.clone()),
                 me: me.clone(),
@@ -314,7 +316,7 @@ impl OutLane {
     /// Adds the lane to the queue of its connection if it has frames to send, and is not there yet.
     fn queue(self: &Arc<Self>, state: &mut OutLaneState) {
         if state.is_to_be_queued()
-            && let Some(outbox) = state.slot.queue(state.lane.unsent_bytes())
+            && let Some(outbox) = state.attachment.queue(state.lane.unsent_bytes())
         {
             outbox.ready(self.clone());
         }
@@ -324,7 +326,7 @@ impl OutLane {
     #[inline(never)]
     fn queue_or_write(self: &Arc<Self>, mut state: MutexGuard<'_, OutLaneState>) {
         let unsent = state.lane.unsent_bytes();
-        let Some(outbox) = state.slot.queue(unsent) else {
+        let Some(outbox) = state.attachment.queue(unsent) else {
             return;
         };
         let must_write = outbox.ready_from_sender(self.clone(), state.lane.has_few_unsettled());
@@ -339,11 +341,11 @@ impl OutLane {
     /// Attaches the lane to a connection of its peer.
     pub(super) fn attach(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         let mut state = self.lock_for_change();
-        if state.slot.epoch == outbox.epoch {
+        if state.attachment.epoch == outbox.epoch {
             // The lane was opened while the connection was being established, and both steps attach it.
             return;
         }
-        state.move_to(ConnectionSlot::at(outbox));
+        state.move_to(Attachment::at(outbox));
         self.queue(&mut state);
     }
 
@@ -354,7 +356,7 @@ impl OutLane {
         let Some(peer) = self.peer.upgrade() else {
             return;
         };
-        let has_connection = self.lock_for_change().slot.epoch != 0;
+        let has_connection = self.lock_for_change().attachment.epoch != 0;
         if has_connection {
             return;
         }

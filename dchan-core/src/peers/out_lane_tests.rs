@@ -15,7 +15,7 @@ async fn silence_in_a_connection_says_nothing_of_the_next() {
     connect(1);
     let receiver = ReceiverId { boot: hello.boot, counter: 1 };
     let lane = peer.open(&Namespace::new("n").unwrap(), receiver, Weak::<Router>::new());
-    let is_suspended = || lane.read(|state| state.slot.suspended);
+    let is_suspended = || lane.read(|state| state.attachment.suspended);
     lane.suspend(1, true);
     assert!(is_suspended());
     connect(2);

@@ -168,8 +168,8 @@ impl Router {
                 Route::Remote(lane) => lane.update(|out| {
                     // A replicated queue keeps its request for slots until the worker reclaims some. Otherwise its next
                     // burst would pass over a worker that was once full.
-                    if !self.choice.is_fenced() || out.lane.owes_places() {
-                        out.lane.return_unneeded_places();
+                    if !self.choice.is_fenced() || out.lane.owes_slots() {
+                        out.lane.return_unneeded_slots();
                     }
                 }),
                 Route::Local(lane) => lane.return_unneeded_slots(),

@@ -449,7 +449,7 @@ impl LocalLane {
     pub(super) fn return_unneeded_slots(&self) {
         if self.leads_to_worker() {
             let reserved = self.reserved.load(Ordering::Acquire);
-            self.inbox.with(|core| core.return_local_places(self.id, reserved));
+            self.inbox.with(|core| core.return_local_slots(self.id, reserved));
         }
     }
 

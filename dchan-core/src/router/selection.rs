@@ -211,7 +211,7 @@ impl Router {
 
     /// Asks each worker for slots, and waits until all have lent some. Does not wait if there are fewer than two
     /// workers, and so nothing to balance.
-    pub(crate) async fn wait_for_places(&self) {
+    pub(crate) async fn wait_for_slots(&self) {
         self.changes.wait_until(|| self.have_all_lent_or_ask()).await;
     }
 

@@ -149,9 +149,4 @@ impl Core {
     pub(crate) fn taken(&self) -> u64 {
         self.lanes.values().map(|lane| lane.inbound.settled()).sum()
     }
-
-    /// Returns the number of the worker's slots.
-    pub(crate) fn places(&self) -> u64 {
-        self.window.capacity().messages
-    }
 }

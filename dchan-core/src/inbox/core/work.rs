@@ -493,7 +493,7 @@ impl Core {
     /// Records that a local sender needs no more slots, and lends its unused ones to waiting lanes. If no lane is
     /// waiting, a sender with unused slots keeps them, and nothing is recorded. The `reserved` slots that permits hold
     /// stay in any case. Returns whether any lane was waiting.
-    pub(crate) fn return_local_places(&mut self, account: AccountId, reserved: u64) -> bool {
+    pub(crate) fn return_local_slots(&mut self, account: AccountId, reserved: u64) -> bool {
         // A job that was admitted without a slot waits for one, too.
         let is_needed = self.window.has_credit_waiters() || self.window.excess() > 0;
         if is_needed || self.window.unused(account) == 0 {
@@ -549,14 +549,14 @@ impl Core {
         lane.work.may_report = by_number;
         lane.work.must_repeat = by_number;
         if !by_number {
-            self.window.limit_to_one_place(account);
+            self.window.limit_to_one_slot(account);
         }
 
         if self.state == State::Open && !lane.ended {
             // Only the request in an old sender's `Attach` counts. A node that settles by number learns from the first
             // report that this is a worker, and then requests a slot if a message is waiting.
             let wants_slot = lane.work.wants_credit && !by_number;
-            self.window.want_places(account, wants_slot);
+            self.window.want_slots(account, wants_slot);
             self.balance(None);
         }
 

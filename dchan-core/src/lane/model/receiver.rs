@@ -71,7 +71,7 @@ impl Receiver {
         Self {
             boot,
             state: State::Open,
-            window: if rules.workers { window.lends_places() } else { window },
+            window: if rules.workers { window.lends_slots() } else { window },
             is_worker: rules.workers,
             lanes: BTreeMap::new(),
             tombstones: BTreeMap::new(),

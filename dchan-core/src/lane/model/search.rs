@@ -191,8 +191,8 @@ fn jobs_are_settled_in_any_order() {
     let failures = Faults { failures: 2, ..Faults::default() };
     holds("jobs that fail", &work(3, failures), 20_000);
     holds("jobs and a cut", &work(3, Faults { cuts: 1, ..failures }), 30_000);
-    let one_place = Rules { capacity: Volume::new(1, 1 << 20), senders: 2, ..work(2, failures) };
-    holds("two senders for one place", &one_place, 20_000);
+    let one_slot = Rules { capacity: Volume::new(1, 1 << 20), senders: 2, ..work(2, failures) };
+    holds("two senders for one slot", &one_slot, 20_000);
 }
 
 #[test]

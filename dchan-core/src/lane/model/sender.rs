@@ -126,7 +126,7 @@ impl World {
             // All messages are accepted, and the application flushes.
             sender.lanes.values_mut().for_each(|lane| {
                 lane.out.request_flush();
-                lane.out.return_unneeded_places();
+                lane.out.return_unneeded_slots();
             });
             return;
         }

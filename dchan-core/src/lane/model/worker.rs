@@ -108,7 +108,7 @@ impl World {
 }
 
 impl super::Receiver {
-    /// Frees the place of a job, and records its outcome for the next report.
+    /// Frees the slot of a job, and records its outcome for the next report.
     pub(super) fn settle_job(&mut self, job: &Entry, nacked: Option<NackReason>) {
         let Some(lane) = self.lanes.get_mut(&job.key) else {
             return;

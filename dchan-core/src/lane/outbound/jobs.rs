@@ -328,7 +328,7 @@ impl Outbound {
 
     /// Returns the unused slots that the worker has reclaimed, except those that permits hold or that messages are
     /// about to use (protocol rule 27). `waiting` is the number of this node's messages that wait for a slot; the slots
-    /// kept for them are returned once [no message is waiting](Self::return_unneeded_places). The result is whether the
+    /// kept for them are returned once [no message is waiting](Self::return_unneeded_slots). The result is whether the
     /// lane has a `Want` to send.
     pub(crate) fn on_reclaim_from_worker(&mut self, epoch: Epoch, waiting: u64) -> bool {
         // `on_reclaim` leaves the credit of permits in the lane, so the slots to keep count as permits during that
@@ -353,13 +353,13 @@ impl Outbound {
     }
 
     /// Whether the lane has kept slots that the worker has reclaimed.
-    pub(crate) fn owes_places(&self) -> bool {
+    pub(crate) fn owes_slots(&self) -> bool {
         self.jobs.as_ref().is_some_and(|jobs| jobs.slot_return_due)
     }
 
     /// Returns the slots that the worker has reclaimed, and cancels the request for more. The caller has checked that
     /// no waiting message may go to this worker. The result is whether the lane has a `Want` to send.
-    pub(crate) fn return_unneeded_places(&mut self) -> bool {
+    pub(crate) fn return_unneeded_slots(&mut self) -> bool {
         let Some(jobs) = &mut self.jobs else {
             return false;
         };

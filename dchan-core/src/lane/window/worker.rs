@@ -1,5 +1,5 @@
 //! The prefetch limit of a worker: it never has more jobs, buffered or in transit, than it has slots (protocol rule
-//! 27). A slot is one message of credit. Some methods call it a *place*.
+//! 27). A slot is one message of credit.
 //!
 //! A plain receiver grants credit in advance. A worker lends its slots only to lanes in which a message is waiting, in
 //! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
@@ -23,14 +23,14 @@ enum Lent {
 impl Window {
     /// Makes this the window of a worker. Each job occupies one slot until it is settled.
     #[must_use]
-    pub(crate) fn lends_places(self) -> Self {
+    pub(crate) fn lends_slots(self) -> Self {
         Self { is_worker: true, ..self }
     }
 
     /// Limits a lane to one slot, because its sending node does not settle jobs individually (protocol rule 31). The
     /// lane keeps an unused slot for at least one heartbeat, because such a node returns it at once when asked, even if
     /// a message is about to use it.
-    pub(crate) fn limit_to_one_place(&mut self, id: AccountId) {
+    pub(crate) fn limit_to_one_slot(&mut self, id: AccountId) {
         if let Some(account) = self.accounts.get_mut(&id) {
             account.has_one_slot = true;
         }
@@ -38,7 +38,7 @@ impl Window {
 
     /// Records whether a message in the lane is waiting for a slot. If so, and the lane is short of slots, queues the
     /// lane.
-    pub(crate) fn want_places(&mut self, id: AccountId, wanting: bool) {
+    pub(crate) fn want_slots(&mut self, id: AccountId, wanting: bool) {
         self.set_wanting(id, wanting);
         self.enqueue_if_short_of_slots(id);
     }
@@ -49,7 +49,7 @@ impl Window {
     }
 
     /// Whether lanes are waiting for credit that can be reclaimed only after another heartbeat: a slot that is unused
-    /// by a lane [limited to one](Self::limit_to_one_place), or credit that a lane has kept when it was asked.
+    /// by a lane [limited to one](Self::limit_to_one_slot), or credit that a lane has kept when it was asked.
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
         if !self.has_credit_waiters() {
             return false;

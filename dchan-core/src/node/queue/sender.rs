@@ -101,7 +101,7 @@ impl QueueSender {
     /// Like [`has_room`](Self::has_room), but reserves the worker's slot against other nodes until the result is
     /// dropped.
     pub async fn keep_place(&self) -> Option<impl Send + '_> {
-        self.router.keep_place().await
+        self.router.keep_slot().await
     }
 
     /// Returns the number of free slots that workers have lent to this sender.
@@ -116,7 +116,7 @@ impl QueueSender {
 
     /// Waits until all workers that have answered have lent slots, if there are several. Needs a timeout.
     pub async fn wait_for_places(&self) {
-        self.router.wait_for_places().await;
+        self.router.wait_for_slots().await;
     }
 
     /// Like [`send`](Self::send), but returns a handle to the job.

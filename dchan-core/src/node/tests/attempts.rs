@@ -46,7 +46,7 @@ async fn an_outage_of_five_minutes_costs_no_job() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_job_waits_as_long_as_its_sender_or_worker_says_and_takes_no_place() {
+async fn a_failed_job_waits_as_long_as_its_sender_or_worker_says_and_takes_no_slot() {
     let (_network, a, b) = two().await;
     for at in [&b, &a] {
         let mut worker = at.worker::<u64>("jobs").await.unwrap();
@@ -55,7 +55,7 @@ async fn a_failed_job_waits_as_long_as_its_sender_or_worker_says_and_takes_no_pl
         soon("a worker", sender.send(1)).await.unwrap();
         next(&mut worker).await.fail("not yet");
         let failed = Instant::now();
-        // The only place is free meanwhile.
+        // The only slot is free meanwhile.
         soon("a worker", sender.send(2)).await.unwrap();
         next(&mut worker).await.done();
         assert!(failed.elapsed() < SECOND);

@@ -147,7 +147,7 @@ async fn an_error_says_whether_the_handler_may_have_begun() {
     assert!(dropped.is_err());
     assert_eq!(soon("an answer", client.call(0)).await.unwrap(), 0);
     assert_eq!((count.begun(), count.ended()), (5, 5));
-    // The only place is taken until the time of the second call is over.
+    // The only slot is taken until the time of the second call is over.
     let first = tokio::spawn(client.call(8));
     sleep(Duration::from_secs(1)).await;
     let error = client.call(0).within(Duration::from_secs(2)).await.unwrap_err();

@@ -262,7 +262,7 @@ async fn a_call_to_all_waits_for_a_busy_server_wherever_that_is() {
     }
 }
 
-/// A place at an idle server is not kept for a request that waits for another one.
+/// A slot at an idle server is not kept for a request that waits for another one.
 #[tokio::test(start_paused = true)]
 async fn an_idle_server_answers_while_others_wait_for_a_busy_one() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
@@ -325,7 +325,7 @@ async fn a_call_to_all_has_its_turn_beside_any_load() {
         let handler = move |n: u64| {
             let running = running.clone();
             async move {
-                assert_eq!(running.fetch_add(1, Ordering::Relaxed), 0, "it has one place");
+                assert_eq!(running.fetch_add(1, Ordering::Relaxed), 0, "it has one slot");
                 sleep(TIME).await;
                 running.fetch_sub(1, Ordering::Relaxed);
                 n

@@ -45,9 +45,9 @@ impl Targets {
 
     /// Opens a server on a node.
     async fn serve(&self, node: &Node, at: usize) -> Server {
-        let places = self.clone();
+        let targets = self.clone();
         let handler = move |()| {
-            let fails = places.try_at(at);
+            let fails = targets.try_at(at);
             async move {
                 assert!(!fails, "this server fails");
                 at
@@ -58,11 +58,11 @@ impl Targets {
 
     /// Opens a worker on a node.
     async fn work(&self, node: &Node, at: usize) {
-        let (mut worker, places) =
+        let (mut worker, targets) =
             (node.worker::<u64>("jobs").at_once(4).await.unwrap(), self.clone());
         tokio::spawn(async move {
             while let Ok(Some(job)) = worker.recv().await {
-                if places.try_at(at) {
+                if targets.try_at(at) {
                     job.fail("this worker fails");
                 } else {
                     sleep(STEP / 10).await;
@@ -88,14 +88,14 @@ async fn client(node: &Node, servers: usize) -> Client<(), usize> {
     client
 }
 
-/// How often `act`, which is repeated all the time, has tried the place `at` in each of some times of half a second.
+/// How often `act`, which is repeated all the time, has tried the target `at` in each of some times of half a second.
 async fn attempts_at<F: Future<Output = ()>>(
-    places: &Targets,
+    targets: &Targets,
     at: usize,
     times: usize,
     act: impl Fn() -> F,
 ) -> Vec<usize> {
-    places.tried(at);
+    targets.tried(at);
     let mut attempts = Vec::new();
     for _ in 0..times {
         let end = Instant::now() + Duration::from_millis(500);
@@ -103,7 +103,7 @@ async fn attempts_at<F: Future<Output = ()>>(
             soon("the others", act()).await;
             sleep(STEP).await;
         }
-        attempts.push(places.tried(at));
+        attempts.push(targets.tried(at));
     }
     attempts
 }
@@ -123,22 +123,22 @@ async fn a_server_that_keeps_failing_gets_one_call_after_each_pause() {
     let nodes = nodes(1).await;
     // The failing server is in another process, and then in that of the client.
     for failing in [1, 0] {
-        let places = Targets::default();
+        let targets = Targets::default();
         let mut servers = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
-            servers.push(places.serve(node, at).await);
+            servers.push(targets.serve(node, at).await);
         }
-        places.set_failing(failing, true);
+        targets.set_failing(failing, true);
         let client = client(&nodes[0], 3).await;
         let call = || async { drop(client.call(()).await) };
-        assert_pauses_double(&attempts_at(&places, failing, 40, call).await);
+        assert_pauses_double(&attempts_at(&targets, failing, 40, call).await);
         // Who asks all servers asks this one, too.
         assert_eq!(soon("answers", client.call_all(()).count()).await, 3);
-        assert_eq!(places.tried(failing), 1);
+        assert_eq!(targets.tried(failing), 1);
         // Once it has answered, it gets its share.
-        places.set_failing(failing, false);
+        targets.set_failing(failing, false);
         sleep(Duration::from_secs(31)).await;
-        let shares = attempts_at(&places, failing, 4, call).await;
+        let shares = attempts_at(&targets, failing, 4, call).await;
         assert!(shares.iter().all(|share| *share > 8), "{shares:?}");
         for server in servers {
             soon("the server's end", server.close()).await;
@@ -149,18 +149,18 @@ async fn a_server_that_keeps_failing_gets_one_call_after_each_pause() {
 #[tokio::test(start_paused = true)]
 async fn a_worker_that_keeps_failing_gets_one_job_after_each_pause() {
     for failing in [1, 0] {
-        let (nodes, places) = (nodes(1).await, Targets::default());
+        let (nodes, targets) = (nodes(1).await, Targets::default());
         for (at, node) in nodes.iter().enumerate() {
-            places.work(node, at).await;
+            targets.work(node, at).await;
         }
-        places.set_failing(failing, true);
+        targets.set_failing(failing, true);
         let sender = nodes[0].sender::<u64>("jobs").at_least_once().await.unwrap();
         soon("workers", sender.wait_for_receivers(3)).await.unwrap();
         let send = || async { sender.send(0).await.unwrap() };
-        assert_pauses_double(&attempts_at(&places, failing, 40, send).await);
-        places.set_failing(failing, false);
+        assert_pauses_double(&attempts_at(&targets, failing, 40, send).await);
+        targets.set_failing(failing, false);
         sleep(Duration::from_secs(31)).await;
-        let shares = attempts_at(&places, failing, 4, send).await;
+        let shares = attempts_at(&targets, failing, 4, send).await;
         assert!(shares.iter().all(|share| *share > 8), "{shares:?}");
         soon("flush", sender.flush()).await.unwrap();
     }
@@ -169,24 +169,24 @@ async fn a_worker_that_keeps_failing_gets_one_job_after_each_pause() {
 /// Neither while all fail, nor when the last that did not is gone.
 #[tokio::test(start_paused = true)]
 async fn no_call_waits_for_the_end_of_a_pause() {
-    let (nodes, places) = (nodes(1).await, Targets::default());
+    let (nodes, targets) = (nodes(1).await, Targets::default());
     let mut servers = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
-        servers.push(places.serve(node, at).await);
-        places.set_failing(at, true);
+        servers.push(targets.serve(node, at).await);
+        targets.set_failing(at, true);
     }
     let client = client(&nodes[0], 3).await;
     for _ in 0..100 {
         let failed = timeout(STEP, client.call(())).await.expect("all fail, and one is asked");
         assert_eq!(failed, Err(CallError::Panicked));
     }
-    places.set_failing(2, false);
+    targets.set_failing(2, false);
     soon("an answer", async { while client.call(()).await.is_err() {} }).await;
     for _ in 0..20 {
         assert_eq!(client.call(()).await, Ok(2), "the others are left alone");
     }
-    places.set_failing(0, false);
-    places.set_failing(1, false);
+    targets.set_failing(0, false);
+    targets.set_failing(1, false);
     kill(&nodes[2]).await;
     let began = Instant::now();
     // The request may have been on its way to the last one.
@@ -206,9 +206,9 @@ async fn all_calls_and_jobs_end(seed: u64) {
     let sender = nodes[0].sender::<u64>("jobs").at_least_once().await.unwrap();
     soon("workers", sender.wait_for_receivers(3)).await.unwrap();
     for round in 0..200 {
-        for places in [&calls, &jobs] {
+        for targets in [&calls, &jobs] {
             if rng.u8(..10) == 0 {
-                places.set_failing(rng.usize(..3), rng.bool());
+                targets.set_failing(rng.usize(..3), rng.bool());
             }
         }
         let called = timeout(10 * STEP, client.call(())).await;

@@ -139,7 +139,7 @@ async fn a_job_holds_up_only_others_with_its_key() {
         let node = if of_other_process { &b } else { &a };
         let mut worker = node.worker::<u64>("n").at_once(10).await.unwrap();
         let sender = sender(&a).await;
-        // Two with key 1, one with key 2, and none waits for a place.
+        // Two with key 1, one with key 2, and none waits for a slot.
         for n in [1, KEYS + 1, 2] {
             soon("send", sender.send(n)).await.unwrap();
         }
@@ -159,7 +159,7 @@ async fn a_job_holds_up_only_others_with_its_key() {
     }
 }
 
-/// Each job sends others with its own key before it ends, and takes the only place of its worker.
+/// Each job sends others with its own key before it ends, and takes the only slot of its worker.
 #[tokio::test(start_paused = true)]
 async fn a_job_may_send_others_with_its_own_key() {
     let (_network, a, b) = two().await;
@@ -233,8 +233,8 @@ async fn the_jobs_of_each_key_are_done_in_order_while_workers_come_and_go() {
             hosts.spawn(async move {
                 for life in 0.. {
                     let host = node(&network, &list, &format!("w{at}-{life}:1")).await;
-                    let places = rng.usize(1..6);
-                    let mut worker = host.worker::<u64>("n").at_once(places).await.unwrap();
+                    let slots = rng.usize(1..6);
+                    let mut worker = host.worker::<u64>("n").at_once(slots).await.unwrap();
                     let time = Duration::from_millis(rng.u64(50..1500));
                     let _time_is_over = timeout(time, work(&mut worker, rng.fork(), &begun)).await;
                     if rng.u8(0..3) == 0 {

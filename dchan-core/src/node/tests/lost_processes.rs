@@ -23,7 +23,7 @@ async fn kill_and_tell(network: &MemoryNetwork, killed: &Node, other: &Node, tel
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_place_of_a_killed_caller_is_free() {
+async fn the_slot_of_a_killed_caller_is_free() {
     for tells in [true, false] {
         let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
         let serving = node(&network, &list, "s:1").await;
@@ -41,9 +41,9 @@ async fn the_place_of_a_killed_caller_is_free() {
         sleep(Duration::from_secs(1)).await;
         let next = tokio::spawn(clients[1].call(0).within(within).into_future());
         sleep(Duration::from_secs(1)).await;
-        assert!(!next.is_finished(), "the only place is taken");
+        assert!(!next.is_finished(), "the only slot is taken");
         kill_and_tell(&network, &killed, &serving, tells).await;
-        timeout(NOTICED, next).await.expect("a place").unwrap().unwrap();
+        timeout(NOTICED, next).await.expect("a slot").unwrap().unwrap();
     }
 }
 

@@ -46,7 +46,7 @@ mod undialable_nodes;
 mod unreachable_receivers;
 mod unreadable_log;
 mod unreadable_messages;
-mod worker_places;
+mod worker_slots;
 mod workers_under_faults;
 mod workers_with_old_senders;
 

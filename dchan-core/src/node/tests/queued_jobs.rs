@@ -148,7 +148,7 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
     let mut worker = first.worker::<u64>("jobs").at_once(8).await.unwrap();
     let _other = second.worker::<u64>("jobs").at_once(8).await.unwrap();
     assert!(soon("room", queue.has_room()).await);
-    // As many as both workers have places for.
+    // As many as both workers have slots for.
     (1..=16).for_each(|id| queue.send(job(id, 0)));
     let mut begun = Vec::new();
     for _ in 0..4 {

@@ -69,8 +69,8 @@ async fn host(
     for life in 0.. {
         let there: Node = node(&network, &list, &format!("w{at}-{life}:1")).await;
         for _ in 0..rng.u8(1..4) {
-            let places = rng.usize(1..5);
-            let mut worker = there.worker::<u64>("jobs").at_once(places).await.unwrap();
+            let slots = rng.usize(1..5);
+            let mut worker = there.worker::<u64>("jobs").at_once(slots).await.unwrap();
             let time = Duration::from_millis(rng.u64(0..2000));
             work(&mut worker, time, &mut rng, &done).await;
         }

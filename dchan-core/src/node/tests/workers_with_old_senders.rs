@@ -57,7 +57,7 @@ async fn an_old_sender_has_one_job_at_a_time_and_a_failure_goes_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_old_sender_does_not_keep_the_only_place() {
+async fn an_idle_old_sender_does_not_keep_the_only_slot() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let workers = node(&network, &list, "w:1").await;
     let mut worker = workers.worker::<u64>("jobs").await.unwrap();

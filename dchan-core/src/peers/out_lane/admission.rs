@@ -34,12 +34,16 @@ impl OutLaneState {
     /// Returns the number of new messages that the lane has credit for, or the missing resource if it cannot accept one
     /// now. Memory or backlog space may run out before that credit does.
     pub(crate) fn admission(&self) -> Result<u64, Missing> {
-        let credit = if self.slot.suspended { 0 } else { self.lane.credit() };
+        let credit = if self.attachment.suspended {
+            0
+        } else {
+            self.lane.credit()
+        };
         if credit == 0 {
             Err(Missing::Credit)
         } else if !self.allowance.has_room(self.lane.held()) {
             Err(Missing::Memory)
-        } else if self.slot.is_full() {
+        } else if self.attachment.is_full() {
             Err(Missing::Connection)
         } else {
             Ok(credit)
@@ -58,7 +62,7 @@ impl OutLaneState {
                 self.lane.request_credit();
             }
             Err(Missing::Memory) => self.allowance.wait(),
-            Err(Missing::Connection) => self.slot.wait_for_room(self.me.clone()),
+            Err(Missing::Connection) => self.attachment.wait_for_room(self.me.clone()),
         }
         false
     }
@@ -124,7 +128,7 @@ impl OutLaneState {
     /// it got.
     pub(crate) fn tell_missed(&mut self, stream: u64, next: u64) {
         if self.lane.is_attached() && self.lane.is_open() && self.lane.unsettled() == 0 {
-            self.slot.tell_missed(self.lane.id, Notice::Missed { stream, next });
+            self.attachment.tell_missed(self.lane.id, Notice::Missed { stream, next });
         }
     }
 
@@ -137,7 +141,7 @@ impl OutLaneState {
 
     /// Counts the messages that the lane may accept, and remembers the result for the next ones.
     pub(crate) fn count_credit(&mut self) -> u64 {
-        let in_backlog = self.slot.count_unsent(self.lane.unsent_bytes());
+        let in_backlog = self.attachment.count_unsent(self.lane.unsent_bytes());
 
         // The count holds until the lane runs out of credit in bytes or of memory, or must update the backlog.
         let held = self.lane.held();
@@ -155,6 +159,6 @@ impl OutLaneState {
     #[inline]
     pub(crate) fn on_credit_used(&mut self) {
         self.counted.messages = self.counted.messages.saturating_sub(1);
-        self.slot.on_credit_used();
+        self.attachment.on_credit_used();
     }
 }

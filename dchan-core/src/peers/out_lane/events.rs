@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{ConnectionSlot, Missing, OutLane, OutLaneState, TakeBack};
+use super::{Attachment, Missing, OutLane, OutLaneState, TakeBack};
 use crate::{
     FrameBatch,
     budget::{BudgetWaiter, MemoryReservation},
@@ -54,7 +54,7 @@ impl OutLane {
 
     /// Detaches the lane from its connection, which has ended.
     pub(in crate::peers) fn on_disconnected(self: &Arc<Self>) {
-        self.lock_for_change().move_to(ConnectionSlot::default());
+        self.lock_for_change().move_to(Attachment::default());
         self.notify_changed();
     }
 
@@ -62,8 +62,8 @@ impl OutLane {
     /// a newer connection stays as it is.
     pub(in crate::peers) fn suspend(self: &Arc<Self>, epoch: Epoch, suspended: bool) {
         let mut state = self.lock_for_change();
-        if state.slot.epoch == epoch {
-            state.slot.suspended = suspended;
+        if state.attachment.epoch == epoch {
+            state.attachment.suspended = suspended;
         }
         drop(state);
         self.notify_changed();
@@ -106,7 +106,7 @@ impl ReadyLane for OutLane {
         let Some(mut state) = self.lock_unless_encoding() else {
             return Polled { more: true, is_busy: true, ..Polled::default() };
         };
-        if state.slot.epoch != epoch {
+        if state.attachment.epoch != epoch {
             // The lane has left the connection whose writer is polling it.
             return Polled::default();
         }
@@ -114,13 +114,14 @@ impl ReadyLane for OutLane {
         // Notices go ahead of the frames that they concern: the next messages, or the `Fin`.
         if state.lane.is_attached()
             && state.lane.unsent().messages > 0
-            && let Some(notice) = state.slot.take_view_notice(self.id, self.view_sync.opened())
+            && let Some(notice) =
+                state.attachment.take_view_notice(self.id, self.view_sync.opened())
         {
             batch.push(notice);
         }
         if state.is_unlisted
             && state.lane.is_attached()
-            && let Some(notice) = state.slot.take_unlisted_notice(self.id)
+            && let Some(notice) = state.attachment.take_unlisted_notice(self.id)
         {
             batch.push(notice);
         }
@@ -134,12 +135,12 @@ impl ReadyLane for OutLane {
 
         // Only bytes that the lane could send now count in the connection's backlog.
         let waits = if more { state.lane.unsent_bytes() } else { 0 };
-        let waited = state.slot.on_polled(more, waits);
+        let waited = state.attachment.on_polled(more, waits);
         Polled { more, messages: state.lane.sent() - sent_before, waited, waits, is_busy: false }
     }
 
     fn on_room(self: Arc<Self>) {
-        self.lock_for_change().slot.on_room();
+        self.lock_for_change().attachment.on_room();
         self.notify_changed();
     }
 }

@@ -157,7 +157,7 @@ impl Peer {
         // to return here, and would not look again.
         if waiting > 0 && self.messages_waiting_for(id) == Some(0) {
             self.update_out_lane(id, |lane| {
-                lane.return_unneeded_places();
+                lane.return_unneeded_slots();
                 Ok(())
             })?;
         }

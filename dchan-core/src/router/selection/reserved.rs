@@ -47,7 +47,7 @@ impl Router {
 
     /// Waits in line until a worker has a free slot, which this node keeps until the result is dropped. Returns `None`
     /// if the router is closed.
-    pub(crate) async fn keep_place(&self) -> Option<impl Send + '_> {
+    pub(crate) async fn keep_slot(&self) -> Option<impl Send + '_> {
         self.first_lane_in_line(|route, claim| {
             self.reserve_on(route, claim)?;
             // As long as a sender counts as waiting, the router returns no slots to workers.

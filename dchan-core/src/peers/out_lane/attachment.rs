@@ -15,7 +15,7 @@ use crate::{
 /// An outgoing lane's state with respect to its current connection. The lane's lock guards it.
 #[derive(Debug, Default)]
 #[repr(C)]
-pub(super) struct ConnectionSlot {
+pub(super) struct Attachment {
     /// The number of the connection. 0 if there is none.
     pub(super) epoch: Epoch,
     /// The lane has frames to send, and is in the queue of the outbox.
@@ -39,7 +39,7 @@ pub(super) struct ConnectionSlot {
     told_unlisted: bool,
 }
 
-impl ConnectionSlot {
+impl Attachment {
     /// The state of a lane that is attached to a new connection, and not queued there yet.
     pub(super) fn at(outbox: &Arc<Outbox>) -> Self {
         let backlog = Some(outbox.backlog());

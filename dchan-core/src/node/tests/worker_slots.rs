@@ -1,4 +1,4 @@
-//! The places of workers: who gets one, and who keeps none.
+//! The slots of workers: who gets one, and who keeps none.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use crate::node::{
 use crate::{MemoryNetwork, NodeId, ReceiverId, StaticMembership};
 
 #[tokio::test(start_paused = true)]
-async fn a_sender_that_waits_gets_the_place_of_a_worker_that_comes() {
+async fn a_sender_that_waits_gets_the_slot_of_a_worker_that_comes() {
     let (_network, a, b) = two().await;
     for at in [&b, &a] {
         let sender = a.sender::<u64>("jobs").await.unwrap();
@@ -94,7 +94,7 @@ async fn crowd(seed: u64, at_once: usize, producers: u64, each: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_never_has_more_jobs_than_places_and_idle_producers_keep_none() {
+async fn a_worker_never_has_more_jobs_than_slots_and_idle_producers_keep_none() {
     for seed in 1..=10 {
         for at_once in [1, 3] {
             crowd(seed, at_once, 7, 100).await;
@@ -103,7 +103,7 @@ async fn a_worker_never_has_more_jobs_than_places_and_idle_producers_keep_none()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_permit_keeps_no_place() {
+async fn a_permit_keeps_no_slot() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let workers = node(&network, &list, "w:1").await;
     let others = [node(&network, &list, "a:1").await, node(&network, &list, "b:1").await];
@@ -161,7 +161,7 @@ async fn large_jobs_do_not_hold_up_other_channels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_that_went_elsewhere_keeps_no_place_at_its_first_worker() {
+async fn a_job_that_went_elsewhere_keeps_no_slot_at_its_first_worker() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let a = node(&network, &list, "a:1").await;
     let b = node(&network, &list, "b:1").await;
@@ -207,7 +207,7 @@ async fn a_worker_that_was_off_the_view_gets_jobs_beside_a_long_one() {
     set_listed(&a, &[], &[worker.id()]);
     sleep(Duration::from_secs(1)).await;
     set_listed(&a, &[(worker.id(), b.id())], &[]);
-    soon("the free place", sender.send(2)).await.unwrap();
+    soon("the free slot", sender.send(2)).await.unwrap();
     next(&mut worker).await.done();
     long.done();
     soon("flush", sender.flush()).await.unwrap();
@@ -224,7 +224,7 @@ async fn a_job_that_a_cut_has_lost_does_not_wait_for_a_long_one() {
     soon("a worker", sender.send(1)).await.unwrap();
     let _long = next(&mut worker).await;
     network.partition(a.addr(), b.addr());
-    soon("the other place", sender.send(2)).await.unwrap();
+    soon("the other slot", sender.send(2)).await.unwrap();
     // It is given to the connection, which loses it.
     sleep(Duration::from_millis(10)).await;
     set_listed(&a, &[], &[worker.id()]);
