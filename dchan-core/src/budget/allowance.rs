@@ -38,7 +38,7 @@ impl Allowance {
 
     /// Called after the lane has accepted messages. Extends the reservation if the `held` bytes have used it up.
     #[inline]
-    pub(crate) fn on_more(&mut self, held: u64) {
+    pub(crate) fn grow_for(&mut self, held: u64) {
         if !self.has_room(held) {
             self.extend(held);
         }
@@ -53,7 +53,7 @@ impl Allowance {
     }
 
     /// Called after messages were settled. Shrinks the reservation to what the `held` bytes need.
-    pub(crate) fn on_less(&mut self, held: u64) {
+    pub(crate) fn shrink_for(&mut self, held: u64) {
         let needed = held.saturating_sub(Self::MINIMUM);
 
         // A lane beyond its minimum keeps up to one spare block, so that it rarely touches the shared budget, unless
@@ -69,7 +69,7 @@ impl Allowance {
         let has_moved = self.reservation.move_to(budget);
         if has_moved {
             self.is_waiting = false;
-            self.on_more(held);
+            self.grow_for(held);
         }
     }
 
@@ -84,7 +84,7 @@ impl Allowance {
 
     /// Adds the `reservation` for which the lane has waited, if it is still `needed` to accept a message. Otherwise the
     /// memory goes back to its budget.
-    pub(crate) fn on_turn(&mut self, reservation: MemoryReservation, needed: bool) {
+    pub(crate) fn on_reserved(&mut self, reservation: MemoryReservation, needed: bool) {
         if !Arc::ptr_eq(&self.reservation.budget, &reservation.budget) {
             // The lane has moved to another budget meanwhile, and may be waiting in the queue of that budget.
             return;

@@ -19,7 +19,7 @@ impl BudgetWaiter for Lane {
     fn on_reserved(self: Arc<Self>, reservation: MemoryReservation) {
         self.turns.lock().push(self.index);
         let needs = self.needs.load(SeqCst);
-        self.state.lock().0.on_turn(reservation, needs);
+        self.state.lock().0.on_reserved(reservation, needs);
     }
 }
 
@@ -31,7 +31,7 @@ impl Lane {
         let mut count = 0;
         while allowance.has_room(*held) {
             *held += size;
-            allowance.on_more(*held);
+            allowance.grow_for(*held);
             count += 1;
         }
         count
@@ -41,7 +41,7 @@ impl Lane {
         let mut state = self.state.lock();
         let (allowance, held) = &mut *state;
         *held -= bytes;
-        allowance.on_less(*held);
+        allowance.shrink_for(*held);
     }
 
     fn wait(&self) {
@@ -187,7 +187,7 @@ fn a_lane_that_flows_alone_borrows_seldom() {
     {
         let mut state = lane.state.lock();
         state.1 = held;
-        state.0.on_more(held);
+        state.0.grow_for(held);
     }
     let reserved = all.reserved();
     for _ in 0..100 {

@@ -132,7 +132,7 @@ impl<'a> OpenRequest<'a> {
         settings: &'a CallSettings,
         rejects: RejectsType,
     ) -> Self {
-        let receipt = Arc::new(ReceiptCell::patient());
+        let receipt = Arc::new(ReceiptCell::with_delayed_ack());
         let waiting = calls.wait(settings.deadline, rejects);
         Self { calls, router, settings, waiting, receipt, sent: None }
     }

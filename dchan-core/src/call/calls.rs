@@ -348,7 +348,7 @@ impl Calls {
             tokio::select! {
                 biased;
                 () = router.flush() => {}
-                () = router.without_lanes() => {}
+                () = router.wait_until_no_lane_is_left() => {}
             }
         }
     }
@@ -431,7 +431,7 @@ impl Calls {
         tokio::select! {
             biased;
             assigned = router.assign_in_line(message) => assigned,
-            () = router.without_lanes() => Err(Unassigned::Closed),
+            () = router.wait_until_no_lane_is_left() => Err(Unassigned::Closed),
             () = self.waiter_gone(node, process, deadline) => Err(Unassigned::Closed),
         }
     }
@@ -440,12 +440,12 @@ impl Calls {
     /// [lost](Peers::has_lost). Without a deadline, it is enough that the process is [presumed gone](Peers::may_live).
     async fn waiter_gone(&self, node: NodeId, process: Boot, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
-            return self.peers.presumed_gone(node, process).await;
+            return self.peers.wait_until_presumed_gone(node, process).await;
         };
         tokio::select! {
             biased;
             () = sleep_until(deadline) => {}
-            () = self.peers.lost(node, process) => {}
+            () = self.peers.wait_until_lost(node, process) => {}
         }
     }
 

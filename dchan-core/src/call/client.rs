@@ -297,7 +297,7 @@ where
         let answer = tokio::select! {
             biased;
             answer = self.ask(request, &settings, destination, &accepted_by) => answer,
-            () = self.calls.peers.replaced_or_gone(server.node, server.receiver.boot) => {
+            () = self.calls.peers.wait_until_replaced_or_gone(server.node, server.receiver.boot) => {
                 // If the request was accepted, it may have arrived before the server was lost.
                 let was_accepted = accepted_by.lock().is_some();
                 Err(if was_accepted { CallError::ServerLost } else { self.no_server() })

@@ -14,7 +14,7 @@
 //!
 //! A call passes through these modules:
 //!
-//! 1. `pending` collects its options, or `everyone` if it goes to all servers.
+//! 1. `pending` collects its options, or `scatter_gather` if it goes to all servers.
 //! 2. `client` opens a request (`attempt`), registers it in the table of `waiting` calls, and sends it.
 //! 3. `server` receives the request and calls the handler, and `handling` polls the handler to its end. Meanwhile,
 //!    `running` lets the caller cancel the handler.
@@ -28,12 +28,12 @@ mod client;
 mod context;
 mod envelope;
 mod error;
-mod everyone;
 mod handling;
 mod outcome;
 mod pending;
 mod retries;
 mod running;
+mod scatter_gather;
 mod server;
 mod waiting;
 
@@ -46,7 +46,7 @@ pub use self::{
     client::Client,
     context::CallContext,
     error::{CallError, QuorumError},
-    everyone::Answers,
     pending::PendingCall,
+    scatter_gather::Answers,
     server::Server,
 };

@@ -181,7 +181,7 @@ impl<T> Sender<T> {
         tokio::select! {
             biased;
             () = self.guard.node.closing().cancelled() => {}
-            () = self.router.closed() => {}
+            () = self.router.wait_until_closed() => {}
         }
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Input, check_error};
 use crate::{
     Config, NodeId,
-    tree::{Event, Exit, Flow, Plan, Rules, StreamLog},
+    tree::{Event, Exit, Plan, Rules, StreamLog, StreamState},
     wire::{Digest, LaneFrame, Part, Reference, StreamId},
 };
 
@@ -78,16 +78,19 @@ fn reports(input: &mut Input<'_>) {
     while !input.is_empty() {
         let [node, other] = [(); 2].map(|()| NodeId(1 + u64::from(input.byte() % 12)));
         match input.byte() % 8 {
-            0 if plan.have(node).is_none() && plan.admits(node, now) => plan.add(node, head, now),
+            0 if plan.confirmed(node).is_none() && plan.admits(node, now) => {
+                plan.add(node, head, now)
+            }
             1 | 2 => plan.on_joined(node, other.0 > 2),
-            3 => plan.on_have(node, input.near(head).min(head)),
+            3 => plan.on_confirmed(node, input.near(head).min(head)),
             4 => plan.on_unreachable(node, plan.parent(node).unwrap_or(other), now),
             5 => plan.remove(node, if input.flag() { Exit::Altered } else { Exit::Lost }, now),
             6 => head += u64::from(input.byte()) << 12,
             _ => now += Duration::from_millis(input.byte().into()),
         }
         plan.set_may_miss(other, node < other);
-        for event in plan.judge(Flow { head, is_held_up: node < other, rate: 1 << 20 }, now) {
+        for event in plan.judge(StreamState { head, is_held_up: node < other, rate: 1 << 20 }, now)
+        {
             if let Event::Evict(node, exit) = event {
                 plan.remove(node, exit, now);
             }

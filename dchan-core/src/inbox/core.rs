@@ -241,7 +241,7 @@ impl Core {
 
     /// Makes this the inbox of a worker. `capacity` limits the number of jobs that are buffered, running or in transit,
     /// and the bytes of the jobs that have not started. Call this before any lane is opened.
-    pub(crate) fn work(&mut self, capacity: Volume) {
+    pub(crate) fn set_worker(&mut self, capacity: Volume) {
         let largest = with_node_entries(self.max_message);
         self.window = Window::new(capacity).largest(largest).lends_slots();
         self.activity.track_start_times(capacity.messages);
@@ -254,7 +254,7 @@ impl Core {
     }
 
     /// Lets broadcasts skip this receiver while its buffer is full. Call this before any lane is opened.
-    pub(crate) fn may_miss(&mut self) {
+    pub(crate) fn set_may_miss(&mut self) {
         self.may_miss = true;
     }
 

@@ -262,18 +262,18 @@ impl Inbox {
     }
 
     /// Waits until all jobs that have arrived are settled, or the node has stopped.
-    pub(crate) async fn has_no_jobs(&self) {
+    pub(crate) async fn wait_until_jobs_are_settled(&self) {
         self.wait_until(|core| core.has_finished_jobs()).await;
     }
 
     /// Waits until all jobs that have arrived are settled, and their sending nodes have confirmed the outcomes or are
     /// lost. Also returns when this node has stopped.
-    pub(crate) async fn work_is_over(&self) {
+    pub(crate) async fn wait_until_work_is_over(&self) {
         self.wait_until(|core| core.is_work_over()).await;
     }
 
     /// Waits until the inbox is closed and no message is left in it, or until the node has stopped.
-    pub(crate) async fn is_closed(&self) {
+    pub(crate) async fn wait_until_closed(&self) {
         self.wait_until(|core| matches!(core.state(), State::Closed | State::Stopped))
             .await;
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::lane::Destination;
 
 fn request(lane: &mut Outbound, body: &[u8]) -> Arc<ReceiptCell> {
-    let cell = Arc::new(ReceiptCell::patient());
+    let cell = Arc::new(ReceiptCell::with_delayed_ack());
     send_as(lane, body, Flags::default(), Some(cell.clone()));
     cell
 }
@@ -30,7 +30,7 @@ fn only_what_no_connection_has_had_is_withdrawn() {
     assert!(!lane.withdraw(&handed));
     assert!(lane.withdraw(&requests[1]) && lane.withdraw(&requests[3]));
     assert!(!lane.withdraw(&requests[1]), "once");
-    assert!(!lane.withdraw(&Arc::new(ReceiptCell::patient())), "of another lane");
+    assert!(!lane.withdraw(&Arc::new(ReceiptCell::with_delayed_ack())), "of another lane");
     let expected: Vec<_> = bodies
         .iter()
         .zip([false, true, false, true])

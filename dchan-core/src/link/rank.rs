@@ -40,13 +40,13 @@ impl Ranks {
     }
 
     /// Records an attempt number that the peer has used, so that this node's [next one](Self::next_attempt) is higher.
-    pub(crate) fn seen(&mut self, attempt: u64) {
+    pub(crate) fn on_peer_attempt(&mut self, attempt: u64) {
         self.highest = self.highest.max(attempt.min(MAX_PEER_ATTEMPT));
     }
 
     /// Records a new connection. Fails with the rank of the current connection, unless the new rank is higher.
     pub(crate) fn establish(&mut self, rank: Rank) -> Result<(), Rank> {
-        self.seen(rank.attempt);
+        self.on_peer_attempt(rank.attempt);
 
         if let Some(current) = self.established
             && !rank.beats(current)
@@ -59,7 +59,7 @@ impl Ranks {
     }
 
     /// Records that there is no connection any more.
-    pub(crate) fn fall(&mut self) {
+    pub(crate) fn on_disconnected(&mut self) {
         self.established = None;
     }
 }

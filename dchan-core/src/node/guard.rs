@@ -112,7 +112,7 @@ impl HostNode for NodeGuard {
         let inbox = inbox.clone();
         self.inner.shared.spawn(async move {
             let stopping = &inner.shared.stopping;
-            stopping.run_until_cancelled(inbox.is_closed()).await;
+            stopping.run_until_cancelled(inbox.wait_until_closed()).await;
             inner.shared.inboxes.lock().remove(&inbox.id);
         });
     }
@@ -178,7 +178,7 @@ impl HostNode for NodeGuard {
                 tokio::select! {
                     biased;
                     () = router.wait_for_receivers(1) => {}
-                    () = router.closed() => {}
+                    () = router.wait_until_closed() => {}
                 }
                 inner.calls.report_arrival(keeper).await;
                 inner.release_router(&router);
@@ -233,7 +233,7 @@ impl Inner {
 
         let router = router.clone();
         self.shared.spawn_until_stopped(async move {
-            router.without_lanes().await;
+            router.wait_until_no_lane_is_left().await;
             router.close();
             router.abandon_backlog();
         });

@@ -105,7 +105,7 @@ impl Node {
         // The request is sent only once the service has answered this node.
         tokio::select! {
             biased;
-            () = inner.peers.found_gone(to, process) => return Err(out_of_reach(to, silence)),
+            () = inner.peers.wait_until_found_gone(to, process) => return Err(out_of_reach(to, silence)),
             answered = client.wait_for_servers(1) => {
                 answered.map_err(|_| inner.why_channel_ended(to, process, &client, silence))?;
             }
@@ -151,7 +151,7 @@ impl Inner {
             return Ok(());
         }
         let inbox = Inbox::new(id, name, CAPACITY, max_message, false, Arc::default());
-        inbox.with(|core| core.work(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes)));
+        inbox.with(|core| core.set_worker(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes)));
         inboxes.insert(id, inbox.clone());
         drop(inboxes);
 
@@ -269,7 +269,7 @@ impl Inner {
         let answer = tokio::select! {
             biased;
             answer = Erased::new(client.call_once(request, within)) => answer,
-            () = self.peers.replaced_or_gone(to, process) => Err(CallError::ServerLost),
+            () = self.peers.wait_until_replaced_or_gone(to, process) => Err(CallError::ServerLost),
         };
 
         match answer {

@@ -84,7 +84,7 @@ impl Inner {
                 tokio::time::sleep(retry_delay).await;
             } else {
                 // Peers that are kept for late jobs become unused without an event.
-                let _late = timeout(LATE_JOBS_KEPT, self.shared.idle.notified()).await;
+                let _late = timeout(LATE_JOBS_KEPT, self.shared.may_forget_peer.notified()).await;
             }
         }
     }

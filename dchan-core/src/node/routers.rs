@@ -109,7 +109,7 @@ impl Inner {
 
             // New senders get the router under this lock, so none can appear between the checks and the removal.
             let mut routers = self.routers.lock();
-            let is_unused = router.retires();
+            let is_unused = router.confirm_retirement();
             // A stopping node accounts for all of its routers at the end of the shutdown.
             if !is_unused || self.is_closing() {
                 return;

@@ -382,7 +382,7 @@ impl Inner {
         }
 
         let peers = self.peers.all();
-        join_all(peers.iter().map(|peer| peer.lanes_ended())).await;
+        join_all(peers.iter().map(|peer| peer.wait_until_lanes_have_ended())).await;
     }
 
     /// Notifies all peers that this node is stopping, and waits up to `time` for their connections to close. Does not

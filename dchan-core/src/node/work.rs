@@ -217,7 +217,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
             inner.serve_job_states()?;
             let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
             inbox.with(|core| {
-                core.work(self.capacity);
+                core.set_worker(self.capacity);
                 let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
                 core.remember_in(finished, inner.shared.fence.clone());
             });
@@ -290,11 +290,11 @@ impl Inner {
         }
 
         for inbox in &workers {
-            inbox.has_no_jobs().await;
+            inbox.wait_until_jobs_are_settled().await;
         }
 
         // A sending node that is gone never confirms. The others confirm immediately or when they reconnect.
-        let confirmed = join_all(workers.iter().map(|inbox| inbox.work_is_over()));
+        let confirmed = join_all(workers.iter().map(|inbox| inbox.wait_until_work_is_over()));
         let _unconfirmed = timeout(self.shared.config.times.silence, confirmed).await;
     }
 }

@@ -165,7 +165,7 @@ impl Peer {
         let connected =
             timeout(self.shared.config.times.handshake, up.wait_for(|up| *up != 0)).await;
         if connected.is_ok() {
-            self.state.lock().detector.doubt_port();
+            self.state.lock().detector.mark_port_doubtful();
         } else if let Some(held) = self.may_log("call back") {
             let suppressed = held.lines();
             let addr = self.addr();

@@ -156,7 +156,7 @@ impl Peer {
             let stopping = peer.shared.stopping.clone();
             stopping.run_until_cancelled(peer.dial_until_up()).await;
             peer.state.lock().dial.is_dialling = false;
-            peer.shared.idle.notify_one();
+            peer.shared.may_forget_peer.notify_one();
 
             // A connection may have become necessary just before the task ended.
             if !stopping.is_cancelled() && !peer.is_up() && peer.is_wanted() {
@@ -272,7 +272,7 @@ impl Peer {
             Err(failed) => {
                 // The peer may have refused in favour of a connection that is dead. The next attempt must outrank it.
                 if let Found::Node(found) = &failed.found {
-                    self.state.lock().link.ranks.seen(found.attempt);
+                    self.state.lock().link.ranks.on_peer_attempt(found.attempt);
                 }
                 return Err(failed);
             }

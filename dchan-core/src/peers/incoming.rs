@@ -426,7 +426,7 @@ impl Upstream for Peer {
         self.repeat_late(epoch, lane);
         if !self.is_up() {
             // This lane may have been the last reason to keep the peer.
-            self.shared.idle.notify_one();
+            self.shared.may_forget_peer.notify_one();
         }
     }
 

@@ -120,17 +120,17 @@ impl fmt::Debug for OutLane {
 impl OutLaneState {
     /// Reserves memory if the messages that were accepted need more.
     #[inline]
-    pub(crate) fn on_more(&mut self) {
+    pub(crate) fn grow_allowance(&mut self) {
         let held = self.lane.held();
         // Below this bound the allowance is known to suffice. It is not read then, as it is in another cache line.
         if held >= self.counted.below {
-            self.allowance.on_more(held);
+            self.allowance.grow_for(held);
         }
     }
 
     /// Releases reserved memory that the lane no longer needs, after messages of it were settled or removed.
-    pub(crate) fn on_less(&mut self) {
-        self.allowance.on_less(self.lane.held());
+    pub(crate) fn shrink_allowance(&mut self) {
+        self.allowance.shrink_for(self.lane.held());
     }
 
     /// Reserves the memory of the lane from the budget for jobs. Called for lanes to workers: their messages may stay
@@ -229,7 +229,7 @@ impl OutLane {
             Some(owner) => owner.take_back(self, take, ended),
             None => self.update(|state| {
                 let _ownerless = take(&mut state.lane);
-                state.on_less();
+                state.shrink_allowance();
             }),
         }
     }

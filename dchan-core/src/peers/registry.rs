@@ -142,7 +142,7 @@ impl Peers {
     }
 
     /// Waits until a process is presumed gone or has been replaced. A process that was never connected may still start.
-    pub(crate) async fn replaced_or_gone(&self, node: NodeId, process: Boot) {
+    pub(crate) async fn wait_until_replaced_or_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| {
             if process == self.shared.me.boot {
                 return false;
@@ -155,9 +155,9 @@ impl Peers {
         .await;
     }
 
-    /// Waits until this exact process is presumed gone. Unlike [`replaced_or_gone`](Self::replaced_or_gone), it keeps
+    /// Waits until this exact process is presumed gone. Unlike [`wait_until_replaced_or_gone`](Self::wait_until_replaced_or_gone), it keeps
     /// waiting if this node knows only an earlier process of the node.
-    pub(crate) async fn found_gone(&self, node: NodeId, process: Boot) {
+    pub(crate) async fn wait_until_found_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| {
             let Some(peer) = self.known(node) else {
                 return false;
@@ -168,7 +168,7 @@ impl Peers {
     }
 
     /// Waits until a process no longer [may live](Self::may_live).
-    pub(crate) async fn presumed_gone(&self, node: NodeId, process: Boot) {
+    pub(crate) async fn wait_until_presumed_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| !self.may_live(node, process)).await;
     }
 
@@ -188,7 +188,7 @@ impl Peers {
     }
 
     /// Waits until this node [knows](Self::has_lost) that a process has ended.
-    pub(crate) async fn lost(&self, node: NodeId, process: Boot) {
+    pub(crate) async fn wait_until_lost(&self, node: NodeId, process: Boot) {
         self.wait_until(|| self.has_lost(node, process)).await;
     }
 

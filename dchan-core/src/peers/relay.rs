@@ -225,7 +225,7 @@ impl Peer {
         }
 
         // Perhaps the network was only down, and this node can dial the peer now.
-        self.state.lock().detector.doubt_port();
+        self.state.lock().detector.mark_port_doubtful();
     }
 
     /// Handles a relay request of this peer. It is confirmed once the parcel was read. Any other outcome, also dropping

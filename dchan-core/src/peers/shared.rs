@@ -76,7 +76,7 @@ pub(crate) struct Shared {
     /// Notified when a peer is presumed gone, or another process of it is connected.
     pub(crate) process_lost: Notify,
     /// Notified when it may be possible to remove a peer.
-    pub(crate) idle: Notify,
+    pub(crate) may_forget_peer: Notify,
     /// The inboxes of the receivers in this process.
     pub(crate) inboxes: Mutex<BTreeMap<ReceiverId, Arc<Inbox>>>,
     /// Locked after `inboxes`.
@@ -142,7 +142,7 @@ impl Shared {
             span,
             ended: Mutex::new(None),
             process_lost: Notify::new(),
-            idle: Notify::new(),
+            may_forget_peer: Notify::new(),
             inboxes: Mutex::new(BTreeMap::new()),
             undecodable: Mutex::default(),
             finished_jobs: Arc::default(),

@@ -181,7 +181,7 @@ impl Router {
         let is_in_time = tokio::select! {
             biased;
             is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
-            () = self.closed() => true,
+            () = self.wait_until_closed() => true,
         };
 
         if !is_in_time && let Some(held) = shared.log.pass("view behind") {
@@ -414,7 +414,7 @@ impl Router {
                     let is_put = out.lane.adopt(&mut copy, self.max_message).is_ok();
                     if is_put {
                         out.on_copied();
-                        out.on_more();
+                        out.grow_allowance();
                     }
                     is_put
                 });

@@ -111,7 +111,7 @@ impl LaneOwner for Router {
                 let returned = take(&mut out.lane);
                 let ledger = out.lane.ledger();
                 dispatch.take_back(returned, lane.receiver, ledger.taken);
-                out.on_less();
+                out.shrink_allowance();
                 ledger
             });
             if !ended {

@@ -264,7 +264,7 @@ impl Router {
     }
 
     /// Counts a sender that releases the router. Returns whether the caller must start the task that
-    /// [retires](Self::retires) the router, because this was the last sender and no such task runs.
+    /// [retires](Self::confirm_retirement) the router, because this was the last sender and no such task runs.
     pub(crate) fn release(&self) -> bool {
         let holders = &mut self.state.lock().holders;
         holders.count -= 1;
@@ -276,9 +276,9 @@ impl Router {
         starts_retiring
     }
 
-    /// Tells the task that waits to retire the router whether there is still no sender. If there is one, the task must
-    /// end, and the release of the last sender starts another task.
-    pub(crate) fn retires(&self) -> bool {
+    /// Returns whether the task that retires the router may go on, because there is still no sender. If there is one,
+    /// the retirement is called off: the task must end, and the release of the last sender starts another task.
+    pub(crate) fn confirm_retirement(&self) -> bool {
         let holders = &mut self.state.lock().holders;
         holders.is_retiring = holders.count == 0;
         holders.is_retiring
@@ -302,7 +302,7 @@ impl Router {
     }
 
     /// Waits until the router is closed.
-    pub(crate) async fn closed(&self) {
+    pub(crate) async fn wait_until_closed(&self) {
         self.changes.wait_until(|| self.is_closed()).await;
     }
 

@@ -110,7 +110,7 @@ impl Router {
     }
 
     /// Waits until the router has no lanes, except ones that it has ended itself.
-    pub(crate) async fn without_lanes(&self) {
+    pub(crate) async fn wait_until_no_lane_is_left(&self) {
         self.changes.wait_until(|| !self.has_lanes()).await;
     }
 

@@ -141,7 +141,7 @@ impl Route {
                 out.lane.send_headers(true);
 
                 let is_put = out.lane.adopt(&mut message, max_message).is_ok();
-                out.on_more();
+                out.grow_allowance();
                 is_put
             }),
             Self::Local(lane) => lane.adopt(message).is_ok(),

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(crate) use self::{
     demand::{Demand, Load, Mode, NodeLoad},
     log::StreamLog,
-    plan::{Event, Exit, Flow, Plan},
+    plan::{Event, Exit, Plan, StreamState},
     references::{ReceivedReferences, SentReferences},
 };
 use crate::Config;

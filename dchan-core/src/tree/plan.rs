@@ -15,7 +15,7 @@ mod tests;
 
 use std::{collections::BTreeMap, time::Duration};
 
-pub(crate) use self::judge::Flow;
+pub(crate) use self::judge::StreamState;
 use self::{
     judge::{Period, Progress},
     penalty::{Penalties, Penalty},
@@ -169,7 +169,7 @@ impl Plan {
     }
 
     /// Records a confirmation whose hash was checked.
-    pub(crate) fn on_have(&mut self, node: NodeId, offset: u64) {
+    pub(crate) fn on_confirmed(&mut self, node: NodeId, offset: u64) {
         if let Some(follower) = self.followers.get_mut(&node) {
             follower.confirmed = follower.confirmed.max(offset);
         }
@@ -209,7 +209,7 @@ impl Plan {
     }
 
     /// The offset up to which a follower has confirmed the stream.
-    pub(crate) fn have(&self, node: NodeId) -> Option<u64> {
+    pub(crate) fn confirmed(&self, node: NodeId) -> Option<u64> {
         self.followers.get(&node).map(|follower| follower.confirmed)
     }
 

@@ -195,7 +195,7 @@ impl Meta {
 
     /// Returns the receipt, and creates it if there is none.
     pub(crate) fn ensure_receipt(&mut self) -> &Arc<ReceiptCell> {
-        self.receipt.get_or_insert_with(|| ReceiptCell::patient().into())
+        self.receipt.get_or_insert_with(|| ReceiptCell::with_delayed_ack().into())
     }
 
     /// Returns the flags with which the message enters a lane.

@@ -43,7 +43,7 @@ pub(crate) struct ReceiptCell {
     outcome: OnceLock<Outcome>,
     waker: AtomicWaker,
     /// The receiver may delay its acknowledgement of the message.
-    is_patient: bool,
+    allows_delayed_ack: bool,
     /// The caller of a request has stopped waiting, so the request must not go to another receiver.
     is_withdrawn: AtomicBool,
     /// The receiver that has the message, if it is a request.
@@ -72,13 +72,13 @@ pub(crate) struct PassedObjects(pub(crate) Vec<Arc<dyn Passed>>);
 impl ReceiptCell {
     /// Creates a receipt that allows a delayed acknowledgement: the outcome arrives with the receiver's next regular
     /// report.
-    pub(crate) fn patient() -> Self {
-        Self { is_patient: true, ..Self::default() }
+    pub(crate) fn with_delayed_ack() -> Self {
+        Self { allows_delayed_ack: true, ..Self::default() }
     }
 
     /// Creates the receipt of a job from a durable queue, which reads `outcomes`.
     pub(crate) fn of_queued_job(id: JobId, outcomes: Arc<JobOutcomes>) -> Self {
-        Self { queue: Some((id, outcomes)), ..Self::patient() }
+        Self { queue: Some((id, outcomes)), ..Self::with_delayed_ack() }
     }
 
     /// Records that the caller has stopped waiting. If its receiver returns the request, no other receiver gets it.
@@ -97,8 +97,8 @@ impl ReceiptCell {
 
     /// Records the receiver that a request from the router's backlog is given to.
     pub(crate) fn on_moved(&self, to: Target) {
-        // Only a request needs its target, and the receipt of each request is patient.
-        if self.is_patient {
+        // Only a request needs its target, and the receipt of each request allows a delayed acknowledgement.
+        if self.allows_delayed_ack {
             *self.target.lock() = Some(to);
         }
     }
@@ -109,10 +109,10 @@ impl ReceiptCell {
         *self.target.lock()
     }
 
-    /// Adds the flag that makes the receiver report at once that the message was taken, unless this receipt is
-    /// [patient](Self::patient).
+    /// Adds the flag that makes the receiver report at once that the message was taken, unless this receipt allows a
+    /// [delayed acknowledgement](Self::with_delayed_ack).
     pub(crate) fn flags(&self, flags: Flags) -> Flags {
-        if self.is_patient {
+        if self.allows_delayed_ack {
             flags
         } else {
             flags.with(Flags::TRACKED)

@@ -208,7 +208,7 @@ impl World {
             return;
         }
         let abandoned = lane.abandoned;
-        let closed = receiver.bury(key);
+        let closed = receiver.remove_lane(key);
         if !abandoned {
             self.say(r, key.0, &Control::Closed(closed));
         }

@@ -362,7 +362,7 @@ impl RetainedMeta {
             return receipt.clone();
         }
 
-        let receipt = Arc::new(ReceiptCell::patient());
+        let receipt = Arc::new(ReceiptCell::with_delayed_ack());
         self.receipts.push(number, receipt.clone());
         receipt
     }

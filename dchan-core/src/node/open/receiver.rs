@@ -176,7 +176,7 @@ impl ReceiverOptions {
             let inner = self.guard.inner().clone();
             let inbox = inner.add_inbox(self.name?, self.capacity, self.report_lost)?;
             if self.may_miss {
-                inbox.with(|core| core.may_miss());
+                inbox.with(|core| core.set_may_miss());
             }
 
             let host: Arc<dyn HostNode> = if self.is_tap {

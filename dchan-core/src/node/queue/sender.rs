@@ -89,7 +89,7 @@ impl QueueSender {
     ///
     /// This method is cancel safe.
     pub async fn closed(&self) {
-        self.router.closed().await;
+        self.router.wait_until_closed().await;
     }
 
     /// Sends a job. If no worker has a free slot, the job is buffered in this process, so call

@@ -95,7 +95,7 @@ impl BudgetWaiter for OutLane {
     fn on_reserved(self: Arc<Self>, memory: MemoryReservation) {
         let mut state = self.lock_for_change();
         let needed = state.admission() == Err(Missing::Memory);
-        state.allowance.on_turn(memory, needed);
+        state.allowance.on_reserved(memory, needed);
         drop(state);
         self.notify_changed();
     }

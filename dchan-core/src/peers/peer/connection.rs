@@ -272,7 +272,7 @@ impl Peer {
             self.dial_if_wanted();
             self.spawn(self.clone().give_up_later(epoch));
         }
-        self.shared.idle.notify_one();
+        self.shared.may_forget_peer.notify_one();
     }
 
     /// Counts a protocol violation, for the peer and for the whole node.
@@ -342,7 +342,7 @@ impl Peer {
         }
 
         self.give_up();
-        self.shared.idle.notify_one();
+        self.shared.may_forget_peer.notify_one();
     }
 
     /// Gives up all lanes from and to the peer.
@@ -356,7 +356,7 @@ impl Peer {
 
     /// Waits until all lanes from and to the peer have ended and both nodes know how. Returns early if the peer is
     /// presumed gone, if there has been no connection for `times.silence`, or if there never was one.
-    pub(crate) async fn lanes_ended(self: &Arc<Self>) {
+    pub(crate) async fn wait_until_lanes_have_ended(self: &Arc<Self>) {
         // Without a connection, only a dial shows whether the peer is gone.
         self.state.lock().detector.on_shutdown();
         self.dial_if_wanted();

@@ -72,7 +72,7 @@ impl FailureDetector {
     }
 
     /// Makes the port [doubtful](Port::Doubtful), unless a dial of this node has reached the process.
-    pub(in crate::peers) fn doubt_port(&mut self) {
+    pub(in crate::peers) fn mark_port_doubtful(&mut self) {
         if self.port != Port::Open {
             self.port = Port::Doubtful;
         }

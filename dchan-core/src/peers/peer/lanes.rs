@@ -64,7 +64,7 @@ impl Peer {
         let mut has_become_idle = false;
         let changed = lane.on_control(|out| {
             let changed = change(&mut out.lane);
-            out.on_less();
+            out.shrink_allowance();
             if out.lane.has_spare_memory() && !out.is_in_idle_list {
                 out.is_in_idle_list = true;
                 has_become_idle = true;

@@ -133,7 +133,7 @@ impl Link {
     /// Records that the current connection has ended. It counts as brief if it has lasted less than `brief`.
     pub(super) fn on_ended(&mut self, now: Instant, brief: Duration) {
         self.cancel = None;
-        self.ranks.fall();
+        self.ranks.on_disconnected();
         self.disconnected_at = Some(now);
 
         let lasted = self.connected_at.map(|at| now.saturating_duration_since(at));

@@ -243,7 +243,7 @@ mod tests {
         const JOBS: u64 = 2 * MAX_RUNS as u64;
         let (oldest, newest) = (LaneId(16), LaneId(216));
         let owner: Weak<dyn LaneOwner> = Weak::<Router>::new();
-        let receipt = Arc::new(ReceiptCell::patient());
+        let receipt = Arc::new(ReceiptCell::with_delayed_ack());
         // Every other job is settled.
         let settled = (0..JOBS).map(|at| 2 * at..2 * at + 1).collect();
         let mut lost = LostJobs::default();

@@ -202,7 +202,7 @@ impl Source {
                     state.is_unarranged = true;
                     self.changed.notify_one();
                 }
-                Status::Have { offset, digest } => self.on_have(state, node, offset, digest),
+                Status::Have { offset, digest } => self.on_confirmed(state, node, offset, digest),
                 Status::Trimmed => follower.references.on_trimmed(),
                 Status::Unreachable(parent) => state.plan.on_unreachable(node, parent, self.now()),
                 Status::Full => self.dismiss(state, node, Exit::Full),
@@ -212,8 +212,8 @@ impl Source {
 
     /// Accepts a confirmation if the follower has the same bytes as this node, whoever has relayed them (protocol rule
     /// 72).
-    fn on_have(&self, state: &mut State, node: NodeId, offset: u64, digest: Digest) {
-        let is_progress = state.plan.have(node).is_some_and(|have| offset > have);
+    fn on_confirmed(&self, state: &mut State, node: NodeId, offset: u64, digest: Digest) {
+        let is_progress = state.plan.confirmed(node).is_some_and(|confirmed| offset > confirmed);
         if !is_progress {
             return;
         }
@@ -230,7 +230,7 @@ impl Source {
         }
 
         // The lanes to the follower can refer to the confirmed bytes, and the floor may have risen.
-        state.plan.on_have(node, offset);
+        state.plan.on_confirmed(node, offset);
         if let Some(follower) = state.followers.get_mut(&node) {
             let waiting = std::mem::take(&mut follower.waiting);
             state.to_wake.extend(waiting.into_values());
@@ -353,7 +353,7 @@ impl Carrier for LaneCarrier<'_> {
         // A node gets references only if it follows the stream in the connection that polls the lane.
         let node = self.lane.node;
         let follower = followers.get_mut(&node).filter(|follower| follower.epoch == self.epoch);
-        let (Some(follower), Some(have)) = (follower, plan.have(node)) else {
+        let (Some(follower), Some(confirmed)) = (follower, plan.confirmed(node)) else {
             return Carriage::Direct(slices.count());
         };
 
@@ -370,7 +370,7 @@ impl Carrier for LaneCarrier<'_> {
 
         // The other slices are on their way through the stream, and the lane waits until the first is confirmed.
         let mut confirmed =
-            slices.map_while(Slice::in_stream).take_while(|range| range.end <= have);
+            slices.map_while(Slice::in_stream).take_while(|range| range.end <= confirmed);
         let Some(mut range) = confirmed.next() else {
             follower.waiting.insert(self.lane.id, self.handle.clone());
             return Carriage::Wait;

@@ -178,7 +178,7 @@ impl SharedCopy {
         if out.lane.has_news() {
             out.lane.announce_news();
         }
-        out.on_more();
+        out.grow_allowance();
         if out.source.is_none() {
             out.source = Some(self.source.clone());
         }

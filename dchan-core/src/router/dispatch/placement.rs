@@ -214,7 +214,7 @@ impl<'a> Placement<'a> {
         if self.is_flushing {
             out.lane.request_flush();
         }
-        out.on_more();
+        out.grow_allowance();
 
         match adopted {
             Ok(()) => Adoption::Adopted,

@@ -359,7 +359,7 @@ fn on_accepted(out: &mut OutLaneState, passed: Option<Box<PassedObjects>>) {
         out.lane.announce_news();
     }
 
-    out.on_more();
+    out.grow_allowance();
     if out.lane.has_filled_frame() {
         on_filled_frame();
     }

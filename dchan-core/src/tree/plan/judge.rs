@@ -30,7 +30,7 @@ const PROBATION: u32 = 8;
 
 /// The state of the stream at its origin.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Flow {
+pub(crate) struct StreamState {
     /// The offset up to which the followers can get the stream.
     pub(crate) head: u64,
     /// More bytes wait for the window.
@@ -147,20 +147,20 @@ impl Plan {
 
     /// Checks all edges. Call this at each tick, remove the followers that it evicts, and then [arrange](Self::arrange)
     /// the others.
-    pub(crate) fn judge(&mut self, flow: Flow, now: Duration) -> Vec<Event> {
-        self.observe(flow.head, now);
+    pub(crate) fn judge(&mut self, stream: StreamState, now: Duration) -> Vec<Event> {
+        self.observe(stream.head, now);
         self.repair_stalls(now);
 
         let mut events = self.rescue_starved(now);
-        if flow.is_held_up {
+        if stream.is_held_up {
             for node in self.evictable_laggards() {
                 events.push(Event::Evict(node, Exit::Behind));
             }
         }
 
         if now >= self.period.began + self.rules.patience {
-            self.end_period(flow.rate, now);
-            if let Some(event) = self.repair_slowest(flow.rate, now) {
+            self.end_period(stream.rate, now);
+            if let Some(event) = self.repair_slowest(stream.rate, now) {
                 events.push(event);
             }
         }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Event, Flow, Plan};
+use super::{Event, Plan, StreamState};
 use crate::{Config, NodeId, tree::Rules, wire::Order};
 
 pub(super) const ORIGIN: NodeId = NodeId(0);
@@ -124,7 +124,7 @@ impl Sim {
 
     /// Each parent divides its uplink among the children that lack something.
     fn transfer(&mut self) {
-        let mut hungry: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+        let mut lagging: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
         for (node, host) in &self.hosts {
             let Some(parent) = host.parent.filter(|it| self.hosts.contains_key(it)) else {
                 continue;
@@ -132,10 +132,10 @@ impl Sim {
             let is_cut =
                 parent != ORIGIN && [node, &parent].iter().any(|it| self.cut_off.contains(it));
             if host.have < self.hosts[&parent].have && self.now >= host.blocked_until && !is_cut {
-                hungry.entry(parent).or_default().push(*node);
+                lagging.entry(parent).or_default().push(*node);
             }
         }
-        for (parent, children) in hungry {
+        for (parent, children) in lagging {
             let Host { have, uplink, .. } = self.hosts[&parent];
             for child in &children {
                 let share = per_step(uplink) * self.random.u64(50..=150) / 100;
@@ -164,7 +164,7 @@ impl Sim {
         }
         while self.confirmations.front().is_some_and(|(at, ..)| *at <= self.now) {
             let (_, node, offset) = self.confirmations.pop_front().unwrap();
-            self.plan.on_have(node, offset);
+            self.plan.on_confirmed(node, offset);
         }
     }
 
@@ -172,7 +172,7 @@ impl Sim {
         self.next_tick = self.now + self.plan.rules.tick();
         let Host { have: head, uplink: rate, .. } = self.hosts[&ORIGIN];
         let is_held_up = head >= self.floor() + self.plan.window();
-        let verdicts = self.plan.judge(Flow { head, is_held_up, rate }, self.now);
+        let verdicts = self.plan.judge(StreamState { head, is_held_up, rate }, self.now);
         self.events.extend(verdicts);
         for event in self.plan.arrange(true, self.now) {
             let Event::Parent { node, parent, is_move } = event else {

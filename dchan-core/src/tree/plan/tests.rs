@@ -128,7 +128,7 @@ fn a_relay_that_has_joined_late_feeds_only_those_that_have_come_as_far() {
     let mut plan = plan_of(&[false; 4]);
     plan.add(NodeId(5), 1000, Duration::ZERO);
     plan.on_joined(NodeId(5), true);
-    plan.on_have(NodeId(3), 1000);
+    plan.on_confirmed(NodeId(3), 1000);
     plan.arrange(true, Duration::ZERO);
     assert_eq!(parents(&plan), [0, 0, 5, 0, 0]);
 }
@@ -150,16 +150,18 @@ fn a_node_that_fails_again_and_again_is_excluded_for_longer_each_time() {
 fn only_a_node_whose_receivers_may_miss_is_evicted_for_holding_up_the_window() {
     let mut plan = plan_of(&[true; 6]);
     let head = plan.window();
-    (1..=4).for_each(|node| plan.on_have(NodeId(node), head));
+    (1..=4).for_each(|node| plan.on_confirmed(NodeId(node), head));
     plan.set_may_miss(NodeId(6), true);
-    let mut judge = |is_held_up| plan.judge(Flow { head, is_held_up, rate: 0 }, Duration::ZERO);
+    let mut judge =
+        |is_held_up| plan.judge(StreamState { head, is_held_up, rate: 0 }, Duration::ZERO);
     assert_eq!([judge(false), judge(true)], [vec![], vec![Event::Evict(NodeId(6), Exit::Behind)]]);
 }
 
 #[test]
 fn an_origin_that_was_frozen_blames_nobody() {
     let mut plan = plan_of(&[true; 6]);
-    plan.on_have(NodeId(1), 1000);
-    let (flow, later) = (Flow { head: 1000, is_held_up: false, rate: 0 }, Duration::from_secs(9));
-    assert_eq!((plan.judge(flow, later), plan.arrange(true, later)), (vec![], vec![]));
+    plan.on_confirmed(NodeId(1), 1000);
+    let (stream, later) =
+        (StreamState { head: 1000, is_held_up: false, rate: 0 }, Duration::from_secs(9));
+    assert_eq!((plan.judge(stream, later), plan.arrange(true, later)), (vec![], vec![]));
 }

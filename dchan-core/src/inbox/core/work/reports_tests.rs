@@ -48,7 +48,7 @@ fn worker() -> (std::sync::Arc<Inbox>, Source, Attach) {
     let name = Namespace::new("jobs").unwrap();
     let capacity = Volume::new(10, 1000);
     let inbox = Inbox::new(id, name.clone(), capacity, 1000, false, std::sync::Arc::default());
-    inbox.with(|core| core.work(capacity));
+    inbox.with(|core| core.set_worker(capacity));
     let attach = Attach { namespace: name, receiver: id, fresh: true, settled: 0, wanting: false };
     let upstream = std::sync::Arc::new(Silent);
     (inbox, Source::Remote { node: NodeId(2), lane: LANE, upstream }, attach)

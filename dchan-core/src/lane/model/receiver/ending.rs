@@ -36,7 +36,7 @@ impl World {
         let keys: Vec<Key> = receiver.lanes.keys().copied().collect();
         for key in keys {
             let abandoned = self.receivers[r].lanes[&key].abandoned;
-            let closed = self.receivers[r].bury(key);
+            let closed = self.receivers[r].remove_lane(key);
             if !abandoned {
                 self.say(r, key.0, &Control::Closed(closed));
             }
@@ -80,7 +80,7 @@ impl World {
 
 impl Receiver {
     /// Ends a lane, and remembers how it ended unless the sending process is gone.
-    pub(super) fn bury(&mut self, key: Key) -> Closed {
+    pub(super) fn remove_lane(&mut self, key: Key) -> Closed {
         let lane = self.lanes.remove(&key).unwrap();
         if let Some(account) = lane.account {
             self.window.remove(account);

@@ -12,7 +12,7 @@ use super::{Follower, Source, State, survey::Survey};
 use crate::{
     NodeId,
     link::Outbox,
-    tree::{Event, Exit, Flow, Mode, SentReferences},
+    tree::{Event, Exit, Mode, SentReferences, StreamState},
     wire::{Order, Ticket},
 };
 
@@ -91,8 +91,8 @@ impl Source {
 
         // The plan finds the edges that are stalled or slow (protocol rule 75).
         let is_held_up = head >= floor + state.plan.window();
-        let flow = Flow { head, is_held_up, rate: load.rate() };
-        for event in state.plan.judge(flow, now) {
+        let stream = StreamState { head, is_held_up, rate: load.rate() };
+        for event in state.plan.judge(stream, now) {
             self.apply(state, event);
         }
 
