@@ -32,14 +32,14 @@ impl Allowance {
     /// Whether a lane that uses `held` bytes may accept a message. The message may exceed the limit, as its size is not
     /// known before it is encoded.
     #[inline]
-    pub(crate) fn has_room(&self, held: u64) -> bool {
+    pub(crate) fn has_capacity(&self, held: u64) -> bool {
         held < self.limit()
     }
 
     /// Called after the lane has accepted messages. Extends the reservation if the `held` bytes have used it up.
     #[inline]
     pub(crate) fn grow_for(&mut self, held: u64) {
-        if !self.has_room(held) {
+        if !self.has_capacity(held) {
             self.extend(held);
         }
     }

@@ -29,7 +29,7 @@ impl Lane {
         let mut state = self.state.lock();
         let (allowance, held) = &mut *state;
         let mut count = 0;
-        while allowance.has_room(*held) {
+        while allowance.has_capacity(*held) {
             *held += size;
             allowance.grow_for(*held);
             count += 1;

@@ -322,7 +322,7 @@ impl Core {
 
     /// Whether the buffered messages are below the capacity, both in number and in bytes. The current batch counts in
     /// full.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.queued(Volume::default()).is_within(self.window.capacity())
     }
 

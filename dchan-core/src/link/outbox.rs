@@ -3,10 +3,10 @@
 //!
 //! - A *ready* lane has frames to send, and waits for its turn.
 //! - A *deferred* lane has been filled by a sender that may add more. It becomes ready when the sender's task yields.
-//! - A *blocked* lane accepts no messages until the [`Backlog`] of the connection has shrunk.
+//! - A *blocked* lane accepts no messages until the connection has fewer unsent bytes: see [`Backpressure`].
 //! - To *drive* the writer is to poll it on the calling thread, which is faster than waking its task.
 
-mod backlog;
+mod backpressure;
 mod control_queue;
 mod queues;
 mod writer;
@@ -23,7 +23,9 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::yield_now, time::Instant};
 
-pub(crate) use self::{backlog::Backlog, control_queue::ControlQueue, writer::WakeReason};
+pub(crate) use self::{
+    backpressure::Backpressure, control_queue::ControlQueue, writer::WakeReason,
+};
 
 use self::queues::Queues;
 use super::inline_task::Drive;
@@ -40,14 +42,14 @@ const MAX_QUEUED_FRAMES: usize = 64 * 1024;
 /// The maximum size of the queued control messages and frames: enough for a dozen of the largest responses.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// The limit of the backlog is the amount that the connection sends in this time. With less, ten thousand lanes would
+/// The limit of unsent bytes is the amount that the connection sends in this time. With less, ten thousand lanes would
 /// each send one message at a time, which costs both nodes as much as sending several. With more, a slow connection
 /// would only get a longer queue.
-const BACKLOG_TIME: Duration = Duration::from_millis(100);
-/// The lower bound of the backlog's limit, as a multiple of the largest flow control window.
-const MIN_BACKLOG_WINDOWS: u64 = 4;
-/// The upper bound of the backlog's limit, as a multiple of the largest flow control window.
-const MAX_BACKLOG_WINDOWS: u64 = 16;
+const UNSENT_TIME: Duration = Duration::from_millis(100);
+/// The lower bound of the limit of unsent bytes, as a multiple of the largest flow control window.
+const MIN_UNSENT_WINDOWS: u64 = 4;
+/// The upper bound of the limit of unsent bytes, as a multiple of the largest flow control window.
+const MAX_UNSENT_WINDOWS: u64 = 16;
 
 /// Once this many lanes are waiting for their senders to yield, they are flushed at once. The senders may have
 /// thousands more lanes, and each would fill a buffer of its own.
@@ -62,9 +64,8 @@ pub(crate) trait ReadyLane: Send + Sync {
     /// attached to the connection `epoch`.
     fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled;
 
-    /// Called for a [blocked lane](Outbox::add_blocked_lane) when the connection's backlog is small enough for new
-    /// messages.
-    fn on_room(self: Arc<Self>);
+    /// Called for a [blocked lane](Outbox::add_blocked_lane) when the connection has capacity for new messages.
+    fn on_unblocked(self: Arc<Self>);
 }
 
 /// The result of [`ReadyLane::poll`].
@@ -74,12 +75,20 @@ pub(crate) struct Polled {
     pub(crate) more: bool,
     /// The number of messages that end in the added frames.
     pub(crate) messages: u64,
-    /// The lane's unsent bytes in the [`Backlog`] before the poll.
-    pub(crate) waited: u64,
-    /// The lane's unsent bytes in the [`Backlog`] after the poll. 0 unless it has `more`.
-    pub(crate) waits: u64,
+    /// The lane's unsent bytes that [`Backpressure`] counted before the poll.
+    pub(crate) unsent_before: u64,
+    /// The lane's unsent bytes that [`Backpressure`] counts after the poll. 0 unless it has `more`.
+    pub(crate) unsent_after: u64,
     /// The lane was not polled, because the application is encoding a message for it.
     pub(crate) is_busy: bool,
+}
+
+/// The result of [`Outbox::load`].
+pub(crate) struct ConnectionLoad {
+    /// The bytes that queue for the connection, here and on its path.
+    pub(crate) queued: u64,
+    /// The measured rate of the connection, in bytes per second.
+    pub(crate) rate: u64,
 }
 
 /// The send queue of one connection. Any task can add to it, and the writer task drains it.
@@ -99,7 +108,7 @@ pub(crate) struct Outbox {
     /// calls, the kernel uses nearly half of the CPU time, for writes, wakeups and context switches.
     batches_replies: AtomicBool,
     /// Shared with the lanes, which read it without locking the queues.
-    backlog: Arc<Backlog>,
+    backpressure: Arc<Backpressure>,
     /// The peer's features, once its first heartbeat has arrived. They hold for this connection only, as the peer may
     /// come back as an older version.
     features: OnceLock<Features>,
@@ -125,7 +134,7 @@ impl Outbox {
             may_send_at_once: AtomicBool::new(true),
             batches_credit: AtomicBool::new(false),
             batches_replies: AtomicBool::new(false),
-            backlog: Arc::new(Backlog::new(MIN_BACKLOG_WINDOWS * ceiling)),
+            backpressure: Arc::new(Backpressure::new(MIN_UNSENT_WINDOWS * ceiling)),
             features: OnceLock::new(),
             peer_view: AtomicU64::new(0),
         }
@@ -204,21 +213,21 @@ impl Outbox {
     pub(crate) fn ready(&self, lane: Arc<dyn ReadyLane>) {
         self.update(|queues| {
             queues.ready.push(lane);
-            self.backlog.set_lanes(queues.lanes());
+            self.backpressure.set_lanes(queues.lanes());
         });
     }
 
-    /// The backlog of the connection, to which each queued lane adds its unsent bytes.
-    pub(crate) fn backlog(&self) -> Arc<Backlog> {
-        self.backlog.clone()
+    /// The counters of the connection, to which each queued lane adds its unsent bytes.
+    pub(crate) fn backpressure(&self) -> Arc<Backpressure> {
+        self.backpressure.clone()
     }
 
-    /// Registers a lane that accepts no messages because the backlog is full. Do not register the lane again before
-    /// the outbox has called [`ReadyLane::on_room`].
+    /// Registers a lane that accepts no messages because the connection is full. Do not register the lane again before
+    /// the outbox has called [`ReadyLane::on_unblocked`].
     pub(crate) fn add_blocked_lane(&self, lane: Weak<dyn ReadyLane>) {
         self.update(|queues| {
             queues.blocked_lanes.push(lane);
-            self.backlog.set_blocked_lanes(queues.blocked_lanes.len());
+            self.backpressure.set_blocked_lanes(queues.blocked_lanes.len());
         });
     }
 
@@ -237,12 +246,12 @@ impl Outbox {
         let is_alone = lone && queues.deferred.is_empty() && !self.batches_replies.load(Relaxed);
         if is_alone && self.may_send_at_once.swap(false, Relaxed) {
             queues.ready.push(lane);
-            self.backlog.set_lanes(queues.lanes());
+            self.backpressure.set_lanes(queues.lanes());
             return queues.take_over_writer();
         }
 
         queues.deferred.push(lane);
-        self.backlog.set_lanes(queues.lanes());
+        self.backpressure.set_lanes(queues.lanes());
         let deferred = queues.deferred.len();
         if deferred == MAX_DEFERRED_LANES {
             queues.release_deferred();
@@ -306,7 +315,9 @@ impl Outbox {
         loop {
             self.lane_deferred.notified().await;
 
-            if self.backlog.bytes() >= BULK_THRESHOLD_BYTES || self.batches_replies.load(Relaxed) {
+            if self.backpressure.unsent_bytes() >= BULK_THRESHOLD_BYTES
+                || self.batches_replies.load(Relaxed)
+            {
                 // Under load, this yield lets an idle thread take this task, so that one thread encodes and the other
                 // writes. It also lets all tasks that were woken together add their messages before the flush.
                 yield_now().await;
@@ -338,11 +349,11 @@ impl Outbox {
         self.update(|queues| {
             is_plausible = queues.flow.on_received(total, now);
 
-            // The acknowledgement may have changed the measured rate, which the limit of the backlog follows.
-            let by_rate = queues.flow.bytes_sent_in(BACKLOG_TIME);
+            // The acknowledgement may have changed the measured rate, which the limit of unsent bytes follows.
+            let by_rate = queues.flow.bytes_sent_in(UNSENT_TIME);
             let ceiling = queues.flow.ceiling();
-            let limit = by_rate.clamp(MIN_BACKLOG_WINDOWS * ceiling, MAX_BACKLOG_WINDOWS * ceiling);
-            self.backlog.set_limit(limit);
+            let limit = by_rate.clamp(MIN_UNSENT_WINDOWS * ceiling, MAX_UNSENT_WINDOWS * ceiling);
+            self.backpressure.set_limit(limit);
         });
         is_plausible
     }
@@ -370,7 +381,7 @@ impl Outbox {
             queues.frames = FrameBatch::new();
         }
 
-        if !queues.is_writer_asleep || !queues.has_work(&self.backlog) {
+        if !queues.is_writer_asleep || !queues.has_work(&self.backpressure) {
             return;
         }
         queues.is_writer_asleep = false;
@@ -381,12 +392,12 @@ impl Outbox {
         }
     }
 
-    /// Returns the bytes that queue for the connection here and on its path, and its measured rate in bytes per second.
-    pub(crate) fn load(&self) -> (u64, u64) {
+    /// Returns how much waits for the connection, and how fast it sends.
+    pub(crate) fn load(&self) -> ConnectionLoad {
         let flow = &self.queues.lock().flow;
-        let queued = self.backlog.bytes() + flow.queued_on_path();
+        let queued = self.backpressure.unsent_bytes() + flow.queued_on_path();
         let rate = flow.bytes_sent_in(Duration::from_secs(1));
-        (queued, rate)
+        ConnectionLoad { queued, rate }
     }
 
     /// Returns the lengths of the queues of this connection, and how much data is in flight.
@@ -398,7 +409,7 @@ impl Outbox {
             control: queues.control.len() + queues.credit_due.len(),
             frames: queues.frames.len(),
             lanes: queues.lanes(),
-            waiting: self.backlog.bytes(),
+            waiting: self.backpressure.unsent_bytes(),
         }
     }
 }

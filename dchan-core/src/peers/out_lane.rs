@@ -36,7 +36,7 @@ const MAX_LOCK_WAIT: Duration = Duration::from_millis(20);
 /// The callbacks from a lane to the router of its channel, which assigns messages to it.
 pub(crate) trait LaneOwner: Send + Sync {
     /// Called when messages of the lane may have been settled, or when it may have gained or lost credit, memory, or
-    /// space in its connection's backlog.
+    /// capacity in its connection.
     fn changed(&self, lane: &Arc<OutLane>);
     /// Removes messages from the lane by calling `take`, and sends them through other lanes. `ended`: the lane has
     /// ended, and is removed. The messages are accounted for at any time.
@@ -144,10 +144,10 @@ impl OutLaneState {
         !self.attachment.suspended && self.lane.is_attached()
     }
 
-    /// Returns whether the lane was blocked by its connection's backlog, and clears that state.
+    /// Returns whether the lane was blocked by its full connection, and clears that state.
     #[cfg(test)]
     pub(crate) fn stops_waiting(&mut self) -> bool {
-        std::mem::take(&mut self.attachment.waits_for_room)
+        std::mem::take(&mut self.attachment.is_blocked)
     }
 
     /// Takes the lane out of its connection, and gives it a new `attachment`.

@@ -132,7 +132,7 @@ impl Router {
         self.demand.at(receiver, &self.breaker)
     }
 
-    /// Whether each lane to another process can accept a message, or else waits for room in its connection. Ends that
+    /// Whether each lane to another process can accept a message, or else waits for capacity in its connection. Ends that
     /// wait, so that the next call can begin another.
     #[cfg(test)]
     pub(crate) fn has_or_awaits_credit(&self) -> bool {

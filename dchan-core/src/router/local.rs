@@ -503,7 +503,7 @@ impl LocalLane {
             if self.credit_in(core) == 0 {
                 core.request_local_credit(self.id);
             }
-            self.credit_in(core) > 0 || (self.is_open() && core.has_room())
+            self.credit_in(core) > 0 || (self.is_open() && core.has_capacity())
         })
     }
 

@@ -6,7 +6,7 @@ use std::{
     task::Waker,
 };
 
-use super::{Backlog, ReadyLane};
+use super::{Backpressure, ReadyLane};
 use crate::{
     FrameBatch, LaneId,
     link::{
@@ -28,7 +28,7 @@ pub(super) struct Queues {
     pub(super) ready: FairQueue<Arc<dyn ReadyLane>>,
     /// Lanes that were filled by a running task. They become ready when that task yields, as it may add more.
     pub(super) deferred: Vec<Arc<dyn ReadyLane>>,
-    /// Lanes that take no messages until the backlog is smaller.
+    /// Lanes that take no messages until the connection has capacity again.
     pub(super) blocked_lanes: Vec<Weak<dyn ReadyLane>>,
     pub(super) flow: Flow,
     /// The writer waits for work. Whoever clears this flag must wake or drive the writer.
@@ -119,13 +119,13 @@ impl Queues {
 
     /// Whether the writer has anything to do now: to send something, to notify blocked lanes, or to end the connection.
     /// Data that must wait until the peer confirms earlier data does not count.
-    pub(super) fn has_work(&self, backlog: &Backlog) -> bool {
+    pub(super) fn has_work(&self, backpressure: &Backpressure) -> bool {
         !self.control.is_empty()
             || !self.credit_due.is_empty()
             || !self.frames.is_empty()
             || self.ready.has_next(self.flow.available(0))
             || (self.is_finishing && self.ready.is_empty())
-            || (!self.blocked_lanes.is_empty() && backlog.has_room())
+            || (!self.blocked_lanes.is_empty() && backpressure.has_capacity())
     }
 
     /// The number of lanes that wait for credit to be announced, if there is nothing else to send. Otherwise 0.

@@ -59,7 +59,7 @@ impl Outbox {
         let mut has_slept = false;
         let is_finished = poll_fn(|cx| {
             let mut queues = self.queues.lock();
-            if queues.has_work(&self.backlog) {
+            if queues.has_work(&self.backpressure) {
                 return Poll::Ready(queues.is_finishing && queues.is_idle());
             }
 
@@ -87,7 +87,7 @@ impl Outbox {
 
     /// Waits until the writer [has anything to do](Self::has_work). Used while a transport is being flushed.
     pub(crate) async fn work_available(&self) {
-        self.wait(|queues| queues.has_work(&self.backlog)).await;
+        self.wait(|queues| queues.has_work(&self.backpressure)).await;
     }
 
     /// Waits until the queues meet a condition, which must imply that the writer [has work](Queues::has_work).
@@ -132,7 +132,7 @@ impl Outbox {
     /// Whether the writer has anything to do now: to send something, to notify blocked lanes, or to end the connection.
     /// Data that must wait until the peer confirms earlier data does not count.
     pub(crate) fn has_work(&self) -> bool {
-        self.queues.lock().has_work(&self.backlog)
+        self.queues.lock().has_work(&self.backpressure)
     }
 
     /// Moves control messages and credit to `control_queue`, which must be empty.
@@ -141,7 +141,7 @@ impl Outbox {
     }
 
     /// Moves control messages and credit to `control_queue`, which must be empty, and fills the batch: complete frames
-    /// first, then lanes in turn. Then notifies blocked lanes if the backlog has shrunk enough. Returns the number of
+    /// first, then lanes in turn. Then notifies blocked lanes if the connection has capacity again. Returns the number of
     /// messages that end in the frames from lanes.
     pub(crate) fn fill(&self, control_queue: &mut ControlQueue, batch: &mut FrameBatch) -> u64 {
         let mut queues = self.queues.lock();
@@ -181,7 +181,7 @@ impl Outbox {
             let turn_end = lanes_end.min(turn_start + turn.budget);
             let polled = turn.lane.poll(self.epoch, batch, turn_end);
             messages += polled.messages;
-            self.backlog.note(polled.waited, polled.waits);
+            self.backpressure.note(polled.unsent_before, polled.unsent_after);
 
             queues = self.queues.lock();
             queues.ready.done(turn, batch.bytes() - turn_start, polled.more);
@@ -195,17 +195,17 @@ impl Outbox {
         if sent > 0 {
             queues.flow.on_sent(sent as u64, self.began.elapsed());
         }
-        self.backlog.set_lanes(queues.lanes());
+        self.backpressure.set_lanes(queues.lanes());
 
-        if !queues.blocked_lanes.is_empty() && self.backlog.has_room() {
+        if !queues.blocked_lanes.is_empty() && self.backpressure.has_capacity() {
             let unblocked = std::mem::take(&mut queues.blocked_lanes);
-            self.backlog.set_blocked_lanes(0);
+            self.backpressure.set_blocked_lanes(0);
 
             // As above, a lane must not be locked under the lock of the outbox.
             drop(queues);
             for lane in &unblocked {
                 if let Some(lane) = lane.upgrade() {
-                    lane.on_room();
+                    lane.on_unblocked();
                 }
             }
         }
@@ -309,7 +309,7 @@ mod tests {
             Polled { more: true, ..Polled::default() }
         }
 
-        fn on_room(self: Arc<Self>) {}
+        fn on_unblocked(self: Arc<Self>) {}
     }
 
     #[tokio::test(start_paused = true)]
@@ -340,7 +340,7 @@ mod tests {
         for (bytes_a_ms, expected) in [(16, 4 * LINK), (80 << 10, 8 << 20), (1 << 20, 16 * LINK)] {
             let outbox = Outbox::new(1, LINK);
             let (mut batch, mut total) = (FrameBatch::new(), 0);
-            assert_eq!(outbox.backlog.limit(), 4 * LINK, "nothing is known");
+            assert_eq!(outbox.backpressure.limit(), 4 * LINK, "nothing is known");
             for _ in 0..100 {
                 for part in [bytes_a_ms / 16; 16] {
                     outbox.frames([Frame::new(LaneId::FIRST, vec![0; part].into())]);
@@ -352,7 +352,7 @@ mod tests {
                 tokio::time::advance(Duration::from_millis(1)).await;
                 assert!(outbox.on_received(total));
             }
-            let most = outbox.backlog.limit();
+            let most = outbox.backpressure.limit();
             assert!(most.abs_diff(expected) <= expected / 20, "{most} of {expected}");
         }
     }

@@ -153,7 +153,7 @@ async fn who_waits_for_room_gets_it() {
 async fn who_finds_no_room_hears_of_it_though_it_comes_meanwhile() {
     let three = Three::start(1).await;
     let outbox = three.a.inner().peers.peer(three.b.id(), None).outbox().unwrap();
-    let (full, router) = (outbox.backlog(), three.a.inner().all_routers().remove(0));
+    let (full, router) = (outbox.backpressure(), three.a.inner().all_routers().remove(0));
     full.crowd();
     let is_over = AtomicBool::new(false);
     // Other threads fill and empty the connection at every moment.

@@ -3,8 +3,8 @@
 use super::OutLaneState;
 use crate::{lane::Volume, wire::Notice};
 
-/// A lane updates its connection's backlog once its unsent bytes have grown by this much, or by half if that is more.
-const BACKLOG_UPDATE_BYTES: u64 = 4096;
+/// A lane reports its unsent bytes to its connection once they have grown by this much, or by half if that is more.
+const UNSENT_UPDATE_BYTES: u64 = 4096;
 
 /// How many broadcast copies may wait for credit in a lane to a receiver that is allowed to miss broadcasts.
 const MAX_MISSABLE_COPIES: Volume = Volume { messages: 1000, bytes: 64 * 1024 };
@@ -26,13 +26,13 @@ pub(crate) enum Missing {
     Credit,
     /// Memory of this node.
     Memory,
-    /// Space in the connection's backlog.
+    /// Capacity in the connection, which limits the unsent bytes of all its lanes.
     Connection,
 }
 
 impl OutLaneState {
     /// Returns the number of new messages that the lane has credit for, or the missing resource if it cannot accept one
-    /// now. Memory or backlog space may run out before that credit does.
+    /// now. Memory or the connection's capacity may run out before that credit does.
     pub(crate) fn admission(&self) -> Result<u64, Missing> {
         let credit = if self.attachment.suspended {
             0
@@ -41,7 +41,7 @@ impl OutLaneState {
         };
         if credit == 0 {
             Err(Missing::Credit)
-        } else if !self.allowance.has_room(self.lane.held()) {
+        } else if !self.allowance.has_capacity(self.lane.held()) {
             Err(Missing::Memory)
         } else if self.attachment.is_full() {
             Err(Missing::Connection)
@@ -62,7 +62,7 @@ impl OutLaneState {
                 self.lane.request_credit();
             }
             Err(Missing::Memory) => self.allowance.wait(),
-            Err(Missing::Connection) => self.attachment.wait_for_room(self.me.clone()),
+            Err(Missing::Connection) => self.attachment.request_unblocking(self.me.clone()),
         }
         false
     }
@@ -98,7 +98,7 @@ impl OutLaneState {
         !self.lane.is_attached()
             && accepted.messages < self.lapsed_limit.messages
             && accepted.bytes < self.lapsed_limit.bytes
-            && self.allowance.has_room(self.lane.held())
+            && self.allowance.has_capacity(self.lane.held())
     }
 
     /// As [`admit_or_ask`](Self::admit_or_ask), for a copy that the receiver may miss. A few such copies may wait for
@@ -141,14 +141,14 @@ impl OutLaneState {
 
     /// Counts the messages that the lane may accept, and remembers the result for the next ones.
     pub(crate) fn count_credit(&mut self) -> u64 {
-        let in_backlog = self.attachment.count_unsent(self.lane.unsent_bytes());
+        let counted_unsent = self.attachment.count_unsent(self.lane.unsent_bytes());
 
-        // The count holds until the lane runs out of credit in bytes or of memory, or must update the backlog.
+        // The count holds until the lane runs out of credit in bytes or of memory, or must report its unsent bytes.
         let held = self.lane.held();
         let credit_bound = held.saturating_add(self.lane.granted_bytes());
         let memory_bound = self.allowance.limit();
-        let backlog_bound = held + BACKLOG_UPDATE_BYTES.max(in_backlog / 2);
-        let below = credit_bound.min(memory_bound).min(backlog_bound);
+        let update_bound = held + UNSENT_UPDATE_BYTES.max(counted_unsent / 2);
+        let below = credit_bound.min(memory_bound).min(update_bound);
 
         let messages = self.admission().unwrap_or(0);
         self.counted = CountedCredit { messages, below };

@@ -1,14 +1,14 @@
 //! The attachment of an outgoing lane to its current connection.
 //!
-//! The connection's *backlog* is the unsent bytes of all lanes in its queue. While it is too large, lanes are
-//! *blocked*, and accept no messages until the outbox has *room* for them again.
+//! A connection is *full* while the lanes in its queue have too many unsent bytes: see [`Backpressure`]. Lanes are then
+//! *blocked*, and accept no messages until the outbox unblocks them.
 
 use std::sync::{Arc, Weak};
 
 use crate::{
     Frame, LaneId, Version,
     lane::Epoch,
-    link::{Backlog, Outbox, ReadyLane},
+    link::{Backpressure, Outbox, ReadyLane},
     wire::{Features, LaneFrame, Notice},
 };
 
@@ -22,15 +22,15 @@ pub(super) struct Attachment {
     pub(super) queued: bool,
     /// The peer has been silent for `times.suspect`: the lane accepts no new messages.
     pub(super) suspended: bool,
-    /// The outbox has unblocked this lane. Its next message is accepted even if other lanes have filled the backlog
+    /// The outbox has unblocked this lane. Its next message is accepted even if other lanes have filled the connection
     /// again.
     admitted: bool,
-    backlog: Option<Arc<Backlog>>,
+    backpressure: Option<Arc<Backpressure>>,
     outbox: Weak<Outbox>,
-    /// The unsent bytes of this lane that are counted in `backlog`.
+    /// The unsent bytes of this lane that are counted in `backpressure`.
     counted: u64,
     /// The lane is waiting for the outbox to unblock it.
-    pub(super) waits_for_room: bool,
+    pub(super) is_blocked: bool,
     /// The last [`Notice::View`] that the peer has got in this lane, or has not needed.
     told_view: Version,
     /// The last [`Notice::Missed`].
@@ -42,24 +42,32 @@ pub(super) struct Attachment {
 impl Attachment {
     /// The state of a lane that is attached to a new connection, and not queued there yet.
     pub(super) fn at(outbox: &Arc<Outbox>) -> Self {
-        let backlog = Some(outbox.backlog());
-        Self { epoch: outbox.epoch, outbox: Arc::downgrade(outbox), backlog, ..Self::default() }
+        let backpressure = Some(outbox.backpressure());
+        Self {
+            epoch: outbox.epoch,
+            outbox: Arc::downgrade(outbox),
+            backpressure,
+            ..Self::default()
+        }
     }
 
-    /// Whether the connection's backlog is too large for the lane to accept a message. Always `false` for the first
-    /// message after [`on_room`](Self::on_room).
+    /// Whether the connection is too full for the lane to accept a message. Always `false` for the first
+    /// message after [`on_unblocked`](Self::on_unblocked).
     pub(super) fn is_full(&self) -> bool {
         !self.admitted
-            && self.backlog.as_ref().is_some_and(|backlog| backlog.is_full_for(self.queued))
+            && self
+                .backpressure
+                .as_ref()
+                .is_some_and(|backpressure| backpressure.is_full_for(self.queued))
     }
 
-    /// Updates the backlog of the connection, by which all lanes decide whether it is full, if this lane is queued.
+    /// Updates the connection's unsent bytes, by which all lanes decide whether it is full, if this lane is queued.
     /// `unsent`: the bytes that wait in this lane. Returns how many of them are counted.
     pub(super) fn count_unsent(&mut self, unsent: u64) -> u64 {
         if self.queued
-            && let Some(backlog) = &self.backlog
+            && let Some(backpressure) = &self.backpressure
         {
-            backlog.note(self.counted, unsent);
+            backpressure.note(self.counted, unsent);
             self.counted = unsent;
         }
         self.counted
@@ -122,25 +130,25 @@ impl Attachment {
         }
     }
 
-    /// Asks the outbox to call [`ReadyLane::on_room`] when the backlog has shrunk.
-    pub(super) fn wait_for_room(&mut self, lane: Weak<dyn ReadyLane>) {
-        if self.waits_for_room {
+    /// Asks the outbox to call [`ReadyLane::on_unblocked`] when the connection has capacity again.
+    pub(super) fn request_unblocking(&mut self, lane: Weak<dyn ReadyLane>) {
+        if self.is_blocked {
             return;
         }
 
-        self.waits_for_room = true;
+        self.is_blocked = true;
         if let Some(outbox) = self.outbox.upgrade() {
             outbox.add_blocked_lane(lane);
         }
     }
 
-    /// Records that the backlog has shrunk. It will not block the next message, even if other lanes fill it first.
-    pub(super) fn on_room(&mut self) {
-        self.waits_for_room = false;
+    /// Records that the connection has capacity. It will not block the next message, even if other lanes fill it first.
+    pub(super) fn on_unblocked(&mut self) {
+        self.is_blocked = false;
         self.admitted = true;
     }
 
-    /// Records that a message was accepted, or promised to a permit. The backlog limit applies again to the next one.
+    /// Records that a message was accepted, or promised to a permit. A full connection blocks the next one again.
     #[inline]
     pub(super) fn on_credit_used(&mut self) {
         self.admitted = false;

@@ -133,14 +133,20 @@ impl ReadyLane for OutLane {
         let more = lane.poll_with(epoch, batch, budget, &mut carrier);
         drop(carrier);
 
-        // Only bytes that the lane could send now count in the connection's backlog.
-        let waits = if more { state.lane.unsent_bytes() } else { 0 };
-        let waited = state.attachment.on_polled(more, waits);
-        Polled { more, messages: state.lane.sent() - sent_before, waited, waits, is_busy: false }
+        // Only bytes that the lane could send now count towards the connection's limit.
+        let unsent_after = if more { state.lane.unsent_bytes() } else { 0 };
+        let unsent_before = state.attachment.on_polled(more, unsent_after);
+        Polled {
+            more,
+            messages: state.lane.sent() - sent_before,
+            unsent_before,
+            unsent_after,
+            is_busy: false,
+        }
     }
 
-    fn on_room(self: Arc<Self>) {
-        self.lock_for_change().attachment.on_room();
+    fn on_unblocked(self: Arc<Self>) {
+        self.lock_for_change().attachment.on_unblocked();
         self.notify_changed();
     }
 }

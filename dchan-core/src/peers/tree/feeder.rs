@@ -139,6 +139,6 @@ impl ReadyLane for Feed {
         Polled { more, ..Polled::default() }
     }
 
-    /// A feed never waits for the connection's backlog, because the stream's window bounds it.
-    fn on_room(self: Arc<Self>) {}
+    /// A feed is never blocked by a full connection, because the stream's window bounds it.
+    fn on_unblocked(self: Arc<Self>) {}
 }

@@ -59,8 +59,8 @@ impl Survey {
         let mut nodes = Vec::new();
         for node in self.nodes.values() {
             if let Some(outbox) = &node.outbox {
-                let (queued, rate) = outbox.load();
-                nodes.push(NodeLoad { lanes: node.lanes, queued, rate });
+                let load = outbox.load();
+                nodes.push(NodeLoad { lanes: node.lanes, queued: load.queued, rate: load.rate });
             }
         }
         Load { waiting, nodes }

@@ -1,9 +1,9 @@
 //! Backpressure across all lanes of one connection.
 //!
-//! The receiver's credit limits the backlog of a single lane, but not the total of thousands of lanes that share a
+//! The receiver's credit limits the unsent bytes of a single lane, but not the total of thousands of lanes that share a
 //! connection. A task that sends on each in turn would fill their buffers faster than the connection drains them. So
-//! when the total backlog exceeds a limit, the lanes stop accepting messages, as if they had no credit. Blocked lanes
-//! are notified when the backlog has dropped to half of the limit.
+//! when that total exceeds a limit, the connection is *full*, and the lanes stop accepting messages, as if they had no
+//! credit. Blocked lanes are notified when the total has dropped to half of the limit.
 //!
 //! Only bytes that have credit are counted, so a receiver without credit blocks no other. A lane with an empty send
 //! buffer accepts messages even above the limit, unless very many lanes are active. It is served next, so a single
@@ -14,24 +14,24 @@ use std::sync::atomic::{
     Ordering::{Relaxed, SeqCst},
 };
 
-/// Once this many lanes have data to send, a full backlog also blocks lanes with an empty send buffer.
+/// Once this many lanes have data to send, a full connection also blocks lanes with an empty send buffer.
 const MAX_ACTIVE_LANES: usize = 512;
 
 /// Lock-free counters of the unsent bytes and active lanes of one connection.
 #[derive(Debug)]
-pub(crate) struct Backlog {
+pub(crate) struct Backpressure {
     /// The number of unsent bytes above which lanes are blocked.
     limit: AtomicU64,
     /// The unsent bytes of all lanes, as they have reported them.
     bytes: AtomicU64,
     /// The number of lanes that have something to send.
     lanes: AtomicUsize,
-    /// The number of lanes to notify when the backlog has shrunk.
+    /// The number of lanes to notify when the connection has capacity again.
     blocked_lanes: AtomicUsize,
 }
 
-impl Backlog {
-    /// Creates an empty backlog. Above `limit` bytes, lanes to this peer accept no new messages.
+impl Backpressure {
+    /// Creates the counters of a new connection. Above `limit` bytes, lanes to this peer accept no new messages.
     pub(super) fn new(limit: u64) -> Self {
         Self {
             limit: AtomicU64::new(limit),
@@ -67,7 +67,7 @@ impl Backlog {
     }
 
     /// Whether at most half of the limit waits, so that blocked lanes can accept messages again.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.bytes.load(SeqCst) <= self.limit.load(SeqCst) / 2
     }
 
@@ -78,7 +78,7 @@ impl Backlog {
         self.bytes.fetch_add(after.wrapping_sub(before), SeqCst);
     }
 
-    /// Sets how many lanes have something to send. From [`MAX_ACTIVE_LANES`] on, a full backlog also blocks lanes in
+    /// Sets how many lanes have something to send. From [`MAX_ACTIVE_LANES`] on, a full connection also blocks lanes in
     /// which nothing waits.
     pub(super) fn set_lanes(&self, lanes: usize) {
         self.lanes.store(lanes, Relaxed);
@@ -96,7 +96,7 @@ impl Backlog {
     }
 
     /// How many bytes wait in all lanes together, apart from lanes that lack the credit to send.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn unsent_bytes(&self) -> u64 {
         self.bytes.load(SeqCst)
     }
 }
