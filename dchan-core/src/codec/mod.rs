@@ -61,7 +61,7 @@ pub(crate) enum EncodeError {
     WithinAnother,
     /// The receiver could not decode this value from the postcard encoding. The string gives the reason.
     #[error("{0}, which requires a format with field names")]
-    Varies(&'static str),
+    NeedsNames(&'static str),
     #[error(transparent)]
     Other(#[from] postcard::Error),
 }
@@ -72,7 +72,7 @@ impl EncodeError {
         matches!(
             self,
             Self::LeftOut(_)
-                | Self::Varies(_)
+                | Self::NeedsNames(_)
                 | Self::Other(postcard::Error::SerializeSeqLengthUnknown)
         )
     }

@@ -17,7 +17,7 @@ use super::{
 
 /// The error for a list or map that has more or fewer elements than it has declared.
 const WRONG_LENGTH: EncodeError =
-    EncodeError::Varies("it has a list of another length than it says");
+    EncodeError::NeedsNames("it has a list of another length than it says");
 
 /// The destination of an encoded value.
 pub(super) struct Output<F: Flavor> {

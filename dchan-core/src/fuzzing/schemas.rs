@@ -102,7 +102,7 @@ fn any_schema(described: &[u8]) {
 /// Sends messages as later versions and other types, with and without names. Then damages the messages and their schema.
 fn changed_and_damaged(mut input: Input<'_>) {
     let (plain, named) = (SentSchema::default(), SentSchema::default());
-    named.begin_names();
+    named.switch_to_names();
     let count = 1 + usize::from(input.byte() % 4);
     let orders: Vec<_> = (0..count).map(|_| order(&mut input, 3)).collect();
     let encode = |schema: &SentSchema| -> Vec<Described> {

@@ -63,11 +63,11 @@ fn lane(payload: Bytes) {
         }
     }
     if let LaneFrame::TypeSchema(schema) = &frame {
-        let (news, message) = schema.news.split_at(schema.news.len() / 2);
+        let (update, message) = schema.update.split_at(schema.update.len() / 2);
         let received = ReceivedType::default();
-        let _sound = received.announce(news);
+        let _sound = received.announce(update);
         let _fits = received.decode::<Value>(message);
-        let _fits = decode_described::<Value>(&schema.news);
+        let _fits = decode_described::<Value>(&schema.update);
     }
     if let Some(again) = frame.encode_plain() {
         let again = LaneFrame::decode(again).expect("what was encoded");

@@ -191,7 +191,7 @@ impl AnnouncedTypes {
         // A type whose number is out of turn is not kept. Its schema stays empty, so that no message can be read by it.
         let is_kept = self.known.get(index).is_some_and(|known| Arc::ptr_eq(known, &current));
         if is_kept && let DescribedBy::Schema(schema) = &current.described {
-            schema.extend(&announced.news, MAX_TOTAL_SCHEMA_BYTES);
+            schema.extend(&announced.update, MAX_TOTAL_SCHEMA_BYTES);
         }
         self.current = Some(current);
     }
@@ -346,14 +346,14 @@ fn type_number<T: 'static>() -> u64 {
 }
 
 impl SchemaType {
-    /// Adds `news` to the schema. Drops the schema if all schemas of this process then have more than `max` bytes.
-    fn extend(&self, news: &[u8], max: usize) {
-        if news.is_empty() || self.is_dropped.load(Ordering::Relaxed) {
+    /// Adds `update` to the schema. Drops the schema if all schemas of this process then have more than `max` bytes.
+    fn extend(&self, update: &[u8], max: usize) {
+        if update.is_empty() || self.is_dropped.load(Ordering::Relaxed) {
             return;
         }
 
         // An unsound schema is empty from then on, so that no message can be read by it.
-        let added_bytes = self.received.announce(news).unwrap_or_default();
+        let added_bytes = self.received.announce(update).unwrap_or_default();
         if added_bytes == 0 {
             return;
         }

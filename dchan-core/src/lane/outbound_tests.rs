@@ -337,7 +337,7 @@ impl ErasedValue for Text {
             Ok(encoded)
         }
     }
-    fn needs(&self, _: u64) -> Result<usize, EncodeError> {
+    fn log_len_for(&self, _: u64) -> Result<usize, EncodeError> {
         unreachable!("the receiver gets no schemas")
     }
     fn encode_described(

@@ -160,21 +160,21 @@ fn send_value<T: Serialize + 'static>(lane: &mut Outbound, value: &T) {
         lane.begin_type(of, || unreachable!("the receiver gets no traces"));
     }
     let encode = |writer: &mut RecordWriter<'_>| codec::encode_shaped(value, writer);
-    let needs = |shape| SentSchema::of(of).needs(value, shape);
+    let log_len_for = |shape| SentSchema::of(of).log_len_for(value, shape);
     let encode = |writer: &mut RecordWriter<'_>| encode(writer).map(|((), shape)| shape);
-    lane.accept_shaped(Flags::default(), None, MAX, encode, needs).unwrap();
+    lane.accept_shaped(Flags::default(), None, MAX, encode, log_len_for).unwrap();
     if is_new {
         lane.on_type_begun(of);
     }
-    if lane.has_news() {
-        lane.announce_news();
+    if lane.has_schema_update() {
+        lane.announce_schema_update();
     }
 }
 
 /// The type that is announced before a frame, and how many bytes of its schema (`Err`), or how many messages a frame has.
 fn schemas(lane: &mut Outbound, epoch: Epoch) -> Vec<Result<u64, (u8, usize)>> {
     let told = |frame: LaneFrame| match frame {
-        LaneFrame::TypeSchema(schema) => Err((schema.number, schema.news.len())),
+        LaneFrame::TypeSchema(schema) => Err((schema.number, schema.update.len())),
         frame => Ok(frame.messages()),
     };
     polled(lane, epoch).into_iter().map(told).collect()

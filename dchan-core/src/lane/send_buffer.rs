@@ -287,12 +287,12 @@ impl SendBuffer {
         self.type_frame = Some(Box::new(type_frame));
     }
 
-    /// Adds `news` to the announcement that precedes the frame with the last message. If that frame has none, it gets
-    /// `empty`, an announcement of its type without news, to which the news are added.
-    pub(super) fn extend_announcement(&mut self, empty: &[u8], news: &[u8]) {
+    /// Adds `update` to the announcement that precedes the frame with the last message. If that frame has none, it gets
+    /// `empty`, an announcement of its type without schema entries, to which the update is added.
+    pub(super) fn extend_announcement(&mut self, empty: &[u8], update: &[u8]) {
         let extended = |announcement: Option<&Bytes>| {
             let start = announcement.map_or(empty, |announcement| &announcement[..]);
-            Bytes::from([start, news].concat())
+            Bytes::from([start, update].concat())
         };
 
         if self.open.messages > 0 {

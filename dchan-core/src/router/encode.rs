@@ -134,7 +134,7 @@ pub(super) fn encode_described(
     if !schema.is_named() {
         match learn(value, &schema) {
             Ok(shape) => return encode_behind_schema(value, shape, &schema, writer),
-            Err(why) if why.needs_names() => schema.begin_names(),
+            Err(why) if why.needs_names() => schema.switch_to_names(),
             Err(why) => return Err(why),
         }
     }
@@ -150,7 +150,7 @@ pub(super) fn encode_described(
 fn learn(value: &dyn Encodable, schema: &SentSchema) -> Result<u64, EncodeError> {
     let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     let shape = value.write_plain(&mut ByteCount::default())?;
-    schema.needs(value, shape)?;
+    schema.log_len_for(value, shape)?;
     Ok(shape)
 }
 
@@ -169,8 +169,8 @@ fn encode_behind_schema(
     if encoded? != shape {
         // The schema was learnt from other calls than these bytes show. Names describe any calls, so later messages of
         // this type use them.
-        schema.begin_names();
-        return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
+        schema.switch_to_names();
+        return Err(EncodeError::NeedsNames("its `Serialize` makes other calls each time"));
     }
     Ok(passed)
 }
@@ -178,9 +178,9 @@ fn encode_behind_schema(
 /// Returns how much of a type's schema a receiver must know to decode a value of this shape. Extends the schema by the
 /// value if the shape is new.
 #[cold]
-pub(super) fn needs(value: &dyn Encodable, shape: u64) -> Result<usize, EncodeError> {
+pub(super) fn log_len_for(value: &dyn Encodable, shape: u64) -> Result<usize, EncodeError> {
     let _encoding = EncodingGuard::begin(Purpose::Inspecting);
-    SentSchema::of(value.sent_type()).needs(value, shape)
+    SentSchema::of(value.sent_type()).log_len_for(value, shape)
 }
 
 /// A writer that is a distinct type for each message type `M`. The compiler inlines the function that writes a number

@@ -13,7 +13,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::encode::{encode, encode_described, needs};
+use super::encode::{encode, encode_described, log_len_for};
 use crate::{
     codec::EncodeError,
     lane::{
@@ -195,8 +195,8 @@ impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
         catch(encode, &self.value, writer)
     }
 
-    fn needs(&self, shape: u64) -> Result<usize, EncodeError> {
-        catch(needs, &self.value, shape)
+    fn log_len_for(&self, shape: u64) -> Result<usize, EncodeError> {
+        catch(log_len_for, &self.value, shape)
     }
 
     fn encode_described(

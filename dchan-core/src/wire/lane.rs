@@ -88,7 +88,7 @@ pub(crate) struct TypeSchema {
     /// The number of the type in this lane, from 1 on. 0 means that each message begins with its schema.
     pub(crate) number: u8,
     /// The schema entries of this type that were not announced before (see `codec::schema`), concatenated.
-    pub(crate) news: Bytes,
+    pub(crate) update: Bytes,
 }
 
 /// Starts a lane, or resumes it in a new connection.
@@ -295,8 +295,8 @@ impl LaneFrame {
             Self::MessageType(message_type) => {
                 [&[MESSAGE_TYPE, message_type.number][..], &message_type.trace].concat()
             }
-            Self::TypeSchema(TypeSchema { number, news }) => {
-                [&[TYPE_SCHEMA, *number][..], news].concat()
+            Self::TypeSchema(TypeSchema { number, update }) => {
+                [&[TYPE_SCHEMA, *number][..], update].concat()
             }
             Self::Data(..) | Self::Chunk(..) => return None,
         };
@@ -329,8 +329,8 @@ impl LaneFrame {
                 Ok(Self::MessageType(MessageType { number, trace }))
             }
             TYPE_SCHEMA => {
-                let (number, news) = take_type(&payload, MAX_SCHEMA_BYTES)?;
-                Ok(Self::TypeSchema(TypeSchema { number, news }))
+                let (number, update) = take_type(&payload, MAX_SCHEMA_BYTES)?;
+                Ok(Self::TypeSchema(TypeSchema { number, update }))
             }
             kind => Err(WireError::UnknownKind { kind }),
         }

@@ -1,7 +1,7 @@
 //! Learns the schema of a type from its values, using a serializer that produces no output.
 //!
 //! The serializer is a [`Site`], which stands at one node of the schema. If that node is still unknown, the serde call
-//! defines it. Otherwise the call must agree with the node, or learning fails with [`Varies`].
+//! defines it. Otherwise the call must agree with the node, or learning fails with [`NeedsNames`].
 
 mod parts;
 
@@ -21,14 +21,14 @@ use crate::codec::{
 /// The reason why messages of a type must use the names encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Varies(pub(super) &'static str);
+pub(crate) struct NeedsNames(pub(super) &'static str);
 
-const SEVERAL_KINDS: Varies = Varies("it has values of several kinds in one place");
-const LEFT_OUT: Varies = Varies("it leaves out a field");
-const NO_LENGTH: Varies = Varies("it has a list whose length is not known before");
-const TOO_DEEP: Varies = Varies("it is nested too deeply");
+const SEVERAL_KINDS: NeedsNames = NeedsNames("it has values of several kinds in one place");
+const LEFT_OUT: NeedsNames = NeedsNames("it leaves out a field");
+const NO_LENGTH: NeedsNames = NeedsNames("it has a list whose length is not known before");
+const TOO_DEEP: NeedsNames = NeedsNames("it is nested too deeply");
 
-impl serde::ser::Error for Varies {
+impl serde::ser::Error for NeedsNames {
     fn custom<T: Display>(_: T) -> Self {
         Self("its `Serialize` fails for one of several formats")
     }
@@ -67,7 +67,7 @@ impl Learner {
     pub(super) fn learn(
         &mut self,
         value: &dyn Serializable,
-    ) -> Result<(Vec<(Id, Node)>, Shape), Varies> {
+    ) -> Result<(Vec<(Id, Node)>, Shape), NeedsNames> {
         let shape = value.teach(self)?;
 
         // A receiver accepts a new index only if it knows all lower ones, so the entries must be in order.
@@ -97,7 +97,7 @@ impl Learner {
     }
 
     /// Extends the schema from a whole message, and returns the message's shape.
-    pub(super) fn visit<T: Serialize>(&mut self, value: &T) -> Result<Shape, Varies> {
+    pub(super) fn visit<T: Serialize>(&mut self, value: &T) -> Result<Shape, NeedsNames> {
         match self.begin_message(type_name::<T>()) {
             Ok(()) => self.learn_part(MESSAGE_TYPE, value),
             Err(why) => Err(why),
@@ -106,7 +106,7 @@ impl Learner {
 
     /// The part of [`visit`](Self::visit) that is not compiled for each message type. The first message adds the node
     /// for its type.
-    fn begin_message(&mut self, type_name: &str) -> Result<(), Varies> {
+    fn begin_message(&mut self, type_name: &str) -> Result<(), NeedsNames> {
         if self.nodes.is_empty() {
             reject_json(type_name)?;
             self.add_unknown()?;
@@ -116,7 +116,11 @@ impl Learner {
     }
 
     /// Learns from a value of the type `id`.
-    fn learn_part<T: Serialize + ?Sized>(&mut self, id: Id, value: &T) -> Result<Shape, Varies> {
+    fn learn_part<T: Serialize + ?Sized>(
+        &mut self,
+        id: Id,
+        value: &T,
+    ) -> Result<Shape, NeedsNames> {
         let is_new = matches!(self.node(id), Node::Unknown);
         let shape = value.serialize(Site { learner: self, id });
 
@@ -129,7 +133,7 @@ impl Learner {
     }
 
     /// Adds the note about a text form, if there is one, as a node of its own.
-    fn add_note(&mut self, note: Option<Node>) -> Result<(), Varies> {
+    fn add_note(&mut self, note: Option<Node>) -> Result<(), NeedsNames> {
         if let Some(note) = note {
             let id = self.add_unknown()?;
             self.set(id, note);
@@ -138,9 +142,9 @@ impl Learner {
     }
 
     /// Adds an `Unknown` type.
-    fn add_unknown(&mut self) -> Result<Id, Varies> {
+    fn add_unknown(&mut self) -> Result<Id, NeedsNames> {
         if self.nodes.len() == MAX_SCHEMA_NODES {
-            return Err(Varies("it consists of too many types"));
+            return Err(NeedsNames("it consists of too many types"));
         }
 
         let id = self.nodes.len() as Id;
@@ -151,11 +155,11 @@ impl Learner {
     }
 
     /// Returns the index of type `T`, and adds the type if it is new.
-    fn id_of<T: Serialize + ?Sized>(&mut self) -> Result<Id, Varies> {
+    fn id_of<T: Serialize + ?Sized>(&mut self) -> Result<Id, NeedsNames> {
         // `T` need not be `'static`, so it has no `TypeId`. The address of its code stands in for one: the compiler may
         // merge the code of several types, but then they make the same calls. `serialize` alone may be shared by
         // `Ipv4Addr` and `[u8; 4]`, which differ only in their text forms, so the key has a second function.
-        let serialize: fn(&T, Site<'static>) -> Result<Shape, Varies> =
+        let serialize: fn(&T, Site<'static>) -> Result<Shape, NeedsNames> =
             <T as Serialize>::serialize::<Site<'static>>;
         let note_for: fn(&T, Id) -> Option<Node> = TextForm::note_for::<T>;
         let code = (serialize as usize, note_for as usize);
@@ -180,13 +184,17 @@ impl Learner {
     }
 
     /// Starts a value that contains others. At the end of the value, the caller must add 1 to `depth` again.
-    fn enter(&mut self) -> Result<(), Varies> {
+    fn enter(&mut self) -> Result<(), NeedsNames> {
         self.depth = self.depth.checked_sub(1).ok_or(TOO_DEEP)?;
         Ok(())
     }
 
     /// Learns from a value that is the only content of another one.
-    fn learn_nested<T: Serialize + ?Sized>(&mut self, id: Id, value: &T) -> Result<Shape, Varies> {
+    fn learn_nested<T: Serialize + ?Sized>(
+        &mut self,
+        id: Id,
+        value: &T,
+    ) -> Result<Shape, NeedsNames> {
         self.enter()?;
         let shape = self.learn_part(id, value)?;
         self.depth += 1;
@@ -196,16 +204,16 @@ impl Learner {
 
 /// Rejects types that contain a JSON value, even if the first values are all of one kind. Receivers expect the
 /// human-readable forms of nested values only in the names encoding.
-fn reject_json(type_name: &str) -> Result<(), Varies> {
+fn reject_json(type_name: &str) -> Result<(), NeedsNames> {
     if type_name.contains("serde_json::value::Value") {
-        return Err(Varies("it has JSON in it"));
+        return Err(NeedsNames("it has JSON in it"));
     }
     Ok(())
 }
 
 impl<'a> Site<'a> {
     /// Learns from a primitive value.
-    fn leaf(self, leaf: Leaf) -> Result<Shape, Varies> {
+    fn leaf(self, leaf: Leaf) -> Result<Shape, NeedsNames> {
         match self.learner.node(self.id) {
             Node::Leaf(known) if *known == leaf => {}
             Node::Unknown => self.learner.set(self.id, Node::Leaf(leaf)),
@@ -220,7 +228,7 @@ impl<'a> Site<'a> {
         len: usize,
         name: Option<&'static str>,
         shape: shape::Parts,
-    ) -> Result<Parts<'a>, Varies> {
+    ) -> Result<Parts<'a>, NeedsNames> {
         let Site { learner, id } = self;
         let agrees_with_node = match (learner.node(id), name) {
             (Node::Unknown, _) => {
@@ -253,7 +261,7 @@ impl<'a> Site<'a> {
         len: Option<usize>,
         empty: Node,
         shape: shape::Parts,
-    ) -> Result<Elements<'a>, Varies> {
+    ) -> Result<Elements<'a>, NeedsNames> {
         // postcard writes the length before the elements.
         if len.is_none() {
             return Err(NO_LENGTH);
@@ -275,8 +283,8 @@ impl<'a> Site<'a> {
         self,
         number: u32,
         name: &'static str,
-        content_id: impl FnOnce(&mut Learner) -> Result<Id, Varies>,
-    ) -> Result<Site<'a>, Varies> {
+        content_id: impl FnOnce(&mut Learner) -> Result<Id, NeedsNames>,
+    ) -> Result<Site<'a>, NeedsNames> {
         let Site { learner, id } = self;
         if *learner.node(id) == Node::Unknown {
             learner.set(id, Node::Enum(Vec::new()));
@@ -307,7 +315,7 @@ impl<'a> Site<'a> {
 macro_rules! leaves {
     ($($name:ident($type:ty) => $leaf:ident;)*) => {
         $(
-            fn $name(self, _: $type) -> Result<Shape, Varies> {
+            fn $name(self, _: $type) -> Result<Shape, NeedsNames> {
                 self.leaf(Leaf::$leaf)
             }
         )*
@@ -316,7 +324,7 @@ macro_rules! leaves {
 
 impl<'a> Serializer for Site<'a> {
     type Ok = Shape;
-    type Error = Varies;
+    type Error = NeedsNames;
     type SerializeSeq = Elements<'a>;
     type SerializeTuple = Parts<'a>;
     type SerializeTupleStruct = Parts<'a>;
@@ -345,16 +353,16 @@ impl<'a> Serializer for Site<'a> {
         serialize_unit_struct(&'static str) => Unit;
     }
 
-    fn serialize_unit(self) -> Result<Shape, Varies> {
+    fn serialize_unit(self) -> Result<Shape, NeedsNames> {
         self.leaf(Leaf::Unit)
     }
 
     /// Records only the kind, so the string does not need to be formatted.
-    fn collect_str<T: Display + ?Sized>(self, _: &T) -> Result<Shape, Varies> {
+    fn collect_str<T: Display + ?Sized>(self, _: &T) -> Result<Shape, NeedsNames> {
         self.leaf(Leaf::Str)
     }
 
-    fn serialize_none(self) -> Result<Shape, Varies> {
+    fn serialize_none(self) -> Result<Shape, NeedsNames> {
         match self.learner.node(self.id) {
             Node::Option(_) => {}
             Node::Unknown => self.learner.set(self.id, Node::Option(None)),
@@ -363,7 +371,7 @@ impl<'a> Serializer for Site<'a> {
         Ok(Shape::NONE)
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Shape, Varies> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Shape, NeedsNames> {
         let Site { learner, id } = self;
         let content = match learner.node(id) {
             Node::Option(Some(content)) => *content,
@@ -383,7 +391,7 @@ impl<'a> Serializer for Site<'a> {
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<Shape, Varies> {
+    ) -> Result<Shape, NeedsNames> {
         let Site { learner, id } = self;
         let content = match learner.node(id) {
             Node::Newtype(content) => *content,
@@ -404,7 +412,7 @@ impl<'a> Serializer for Site<'a> {
         _: &'static str,
         number: u32,
         name: &'static str,
-    ) -> Result<Shape, Varies> {
+    ) -> Result<Shape, NeedsNames> {
         let content = self.variant(number, name, Learner::add_unknown)?;
         content.leaf(Leaf::Unit)?;
         Ok(shape::Parts::of_variant(number, name).end())
@@ -416,7 +424,7 @@ impl<'a> Serializer for Site<'a> {
         number: u32,
         name: &'static str,
         value: &T,
-    ) -> Result<Shape, Varies> {
+    ) -> Result<Shape, NeedsNames> {
         let Site { learner, id } = self.variant(number, name, Learner::id_of::<T>)?;
         let content_shape = learner.learn_nested(id, value)?;
         Ok(shape::Parts::of_variant(number, name).with(content_shape).end())
@@ -428,7 +436,7 @@ impl<'a> Serializer for Site<'a> {
         number: u32,
         name: &'static str,
         len: usize,
-    ) -> Result<Parts<'a>, Varies> {
+    ) -> Result<Parts<'a>, NeedsNames> {
         let content = self.variant(number, name, Learner::add_unknown)?;
         content.parts(len, None, shape::Parts::of_tuple_variant(number, name, len))
     }
@@ -439,28 +447,28 @@ impl<'a> Serializer for Site<'a> {
         number: u32,
         name: &'static str,
         len: usize,
-    ) -> Result<Parts<'a>, Varies> {
+    ) -> Result<Parts<'a>, NeedsNames> {
         let content = self.variant(number, name, Learner::add_unknown)?;
         content.parts(len, Some(name), shape::Parts::of_struct_variant(number, name, len))
     }
 
-    fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a>, Varies> {
+    fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a>, NeedsNames> {
         self.elements(len, Node::List(None), shape::Parts::LIST)
     }
 
-    fn serialize_map(self, len: Option<usize>) -> Result<Elements<'a>, Varies> {
+    fn serialize_map(self, len: Option<usize>) -> Result<Elements<'a>, NeedsNames> {
         self.elements(len, Node::Map(None), shape::Parts::MAP)
     }
 
-    fn serialize_tuple(self, len: usize) -> Result<Parts<'a>, Varies> {
+    fn serialize_tuple(self, len: usize) -> Result<Parts<'a>, NeedsNames> {
         self.parts(len, None, shape::Parts::of_tuple(len))
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, len: usize) -> Result<Parts<'a>, Varies> {
+    fn serialize_tuple_struct(self, _: &'static str, len: usize) -> Result<Parts<'a>, NeedsNames> {
         self.parts(len, None, shape::Parts::of_tuple(len))
     }
 
-    fn serialize_struct(self, name: &'static str, len: usize) -> Result<Parts<'a>, Varies> {
+    fn serialize_struct(self, name: &'static str, len: usize) -> Result<Parts<'a>, NeedsNames> {
         self.parts(len, Some(name), shape::Parts::of_struct(name, len))
     }
 

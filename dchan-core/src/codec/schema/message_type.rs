@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Misfit, ReceivedType,
-    learn::{Learner, Varies},
+    learn::{Learner, NeedsNames},
     names,
 };
 use crate::codec::{
@@ -27,7 +27,7 @@ pub(crate) trait Serializable {
     /// Writes the value with the [names] of its fields.
     fn write_named(&self, to: &mut dyn ByteSink) -> Result<(), EncodeError>;
     /// Extends a schema by the value. See [`Learner::visit`].
-    fn teach(&self, learner: &mut Learner) -> Result<Shape, Varies>;
+    fn teach(&self, learner: &mut Learner) -> Result<Shape, NeedsNames>;
     /// Returns the [trace] of the value.
     fn record_trace(&self) -> Vec<u8>;
 }
@@ -48,7 +48,7 @@ impl<T: Serialize> Serializable for T {
         names::encode(self, to)
     }
 
-    fn teach(&self, learner: &mut Learner) -> Result<Shape, Varies> {
+    fn teach(&self, learner: &mut Learner) -> Result<Shape, NeedsNames> {
         learner.visit(self)
     }
 

@@ -31,9 +31,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::{
     known::{MAX_SCHEMA_BYTES, Schema},
     message_type::{ByteCount, ByteSink, DecodeSlot, Serializable},
-    received::{
-        InlineSchema, Readable, ReceivedType, decode_by, decode_described, split_described,
-    },
+    received::{Decoded, InlineSchema, ReceivedType, decode_by, decode_described, split_described},
     sent::{Described, SentSchema, named_prefix},
 };
 pub use self::{

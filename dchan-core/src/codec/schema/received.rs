@@ -64,7 +64,7 @@ pub(crate) struct ReceivedType {
 
 /// A decoded message.
 #[derive(Debug)]
-pub(crate) struct Readable<T> {
+pub(crate) struct Decoded<T> {
     pub(crate) value: T,
     /// Describes the fields that were matched by position because their names differ, if there were any.
     pub(crate) renamed: Option<String>,
@@ -124,7 +124,7 @@ impl ReceivedType {
 
     /// Decodes a message as a receiver with the default settings does.
     #[cfg(any(test, feature = "fuzzing"))]
-    pub(crate) fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<Readable<T>, Misfit> {
+    pub(crate) fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<Decoded<T>, Misfit> {
         self.decode_as(bytes, 0, Matching::NameOrPosition)
     }
 
@@ -137,13 +137,13 @@ impl ReceivedType {
         bytes: &[u8],
         receiver: u64,
         matching: Matching,
-    ) -> Result<Readable<T>, Misfit> {
+    ) -> Result<Decoded<T>, Misfit> {
         let tries_plain = self.fast_path_misses.load(Relaxed) < MAX_FAST_PATH_MISSES;
         let plain = if tries_plain { decode_plain(bytes) } else { None };
 
         match plain {
             Some((value, path)) if self.is_plain(path ^ receiver) => {
-                Ok(Readable { value, renamed: None })
+                Ok(Decoded { value, renamed: None })
             }
             // An unverified value is passed on rather than dropped, because it may hold the last sender of a channel.
             unverified => self.read(bytes, unverified, receiver, matching),
@@ -185,7 +185,7 @@ impl ReceivedType {
         plain: Option<(T, u64)>,
         receiver: u64,
         matching: Matching,
-    ) -> Result<Readable<T>, Misfit> {
+    ) -> Result<Decoded<T>, Misfit> {
         let mut values = Candidates { plain, by_name: Target::new(), by_position: Target::new() };
         let (way, renamed) = self.find_way(bytes, &mut values, receiver, matching)?;
 
@@ -194,7 +194,7 @@ impl ReceivedType {
             (Way::ByPosition, _kept) => values.by_position.into_value()?,
             (_, _kept) => values.by_name.into_value()?,
         };
-        Ok(Readable { value, renamed })
+        Ok(Decoded { value, renamed })
     }
 
     /// Tries each way to decode a message until one is correct. Returns that way and a description of the fields that
@@ -358,7 +358,7 @@ fn decode_plain<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, u64)> {
 }
 
 /// Decodes a message that begins with its schema, as a receiver with the default settings does.
-pub(crate) fn decode_described<T: DeserializeOwned>(message: &[u8]) -> Result<Readable<T>, Misfit> {
+pub(crate) fn decode_described<T: DeserializeOwned>(message: &[u8]) -> Result<Decoded<T>, Misfit> {
     let (schema, message) = split_described(message)?;
     decode_by(schema, message, Matching::NameOrPosition)
 }
@@ -368,7 +368,7 @@ pub(crate) fn decode_by<T: DeserializeOwned>(
     schema: &[u8],
     message: &[u8],
     matching: Matching,
-) -> Result<Readable<T>, Misfit> {
+) -> Result<Decoded<T>, Misfit> {
     InlineSchema::new(schema)?.received.decode_as(message, 0, matching)
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Misfit, NotStorable, Readable, SentSchema, StoredMessage, decode_described};
+use super::{Decoded, Misfit, NotStorable, SentSchema, StoredMessage, decode_described};
 
 /// Returns the value that a receiver of type `R` would get for `message`, or the reason why the types are incompatible.
 ///
@@ -35,8 +35,8 @@ pub fn record(message: &impl Serialize) -> Result<Vec<u8>, NotStorable> {
 /// warning, this function returns an error.
 pub fn replay<R: DeserializeOwned>(recorded: &[u8]) -> Result<R, Misfit> {
     match decode_described(recorded)? {
-        Readable { value, renamed: None } => Ok(value),
-        Readable { renamed: Some(why), .. } => {
+        Decoded { value, renamed: None } => Ok(value),
+        Decoded { renamed: Some(why), .. } => {
             Err(Misfit(format!("{why}: add an alias, as names may be read by their position")))
         }
     }

@@ -84,7 +84,11 @@ impl SentSchema {
 
     /// Returns how many bytes of the log a receiver needs to decode a value of this shape. Learns from the value if the
     /// shape is new. Fails if the type requires the names encoding.
-    pub(crate) fn needs(&self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
+    pub(crate) fn log_len_for(
+        &self,
+        value: &dyn Serializable,
+        shape: u64,
+    ) -> Result<usize, EncodeError> {
         let mut learned = self.learned.lock();
         if let Some(log_len) = learned.shapes.get(&shape) {
             return Ok(*log_len);
@@ -93,7 +97,7 @@ impl SentSchema {
         let log_len = match learned.learn(value, shape) {
             Ok(log_len) => log_len,
             Err(why) => {
-                self.begin_names();
+                self.switch_to_names();
                 return Err(why);
             }
         };
@@ -104,7 +108,7 @@ impl SentSchema {
     }
 
     /// Switches the type to the names encoding for all future messages.
-    pub(crate) fn begin_names(&self) {
+    pub(crate) fn switch_to_names(&self) {
         self.is_named.store(true, Ordering::Relaxed);
     }
 
@@ -156,7 +160,7 @@ impl Learned {
     /// Extends the log from a value of this shape. Returns the new length of the log.
     fn learn(&mut self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let learned = self.learner.learn(value);
-        let (entries, learned_shape) = learned.map_err(|why| EncodeError::Varies(why.0))?;
+        let (entries, learned_shape) = learned.map_err(|why| EncodeError::NeedsNames(why.0))?;
 
         let old_len = self.log.len();
         for entry in &entries {
@@ -170,13 +174,13 @@ impl Learned {
             // The log may still be sent to another receiver with earlier messages, and receivers reject an oversized
             // log.
             self.log.truncate(old_len);
-            return Err(EncodeError::Varies("its type is too large to be described"));
+            return Err(EncodeError::NeedsNames("its type is too large to be described"));
         }
 
         // The value was serialized twice: to encode it, and to learn from it. If the two shapes differ, the learned
         // schema does not describe the encoded message.
         if learned_shape.get() != shape {
-            return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
+            return Err(EncodeError::NeedsNames("its `Serialize` makes other calls each time"));
         }
         Ok(self.log.len())
     }
@@ -196,7 +200,7 @@ impl Described {
         if !schema.is_named() {
             match Self::with_postcard(value, schema) {
                 Ok(described) => return Ok(described),
-                Err(why) if why.needs_names() => schema.begin_names(),
+                Err(why) if why.needs_names() => schema.switch_to_names(),
                 Err(why) => return Err(why),
             }
         }
@@ -210,7 +214,7 @@ impl Described {
     fn with_postcard(value: &dyn Serializable, schema: &SentSchema) -> Result<Self, EncodeError> {
         let mut message = Vec::new();
         let shape = value.write_plain(&mut message)?;
-        schema.needs(value, shape)?;
+        schema.log_len_for(value, shape)?;
         Ok(schema.describe(message))
     }
 

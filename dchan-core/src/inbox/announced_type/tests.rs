@@ -18,7 +18,7 @@ fn seven() -> (Bytes, Vec<u8>) {
 
 fn announce(types: &mut AnnouncedTypes, number: u8) {
     let tell = |has_schema| AnnouncedType::with_schema(&channel(), NodeId(1), has_schema);
-    types.on_schema(&TypeSchema { number, news: seven().0 }, tell);
+    types.on_schema(&TypeSchema { number, update: seven().0 }, tell);
 }
 
 fn next(types: &AnnouncedTypes, matching: &FieldMatching) -> Result<u32, DecodeError> {

@@ -62,7 +62,7 @@ pub(crate) trait ErasedValue: Send {
     /// Encodes the value into a lane.
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError>;
     /// How many bytes of the type's schema a receiver must know to read the value, whose shape is `shape`.
-    fn needs(&self, shape: u64) -> Result<usize, EncodeError>;
+    fn log_len_for(&self, shape: u64) -> Result<usize, EncodeError>;
     /// Encodes the value with names, preceded by its schema. Returns the [objects](Encoded::passed) in it.
     fn encode_described(
         &self,

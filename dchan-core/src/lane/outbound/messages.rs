@@ -50,8 +50,8 @@ impl Outbound {
     }
 
     /// As [`accept`](Self::accept), for an `encode` that returns the [shape](super::types) of the message. If the shape
-    /// is new, `needs` is called, and returns how many bytes of the schema the receiver must know. If the lane
-    /// [has news](Self::has_news) afterwards, the caller must [announce them](Self::announce_news).
+    /// is new, `log_len_for` is called, and returns how many bytes of the schema the receiver must know. If the lane
+    /// then [has an update](Self::has_schema_update), the caller must [announce it](Self::announce_schema_update).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn accept_shaped(
         &mut self,
@@ -59,7 +59,7 @@ impl Outbound {
         meta: Option<&mut Meta>,
         max: u64,
         encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<u64, EncodeError>,
-        needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
+        log_len_for: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeFault> {
         self.append(
             flags,
@@ -69,7 +69,7 @@ impl Outbound {
             |writer, last_shape, types| {
                 let shape = encode(writer)?;
                 if last_shape.differs_from(shape) {
-                    types.on_shape(last_shape, shape, needs)
+                    types.on_shape(last_shape, shape, log_len_for)
                 } else {
                     Ok(())
                 }
@@ -90,12 +90,12 @@ impl Outbound {
         &mut self,
         message: &SharedMessage,
         shape: Option<u64>,
-        needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
+        log_len_for: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeError> {
         if let Some(shape) = shape
             && self.last_shape.differs_from(shape)
         {
-            self.types.on_shape(&mut self.last_shape, shape, needs)?;
+            self.types.on_shape(&mut self.last_shape, shape, log_len_for)?;
         }
 
         self.unsent.append_shared(message);
@@ -154,7 +154,7 @@ impl Outbound {
             Content::Value(value) => {
                 let encoded = value.encode(writer)?;
                 passed = encoded.passed;
-                types.on_shape(last_shape, encoded.shape, |shape| value.needs(shape))
+                types.on_shape(last_shape, encoded.shape, |shape| value.log_len_for(shape))
             }
         })?;
 
@@ -162,8 +162,8 @@ impl Outbound {
             self.hold_passed(*passed);
         }
         self.on_rerouted_type_begun(content, sent_as);
-        if self.has_news() {
-            self.announce_news();
+        if self.has_schema_update() {
+            self.announce_schema_update();
         }
         Ok(())
     }

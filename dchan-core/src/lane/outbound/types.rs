@@ -11,8 +11,8 @@
 //! until another one is announced. A rerouted message is announced in the same way, if its type is known.
 //!
 //! The *shape* of a message is a fingerprint of the serde calls that encode it. Only a message with a new shape can
-//! need more of the schema. The entries of the schema that the receiver lacks for it are the *news*. A *described*
-//! message is one that begins with its own schema.
+//! need more of the schema. The entries of the schema that the receiver lacks for it are a *schema update*. A
+//! *described* message is one that begins with its own schema.
 
 use std::{any::TypeId, collections::VecDeque};
 
@@ -71,7 +71,7 @@ struct AnnouncedType {
 pub(super) struct LastShape {
     shape: u64,
     /// The schema may have to be extended before that message.
-    has_news: bool,
+    has_schema_update: bool,
 }
 
 impl LastShape {
@@ -114,21 +114,21 @@ impl SentTypes {
         }
     }
 
-    /// Handles a message whose shape differs from that of the last message. If the shape is not cached, `needs` is
+    /// Handles a message whose shape differs from that of the last message. If the shape is not cached, `log_len_for` is
     /// called, and returns how many bytes of the schema the receiver must know.
     #[cold]
     pub(super) fn on_shape(
         &mut self,
         last: &mut LastShape,
         shape: u64,
-        needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
+        log_len_for: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeError> {
         let index = (shape >> SHAPE_INDEX_SHIFT) as usize;
         if self.with_schemas && self.known_shapes[index] != shape {
-            let needed_len = needs(shape)?;
+            let needed_len = log_len_for(shape)?;
             self.needed_schema_len = self.needed_schema_len.max(needed_len);
             self.known_shapes[index] = shape;
-            last.has_news = true;
+            last.has_schema_update = true;
         }
 
         last.shape = shape;
@@ -149,7 +149,7 @@ impl SentTypes {
     pub(super) fn require_all(&mut self, last: &mut LastShape) {
         if self.with_schemas {
             self.needed_schema_len = usize::MAX;
-            last.has_news = true;
+            last.has_schema_update = true;
         }
     }
 }
@@ -201,12 +201,12 @@ impl Outbound {
         let number = position.unwrap_or(self.types.announced.len()) as u8 + 1;
         let frame = if type_id == Self::described_type() {
             // The number 0 says that each message begins with its schema.
-            LaneFrame::TypeSchema(TypeSchema { number: 0, news: Bytes::new() })
+            LaneFrame::TypeSchema(TypeSchema { number: 0, update: Bytes::new() })
         } else if number > MessageType::MAX_TYPES {
             unchecked_type_frame()
         } else if self.types.with_schemas {
             // The schema entries that the receiver needs are added once the message is encoded.
-            LaneFrame::TypeSchema(TypeSchema { number, news: Bytes::new() })
+            LaneFrame::TypeSchema(TypeSchema { number, update: Bytes::new() })
         } else {
             let trace = if position.is_some() { Vec::new() } else { trace() };
             LaneFrame::MessageType(MessageType { number, trace: trace.into() })
@@ -242,14 +242,14 @@ impl Outbound {
 
     /// Whether the receiver may need a schema extension before the last accepted message.
     #[inline]
-    pub(crate) fn has_news(&self) -> bool {
-        self.last_shape.has_news
+    pub(crate) fn has_schema_update(&self) -> bool {
+        self.last_shape.has_schema_update
     }
 
     /// Announces what the receiver lacks of the schema of the last message, ahead of its frame.
     #[cold]
-    pub(crate) fn announce_news(&mut self) {
-        self.last_shape.has_news = false;
+    pub(crate) fn announce_schema_update(&mut self) {
+        self.last_shape.has_schema_update = false;
         let needed_len = std::mem::take(&mut self.types.needed_schema_len);
 
         // Without a number, the type is not announced at all.
@@ -262,16 +262,16 @@ impl Outbound {
         }
 
         // The receiver gets all that this process has learned of the type, which may be more than the message needs.
-        let news = SentSchema::of(self.last_type).log_from(announced.schema_len);
-        if news.is_empty() {
+        let update = SentSchema::of(self.last_type).log_from(announced.schema_len);
+        if update.is_empty() {
             return;
         }
-        announced.schema_len += news.len();
+        announced.schema_len += update.len();
 
         let number = position as u8 + 1;
-        let empty = LaneFrame::TypeSchema(TypeSchema { number, news: Bytes::new() });
+        let empty = LaneFrame::TypeSchema(TypeSchema { number, update: Bytes::new() });
         if let Some(empty) = empty.encode_plain() {
-            self.unsent.extend_announcement(&empty, &news);
+            self.unsent.extend_announcement(&empty, &update);
         }
     }
 

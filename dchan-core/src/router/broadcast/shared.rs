@@ -16,7 +16,7 @@ use crate::{
     router::{
         Route, Router, State,
         admission::on_filled_frame,
-        encode::{encode_for_all, needs},
+        encode::{encode_for_all, log_len_for},
         selection::{Outgoing, is_named, try_begin_type},
     },
     wire::CHUNK,
@@ -166,8 +166,9 @@ impl SharedCopy {
             }
         }
 
-        let accepted =
-            out.lane.accept_shared(&self.message, self.shape, |shape| needs(value, shape));
+        let accepted = out
+            .lane
+            .accept_shared(&self.message, self.shape, |shape| log_len_for(value, shape));
         if accepted.is_err() {
             return false;
         }
@@ -175,8 +176,8 @@ impl SharedCopy {
         if is_new {
             out.lane.on_type_begun(sent_type);
         }
-        if out.lane.has_news() {
-            out.lane.announce_news();
+        if out.lane.has_schema_update() {
+            out.lane.announce_schema_update();
         }
         out.grow_allowance();
         if out.source.is_none() {

@@ -18,7 +18,7 @@ use crate::{
     router::{
         LocalLane, Route, Router,
         admission::{Claim, may_claim_or_ask, on_filled_frame},
-        encode::{encode, encode_described, is_encoding, needs, size, trace},
+        encode::{encode, encode_described, is_encoding, log_len_for, size, trace},
         keys::KeySlot,
         local::CreditSource,
         values::Payload,
@@ -299,14 +299,14 @@ impl Router {
                 passed = encoded.passed;
                 Ok(encoded.shape)
             },
-            |shape| needs(value, shape),
+            |shape| log_len_for(value, shape),
         );
         if let Err(why) = accepted {
             if !needs_names(&why) || !out.lane.takes_schemas() {
                 return Err(why);
             }
             // postcard cannot represent this value, so its type is written with names from here on.
-            SentSchema::of(sent_type).begin_names();
+            SentSchema::of(sent_type).switch_to_names();
             return self.accept_described(out, value, flags, meta);
         }
 
@@ -354,9 +354,9 @@ fn on_accepted(out: &mut OutLaneState, passed: Option<Box<PassedObjects>>) {
     if let Some(passed) = passed {
         hold_passed(out, passed);
     }
-    if out.lane.has_news() {
+    if out.lane.has_schema_update() {
         // The value has shown a part of its schema that the receiver may lack.
-        out.lane.announce_news();
+        out.lane.announce_schema_update();
     }
 
     out.grow_allowance();

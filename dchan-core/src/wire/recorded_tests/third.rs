@@ -105,22 +105,22 @@ fn schemas_of_messages() {
     let (sent, received, mut announced) = (SentSchema::default(), ReceivedType::default(), 0);
     for (order, recorded) in recorded {
         let message = Described::new(&order, &sent).unwrap().message;
-        let news = sent.log_from(announced);
-        announced += news.len();
-        assert_eq!(hex(&news), recorded);
-        received.announce(&news).unwrap();
+        let update = sent.log_from(announced);
+        announced += update.len();
+        assert_eq!(hex(&update), recorded);
+        received.announce(&update).unwrap();
         assert_eq!(received.decode::<Order>(&message).unwrap().value, order);
     }
     // With names, as for types whose calls vary.
-    sent.begin_names();
+    sent.switch_to_names();
     let Described { message, .. } = Described::new(&full, &sent).unwrap();
     let recorded = "0200092400054f72646572000269640a0700046e6f7465210f017800057374617465260004506169642406000262790e017a0100057061727473222507010c00002040272700046d6f7265230f017901012701";
     assert_eq!(hex(&[named_prefix(), message].concat()), recorded);
     assert_eq!(decode_described::<Order>(&bytes(recorded)).unwrap().value, full);
 
     let recorded = [
-        (TypeSchema { number: 0, news: Bytes::new() }, "0800"),
-        (TypeSchema { number: 1, news: bytes("00010a") }, "080100010a"),
+        (TypeSchema { number: 0, update: Bytes::new() }, "0800"),
+        (TypeSchema { number: 1, update: bytes("00010a") }, "080100010a"),
     ];
     let recorded = recorded.map(|(of, recorded)| (LaneFrame::TypeSchema(of), recorded));
     compare(recorded, encode_frame, |bytes| LaneFrame::decode(bytes).unwrap());

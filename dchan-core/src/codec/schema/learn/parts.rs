@@ -7,7 +7,7 @@ use serde::ser::{
     SerializeTupleStruct, SerializeTupleVariant,
 };
 
-use super::{LEFT_OUT, Learner, SEVERAL_KINDS, Varies};
+use super::{LEFT_OUT, Learner, NeedsNames, SEVERAL_KINDS};
 use crate::codec::{
     schema::{Id, Node},
     shape::{self, Sequence, Shape},
@@ -38,9 +38,9 @@ pub(in crate::codec::schema) struct Elements<'a> {
 
 impl SerializeSeq for Elements<'_> {
     type Ok = Shape;
-    type Error = Varies;
+    type Error = NeedsNames;
 
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Varies> {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NeedsNames> {
         let element_id = match self.learner.node(self.id) {
             Node::List(Some(element_id)) => *element_id,
             _ => {
@@ -55,7 +55,7 @@ impl SerializeSeq for Elements<'_> {
         Ok(())
     }
 
-    fn end(self) -> Result<Shape, Varies> {
+    fn end(self) -> Result<Shape, NeedsNames> {
         self.learner.depth += 1;
         Ok(self.shape.with_elements(&self.elements).end())
     }
@@ -63,9 +63,9 @@ impl SerializeSeq for Elements<'_> {
 
 impl SerializeMap for Elements<'_> {
     type Ok = Shape;
-    type Error = Varies;
+    type Error = NeedsNames;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Varies> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), NeedsNames> {
         let key_id = match self.learner.node(self.id) {
             Node::Map(Some((key_id, _))) => *key_id,
             _ => {
@@ -81,7 +81,7 @@ impl SerializeMap for Elements<'_> {
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Varies> {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NeedsNames> {
         let Node::Map(Some((key_id, mut value_id))) = *self.learner.node(self.id) else {
             return Err(SEVERAL_KINDS);
         };
@@ -97,7 +97,7 @@ impl SerializeMap for Elements<'_> {
         Ok(())
     }
 
-    fn end(self) -> Result<Shape, Varies> {
+    fn end(self) -> Result<Shape, NeedsNames> {
         self.learner.depth += 1;
         Ok(self.shape.with_elements(&self.elements).end())
     }
@@ -113,7 +113,7 @@ impl<'a> Parts<'a> {
         &mut self,
         name: Option<&'static str>,
         value: &T,
-    ) -> Result<(), Varies> {
+    ) -> Result<(), NeedsNames> {
         let at = self.at;
         self.at += 1;
         if at >= self.len {
@@ -147,7 +147,7 @@ impl<'a> Parts<'a> {
     fn add_field<T: Serialize + ?Sized>(
         &mut self,
         name: Option<&'static str>,
-    ) -> Result<Id, Varies> {
+    ) -> Result<Id, NeedsNames> {
         let id = self.learner.id_of::<T>()?;
         match (self.learner.node(self.id), name) {
             (Node::Tuple(parts), None) => parts.push(id),
@@ -159,7 +159,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Ends the struct or tuple. Fails if it had fewer fields than it has declared.
-    fn finish(self) -> Result<Shape, Varies> {
+    fn finish(self) -> Result<Shape, NeedsNames> {
         self.learner.depth += 1;
         if self.at == self.len {
             Ok(self.shape.end())
@@ -175,13 +175,13 @@ macro_rules! parts {
         $(
             impl $part for Parts<'_> {
                 type Ok = Shape;
-                type Error = Varies;
+                type Error = NeedsNames;
 
-                fn $name<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Varies> {
+                fn $name<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NeedsNames> {
                     self.learn_field(None, value)
                 }
 
-                fn end(self) -> Result<Shape, Varies> {
+                fn end(self) -> Result<Shape, NeedsNames> {
                     self.finish()
                 }
             }
@@ -197,47 +197,47 @@ parts! {
 
 impl SerializeStruct for Parts<'_> {
     type Ok = Shape;
-    type Error = Varies;
+    type Error = NeedsNames;
 
     fn serialize_field<T: Serialize + ?Sized>(
         &mut self,
         name: &'static str,
         value: &T,
-    ) -> Result<(), Varies> {
+    ) -> Result<(), NeedsNames> {
         // In derived code, only the tag of `#[serde(tag = …)]` is a bare `str`. Deserializers of such types buffer the
         // value, and then expect the human-readable form.
         if type_name::<T>() == "str" {
-            return Err(Varies("it has a tag among its fields"));
+            return Err(NeedsNames("it has a tag among its fields"));
         }
         self.learn_field(Some(name), value)
     }
 
-    fn skip_field(&mut self, _: &'static str) -> Result<(), Varies> {
+    fn skip_field(&mut self, _: &'static str) -> Result<(), NeedsNames> {
         Err(LEFT_OUT)
     }
 
-    fn end(self) -> Result<Shape, Varies> {
+    fn end(self) -> Result<Shape, NeedsNames> {
         self.finish()
     }
 }
 
 impl SerializeStructVariant for Parts<'_> {
     type Ok = Shape;
-    type Error = Varies;
+    type Error = NeedsNames;
 
     fn serialize_field<T: Serialize + ?Sized>(
         &mut self,
         name: &'static str,
         value: &T,
-    ) -> Result<(), Varies> {
+    ) -> Result<(), NeedsNames> {
         self.learn_field(Some(name), value)
     }
 
-    fn skip_field(&mut self, _: &'static str) -> Result<(), Varies> {
+    fn skip_field(&mut self, _: &'static str) -> Result<(), NeedsNames> {
         Err(LEFT_OUT)
     }
 
-    fn end(self) -> Result<Shape, Varies> {
+    fn end(self) -> Result<Shape, NeedsNames> {
         self.finish()
     }
 }

@@ -16,8 +16,8 @@ types! {
 fn renamed<A: Serialize, B: DeserializeOwned>(value: &A) -> (B, Option<String>) {
     let (mut sent, received) = (Sent::default(), ReceivedType::default());
     let message = sent.send(value);
-    received.announce(&message.news).unwrap();
-    let Readable { value, renamed } = received.decode(&message.bytes).unwrap();
+    received.announce(&message.update).unwrap();
+    let Decoded { value, renamed } = received.decode(&message.bytes).unwrap();
     (value, renamed)
 }
 

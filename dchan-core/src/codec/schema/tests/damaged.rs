@@ -145,12 +145,12 @@ proptest! {
     ) {
         type Here = (Added, Vec<v2::Event>, BTreeMap<String, Option<f64>>);
         let (mut message, mut named) = sample();
-        change(&mut message.news, &in_schema);
+        change(&mut message.update, &in_schema);
         change(&mut message.bytes, &in_message);
         change(&mut named, &in_message);
         let received = ReceivedType::default();
         // An unsound schema leaves nothing.
-        let _sound = received.announce(&message.news);
+        let _sound = received.announce(&message.update);
         for bytes in [&message.bytes, &any_bytes] {
             let _here = received.decode::<Here>(bytes);
             let _any = received.decode::<Value>(bytes);

@@ -29,7 +29,7 @@ fn values_of_many_shapes_need_few_announcements() {
         };
         let list: Vec<_> = (0..8).map(|_| event()).collect();
         let message = sent.send(&list);
-        announced += u32::from(!message.news.is_empty());
+        announced += u32::from(!message.update.is_empty());
         assert_eq!(received.get::<Vec<v2::Event>>(&message), Ok(list));
     }
     assert!(announced <= 4, "{announced} announcements");
@@ -49,7 +49,7 @@ fn repeated_announcements_change_nothing() {
     let (mut sent, received) = (Sent::default(), Received::default());
     let messages: Vec<_> = values.iter().map(|value| sent.send(value)).collect();
     for message in messages.iter().chain(messages.iter().rev()) {
-        received.plain.announce(&message.news).unwrap();
+        received.plain.announce(&message.update).unwrap();
     }
     for (message, value) in messages.iter().zip(values) {
         assert_eq!(received.get_again::<Value>(message), Ok(value));

@@ -38,7 +38,7 @@ struct Received {
 /// A message on its way, with what its receiver must know before.
 #[derive(Clone, Debug)]
 struct Message {
-    news: Vec<u8>,
+    update: Vec<u8>,
     bytes: Vec<u8>,
     brings_schema: bool,
 }
@@ -50,33 +50,33 @@ impl Sent {
                 Ok(message) => return message,
                 Err(why) => assert!(why.needs_names(), "{why}"),
             }
-            self.schema.begin_names();
+            self.schema.switch_to_names();
         }
         let Described { message, .. } = Described::new(&value, &self.schema).unwrap();
         let bytes = [named_prefix(), message].concat();
-        Message { news: Vec::new(), bytes, brings_schema: true }
+        Message { update: Vec::new(), bytes, brings_schema: true }
     }
 
     fn send_plain<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Message, EncodeError> {
         let (bytes, shape) = encode_shaped(value, StdVec::new())?;
-        let needs = self.schema.needs(&value, shape)?;
-        Ok(Message { news: self.catch_up(needs), bytes, brings_schema: false })
+        let needed_len = self.schema.log_len_for(&value, shape)?;
+        Ok(Message { update: self.catch_up(needed_len), bytes, brings_schema: false })
     }
 
-    fn catch_up(&mut self, needs: usize) -> Vec<u8> {
-        if needs <= self.announced {
+    fn catch_up(&mut self, needed_len: usize) -> Vec<u8> {
+        if needed_len <= self.announced {
             return Vec::new();
         }
-        let news = self.schema.log_from(self.announced);
-        self.announced += news.len();
-        news
+        let update = self.schema.log_from(self.announced);
+        self.announced += update.len();
+        update
     }
 }
 
 impl Received {
     fn get<T: DeserializeOwned>(&self, message: &Message) -> Result<T, Misfit> {
-        if !message.news.is_empty() {
-            self.plain.announce(&message.news).unwrap();
+        if !message.update.is_empty() {
+            self.plain.announce(&message.update).unwrap();
         }
         self.get_again(message)
     }

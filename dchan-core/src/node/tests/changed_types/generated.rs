@@ -75,10 +75,10 @@ fn decode_all(messages: &[Sent], matching: Matching) -> Vec<Outcome> {
     let mut decode = |sent: &Sent| {
         let described = Described::new(sent, &schema).unwrap();
         assert!(!described.is_named());
-        let news = schema.log_from(announced);
-        if !news.is_empty() {
-            announced += news.len();
-            received.announce(&news).unwrap();
+        let update = schema.log_from(announced);
+        if !update.is_empty() {
+            announced += update.len();
+            received.announce(&update).unwrap();
         }
         match received.decode_as::<Received>(&described.message, 0, matching) {
             Ok(read) if read.renamed.is_some() => Outcome::ByPosition(read.value.0),
@@ -94,7 +94,7 @@ fn decode_all(messages: &[Sent], matching: Matching) -> Vec<Outcome> {
 /// Decodes a message that is written with names.
 fn decode_named(sent: &Sent) -> Outcome {
     let schema = SentSchema::default();
-    schema.begin_names();
+    schema.switch_to_names();
     let StoredMessage { schema, value } = StoredMessage::described_by(sent, &schema).unwrap();
     let read = decode_by::<Received>(&schema, &value, Matching::NameOrPosition);
     read.map_or(Outcome::Refused, |read| Outcome::ByName(read.value.0))
