@@ -209,7 +209,7 @@ impl<T: Send + 'static> Job<T> {
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<T> {
         // Only the jobs of replicated queues have a fence. A cancellation names their loan, by its id and its stamp.
         let stamp = match &self.meta {
-            Some(meta) if meta.fence.is_some() => meta.queued.flatten(),
+            Some(meta) if meta.fence.is_some() => meta.queued.stamp(),
             _ => None,
         };
         let watched = stamp.and_then(|stamp| {

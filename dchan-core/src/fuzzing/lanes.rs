@@ -10,7 +10,7 @@ use super::{Input, check_error};
 use crate::{
     Boot, FrameBatch, LaneId, Namespace, NodeId, ReceiverId,
     headers::HeaderBlock,
-    inbox::{AckUrgency, Batch, Body, Core, InPlace, Inbox, Next, Source, Upstream},
+    inbox::{AckUrgency, Batch, Body, Core, InPlace, Inbox, LostSender, Next, Source, Upstream},
     lane::{AccountId, Epoch, LaneFault, Outbound, Volume},
     wire::{
         CHUNK, Chunk, Closed, Credit, DataHeader, Flags, HEADER, LaneFrame, MessageType,
@@ -233,14 +233,21 @@ impl Receiving {
                     }
                     0 => self.inbox.with(|core| core.detach(account)),
                     1 => self.inbox.with(|core| core.on_fin(account, epoch)),
-                    _ => self.inbox.with(|core| core.sender_lost(account, epoch.is_multiple_of(2))),
+                    _ => {
+                        let sender = if epoch.is_multiple_of(2) {
+                            LostSender::MayAsk
+                        } else {
+                            LostSender::NeverAsks
+                        };
+                        self.inbox.with(|core| core.sender_lost(account, sender));
+                    }
                 }
                 Ok(())
             }
         };
         if let Err(fault) = said {
             check_error(&fault);
-            self.inbox.with(|core| core.sender_lost(account, false));
+            self.inbox.with(|core| core.sender_lost(account, LostSender::NeverAsks));
         }
     }
 

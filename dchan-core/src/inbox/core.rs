@@ -21,7 +21,10 @@ use std::{
 use litemap::LiteMap;
 
 pub use self::activity::FailedAttempt;
-pub(crate) use self::work::{Arrived, InboxJobId, JobBody, NextJob, Verdict};
+pub(crate) use self::{
+    lanes::LostSender,
+    work::{Arrived, InboxJobId, JobBody, NextJob, Verdict},
+};
 use super::{Batch, Body, Inbox, LocalSender, Source, Upstream, announced_type::AnnouncedTypes};
 use crate::{
     LaneId, NodeId,

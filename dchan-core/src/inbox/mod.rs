@@ -44,7 +44,7 @@ use crate::{
 pub use self::core::FailedAttempt;
 pub(crate) use self::{
     announced_type::{AnnouncedType, log_difference, report_renamed},
-    core::{Arrived, Core, InboxJobId, JobBody, Next, NextJob, State, Verdict},
+    core::{Arrived, Core, InboxJobId, JobBody, LostSender, Next, NextJob, State, Verdict},
     fence::{Ended, Fence, FencedJob},
     finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,

@@ -55,6 +55,17 @@ pub(crate) enum ArrivalBody {
     Large { flags: Flags, pieces: Vec<Bytes> },
 }
 
+/// What [`Inbound::on_chunk`] has done with a chunk.
+#[derive(Debug)]
+pub(crate) enum ChunkOutcome {
+    /// The frame is from another connection.
+    Ignored,
+    /// More chunks must follow.
+    Stored,
+    /// This was the last chunk of the message.
+    Completed(Arrival),
+}
+
 impl Inbound {
     /// Starts or resumes the lane on connection `epoch`. The sending node knows that all messages below `settled` are
     /// settled. Returns `false` and changes nothing if the connection is not newer than the last one; its `Attach` then
@@ -187,9 +198,6 @@ impl Inbound {
 
     /// Accepts a chunk of a large message, which may have at most `max` bytes as a whole. `admit` checks that there is
     /// credit for the chunk, and the lane changes only if that succeeds.
-    ///
-    /// Returns `None` if the frame is from another connection, `Some(None)` if more chunks must follow, and the message
-    /// if this was its last chunk.
     pub(crate) fn on_chunk(
         &mut self,
         epoch: Epoch,
@@ -197,9 +205,9 @@ impl Inbound {
         chunk: Chunk,
         max: u64,
         admit: impl FnOnce(Volume) -> Result<(), LaneFault>,
-    ) -> Result<Option<Option<Arrival>>, LaneFault> {
+    ) -> Result<ChunkOutcome, LaneFault> {
         if epoch != self.epoch {
-            return Ok(None);
+            return Ok(ChunkOutcome::Ignored);
         }
 
         self.check_chunk(header, &chunk, max)?;
@@ -223,10 +231,10 @@ impl Inbound {
 
         if !chunk.last {
             self.partial = Some(message);
-            return Ok(Some(None));
+            return Ok(ChunkOutcome::Stored);
         }
         let body = ArrivalBody::Large { flags: message.flags, pieces: message.pieces };
-        Ok(Some(Some(Arrival { count: 1, body })))
+        Ok(ChunkOutcome::Completed(Arrival { count: 1, body }))
     }
 
     /// Returns an error if this is not the next chunk of a large message, or if that message has more than `max` bytes.

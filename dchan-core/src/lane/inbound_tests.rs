@@ -89,12 +89,9 @@ fn only_the_present_connection_counts_and_there_is_no_way_back() {
     assert!(!one(&mut inbound, 1) && !one(&mut inbound, 2) && !one(&mut inbound, 4));
     inbound.on_fin(2);
     assert!(!inbound.is_finished());
-    assert!(
-        inbound
-            .on_chunk(2, &header(0, 0, 0), chunk(true, false, 1 << 17, CHUNK), MAX, free)
-            .unwrap()
-            .is_none()
-    );
+    let outcome =
+        inbound.on_chunk(2, &header(0, 0, 0), chunk(true, false, 1 << 17, CHUNK), MAX, free);
+    assert!(matches!(outcome, Ok(ChunkOutcome::Ignored)));
     assert!(one(&mut inbound, 3));
     inbound.on_fin(3);
     assert!(inbound.is_finished());
@@ -107,10 +104,12 @@ fn a_large_message_is_put_together() {
     let total = 2 * CHUNK as u64 + 5;
     for (at, last, len) in [(0, false, CHUNK), (1, false, CHUNK), (2, true, 5)] {
         let part = chunk(at == 0, last, total, len);
-        let done = inbound
-            .on_chunk(1, &header(at, 0, u32::from(last)), part, MAX, free)
-            .unwrap()
-            .unwrap();
+        let outcome = inbound.on_chunk(1, &header(at, 0, u32::from(last)), part, MAX, free);
+        let done = match outcome.unwrap() {
+            ChunkOutcome::Ignored => panic!("the chunk is of this connection"),
+            ChunkOutcome::Stored => None,
+            ChunkOutcome::Completed(arrival) => Some(arrival),
+        };
         assert_eq!(done.is_some(), last);
         let Some(Arrival { count: 1, body: ArrivalBody::Large { flags, pieces } }) = done else {
             continue;
@@ -137,13 +136,8 @@ fn a_large_message_that_is_cut_begins_anew() {
         assert_eq!((inbound.next_frame(), inbound.received()), (1, 1));
         assert!(inbound.on_chunk(2, &header(1, 1, 0), first(), MAX, free).is_ok());
         let last = chunk(false, true, total, CHUNK);
-        assert!(
-            inbound
-                .on_chunk(2, &header(2, 1, 1), last, MAX, free)
-                .unwrap()
-                .unwrap()
-                .is_some()
-        );
+        let outcome = inbound.on_chunk(2, &header(2, 1, 1), last, MAX, free);
+        assert!(matches!(outcome, Ok(ChunkOutcome::Completed(_))));
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) use self::{
     destination::Destination,
     job_outcomes::JobOutcomes,
     key::{Key, SettledKeys},
-    meta::Meta,
+    meta::{Meta, Queued},
     receipt::{Outcome, Passed, PassedObjects, ReceiptCell, Target},
 };
 use crate::{

@@ -26,12 +26,12 @@ mod window;
 pub(crate) use by_number::ByNumber;
 pub(crate) use copied::Copied;
 pub(crate) use fault::LaneFault;
-pub(crate) use inbound::{Arrival, ArrivalBody, Inbound};
+pub(crate) use inbound::{Arrival, ArrivalBody, ChunkOutcome, Inbound};
 pub use ledger::{Dropped, Ledger};
 pub use message::{Attempt, JobOutcome};
 pub(crate) use message::{
     Content, CopyMark, Destination, Encodable, Encoded, Encoding, ErasedQueue, ErasedValue,
-    JobOutcomes, Key, Message, Meta, Outcome, Passed, PassedObjects, ReceiptCell, Returned,
+    JobOutcomes, Key, Message, Meta, Outcome, Passed, PassedObjects, Queued, ReceiptCell, Returned,
     SettledKeys, Target,
 };
 pub(crate) use outbound::Outbound;

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     Breach, LaneId,
     id::JobOrigin,
-    inbox::{AckUrgency, Inbox, Source, Upstream},
+    inbox::{AckUrgency, Inbox, LostSender, Source, Upstream},
     lane::{AccountId, Epoch, LaneFault},
     link::ProtocolError,
     wire::{
@@ -44,7 +44,7 @@ impl Peer {
     pub(super) fn end_retired(&self, lanes: Vec<(Arc<Inbox>, AccountId)>) {
         self.fewer_lanes.notify_waiters();
         for (inbox, account) in lanes {
-            inbox.with(|core| core.sender_lost(account, false));
+            inbox.with(|core| core.sender_lost(account, LostSender::NeverAsks));
         }
     }
 
@@ -53,7 +53,7 @@ impl Peer {
     pub(super) fn give_up_incoming(&self) {
         let lanes = self.incoming.lock().open_lanes();
         for (inbox, account) in lanes {
-            inbox.with(|core| core.sender_lost(account, true));
+            inbox.with(|core| core.sender_lost(account, LostSender::MayAsk));
         }
     }
 
@@ -199,7 +199,7 @@ impl Peer {
 
         self.incoming.lock().forget(epoch, id);
         self.fewer_lanes.notify_waiters();
-        inbox.with(|core| core.sender_lost(account, false));
+        inbox.with(|core| core.sender_lost(account, LostSender::NeverAsks));
         ProtocolError::in_lane(id, fault)
     }
 
@@ -209,7 +209,7 @@ impl Peer {
         let entry = self.incoming.lock().get(epoch, id).cloned();
         match entry {
             Some(InEntry::Open(inbox, account)) if attach.settled == Attach::GIVEN_UP => {
-                inbox.with(|core| core.sender_lost(account, true));
+                inbox.with(|core| core.sender_lost(account, LostSender::MayAsk));
                 self.repeat_late(epoch, id);
             }
             Some(InEntry::Open(inbox, account)) => {
@@ -270,7 +270,7 @@ impl Peer {
             // The lane enters the table under the lock of the inbox, before another task can learn of it or end it.
             let is_current = self.incoming.lock().begin(epoch, id, inbox.clone(), account);
             if !is_current {
-                core.sender_lost(account, false);
+                core.sender_lost(account, LostSender::NeverAsks);
             }
             true
         });

@@ -213,7 +213,7 @@ impl Reason {
                 ledger.accepted = ledger.accepted.saturating_sub(1)
             }
             // A queue also keeps a job that has failed or cannot be sent, and decides its outcome itself.
-            _ if message.meta.queued.is_some() => {
+            _ if message.meta.is_queued() => {
                 ledger.accepted = ledger.accepted.saturating_sub(1);
             }
             Self::Failed(_) => ledger.dropped.failed += 1,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Core, with_node_entries};
 use crate::{
     inbox::{AnnouncedType, Batch, Body, InPlace},
-    lane::{AccountId, Arrival, ArrivalBody, Epoch, ErasedQueue, LaneFault, Volume},
+    lane::{AccountId, Arrival, ArrivalBody, ChunkOutcome, Epoch, ErasedQueue, LaneFault, Volume},
     wire::{Chunk, DataHeader, Flags, MessageType, Records, TypeSchema, Want},
 };
 
@@ -58,8 +58,8 @@ impl Core {
 
         let admit = |volume| self.window.on_received(account, volume);
         match lane.inbound.on_chunk(epoch, header, chunk, max, admit)? {
-            Some(Some(arrival)) => self.enqueue(account, arrival, total),
-            Some(None) | None => Ok(()),
+            ChunkOutcome::Completed(arrival) => self.enqueue(account, arrival, total),
+            ChunkOutcome::Stored | ChunkOutcome::Ignored => Ok(()),
         }
     }
 

@@ -11,6 +11,15 @@ use crate::{
     wire::{Attach, Resumed},
 };
 
+/// Whether the sending node of a lane that was [lost](Core::sender_lost) may still ask how the lane ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LostSender {
+    /// The node may connect again, so it gets `Closed` when the lane is removed.
+    MayAsk,
+    /// Its process has ended, or it has violated the protocol.
+    NeverAsks,
+}
+
 impl InLane {
     /// Whether the sending node has finished the lane, and waits until its messages are taken.
     fn must_settle(&self) -> bool {
@@ -159,9 +168,8 @@ impl Core {
 
     /// Ends a lane whose sending node is gone, was unreachable for too long, has abandoned the lane or has violated the
     /// protocol. Buffered messages are still delivered, jobs that finish from now on are [late](Upstream::done_late),
-    /// and the loss is reported to the receiver if it asked for that. `may_ask` means that the node may later ask how
-    /// the lane ended.
-    pub(crate) fn sender_lost(&mut self, account: AccountId, may_ask: bool) {
+    /// and the loss is reported to the receiver if it asked for that.
+    pub(crate) fn sender_lost(&mut self, account: AccountId, sender: LostSender) {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
@@ -175,7 +183,9 @@ impl Core {
         {
             upstream.done_late(lane.inbound.newest(), *id, &done);
         }
-        lane.expects_closed &= may_ask;
+        if sender == LostSender::NeverAsks {
+            lane.expects_closed = false;
+        }
 
         let node = lane.source.node();
         // Each node is reported once for all of its lanes, so there are no more entries than peers.
@@ -192,7 +202,7 @@ impl Core {
             && lane.work.must_report()
             && !lane.inbound.has_connection()
         {
-            self.sender_lost(account, true);
+            self.sender_lost(account, LostSender::MayAsk);
         }
     }
 

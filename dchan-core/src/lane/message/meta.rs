@@ -31,9 +31,7 @@ pub(crate) struct Meta {
     pub(crate) headers: Headers,
     /// The id of a job, if it comes from a queue or has had an attempt. Otherwise the id is derived from its lane.
     pub(crate) job: Option<JobId>,
-    /// `Some` if a queue stores the job until it is done. Workers remember the outcomes of such jobs. The inner value is
-    /// the stamp that distinguishes the job from others with the same id, if its queue has assigned one.
-    pub(crate) queued: Option<Option<u64>>,
+    pub(crate) queued: Queued,
     /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one.
     pub(crate) fence: Option<NonZeroU64>,
     /// The attempt at a job of a replicated queue. A leader of release 0.4 sends only the fence.
@@ -46,6 +44,32 @@ pub(crate) struct Meta {
     /// The node is shutting down, so the current attempt is the last.
     pub(crate) is_last_attempt: bool,
     pub(crate) receipt: Option<Arc<ReceiptCell>>,
+}
+
+/// Whether a queue stores a job until it is done. Workers remember the outcomes of such jobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Queued {
+    #[default]
+    No,
+    /// The queue has assigned no stamp to the job.
+    Unstamped,
+    /// The stamp distinguishes the job from others with the same id.
+    Stamped(u64),
+}
+
+impl Queued {
+    /// Describes a job that a queue stores, with its stamp if it has one.
+    pub(crate) fn with_stamp(stamp: Option<u64>) -> Self {
+        stamp.map_or(Self::Unstamped, Self::Stamped)
+    }
+
+    /// The stamp of the job, if a queue has assigned one.
+    pub(crate) fn stamp(self) -> Option<u64> {
+        match self {
+            Self::Stamped(stamp) => Some(stamp),
+            Self::No | Self::Unstamped => None,
+        }
+    }
 }
 
 impl Meta {
@@ -99,7 +123,10 @@ impl Meta {
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
 
         // This entry marks the job as queued even without a stamp: a node of release 0.3 leaves it empty.
-        self.queued = node.get(QUEUED_KEY).map(|stamp| u64::from_str_radix(stamp, 16).ok());
+        self.queued = match node.get(QUEUED_KEY) {
+            Some(stamp) => Queued::with_stamp(u64::from_str_radix(stamp, 16).ok()),
+            None => Queued::No,
+        };
     }
 
     /// Whether a block must precede the message on its way to another node.
@@ -127,10 +154,16 @@ impl Meta {
         writer.raise_limit(size - self.headers_size());
     }
 
+    /// Whether a queue stores the job until it is done.
+    #[inline]
+    pub(crate) fn is_queued(&self) -> bool {
+        !matches!(self.queued, Queued::No)
+    }
+
     /// Whether this node adds entries to the block. Only a job that is `queued` has a fence or an attempt.
     #[inline]
     fn has_node_entries(&self) -> bool {
-        self.job.is_some() || self.queued.is_some() || self.copy.is_some()
+        self.job.is_some() || self.is_queued() || self.copy.is_some()
     }
 
     /// Returns the entries that this node adds to the block, behind the headers of the application.
@@ -148,9 +181,9 @@ impl Meta {
             add(JOB_KEY, format_args!("{id}"));
         }
         match self.queued {
-            Some(Some(stamp)) => add(QUEUED_KEY, format_args!("{stamp:x}")),
-            Some(None) => add(QUEUED_KEY, format_args!("")),
-            None => {}
+            Queued::Stamped(stamp) => add(QUEUED_KEY, format_args!("{stamp:x}")),
+            Queued::Unstamped => add(QUEUED_KEY, format_args!("")),
+            Queued::No => {}
         }
         if let Some(fence) = self.fence {
             add(FENCE_KEY, format_args!("{fence:x}"));
@@ -234,7 +267,7 @@ mod tests {
     fn the_entries_of_the_node_stay() {
         let copy = Some(CopyMark { stream: 10, number: 11, time: Some(12), is_late: true });
         let (headers, job) = (Headers::from_iter([("shop", "eu")]), Some(JobId(0xab)));
-        for (queued, stamp) in [(Some(Some(255)), "ff"), (Some(None), "")] {
+        for (queued, stamp) in [(Queued::Stamped(255), "ff"), (Queued::Unstamped, "")] {
             let meta = Meta { headers: headers.clone(), job, queued, copy, ..Meta::default() };
             let node = meta.node_entries();
             let id = "000000000000000000000000000000ab";
@@ -258,7 +291,8 @@ mod tests {
     /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
     #[test]
     fn the_entry_of_the_fence_stays() {
-        let meta = Meta { queued: Some(Some(1)), fence: NonZeroU64::new(26), ..Meta::default() };
+        let meta =
+            Meta { queued: Queued::Stamped(1), fence: NonZeroU64::new(26), ..Meta::default() };
         let expected = [("dchan.queued", "1"), ("dchan.fence", "1a")];
         assert_eq!(meta.node_entries().iter().collect::<Vec<_>>(), expected);
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::{
-    super::{AccountId, Arrival, ArrivalBody, Inbound, LaneFault, Volume, Window},
+    super::{AccountId, Arrival, ArrivalBody, ChunkOutcome, Inbound, LaneFault, Volume, Window},
     Epoch, Faults, Mutation, Rules, Step, World,
     sender::{MAX_MESSAGE_BYTES, read},
     worker::{CONTROL, Work},
@@ -333,9 +333,11 @@ impl Receiver {
                 }
             }
             LaneFrame::Chunk(header, chunk) => {
-                let complete =
+                let outcome =
                     lane.inbound.on_chunk(epoch, &header, chunk, MAX_MESSAGE_BYTES, admit)?;
-                complete.flatten().into_iter().for_each(|arrival| self.deliver(key, arrival));
+                if let ChunkOutcome::Completed(arrival) = outcome {
+                    self.deliver(key, arrival);
+                }
             }
             LaneFrame::Want(want) if lane.inbound.is_attached(epoch) => {
                 if let Some(account) = lane.account {

@@ -8,7 +8,7 @@ use std::{fmt, num::NonZeroU64, sync::Arc};
 use crate::{
     Headers, JobId, Namespace, StoredMessage,
     channel::{HostNode, OpenError},
-    lane::{Attempt, JobOutcome, JobOutcomes, Meta, ReceiptCell},
+    lane::{Attempt, JobOutcome, JobOutcomes, Meta, Queued, ReceiptCell},
     node::{Node, guard::NodeGuard},
     router::{Choice, Router},
 };
@@ -124,7 +124,8 @@ impl QueueSender {
     /// `stamp` distinguishes the job from earlier and later jobs with the same id. `lost` is the handle from an earlier
     /// attempt whose worker was lost; passing it ensures that only the first `done` counts.
     pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
-        self.lend_with(job, Meta { queued: Some(stamp), ..Meta::default() }, false, lost)
+        let meta = Meta { queued: Queued::with_stamp(stamp), ..Meta::default() };
+        self.lend_with(job, meta, false, lost)
     }
 
     /// Like [`lend`](Self::lend), for a [`fenced_lender`](super::QueueHost::fenced_lender). If the process of the worker
@@ -135,7 +136,7 @@ impl QueueSender {
         // A fence of 0 is raised to 1, so that the job does not count as unfenced.
         let fence = Some(NonZeroU64::new(loan.fence).unwrap_or(NonZeroU64::MIN));
         let meta = Meta {
-            queued: Some(Some(loan.stamp)),
+            queued: Queued::Stamped(loan.stamp),
             fence,
             attempt: loan.attempt,
             ..Meta::default()

@@ -192,8 +192,11 @@ impl StoredJob {
     /// Identifies a job by its metadata. `None` unless a durable queue stores the job.
     fn of(meta: &Meta) -> Option<Self> {
         let id = meta.job?;
-        let stamp = meta.queued?;
+        if !meta.is_queued() {
+            return None;
+        }
 
+        let stamp = meta.queued.stamp();
         match (stamp, meta.fence) {
             (Some(stamp), Some(fence)) => Some(Self::Fenced(FencedJob { id, stamp, fence })),
             _ => Some(Self::Own(StampedJob { id, stamp })),
