@@ -361,7 +361,7 @@ impl DecodedBatch {
         };
 
         Batch {
-            slot: self.lane,
+            account: self.lane,
             from: self.from,
             first: 0,
             count: 0,
