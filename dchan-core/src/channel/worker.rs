@@ -60,8 +60,8 @@ pub(super) struct WorkerShared {
 const BATCHING_THRESHOLD: usize = 64;
 
 impl<T: Send + 'static> Worker<T> {
-    /// Creates a worker for the jobs in `inbox`. The caller must have [limited](crate::inbox::Core::set_worker) the inbox to
-    /// `slots` jobs, and registers the worker in the membership view afterwards.
+    /// Creates a worker for the jobs in `inbox`. The caller must have [limited](crate::inbox::Core::set_worker) the
+    /// inbox to `slots` jobs, and registers the worker in the membership view afterwards.
     pub(crate) fn new(
         inbox: Arc<Inbox>,
         node: Arc<dyn HostNode>,

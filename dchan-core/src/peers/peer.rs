@@ -28,7 +28,8 @@
 //!    jobs of such lanes, which `peer/late` reports and `peer/lost_jobs` settles.
 //! 7. The registry forgets a peer that is neither in the view nor [in use](Peer::is_in_use).
 //!
-//! A node that shuts down waits for [`wait_until_lanes_have_ended`](Peer::wait_until_lanes_have_ended), and then calls [`finish`](Peer::finish).
+//! A node that shuts down waits for [`wait_until_lanes_have_ended`](Peer::wait_until_lanes_have_ended), and then calls
+//! [`finish`](Peer::finish).
 //!
 //! # Locks
 //!

@@ -155,8 +155,9 @@ impl Peers {
         .await;
     }
 
-    /// Waits until this exact process is presumed gone. Unlike [`wait_until_replaced_or_gone`](Self::wait_until_replaced_or_gone), it keeps
-    /// waiting if this node knows only an earlier process of the node.
+    /// Waits until this exact process is presumed gone. Unlike
+    /// [`wait_until_replaced_or_gone`](Self::wait_until_replaced_or_gone), it keeps waiting if this node knows only an
+    /// earlier process of the node.
     pub(crate) async fn wait_until_found_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| {
             let Some(peer) = self.known(node) else {
