@@ -132,8 +132,8 @@ impl Router {
         self.demand.at(receiver, &self.breaker)
     }
 
-    /// Whether each lane to another process can accept a message, or else waits for capacity in its connection. Ends that
-    /// wait, so that the next call can begin another.
+    /// Whether each lane to another process can accept a message, or else waits for capacity in its connection. Ends
+    /// that wait, so that the next call can begin another.
     #[cfg(test)]
     pub(crate) fn has_or_awaits_credit(&self) -> bool {
         self.routes.load().iter().all(|route| match route {

@@ -141,8 +141,8 @@ impl Outbox {
     }
 
     /// Moves control messages and credit to `control_queue`, which must be empty, and fills the batch: complete frames
-    /// first, then lanes in turn. Then notifies blocked lanes if the connection has capacity again. Returns the number of
-    /// messages that end in the frames from lanes.
+    /// first, then lanes in turn. Then notifies blocked lanes if the connection has capacity again. Returns the number
+    /// of messages that end in the frames from lanes.
     pub(crate) fn fill(&self, control_queue: &mut ControlQueue, batch: &mut FrameBatch) -> u64 {
         let mut queues = self.queues.lock();
         queues.take_control(control_queue);
