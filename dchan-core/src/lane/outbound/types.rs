@@ -114,8 +114,8 @@ impl SentTypes {
         }
     }
 
-    /// Handles a message whose shape differs from that of the last message. If the shape is not cached, `log_len_for` is
-    /// called, and returns how many bytes of the schema the receiver must know.
+    /// Handles a message whose shape differs from that of the last message. If the shape is not cached, `log_len_for`
+    /// is called, and returns how many bytes of the schema the receiver must know.
     #[cold]
     pub(super) fn on_shape(
         &mut self,
