@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Input, check_error};
 use crate::{
     Requests, codec,
-    lane::{ArrivalBody, Inbound},
+    lane::{ArrivalBody, ChunkOutcome, Inbound},
     link::ProtocolError,
     peers::RequestTable,
     wire::{CHUNK, Chunk, DataHeader, Flags},
@@ -52,12 +52,12 @@ fn messages(input: &mut Input<'_>) {
         let chunk = Chunk { first, last, flags: Flags::of_byte(odd), total: announced, body };
         match lane.on_chunk(1, &header, chunk, max, |_| Ok(())) {
             Err(fault) => return check_error(&fault),
-            Ok(None) => panic!("it is attached"),
-            Ok(Some(None)) => {
+            Ok(ChunkOutcome::Ignored) => panic!("it is attached"),
+            Ok(ChunkOutcome::Stored) => {
                 (frame_no, have, total) = (frame_no + 1, have + len, announced);
                 assert!(have < total && total <= max, "{have} of {total}, at most {max}");
             }
-            Ok(Some(Some(arrival))) => {
+            Ok(ChunkOutcome::Completed(arrival)) => {
                 let ArrivalBody::Large { pieces, .. } = arrival.body else {
                     panic!()
                 };
