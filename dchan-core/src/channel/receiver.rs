@@ -105,6 +105,9 @@ struct Unacked {
     bytes: u64,
     flags: Flags,
     meta: Option<Box<Meta>>,
+    /// The message is a stale broadcast, which the application did not get. It waits here because messages are settled
+    /// in order. It ends its receive call, so it is always the last one.
+    is_stale: bool,
 }
 
 /// What is known of a delivered message besides its value.

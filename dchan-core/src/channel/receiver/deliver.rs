@@ -47,6 +47,11 @@ impl RawReceiver {
     /// Returns the messages of `untaken` that are already taken. If that is all of them, the receiver may still be
     /// open, and the caller must close it.
     pub(super) fn hand_back_untaken<T: 'static>(&mut self, mut untaken: Vec<T>) -> Vec<T> {
+        // A stale broadcast is not among `untaken`. If earlier messages go back, it must go back with them.
+        if !untaken.is_empty() {
+            self.unacked.pop_if(|last| last.is_stale);
+        }
+
         // Only messages that are not settled yet can go back. They are the last ones of both `untaken` and `unacked`.
         let count = untaken.len().min(self.unacked.len());
         let unacked = self.unacked.split_off(self.unacked.len() - count);
@@ -216,7 +221,7 @@ impl RawReceiver {
 
 impl Unacked {
     /// Restores a message as it was in the batch.
-    fn into_item<T>((value, Self { bytes, flags, meta }): (T, Self)) -> LocalItem<T> {
+    fn into_item<T>((value, Self { bytes, flags, meta, .. }): (T, Self)) -> LocalItem<T> {
         // Only a local value goes back as an item, and its size has come from the same `u32` field.
         LocalItem { value, bytes: bytes as u32, flags, meta }
     }
@@ -383,7 +388,12 @@ impl RawReceiver {
     /// Drops a duplicate or stale broadcast. It counts as taken: the application already received it or a newer one.
     #[cold]
     fn drop_stale_copy(&mut self, item: Item, from: NodeId, slot: &mut dyn ValueSlot) {
-        let _need_not_be_decodable = self.deliver(item, from);
+        // The copy need not be decodable. Rejecting it would settle it ahead of the messages in `unacked`.
+        let _cannot_fail = self.deliver(Item { is_decoded: true, ..item }, from);
+        if let Some(copy) = self.unacked.last_mut() {
+            copy.is_stale = true;
+        }
+
         slot.clear();
         self.forget_headers();
     }
@@ -445,7 +455,7 @@ impl RawReceiver {
         }
 
         if self.settings.settle_on_next {
-            self.unacked.push(Unacked { bytes, flags, meta });
+            self.unacked.push(Unacked { bytes, flags, meta, is_stale: false });
         } else {
             self.consumed += Volume::new(1, bytes);
             self.inbox.advance(self.consumed);

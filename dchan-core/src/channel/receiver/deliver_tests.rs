@@ -4,7 +4,11 @@ use futures::{FutureExt, StreamExt, future::join_all, poll};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    MemoryNetwork, Node, Receiver, RecvError, Sender, StaticMembership, node::tests::node,
+    MemoryNetwork, Node, Receiver, RecvError, Sender, StaticMembership,
+    lane::{CopyMark, Meta},
+    node::tests::{jobs::soon, node},
+    router::Outgoing,
+    wire::Flags,
 };
 
 async fn nodes<const N: usize>(names: [&str; N]) -> [Node; N] {
@@ -236,4 +240,34 @@ async fn who_tries_meanwhile_keeps_nobody_who_waits_asleep() {
     sender.close().await.unwrap();
     a.shutdown().await.unwrap();
     b.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_is_handed_back_although_a_stale_broadcast_has_followed_it() {
+    let [a, b] = nodes(["a:1", "b:1"]).await;
+    let mut first = b.receiver::<u64>("n").settle_on_next().await.unwrap();
+    let sender = a.sender::<u64>("n").await.unwrap();
+    sender.send(0).await.unwrap();
+    assert_eq!(first.recv().await.unwrap(), Some(0));
+
+    // The first of these may be sent at once. The others share a frame.
+    let outdated = CopyMark { stream: 1, number: 1, time: Some(0), is_late: true };
+    let marked = Meta { copy: Some(outdated), ..Meta::default() };
+    for mut message in [
+        Outgoing::new(1u64, Flags::default(), None),
+        Outgoing::new(2, Flags::default(), None),
+        Outgoing::new(3, Flags::COPY, Some(marked)),
+    ] {
+        assert!(sender.router().assign(&mut message).is_ok());
+    }
+
+    assert_eq!(first.recv().await.unwrap(), Some(1));
+    let mut untaken = Vec::new();
+    first.recv_many(&mut untaken, 10).await.unwrap();
+    assert_eq!(untaken, [2]);
+    assert_eq!(first.raw.unacked.len(), 2, "the call has met the broadcast");
+
+    let mut second = b.receiver::<u64>("n").await.unwrap();
+    assert!(first.hand_back_with(untaken).await.is_empty());
+    assert_eq!(soon("the message", second.recv()).await.unwrap(), Some(2));
 }
