@@ -120,6 +120,19 @@ fn dead_letters_are_not_of_the_type_of_others() {
 }
 
 #[test]
+fn a_type_is_told_again_behind_a_dead_letter_that_was_too_large() {
+    let mut lane = attached(100, 1 << 20);
+    lane.announce_types(true);
+    send_typed::<u8>(&mut lane, b"a");
+    let refused = lane.adopt(&mut rerouted(b"large", Encoding::Letter(None)), 1);
+    assert!(matches!(refused, Err(EncodeFault::TooLarge { .. })));
+    send_typed::<u8>(&mut lane, b"b");
+    let expected =
+        [Err((1, b"a".to_vec())), Ok(b"a".to_vec()), Err((1, vec![])), Ok(b"b".to_vec())];
+    assert_eq!(told(&mut lane, 1), expected);
+}
+
+#[test]
 fn an_older_receiver_hears_nothing_and_others_of_a_few_types() {
     let mut lane = attached(100, 1 << 20);
     send_typed::<u8>(&mut lane, b"a");

@@ -376,6 +376,8 @@ impl Outbound {
         if SentTypes::is_unchecked(type_id) {
             // The receiver would otherwise drop the message if the type that was announced last does not fit its own.
             if !self.types.announced.is_empty() {
+                // If the message is not accepted, the next one must announce its type again.
+                self.last_type = SentTypes::no_type();
                 self.announce_type(&unchecked_type_frame());
             }
         } else if type_id == Self::described_type() || self.can_describe(content) {
