@@ -159,3 +159,14 @@ fn what_a_cut_lost_leaves_a_stopped_lane_too() {
     assert!(matches!(polled(&mut lane, 2)[..], [LaneFrame::Fin]));
     assert_eq!(lane.ledger().in_flight, 0);
 }
+
+#[test]
+fn a_settled_message_says_nothing_about_the_redelivery_of_others_in_its_frame() {
+    let mut lane = attached(9, 100);
+    send(&mut lane, b"once");
+    send_as(&mut lane, b"again", Flags::AT_LEAST_ONCE, None);
+    assert_eq!(polled(&mut lane, 1).len(), 1);
+    assert_eq!(lane.redeliverable().collect::<Vec<_>>(), [false, true]);
+    lane.on_credit(1, &credit(1, 9, 100)).unwrap();
+    assert_eq!(lane.redeliverable().collect::<Vec<_>>(), [true]);
+}

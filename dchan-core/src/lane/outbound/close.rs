@@ -128,15 +128,30 @@ impl Outbound {
         messages.into_iter().map(|(_, message)| Returned::new(message, None)).collect()
     }
 
-    /// Yields for each message in the sent frames that the lane still holds whether it is at-least-once, and may
-    /// therefore be redelivered. A large message appears once for each of its chunks.
+    /// Yields for each message that is sent and not settled whether it is at-least-once, and may therefore be
+    /// redelivered. A large message appears once for each of its chunks.
     pub(crate) fn redeliverable(&self) -> impl Iterator<Item = bool> {
         let frames = self.frames_at_worker().chain(&self.retained);
-        let flags = frames.flat_map(|frame| match frame.chunk {
-            Some(chunk) => vec![chunk.flags],
-            None => frame.records().map(|record| record.flags).collect(),
+        let messages = frames.flat_map(|frame| {
+            let flags: Vec<Flags> = match frame.chunk {
+                Some(chunk) => vec![chunk.flags],
+                None => frame.records().map(|record| record.flags).collect(),
+            };
+            frame.numbers().zip(flags)
         });
-        flags.map(|flags| flags.has(Flags::AT_LEAST_ONCE))
+
+        // A frame is kept until all its messages are settled, so some of them may be settled already.
+        messages
+            .filter(|(number, _)| !self.is_settled(*number))
+            .map(|(_, flags)| flags.has(Flags::AT_LEAST_ONCE))
+    }
+
+    /// Whether the message `number` is settled. A worker settles its jobs in any order.
+    fn is_settled(&self, number: u64) -> bool {
+        match &self.jobs {
+            Some(jobs) => jobs.is_settled(number),
+            None => number < self.settled,
+        }
     }
 
     /// Marks the lane as over, after all messages were taken out, and frees its memory.
