@@ -69,10 +69,16 @@ impl Router {
 
     /// Takes back a job that a worker of this process has returned unfinished.
     pub(super) fn take_back_job(&self, lane: &LocalLane, number: u64, why: NackReason, job: Body) {
-        self.change(|dispatch| {
-            let returned = lane.take_back_job(number, why, job);
-            dispatch.take_back(returned, lane.receiver(), lane.ledger().taken);
+        let given_up = self.change(|dispatch| match lane.take_back_job(number, why, job) {
+            Ok(returned) => {
+                dispatch.take_back(returned, lane.receiver(), lane.ledger().taken);
+                None
+            }
+            Err(job) => Some(job),
         });
+
+        // The value may hold a sender of this channel, whose `Drop` locks the state.
+        drop(given_up);
     }
 
     /// Removes a lane within this process that has ended, and takes back the messages that its receiver has returned.
@@ -196,4 +202,48 @@ fn can_fail_over(out: &OutLaneState, is_lost: bool) -> bool {
         return false;
     }
     out.lane.redeliverable().all(identity) || (is_lost && out.lane.redeliverable().any(identity))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Boot, MemoryNetwork, Namespace, StaticMembership, inbox::Inbox, lane::Volume,
+        node::tests::node, router::values::erase, wire::Flags,
+    };
+
+    /// Stands for a job with a sender in it, whose `Drop` needs the lock of the router.
+    #[derive(serde::Serialize)]
+    struct NeedsLock {
+        #[serde(skip)]
+        router: Arc<Router>,
+    }
+
+    impl Drop for NeedsLock {
+        fn drop(&mut self) {
+            assert!(!self.router.state.is_locked(), "a sender would deadlock here");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_returned_job_that_was_given_up_before_is_dropped_without_the_lock() {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let node = node(&network, &list, "a:1").await;
+        let name = Namespace::new("jobs").unwrap();
+        let router = Router::new(name.clone(), node.inner().peers.clone());
+
+        let id = ReceiverId { boot: Boot(1), counter: 1 };
+        let capacity = Volume::new(1, 1000);
+        let inbox = Inbox::new(id, name, capacity, 1000, false, Arc::default());
+        inbox.with(|core| core.set_worker(capacity));
+        let lane = LocalLane::open(inbox, Arc::downgrade(&router), node.id()).unwrap();
+
+        // The lane has no open job with this number, as after it was given up.
+        let value = erase(NeedsLock { router: router.clone() }, 0);
+        let job = Body::Values(value.into_queue(Flags::default(), None));
+        router.take_back_job(&lane, 0, NackReason::Returned, job);
+        assert_eq!(Arc::strong_count(&router), 1, "the job is dropped");
+
+        node.shutdown().await.unwrap();
+    }
 }

@@ -474,12 +474,17 @@ impl LocalLane {
     }
 
     /// Removes the job `number`, which its worker has returned unfinished for the reason `why`, and returns it for
-    /// another receiver. `value` is the content of the job. The result is empty if the job was given up before.
-    pub(super) fn take_back_job(&self, number: u64, why: NackReason, value: Body) -> Vec<Returned> {
+    /// another receiver. `value` is the content of the job. It is returned as the error if the job was given up before.
+    pub(super) fn take_back_job(
+        &self,
+        number: u64,
+        why: NackReason,
+        value: Body,
+    ) -> Result<Vec<Returned>, Body> {
         let mut tally = self.tally();
         let was_open = tally.remove_job(number).is_some();
         if !was_open {
-            return Vec::new();
+            return Err(value);
         }
         tally.ledger.rerouted += 1;
         drop(tally);
@@ -491,7 +496,7 @@ impl LocalLane {
                 job.meta.job.get_or_insert(self.job_origin.job(number));
             }
         }
-        jobs.into_iter().map(|job| Returned::nacked(job, why.clone())).collect()
+        Ok(jobs.into_iter().map(|job| Returned::nacked(job, why.clone())).collect())
     }
 
     // ---- copies of broadcasts ----
