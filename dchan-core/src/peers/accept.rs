@@ -9,7 +9,7 @@ use super::{
     Peer, Peers, Shared,
     dial::PROBE_ATTEMPT,
     handshake_limiter::HandshakeLimiter,
-    peer::{Established, Role},
+    peer::{Established, Path, Role},
 };
 use crate::{
     Addr, Breach, Connection, ErrorKind, Incoming, Listener, NodeId, Question, TransportError,
@@ -18,13 +18,6 @@ use crate::{
     log::ErrorChain,
     wire::{Hello, Refusal},
 };
-
-/// How an incoming connection has reached this node.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Path {
-    Direct,
-    Relayed,
-}
 
 /// Accepts connections until the node stops or the listener fails. Each handshake runs in a task of its own. If too
 /// many run, the oldest is cancelled if it is slow, otherwise the new connection is closed.
@@ -170,11 +163,8 @@ impl Peers {
         path: Path,
     ) -> Result<(), HandshakeError> {
         let mine = self.shared.hello(theirs.attempt);
-        let refusal = match self.check_and_establish(&connection, &mine, &theirs) {
+        let refusal = match self.check_and_establish(&connection, &mine, &theirs, path) {
             Ok((peer, established)) => {
-                if path == Path::Relayed {
-                    peer.on_relayed(&established);
-                }
                 let role = Role::Listener(Box::new(mine));
                 peer.spawn(peer.clone().serve(established, connection, role));
                 peer.send_waiting();
@@ -212,6 +202,7 @@ impl Peers {
         connection: &Connection,
         mine: &Hello,
         theirs: &Hello,
+        path: Path,
     ) -> Result<(Arc<Peer>, Established), Refusal> {
         // Nothing is allocated for the peer before this check (protocol rule 1).
         let listed = self.shared.listed_at(theirs.node);
@@ -219,7 +210,7 @@ impl Peers {
 
         let peer = self.admit(theirs.node).ok_or(Refusal::Busy)?;
         let rank = Rank { attempt: theirs.attempt, dialler: theirs.node };
-        let established = peer.establish(theirs, rank)?;
+        let established = peer.establish_on(path, theirs, rank)?;
         Ok((peer, established))
     }
 

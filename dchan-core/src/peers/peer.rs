@@ -77,9 +77,9 @@ use crate::{
     wire::{Control, Features, Hello},
 };
 
-pub(super) use connection::{Established, Role};
+pub(super) use connection::{Established, Path, Role};
 use detector::FailureDetector;
-pub(super) use detector::Port;
+use detector::Port;
 use heartbeats::Heartbeats;
 pub(crate) use lanes::stop_lane;
 pub(crate) use late::LATE_JOBS_KEPT;
@@ -247,8 +247,10 @@ impl Peer {
 
     /// The outbox of the current connection, unless that connection is relayed.
     pub(super) fn direct_outbox(&self) -> Option<Arc<Outbox>> {
+        // The outbox is read first: a connection is marked as relayed before its outbox is published.
+        let outbox = self.outbox()?;
         let relayed = self.state.lock().link.relayed_epoch();
-        self.outbox().filter(|outbox| outbox.epoch != relayed)
+        (outbox.epoch != relayed).then_some(outbox)
     }
 
     /// The outbox of the connection `epoch`, if that is the current one.

@@ -26,7 +26,7 @@ use self::{
     circuit::{Circuit, connect},
     parcel::{CircuitId, Parcel},
 };
-use super::{Peer, peer::Port};
+use super::{Peer, peer::Path};
 use crate::{
     Ask, NodeId,
     backoff::Backoff,
@@ -176,13 +176,9 @@ impl Peer {
         };
 
         let rank = Rank { attempt, dialler: self.shared.me.id };
-        let Ok(established) = self.establish(&hello, rank) else {
+        let Ok(established) = self.establish_on(Path::Relayed, &hello, rank) else {
             return self.is_up();
         };
-        // `establish` takes the port for open, as this node is the dialler. But it still cannot dial the peer directly,
-        // so a closed port shows nothing.
-        self.state.lock().detector.port = Port::Unreachable;
-        self.on_relayed(&established);
         self.log_relayed(through);
         self.start_dialled(established, connection);
 

@@ -30,7 +30,24 @@ pub(in crate::peers) enum Role {
     Listener(Box<Hello>),
 }
 
+/// How the frames of a connection travel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::peers) enum Path {
+    Direct,
+    /// Through a third node.
+    Relayed,
+}
+
 impl Peer {
+    /// As [`establish_on`](Self::establish_on), for a direct connection.
+    pub(in crate::peers) fn establish(
+        self: &Arc<Self>,
+        hello: &Hello,
+        rank: Rank,
+    ) -> Result<Established, Refusal> {
+        self.establish_on(Path::Direct, hello, rank)
+    }
+
     /// Makes a new connection the current one, closes the previous one, and moves the outgoing lanes over. Lanes from
     /// and to an earlier process of the peer end. The caller has checked `hello`, and must [serve](Self::serve) the
     /// connection.
@@ -38,8 +55,9 @@ impl Peer {
     /// # Errors
     ///
     /// The [link](super::Link::establish) prefers the connection that it has.
-    pub(in crate::peers) fn establish(
+    pub(in crate::peers) fn establish_on(
         self: &Arc<Self>,
+        path: Path,
         hello: &Hello,
         rank: Rank,
     ) -> Result<Established, Refusal> {
@@ -47,6 +65,9 @@ impl Peer {
         let mut state = self.state.lock();
         let NewConnection { epoch, cancel, is_new_process, is_replacement } =
             state.link.establish(hello, rank, &self.shared.stopping)?;
+        if path == Path::Relayed {
+            state.link.on_relayed(epoch);
+        }
         let outbox = Arc::new(Outbox::new(epoch, self.shared.config.limits.link));
 
         let had_failed_dial = state.dial.has_failed();
@@ -64,7 +85,11 @@ impl Peer {
         }
 
         if rank.dialler == self.shared.me.id {
-            state.detector.port = Port::Open;
+            state.detector.port = match path {
+                Path::Direct => Port::Open,
+                // This node still cannot dial the peer, so a closed port shows nothing.
+                Path::Relayed => Port::Unreachable,
+            };
         } else if had_failed_dial {
             // The process is alive although a dial has failed, so what was known of its port may be outdated.
             state.detector.port = Port::Untried;
@@ -129,11 +154,6 @@ impl Peer {
         let incoming_ends = tombstones.into_iter().map(Control::Closed).collect();
         let outgoing_ends = given_up.into_iter().flat_map(GivenUpLane::into_frames).collect();
         outbox.begin(incoming_ends, outgoing_ends);
-    }
-
-    /// Records that a new connection is relayed.
-    pub(in crate::peers) fn on_relayed(&self, connection: &Established) {
-        self.state.lock().link.on_relayed(connection.epoch);
     }
 
     /// Sends the requests that have waited for a connection which this node has dialled, and starts to serve it.

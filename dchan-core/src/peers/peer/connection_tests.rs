@@ -1,4 +1,9 @@
-use std::time::Duration;
+use std::{
+    pin::pin,
+    sync::OnceLock,
+    task::{Context, Wake, Waker},
+    time::Duration,
+};
 
 use futures::FutureExt;
 use tokio::time::timeout;
@@ -140,4 +145,34 @@ async fn a_lane_that_is_not_found_is_over_for_the_transport_as_well() {
     peer.on_frame(established.epoch, Frame::new(LaneId::CONTROL, not_found))
         .unwrap();
     assert_eq!(established.outbox.metrics().frames, 1, "the last frame of the lane");
+}
+
+/// Stands for a task on another thread, which looks at a peer as soon as it is woken.
+struct Observer {
+    peer: Arc<Peer>,
+    saw_direct: OnceLock<bool>,
+}
+
+impl Wake for Observer {
+    fn wake(self: Arc<Self>) {
+        self.saw_direct.get_or_init(|| self.peer.direct_outbox().is_some());
+    }
+}
+
+/// Otherwise a follower could subscribe to a stream through a relay (protocol rule 73).
+#[tokio::test(start_paused = true)]
+async fn a_relayed_connection_never_passes_for_a_direct_one() {
+    for path in [Path::Direct, Path::Relayed] {
+        let (_network, a, b) = two().await;
+        let peer = a.inner().peers.peer(b.id(), None);
+        let observer = Arc::new(Observer { peer: peer.clone(), saw_direct: OnceLock::new() });
+        let waker = Waker::from(observer.clone());
+        let mut up = peer.watch_up();
+        let mut changed = pin!(up.changed());
+        assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+        let rank = Rank { attempt: 9, dialler: b.id() };
+        peer.establish_on(path, &b.inner().shared.hello(9), rank).unwrap();
+        assert_eq!(observer.saw_direct.get(), Some(&(path == Path::Direct)));
+    }
 }
