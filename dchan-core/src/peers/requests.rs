@@ -65,6 +65,11 @@ impl RequestTable {
         std::mem::take(&mut self.recent_frames)
     }
 
+    /// Counts a frame of the request lane. The count is not taken while the peer has lanes, which may be for years.
+    fn count_frame(&mut self) {
+        self.recent_frames = self.recent_frames.saturating_add(1);
+    }
+
     /// Forgets the requests whose callers have stopped waiting, and returns the number of the others.
     fn prune(&mut self) -> usize {
         self.open.retain(|_, reply| !reply.is_closed());
@@ -78,7 +83,7 @@ impl RequestTable {
             let id = self.next_id;
             self.next_id += 1;
             self.open.insert(id, ask.reply);
-            self.recent_frames += 1;
+            self.count_frame();
             outbox.frames(frames(id, REQUEST, &ask.body));
         }
     }
@@ -209,7 +214,7 @@ impl Peer {
         let Some(outbox) = self.outbox_of(epoch) else {
             return Ok(());
         };
-        requests.recent_frames += 1;
+        requests.count_frame();
         let Some(body) = requests.reassemble(id, kind, payload.slice(HEADER..))? else {
             return Ok(());
         };
@@ -304,6 +309,21 @@ mod tests {
         peer.on_request_frame(2, part(8, REQUEST)).unwrap();
         peer.on_request_frame(2, part(9, REQUEST | MORE_PARTS)).unwrap();
         peer.on_request_frame(2, part(10, REQUEST)).unwrap_err();
+        node.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_count_of_frames_does_not_overflow() {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let node = start(&network, &list, "a:1").await;
+        let peer = node.inner().peers.peer(NodeId(9), None);
+        let rank = Rank { attempt: 1, dialler: NodeId(9) };
+        peer.establish(&node.inner().shared.hello(1), rank).unwrap();
+
+        peer.requests.lock().recent_frames = u32::MAX;
+        let part = frames(7, REQUEST | MORE_PARTS, b"a").remove(0).payload;
+        peer.on_request_frame(1, part).unwrap();
+        assert_eq!(peer.requests.lock().take_recent_frames(), u32::MAX);
         node.shutdown().await.unwrap();
     }
 }
