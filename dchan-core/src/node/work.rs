@@ -246,21 +246,26 @@ impl Inner {
         rules: AttemptRules,
         dead_letters: Option<Namespace>,
     ) -> Result<(), OpenError> {
-        if let Some(policy) = router.policy.get() {
-            let is_same = policy.is(&rules, dead_letters.as_ref());
-            return if is_same { Ok(()) } else { Err(conflict(router)) };
+        if router.policy.get().is_some() {
+            return check_policy(router, &rules, dead_letters.as_ref());
         }
 
         let dead_letters = match dead_letters {
             Some(channel) => Some(self.acquire_router(channel)?),
             None => None,
         };
-        if let Err(rejected) = router.policy.set(Policy { rules, dead_letters }) {
-            // Another thread has set a policy since the check above.
-            self.release_dead_letter_router(&rejected);
-            return Err(conflict(router));
-        }
-        Ok(())
+        self.install_policy(router, Policy { rules, dead_letters })
+    }
+
+    /// Gives a policy to a router that had none a moment ago. Fails if another thread has set a different one since.
+    fn install_policy(self: &Arc<Self>, router: &Router, policy: Policy) -> Result<(), OpenError> {
+        let Err(rejected) = router.policy.set(policy) else {
+            return Ok(());
+        };
+        self.release_dead_letter_router(&rejected);
+
+        let dead_letters = rejected.dead_letters.as_ref().map(|letters| &letters.namespace);
+        check_policy(router, &rejected.rules, dead_letters)
     }
 
     /// Releases the router of a policy's dead-letter channel, if it has one.
@@ -299,7 +304,35 @@ impl Inner {
     }
 }
 
-/// Returns the error for a channel that is already open on this node with a different policy for failed messages.
-fn conflict(router: &Router) -> OpenError {
-    OpenError::Conflict { channel: router.namespace.clone() }
+/// Returns an error if the channel is already open on this node with a different policy for failed messages.
+fn check_policy(
+    router: &Router,
+    rules: &AttemptRules,
+    dead_letters: Option<&Namespace>,
+) -> Result<(), OpenError> {
+    if router.policy.get().is_some_and(|policy| !policy.is(rules, dead_letters)) {
+        return Err(OpenError::Conflict { channel: router.namespace.clone() });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::two;
+
+    /// As if several threads had found the router without a policy at the same time.
+    #[tokio::test(start_paused = true)]
+    async fn senders_that_are_opened_at_once_conflict_only_if_their_policies_differ() {
+        let (_network, a, _b) = two().await;
+        let router = a.inner().acquire_router(Namespace::new("jobs").unwrap()).unwrap();
+        let install = |attempts| {
+            let rules = AttemptRules { attempts: Some(attempts), backoff: None };
+            a.inner().install_policy(&router, Policy { rules, dead_letters: None })
+        };
+
+        install(2).unwrap();
+        install(2).unwrap();
+        assert!(matches!(install(3), Err(OpenError::Conflict { .. })));
+    }
 }
