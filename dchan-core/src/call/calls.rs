@@ -505,8 +505,7 @@ impl Answer {
                 match decoded {
                     Ok(response) => (status, response.body),
                     Err(why) => {
-                        let (node, _) = host.process();
-                        log_difference(service, node, &why);
+                        log_difference(service, announced_type.sending_node(), &why);
                         (status, None)
                     }
                 }

@@ -225,6 +225,11 @@ impl AnnouncedType {
         Self { namespace: namespace.clone(), from, described }
     }
 
+    /// The node that has announced the type.
+    pub(crate) fn sending_node(&self) -> NodeId {
+        self.from
+    }
+
     /// Whether messages of the type need no more checks: it fits that of the receiver, or cannot be compared. `false`
     /// also before the first message was decoded.
     pub(crate) fn fits(&self) -> bool {

@@ -14,7 +14,11 @@ use tracing::{
     subscriber::{DefaultGuard, NoSubscriber},
 };
 
-use crate::node::tests::{jobs::soon, two};
+use crate::{
+    CallError, Client,
+    call::service,
+    node::tests::{jobs::soon, two},
+};
 
 /// Keeps the lines of this thread.
 #[derive(Clone, Default)]
@@ -122,4 +126,21 @@ async fn strangers_leave_five_lines_a_minute_for_each_channel_and_a_number() {
             assert_eq!(more, [["95"]], "{channel}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_of_another_type_is_logged_with_the_node_of_its_server() {
+    // All tests of this process share the limit for these lines. A later time than theirs begins a new interval.
+    tokio::time::sleep(Duration::from_secs(7 * 24 * 3600)).await;
+
+    let (capture, _guard) = Capture::start();
+    let (_network, a, b) = two().await;
+    let _server = b.serve("text", |n: u64| async move { n.to_string() }).await.unwrap();
+    let client: Client<u64, (u32, u32)> = a.client("text").await.unwrap();
+    let answer = soon("an answer", client.call(7)).await;
+    assert_eq!(answer, Err(CallError::WrongAnswer { is_encoded: true }));
+
+    let channel = service("text").unwrap().to_string();
+    let text = "messages dropped: sender and receiver have different types";
+    assert_eq!(capture.lines(&channel, text, ["peer"]), [[b.id().to_string()]]);
 }
