@@ -50,6 +50,12 @@ impl<'de> Deserializer<'de> for Name<'_, 'de> {
         visitor.visit_borrowed_str(self.name)
     }
 
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        // A later key may be longer, and some versions of postcard would return its first character.
+        *self.is_plain = false;
+        visitor.visit_borrowed_str(self.name)
+    }
+
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         *self.is_plain = false;
         visitor.visit_some(self)
@@ -74,7 +80,7 @@ impl<'de> Deserializer<'de> for Name<'_, 'de> {
     }
 
     serde::forward_to_deserialize_any! {
-        char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map struct identifier
+        str string bytes byte_buf unit unit_struct seq tuple tuple_struct map struct identifier
         ignored_any
     }
 }

@@ -140,6 +140,15 @@ fn equal_bytes_are_not_equal_values() {
 }
 
 #[test]
+fn a_key_of_one_character_says_nothing_about_later_keys() {
+    let (mut sent, received) = (Sent::default(), Received::default());
+    let message = sent.send(&BTreeMap::from([("a", 1u8)]));
+    let got: BTreeMap<char, u8> = received.get(&message).unwrap();
+    assert_eq!(got, BTreeMap::from([('a', 1)]));
+    assert!(!received.plain.is_trusted::<BTreeMap<char, u8>>(&message.bytes));
+}
+
+#[test]
 fn an_alias_hides_no_moved_field() {
     types! {
         struct Abc { a: u8, b: u8, c: u8 }
