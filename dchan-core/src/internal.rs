@@ -15,7 +15,7 @@ pub use crate::{
     channel::describe_panic,
     lane::{Attempt, JobOutcome},
     node::{
-        BegunJob, Farewell, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender,
+        BegunJob, FencedOutcome, FinalCalls, JobState, LentJob, Loan, QueueHost, QueueSender,
         QueuedJob,
     },
     spans::{OpenSpan, begin_pushing},

@@ -114,7 +114,7 @@ impl LogLimit {
     }
 
     /// Whether there are suppressed lines that were not reported yet.
-    pub(crate) fn is_holding(&self) -> bool {
+    pub(crate) fn has_suppressed(&self) -> bool {
         self.kinds.lock().values().any(|counts| counts.suppressed > 0)
     }
 }

@@ -423,8 +423,9 @@ impl Node {
             #[cfg(feature = "queue")]
             let result = {
                 self.local_queues.stop();
-                let farewells = vec![self.announcer.farewell(), self.replicated.begin_shutdown()];
-                let result = QueueHost(&self.core).shutdown(time, farewells).await;
+                let final_calls =
+                    vec![self.announcer.final_calls(), self.replicated.begin_shutdown()];
+                let result = QueueHost(&self.core).shutdown(time, final_calls).await;
 
                 // A local queue that is still being opened must be registered before it can be closed.
                 self.local_queues.opened().await;

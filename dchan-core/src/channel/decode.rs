@@ -452,7 +452,7 @@ impl ReassemblyBuffer {
 /// Returns the encoded value behind the header block of a message. Stores the block's headers if `headers` is `Some`.
 #[inline]
 fn skip_block<'a>(message: &'a [u8], headers: &mut Option<Headers>) -> &'a [u8] {
-    let Some((block, value)) = HeaderBlock::split_checked(message) else {
+    let Some((block, value)) = HeaderBlock::split_validated(message) else {
         return message;
     };
     if let Some(headers) = headers {

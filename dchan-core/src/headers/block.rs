@@ -32,7 +32,7 @@ impl<'a> HeaderBlock<'a> {
     /// Splits a message into the block before it and its value. `None` if the block is damaged or too large.
     #[inline]
     pub(crate) fn split(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (block, value) = Self::split_checked(message)?;
+        let (block, value) = Self::split_validated(message)?;
         if block.is_valid_ascii() || block.is_valid() {
             Some((block, value))
         } else {
@@ -68,7 +68,7 @@ impl<'a> HeaderBlock<'a> {
     /// Like [`split`](Self::split), but does not check the entries. This is for a message that was validated when it
     /// arrived.
     #[inline]
-    pub(crate) fn split_checked(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    pub(crate) fn split_validated(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (block, value) = take_part(message)?;
         Some((Self(block), value))
     }

@@ -43,7 +43,7 @@ impl NodeGuard {
     }
 
     /// Creates a guard that does not keep the node running, for channels that the node opens itself.
-    pub(super) fn non_owning(inner: Arc<Inner>) -> Self {
+    pub(super) fn that_lets_stop(inner: Arc<Inner>) -> Self {
         Self { inner, is_started: AtomicBool::new(true), is_owner: false }
     }
 

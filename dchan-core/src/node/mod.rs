@@ -72,7 +72,7 @@ pub use open::{OpenReceiver, OpenSender};
 pub use queue::{
     BegunJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
 };
-pub use shutdown::{Farewell, ShutdownError};
+pub use shutdown::{FinalCalls, ShutdownError};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};
 
@@ -299,7 +299,7 @@ impl Node {
     /// Returns a handle that does not keep the node running, for components that the node itself owns.
     #[doc(hidden)]
     pub fn that_lets_stop(&self) -> Self {
-        Self { guard: Arc::new(NodeGuard::non_owning(self.inner().clone())) }
+        Self { guard: Arc::new(NodeGuard::that_lets_stop(self.inner().clone())) }
     }
 
     /// Returns the id of the node.

@@ -45,7 +45,7 @@ impl Node {
     }
 
     /// Like [`serve_nodes`](Self::serve_nodes), but a graceful shutdown closes the service only after the workers have
-    /// finished and the [farewells](crate::internal::Farewell) are over. It does not wait for the handlers.
+    /// finished and the [final calls](crate::internal::FinalCalls) are over. It does not wait for the handlers.
     #[doc(hidden)]
     pub fn serve_nodes_to_the_end<Req, F, Fut>(
         &self,
@@ -155,7 +155,7 @@ impl Inner {
         inboxes.insert(id, inbox.clone());
         drop(inboxes);
 
-        let host = Arc::new(NodeGuard::non_owning(self.clone()));
+        let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
         let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None);
         let server = Serving { worker, handler, calls: self.calls.clone() }.start("node");
         self.node_services.lock().push(server);
@@ -323,7 +323,7 @@ impl Inner {
         self.calls.listen_for(limit);
         self.connect(&router, id, node);
 
-        let host = Arc::new(NodeGuard::non_owning(self.clone()));
+        let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
         let sender = Sender::<Request<Req>>::new(router.clone(), host, false);
         let client = Client::<Req, Resp>::new("node", sender, self.calls.clone());
         clients.insert(id, NodeClient { router, client: Box::new(client.clone()) });

@@ -178,7 +178,7 @@ impl Inner {
             }
 
             // Lines that are not due yet are left for the next check.
-            if peer.log.is_holding() {
+            if peer.log.has_suppressed() {
                 self.shared.noisy.lock().insert(peer.id);
             }
         }

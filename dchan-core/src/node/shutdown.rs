@@ -42,7 +42,7 @@ pub enum ShutdownError {
 }
 
 /// The last calls of a node to an internal service of other nodes. They are made after its workers have finished.
-pub struct Farewell {
+pub struct FinalCalls {
     /// The share of the shutdown's time that the calls may take, from 0 to 1. They end at the latest when 85% of that time
     /// have passed.
     pub share: f64,
@@ -50,7 +50,7 @@ pub struct Farewell {
     pub calls: BoxFuture<'static, ()>,
 }
 
-impl Farewell {
+impl FinalCalls {
     /// Makes the calls, and abandons them when their share of `shutdown_time` is used up.
     async fn run(self, shutdown_time: Duration) {
         // Unlike `clamp`, this also turns NaN into 0. `mul_f64` would panic on it.
@@ -60,15 +60,15 @@ impl Farewell {
 }
 
 impl QueueHost<'_> {
-    /// Like [`Node::shutdown_within`], with farewells, which run concurrently. `time` defaults to the timeout of
+    /// Like [`Node::shutdown_within`], with final calls, which run concurrently. `time` defaults to the timeout of
     /// [`Node::shutdown`].
     pub fn shutdown(
         self,
         time: Option<Duration>,
-        farewells: Vec<Farewell>,
+        final_calls: Vec<FinalCalls>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let time = time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT);
-        self.0.clone().shutdown_boxed(time, farewells)
+        self.0.clone().shutdown_boxed(time, final_calls)
     }
 }
 
@@ -117,17 +117,17 @@ impl Node {
     fn shutdown_boxed(
         self,
         time: Duration,
-        farewells: Vec<Farewell>,
+        final_calls: Vec<FinalCalls>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let runtime = self.inner().shared.runtime.clone();
-        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_unboxed(time, farewells))))
+        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_unboxed(time, final_calls))))
     }
 
     /// Implements [`shutdown_within`](Self::shutdown_within). Only [`shutdown_boxed`](Self::shutdown_boxed) calls it.
     async fn shutdown_unboxed(
         self,
         time: Duration,
-        farewells: Vec<Farewell>,
+        final_calls: Vec<FinalCalls>,
     ) -> Result<(), ShutdownError> {
         let inner = self.inner().clone();
 
@@ -145,10 +145,10 @@ impl Node {
         let time = time.min(MAX_SHUTDOWN_TIMEOUT);
         let deadlines = Deadlines::from_now(time);
 
-        // 1. Workers and servers finish what they have begun. The farewells need channels, which are still open.
+        // 1. Workers and servers finish what they have begun. The final calls need channels, which are still open.
         let _late = timeout_at(deadlines.finish_work, inner.finish_work()).await;
-        let farewells = join_all(farewells.into_iter().map(|farewell| farewell.run(time)));
-        let _late = timeout_at(deadlines.settle, farewells).await;
+        let final_calls = join_all(final_calls.into_iter().map(|calls| calls.run(time)));
+        let _late = timeout_at(deadlines.settle, final_calls).await;
 
         // 2. Senders close, and receivers return the messages that the application has not taken.
         let before = inner.close_channels();
@@ -194,7 +194,7 @@ struct Deadlines {
     /// At 80%, so that a slow job leaves some time for settling accepted messages. Such a job is returned to its
     /// sender, and counts as started.
     finish_work: Instant,
-    /// At 85%, for the farewells, for settling accepted messages, and for closing the lanes.
+    /// At 85%, for the final calls, for settling accepted messages, and for closing the lanes.
     settle: Instant,
     /// At 90%, for leaving the membership view.
     leave: Instant,

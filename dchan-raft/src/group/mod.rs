@@ -234,7 +234,7 @@ impl<S: StateMachine> Term<S> {
 
     /// Returns how many more bytes a majority of the disks can take before they [lack space](Self::lack_of_room), if the
     /// system tells. It is cheap.
-    pub fn spare_room(&self) -> Option<u64> {
+    pub fn spare_space(&self) -> Option<u64> {
         self.leadership.spare_space()
     }
 

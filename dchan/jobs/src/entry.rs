@@ -60,7 +60,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Op {
     /// A bundle of a client's commands, which takes effect once.
-    Batch(BatchId, Vec<Step>),
+    Bundle(BundleId, Vec<Step>),
     /// One part of a large job, whose push follows.
     Part { upload: u64, index: u32, payload: u32 },
     /// Drops the parts of a job whose push was refused.
@@ -136,7 +136,8 @@ pub(crate) enum Return {
 
 /// Identifies a bundle of commands, so that a repeat is recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BatchId {
+#[serde(rename = "BatchId")]
+pub(crate) struct BundleId {
     /// The random id of the client's session.
     pub(crate) session: u64,
     /// Counts the bundles of the session.
@@ -431,7 +432,7 @@ impl Op {
     fn format(&self) -> Format {
         match self {
             Self::Grant { .. } | Self::Revoke { .. } | Self::RestoreToken(_) => Format::Two,
-            Self::Batch(_, steps) => steps.iter().map(Step::format).max().unwrap_or_default(),
+            Self::Bundle(_, steps) => steps.iter().map(Step::format).max().unwrap_or_default(),
             _ => Format::One,
         }
     }

@@ -20,17 +20,17 @@
 //! | `internal` | the list of what the other dchan crates use |
 //!
 //! ```text
-//! push:    api/handle → client/session (batch) ⇒ node/member → leader/proposer (one entry, fsync on a majority) → state → answer
+//! push:    api/handle → client/session (bundle) ⇒ node/member → leader/proposer (one entry, fsync on a majority) → state → answer
 //! deliver: state (lent) → leader/feeder (reserve a slot, read the job) → router → lane ⇒ Worker
 //! finish:  Job::done ⇒ leader/feeder → leader/agenda → the next entry → state (the job's content is released)
 //! ```
 //!
-//! 1. **Batch.** `client/session` sends all pushes that have gathered on a node as one request. A job above 256 KiB first
+//! 1. **Bundle.** `client/session` sends all pushes that have gathered on a node as one request. A job above 256 KiB first
 //!    sends its parts, on another service.
 //! 2. **Propose.** The leader commits one entry at a time. `leader/proposal` fills it with the outcomes and requests on
 //!    the agenda, and `leader/lending` adds the *loans* of the next jobs. A job is usually lent in the entry of its push.
 //! 3. **Apply.** Each member applies the entry. The job's content stays in the log's files, and the state holds 48 bytes
-//!    and its indexes. `state/sessions` recognises a batch that a client has repeated.
+//!    and its indexes. `state/sessions` recognises a bundle that a client has repeated.
 //! 4. **Deliver.** The queue's feeder sends lent jobs to workers. Only the leader knows which lent jobs are running
 //!    (`leader/loans`).
 //! 5. **Finish.** The outcome waits up to 5 ms for an entry. The job counts as running until that entry is committed.

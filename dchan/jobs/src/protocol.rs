@@ -17,7 +17,7 @@ use crate::{
     JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus,
     base::content::PART_LEN,
     entry::{
-        BatchId, Cursor, Format, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions,
+        BundleId, Cursor, Format, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions,
         Recurring, RestorePosition, Settings,
         backup::{Additions, Head, Record},
         millis,
@@ -47,9 +47,9 @@ pub(crate) const WALL_CLOCK: u8 = 48;
 pub(crate) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
 
 /// The maximum number of commands in a bundle.
-pub(crate) const MAX_BATCH_COMMANDS: usize = 1024;
+pub(crate) const MAX_BUNDLE_COMMANDS: usize = 1024;
 /// The limit for the [weights](Command::weight) of the commands in a bundle.
-pub(crate) const MAX_BATCH_WEIGHT: usize = 512 << 10;
+pub(crate) const MAX_BUNDLE_WEIGHT: usize = 512 << 10;
 /// The weight of a request, without its commands or its content.
 const REQUEST_WEIGHT: usize = 64;
 /// The weight of a command, without the name of its queue and its fields of variable length.
@@ -76,7 +76,8 @@ pub(crate) const MAX_ENDS: usize = 500;
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// A bundle of commands that format 1 has.
-    Batch(BatchId, Vec<Command>),
+    #[serde(rename = "Batch")]
+    Bundle(BundleId, Vec<Command>),
     /// One of the first parts of a large job. The push has the rest of its content.
     Part {
         upload: u64,
@@ -87,7 +88,8 @@ pub(crate) enum Request {
     Outcomes(Vec<FencedOutcome>),
     Query(Query),
     /// A bundle with a command that needs format 2 or a later one.
-    Batch2(BatchId, Vec<Command>),
+    #[serde(rename = "Batch2")]
+    Bundle2(BundleId, Vec<Command>),
     Lease(LeaseRequest),
     Backup(BackupRequest),
     /// Makes the tokens of singletons exceed the last one of a backup.
@@ -255,7 +257,7 @@ pub(crate) enum Query {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The outcome of each command. `seen` is for the next [`BatchId`]. `refusals` explains each [`Outcome::Full`], and
+    /// The outcome of each command. `seen` is for the next [`BundleId`]. `refusals` explains each [`Outcome::Full`], and
     /// `full` sums them up for the clients of release 0.5 and before.
     Applied {
         outcomes: Vec<Outcome>,
@@ -360,17 +362,17 @@ pub(crate) struct ContentPart {
 
 impl Request {
     /// Returns the request for a bundle, in a variant that release 0.4 can decode only if it knows all the commands.
-    pub(crate) fn batch(id: BatchId, commands: Vec<Command>) -> Self {
+    pub(crate) fn bundle(id: BundleId, commands: Vec<Command>) -> Self {
         match format_of(&commands) {
-            Format::One => Self::Batch(id, commands),
-            Format::Two | Format::Three => Self::Batch2(id, commands),
+            Format::One => Self::Bundle(id, commands),
+            Format::Two | Format::Three => Self::Bundle2(id, commands),
         }
     }
 
     /// Returns the commands of a bundle, and none for any other request.
     pub(crate) fn commands(&self) -> &[Command] {
         match self {
-            Self::Batch(_, commands) | Self::Batch2(_, commands) => commands,
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => commands,
             _ => &[],
         }
     }
@@ -378,8 +380,8 @@ impl Request {
     /// Returns the format that the queues need for this request.
     pub(crate) fn format(&self) -> Format {
         match self {
-            Self::Batch(_, commands) => format_of(commands),
-            Self::Batch2(_, commands) => format_of(commands).max(Format::Two),
+            Self::Bundle(_, commands) => format_of(commands),
+            Self::Bundle2(_, commands) => format_of(commands).max(Format::Two),
             Self::Lease(_) | Self::RestoreToken(_) => Format::Two,
             Self::Part { .. } | Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => Format::One,
         }
@@ -388,7 +390,7 @@ impl Request {
     /// Returns the service to which the request is sent.
     pub(crate) fn service(&self) -> u8 {
         match self {
-            Self::Batch(..) | Self::Batch2(..) | Self::Outcomes(_) | Self::RestoreToken(_) => {
+            Self::Bundle(..) | Self::Bundle2(..) | Self::Outcomes(_) | Self::RestoreToken(_) => {
                 COMMANDS
             }
             Self::Part { .. } | Self::Backup(_) => PARTS,
@@ -400,14 +402,14 @@ impl Request {
     /// the maximum size of a job, in bytes.
     pub(crate) fn check(&self, limit: u64) -> Result<(), String> {
         let is_within_limits = match self {
-            Self::Batch(_, commands) | Self::Batch2(_, commands) => {
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => {
                 for command in commands {
                     command.action.check()?;
                 }
 
                 let weight: usize = commands.iter().map(Command::weight).sum();
-                commands.len() <= MAX_BATCH_COMMANDS
-                    && weight <= MAX_BATCH_WEIGHT
+                commands.len() <= MAX_BUNDLE_COMMANDS
+                    && weight <= MAX_BUNDLE_WEIGHT
                     && commands.iter().all(Command::has_short_texts)
             }
             Self::Part { index, content, .. } => {
@@ -441,7 +443,7 @@ impl Request {
     /// Returns an upper bound for the bytes that the request adds to an entry.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Batch(_, commands) | Self::Batch2(_, commands) => {
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => {
                 REQUEST_WEIGHT + commands.iter().map(Command::weight).sum::<usize>()
             }
             Self::Part { content, .. } => REQUEST_WEIGHT + content.len(),
@@ -451,10 +453,10 @@ impl Request {
     }
 
     /// Returns whether the request is a reason to found the Raft group if the cluster has none.
-    pub(crate) fn needs_group(&self) -> bool {
+    pub(crate) fn needs_raft_group(&self) -> bool {
         match self {
-            Self::Batch(_, commands) | Self::Batch2(_, commands) => {
-                commands.iter().any(|command| command.action.needs_group())
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => {
+                commands.iter().any(|command| command.action.needs_raft_group())
             }
             Self::Part { .. } | Self::RestoreToken(_) => true,
             Self::Lease(lease) => matches!(lease.action, LeaseAction::Acquire(_)),
@@ -465,7 +467,7 @@ impl Request {
 
 impl Action {
     /// Returns whether the action is a reason to found the Raft group if the cluster has none.
-    fn needs_group(&self) -> bool {
+    fn needs_raft_group(&self) -> bool {
         matches!(
             self,
             Self::Open(_)
@@ -518,7 +520,7 @@ impl Action {
             | Self::RunSchedule(name, _) => check_name("schedule", name),
             Self::Schedule(name, recurring) => recurring.check(name),
             Self::Restore(_, encoded) => {
-                if encoded.len() <= MAX_BATCH_WEIGHT
+                if encoded.len() <= MAX_BUNDLE_WEIGHT
                     && let Some(records) = dchan_core::decode::<Vec<Record>>(encoded)
                 {
                     check_records(&records)
@@ -552,7 +554,7 @@ impl Recurring {
 /// Checks the records of one section of a backup against the limits of the commands that they stand for.
 pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
     let weight: usize = records.iter().map(Record::weight).sum();
-    if weight > MAX_BATCH_WEIGHT {
+    if weight > MAX_BUNDLE_WEIGHT {
         return Err("a section of the backup is too large".into());
     }
 

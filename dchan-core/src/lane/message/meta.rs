@@ -107,7 +107,7 @@ impl Meta {
         }
         *flags = flags.without(Flags::HEADERS);
 
-        let Some((block, value)) = HeaderBlock::split_checked(first) else {
+        let Some((block, value)) = HeaderBlock::split_validated(first) else {
             return;
         };
         let (headers, node) = block.entries();

@@ -65,7 +65,7 @@ pub struct Loan {
 impl QueueSender {
     pub(super) fn open(node: &Node, name: &str, choice: Choice) -> Result<Self, OpenError> {
         let router = node.inner().acquire_router_with(Namespace::new(name)?, choice)?;
-        let host = NodeGuard::non_owning(node.inner().clone());
+        let host = NodeGuard::that_lets_stop(node.inner().clone());
         Ok(Self { router, host, outcomes: Arc::default() })
     }
 

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     Headers, JobId, JobOutcome, JobState, Namespace, Node, QueueSender, QueuedJob, StoredMessage,
     Worker,
-    internal::{Farewell, FencedOutcome, Loan, QueueHost},
+    internal::{FencedOutcome, FinalCalls, Loan, QueueHost},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -217,12 +217,12 @@ async fn a_leader_that_shuts_down_reports_its_running_job_and_loses_no_worker() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn farewells_run_concurrently_within_their_shares() {
+async fn final_calls_run_concurrently_within_their_shares() {
     for (shares, seconds) in [([0.1, 0.2], 20), ([0.1, 1.0], 85), ([f64::NAN, -1.0], 0)] {
         let Cluster { a: node, .. } = Cluster::start().await;
-        let farewells = shares.map(|share| Farewell { share, calls: pending().boxed() });
+        let final_calls = shares.map(|share| FinalCalls { share, calls: pending().boxed() });
         let before = Instant::now();
-        QueueHost(&node).shutdown(Some(100 * SECOND), farewells.into()).await.unwrap();
+        QueueHost(&node).shutdown(Some(100 * SECOND), final_calls.into()).await.unwrap();
         assert_eq!(before.elapsed().as_secs(), seconds);
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     entry::JobNumber,
     info::exported::ExportedJob,
     leader::describe_for_export,
-    state::{Job, Phase, State, group_time},
+    state::{Job, Phase, State, raft_time},
 };
 
 /// The replicated queues as one copy has them, including entries that may not be committed. Its methods block.
@@ -133,7 +133,7 @@ impl StoppedQueues {
         } else {
             job.phase.idle_state()
         };
-        let description = describe_for_export(state, number, job, shown, group_time(self.0.now()));
+        let description = describe_for_export(state, number, job, shown, raft_time(self.0.now()));
         let retries = state.jobs().retries(number).clone();
         Ok(ExportedJob::new(description, retries, headers, message))
     }

@@ -20,8 +20,8 @@ use super::{
     leader_search::{Attempts, LeaderSearch},
 };
 use crate::{
-    entry::{BatchId, Format, Outcome},
-    protocol::{Answer, Cause, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request},
+    entry::{BundleId, Format, Outcome},
+    protocol::{Answer, Cause, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT, Refusal, Request},
 };
 
 /// How often the sending task yields without getting a command, before it stops waiting for the callers of its last bundle.
@@ -58,7 +58,7 @@ pub(super) struct Session {
 struct Waiting {
     commands: VecDeque<(Command, Caller)>,
     /// The id of the last bundle. It is `None` while the sending task runs, which has the id for that time.
-    last_id: Option<BatchId>,
+    last_id: Option<BundleId>,
     /// The format that the queues are known to have. Commands that need a later one get bundles of their own, because a
     /// bundle is refused as a whole.
     format: Format,
@@ -81,7 +81,7 @@ impl Waiting {
         let mut newest = None;
         let mut weight = 0;
 
-        while commands.len() < MAX_BATCH_COMMANDS
+        while commands.len() < MAX_BUNDLE_COMMANDS
             && let Some((command, caller)) = self.commands.pop_front()
         {
             // The caller has dropped its future, which withdraws a command that is not sent yet.
@@ -92,7 +92,7 @@ impl Waiting {
             // The first command is taken whatever it weighs, so that it cannot block those behind it.
             weight += command.weight();
             if let Some(first) = commands.first()
-                && (weight > MAX_BATCH_WEIGHT
+                && (weight > MAX_BUNDLE_WEIGHT
                     || self.format_for(first) != self.format_for(&command))
             {
                 self.commands.push_front((command, caller));
@@ -116,7 +116,7 @@ impl Waiting {
 impl Session {
     /// Call it in the node's runtime.
     pub(super) fn new(search: Arc<LeaderSearch>) -> Arc<Self> {
-        let id = BatchId { session: environment::unpredictable(), sequence: 0, seen: 0 };
+        let id = BundleId { session: environment::unpredictable(), sequence: 0, seen: 0 };
         let waiting = Waiting { commands: VecDeque::new(), last_id: Some(id), format: Format::One };
         Arc::new(Self { search, runtime: Handle::current(), waiting: Mutex::new(waiting) })
     }
@@ -150,7 +150,7 @@ impl Session {
     }
 
     /// The sending task: sends bundles until no command waits. `id` is that of the session's last bundle.
-    async fn send_all(self: Arc<Self>, mut id: BatchId) {
+    async fn send_all(self: Arc<Self>, mut id: BundleId) {
         let mut last_answer = None;
         while let Some(Bundle { commands, callers, newest }) = self.next_bundle(id) {
             // Waiting behind bundles that succeed does not count towards the timeout.
@@ -158,7 +158,7 @@ impl Session {
             let mut attempts = Attempts::since(since);
 
             id.sequence += 1;
-            let mut request = Request::batch(id, commands);
+            let mut request = Request::bundle(id, commands);
             let sent = self.send(&mut id, &mut request, &mut attempts).await;
 
             // Each caller that is about to get its answer may well submit another command.
@@ -179,7 +179,7 @@ impl Session {
                 }
             }
 
-            self.gather(expected.min(MAX_BATCH_COMMANDS)).await;
+            self.gather(expected.min(MAX_BUNDLE_COMMANDS)).await;
         }
     }
 
@@ -231,7 +231,7 @@ impl Session {
     }
 
     /// Takes the bundle that follows `last_id`. If there is none, the sending task must end.
-    fn next_bundle(&self, last_id: BatchId) -> Option<Bundle> {
+    fn next_bundle(&self, last_id: BundleId) -> Option<Bundle> {
         let mut waiting = self.waiting.lock();
         let bundle = waiting.take_bundle();
 
@@ -246,7 +246,7 @@ impl Session {
     /// Sends one bundle, and returns the result of each command. Takes over the `seen` of each answer into `id`.
     async fn send(
         &self,
-        id: &mut BatchId,
+        id: &mut BundleId,
         request: &mut Request,
         attempts: &mut Attempts,
     ) -> Result<Vec<Result<Outcome, Refused>>, ClientError> {
@@ -269,7 +269,7 @@ impl Session {
                     // The founders do not know this session, and cannot tell whether the bundle is a repeat. If no
                     // attempt can have run, it is none, and the leader's `seen` lets them accept it as a new one.
                     match request {
-                        Request::Batch(sent_id, _) | Request::Batch2(sent_id, _)
+                        Request::Bundle(sent_id, _) | Request::Bundle2(sent_id, _)
                             if has_seen_more && !attempts.may_have_run =>
                         {
                             *sent_id = *id;

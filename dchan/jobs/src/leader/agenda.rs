@@ -18,7 +18,7 @@ use crate::{
     info::truncated,
     options::limits::Limits,
     protocol::{Answer, MAX_REASON_LEN, Request},
-    state::{Job, Options, PacedState, QueueNumber, State, group_time},
+    state::{Job, Options, PacedState, QueueNumber, State, raft_time},
     targets,
 };
 
@@ -74,7 +74,7 @@ impl Agenda {
         }
 
         for key in state.schedules().keys() {
-            agenda.timetable.update(state, key, group_time(now));
+            agenda.timetable.update(state, key, raft_time(now));
         }
 
         for name in state.singletons().holders.keys() {

@@ -19,7 +19,7 @@ use super::Leader;
 use crate::{
     entry::backup::{Additions, Head, encode},
     protocol::{Answer, BackupRequest},
-    state::{LaterTables, Snapshot, group_time},
+    state::{LaterTables, Snapshot, raft_time},
     targets,
     view::budget::Budget,
 };
@@ -94,7 +94,7 @@ fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
 }
 
 fn take_snapshot(leader: &Leader) -> Result<Snapshot, String> {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     let wall = leader.wall_clock.now();
 
     leader.with(|agenda, state| {
@@ -181,7 +181,7 @@ async fn keep_if_it_fits(leader: &Leader, snapshot: Snapshot) -> Result<Snapshot
 
     // The backups share the memory that the queues leave, in equal parts.
     let backups = leader.backups.lock().values().filter(|task| !task.is_closed()).count();
-    let share = budget.room_for_backups(used) / backups.max(1) as u64;
+    let share = budget.memory_for_backups(used) / backups.max(1) as u64;
 
     // Measuring and freeing both take long for many jobs.
     let measuring = environment::spawn_reading(move || {

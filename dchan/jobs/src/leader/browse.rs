@@ -10,7 +10,7 @@ use crate::{
     entry::{JobNumber, Millis},
     info::listed::{FoundJob, JobList, JobView, MAX_COUNTED, Selection},
     protocol::Answer,
-    state::{Job, Phase, QueueNumber, State, group_time},
+    state::{Job, Phase, QueueNumber, State, raft_time},
 };
 
 /// The maximum number of jobs in one answer.
@@ -20,7 +20,7 @@ const READ_TIME: Duration = Duration::from_millis(50);
 
 /// Answers with one page of jobs and their excerpts. Returns `None` if the runtime is shutting down.
 pub(super) async fn list(leader: Arc<Leader>, selection: &Selection) -> Option<Answer> {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     let Some(mut list) = leader.with(|agenda, state| select(agenda, state, selection, now)) else {
         return Some(Answer::Browsed(None));
     };
@@ -34,7 +34,7 @@ pub(super) async fn list(leader: Arc<Leader>, selection: &Selection) -> Option<A
 
 /// Looks for an id in one queue, or in all.
 pub(super) fn find(leader: &Leader, queue: Option<&Namespace>, id: JobId) -> Vec<FoundJob> {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     leader.with(|agenda, state| match queue {
         Some(name) => {
             let found =
@@ -114,7 +114,7 @@ fn view(lending: &Lending, state: &State, number: JobNumber, now: Millis) -> Opt
         job: describe(state, number, job, lending.state_of(number, job), now),
         max_attempts: Some(state.retry_policy(number, job).attempts)
             .filter(|most| *most < u32::MAX),
-        runtime: lending.loans.running_since(number).map(group_time).map(since),
+        runtime: lending.loans.running_since(number).map(raft_time).map(since),
         failed_ago: (job.phase == Phase::Failed).then(|| since(job.time)),
         excerpt: None,
     })

@@ -18,7 +18,7 @@ use crate::{
     entry::Millis,
     options::timing::Rule,
     protocol::WALL_CLOCK,
-    state::{State, group_time},
+    state::{State, raft_time},
     targets,
 };
 
@@ -46,7 +46,7 @@ pub(super) async fn run(leader: &Leader) {
         let comparison = compare(leader).await;
         match comparison {
             Comparison::Agreed(offset) => {
-                let now = group_time(leader.raft.now());
+                let now = raft_time(leader.raft.now());
                 leader.with(|agenda, state| agenda.timetable.set_offset(offset, state, now));
                 leader.has_news.notify_one();
             }
@@ -105,7 +105,7 @@ async fn ask_offset(leader: &Leader, founder: NodeId) -> Result<i64, CallError> 
 
 /// Returns the offset of a wall clock that shows this time now.
 fn offset_of(leader: &Leader, wall: Millis) -> i64 {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     (wall as i64).wrapping_sub(now as i64)
 }
 

@@ -18,7 +18,7 @@ use crate::{
     JobStatus, Priority, QueueJob, ScheduleStatus,
     entry::{JobNumber, Millis},
     info::listed::age,
-    state::{QueueNumber, Schedule, ScheduleKey, State, group_time},
+    state::{QueueNumber, Schedule, ScheduleKey, State, raft_time},
 };
 
 const MAX_SHOWN_GROUPS: usize = 5;
@@ -62,7 +62,7 @@ impl Leader {
             dispatch.held_back_by = limit.into();
         }
 
-        dispatch.priorities = priority_rows(lending, state, queue, group_time(now));
+        dispatch.priorities = priority_rows(lending, state, queue, raft_time(now));
         dispatch.groups = group_rows(state, queue);
         dispatch.schedules = self.schedule_rows(agenda, state, queue, now);
         Some(dispatch)
@@ -140,7 +140,7 @@ impl Leader {
             return wall;
         }
 
-        let now = group_time(self.raft.now());
+        let now = raft_time(self.raft.now());
         self.wall_clock.now().saturating_add(time).saturating_sub(now)
     }
 }

@@ -8,7 +8,7 @@ use super::{Leader, queries::describe};
 use crate::{
     JobState, QueueJob,
     entry::JobNumber,
-    state::{Phase, State, group_time},
+    state::{Phase, State, raft_time},
 };
 
 /// A job that never gives up counts as stuck after so many attempts.
@@ -94,7 +94,7 @@ impl Leader {
 
     /// Lists the failed jobs of all queues.
     pub fn failed_jobs(&self) -> Vec<(Namespace, QueueJob)> {
-        let now = group_time(self.raft.now());
+        let now = raft_time(self.raft.now());
         self.raft.read(|state| {
             let mut failed = Vec::new();
             for queue in state.queues_after(None) {

@@ -37,7 +37,7 @@ use super::{
 use crate::{
     base::content,
     entry::{JobNumber, Return, millis},
-    state::{Job, Options, PacedState, QueueNumber, State, group_time},
+    state::{Job, Options, PacedState, QueueNumber, State, raft_time},
     targets,
 };
 
@@ -274,7 +274,7 @@ impl Feeder {
         lending.limits = limits;
         let may_be_outranked = std::mem::take(&mut lending.has_changed);
 
-        let now = group_time(now);
+        let now = raft_time(now);
         let has_expired = lending.loans.held().first_expiry().is_some_and(|at| at <= now);
         if has_new_limits || has_expired {
             self.give_back(agenda, state, |job| has_new_limits || job.expires <= now);
@@ -353,7 +353,7 @@ impl Feeder {
         if has_waiting && lending.may_run_low(state, number) {
             self.ask_for_loans(&mut agenda.needing_loans);
         }
-        let waited = Duration::from_millis(group_time(now).saturating_sub(job.time));
+        let waited = Duration::from_millis(raft_time(now).saturating_sub(job.time));
         lending.activity.waits.record(waited);
 
         let attempts = state.jobs().attempts(number, job);

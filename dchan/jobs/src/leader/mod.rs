@@ -76,7 +76,7 @@ use crate::{
     base::wall_clock::WallClock,
     entry::Format,
     protocol::{Answer, Request, needs_upgrade},
-    state::{PacedState, State, group_time},
+    state::{PacedState, State, raft_time},
     view::budget::Budget,
 };
 
@@ -245,7 +245,7 @@ impl Leader {
     }
 
     fn resources(&self) -> Resources {
-        Resources { budget: self.budget.borrow().clone(), spare_disk: self.term.spare_room() }
+        Resources { budget: self.budget.borrow().clone(), spare_disk: self.term.spare_space() }
     }
 
     /// Returns the number of recoveries of the cluster.
@@ -277,7 +277,7 @@ impl Leader {
 
     /// Moves the clocks of a test cluster forward, by `most` or until a tick, a delay or an expiry is due. Returns how far.
     pub fn skip(&self, most: Duration) -> Duration {
-        let now = group_time(self.raft.now());
+        let now = raft_time(self.raft.now());
         let step = self.with(|agenda, state| {
             let first_due = state.next_due().into_iter().chain(agenda.timetable.first_due()).min();
             let step = match first_due {

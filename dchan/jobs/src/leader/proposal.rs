@@ -33,7 +33,7 @@ use crate::{
     },
     options::retry::Retries,
     protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
-    state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, group_time},
+    state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
 };
 
 /// The limits for the parts of one entry. Together they stay below the size that Raft allows for an entry.
@@ -202,7 +202,7 @@ impl Builder<'_> {
             return;
         }
 
-        let now = group_time(self.conditions.now);
+        let now = raft_time(self.conditions.now);
         while self.tick_bytes < MAX_TICK_BYTES {
             let payload = self.next_payload();
             let due =
@@ -273,7 +273,7 @@ impl Builder<'_> {
         self.proposal.entry.format = self.proposal.entry.format.max(request.format());
 
         let op = match request {
-            Request::Batch(id, commands) | Request::Batch2(id, commands) => {
+            Request::Bundle(id, commands) | Request::Bundle2(id, commands) => {
                 let is_new = self.state.is_new(id);
                 let outline = BundleOutline::new(&commands, is_new);
 
@@ -284,7 +284,7 @@ impl Builder<'_> {
                     steps.push(self.resolve(command));
                 }
 
-                self.proposal.entry.ops.push(Op::Batch(id, steps));
+                self.proposal.entry.ops.push(Op::Bundle(id, steps));
                 return Waiter::Bundle(outline);
             }
             Request::Part { upload, index, content } => {
@@ -502,7 +502,7 @@ impl Builder<'_> {
 
         // The loans of a group are left to a later round if they depend on its rate, or on the removal of its cancelled jobs.
         let ready = self.state.jobs().ready();
-        if self.state.group_rates().get(queue).is_some() || ready.is_swept(queue, group) {
+        if self.state.group_rates().get(queue).is_some() || ready.is_being_swept(queue, group) {
             return false;
         }
         if self.state.throttle(queue).limits.per_group.is_none() {
@@ -553,7 +553,7 @@ impl Builder<'_> {
         }
 
         if let Some(key) = key {
-            let now = group_time(self.conditions.now);
+            let now = raft_time(self.conditions.now);
             let payload = self.next_payload();
             let tick = self.agenda.timetable.before_change(
                 self.state,

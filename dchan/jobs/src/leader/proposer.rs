@@ -25,7 +25,7 @@ use super::{
 use crate::{
     entry::{Millis, Op, Outcome},
     protocol::{Answer, Cause, Refusal},
-    state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, group_time},
+    state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, raft_time},
 };
 
 /// How often the proposer checks whether the disks and the leader's lease allow a tick again, in milliseconds.
@@ -84,7 +84,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             account(agenda, state, &proposal, &applied);
 
             for key in &applied.schedules {
-                agenda.timetable.update(state, key, group_time(conditions.now));
+                agenda.timetable.update(state, key, raft_time(conditions.now));
                 leader.has_schedules.notify_one();
             }
             if !state.jobs().cancelled().is_empty() {
@@ -137,7 +137,7 @@ fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Cond
 /// Returns when an entry is needed even without a request: for a tick, for what is due in the state, for an outcome that has
 /// waited long enough, or for the lease of a singleton.
 fn next_deadline(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Option<Instant> {
-    let now = group_time(conditions.now);
+    let now = raft_time(conditions.now);
 
     // A tick that cannot be made stays due, and would keep the proposer from sleeping.
     let earliest_tick = if conditions.full.is_some() || !conditions.has_leader_lease {

@@ -18,7 +18,7 @@ use crate::{
     },
     options::retry::Retries,
     protocol::{Answer, ContentPart, Copies, Query, Void},
-    state::{End, Job, Options, Phase, QueueNumber, State, group_time},
+    state::{End, Job, Options, Phase, QueueNumber, State, raft_time},
     view::budget::Budget,
 };
 
@@ -31,7 +31,7 @@ const CUT_SHORT: &str =
 
 /// Answers a query. Returns `None` if this member cannot read its files, or has lost its majority while it held the query.
 pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     let answer = match query {
         Query::Queues { after } => Answer::Queues(queues_after(leader, after.as_ref())),
         Query::Generation => Answer::Generation(leader.raft.read(State::generation)),
@@ -161,7 +161,7 @@ fn list(
     after: Option<JobNumber>,
     most: usize,
 ) -> Answer {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     let first = after.map_or(0, |after| after.saturating_add(1));
     let most = most.min(MAX_LISTED);
 
@@ -351,7 +351,7 @@ pub(crate) fn describe_for_export(
 }
 
 fn ends(leader: &Leader, jobs: &[(Namespace, JobId)]) -> Answer {
-    let now = group_time(leader.raft.now());
+    let now = raft_time(leader.raft.now());
     let ends = leader
         .raft
         .read(|state| jobs.iter().map(|(queue, job)| job_end(state, queue, *job, now)).collect());

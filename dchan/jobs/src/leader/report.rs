@@ -21,7 +21,7 @@ use crate::{
         excerpt::{excerpt, padded},
         listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
     },
-    state::{Phase, QueueNumber, State, group_time},
+    state::{Phase, QueueNumber, State, raft_time},
     targets,
 };
 
@@ -93,7 +93,7 @@ impl Leader {
     /// Returns the metrics of all queues, without those of the founders' copies.
     pub(crate) fn metrics(&self) -> QueueLeaderMetrics {
         let mut metrics = QueueLeaderMetrics::default();
-        let now = group_time(self.raft.now());
+        let now = raft_time(self.raft.now());
         metrics.full = self.lack_of_room().is_some();
         let resources = self.resources();
 
@@ -174,7 +174,7 @@ impl Leader {
 
     /// Adds the dispatch and the listed jobs to the report of a queue. Blocks.
     fn add_details(&self, queue: QueueNumber, report: &mut QueueReport) {
-        let now = group_time(self.raft.now());
+        let now = raft_time(self.raft.now());
         let found = self.with(|agenda, state| {
             report.dispatch = self.describe_dispatch(agenda, state, queue)?;
             let lending = agenda.queues.get_mut(&queue)?;

@@ -136,7 +136,7 @@ impl Member {
         }
 
         // The first request that creates something founds the group (protocol rule 65).
-        if request.needs_group() && self.is_unborn() {
+        if request.needs_raft_group() && self.is_unborn() {
             match self.group.found().await {
                 // The birth may have waited long for a node, so the client may have no time left to ask again. The request
                 // therefore waits here for the first election.

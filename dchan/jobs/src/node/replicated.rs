@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use dchan_core::{
     Node,
-    internal::{Farewell, QueueHost, environment},
+    internal::{FinalCalls, QueueHost, environment},
 };
 use dchan_raft::internal::GroupConfig;
 use tokio::{runtime::Handle, sync::watch};
@@ -80,7 +80,7 @@ impl Replicated {
     ///
     /// The returned calls are made once the workers have finished, and report their last outcomes. A new leader that has
     /// not learned of these would run the jobs again.
-    pub fn begin_shutdown(self: &Arc<Self>) -> Farewell {
+    pub fn begin_shutdown(self: &Arc<Self>) -> FinalCalls {
         self.is_stopping.send_replace(true);
 
         let mut stepping_down = None;
@@ -109,7 +109,7 @@ impl Replicated {
             this.is_stopping.closed().await;
         });
 
-        Farewell { share: LAST_OUTCOMES_SHARE, calls }
+        FinalCalls { share: LAST_OUTCOMES_SHARE, calls }
     }
 
     /// Waits until the files are closed. Call it after the node has stopped.

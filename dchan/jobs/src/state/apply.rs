@@ -18,7 +18,7 @@ use super::{
 use crate::{
     JobStatus,
     entry::{
-        Arrival, BatchId, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome,
+        Arrival, BundleId, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome,
         PushOptions, Recurring, Return, Settings, Step, Tick,
     },
     options::limits::{Limits, Rate},
@@ -117,7 +117,7 @@ pub(super) fn apply(
 impl Applier<'_> {
     fn apply(&mut self, op: Op) {
         match op {
-            Op::Batch(bundle, steps) => self.apply_bundle(bundle, steps),
+            Op::Bundle(bundle, steps) => self.apply_bundle(bundle, steps),
             Op::Part { upload, index, payload } => {
                 let keep = || self.blobs.keep(payload as usize);
                 self.state.uploads.add(upload, index, self.state.now, keep);
@@ -139,7 +139,7 @@ impl Applier<'_> {
     }
 
     /// Applies the steps of a bundle, unless it is or may be a repeat.
-    fn apply_bundle(&mut self, bundle: BatchId, steps: Vec<Step>) {
+    fn apply_bundle(&mut self, bundle: BundleId, steps: Vec<Step>) {
         if let Some(verdict) = self.state.sessions.check(bundle) {
             self.applied.verdicts.push(verdict);
             return;

@@ -48,8 +48,8 @@ fn cancel(group: &str) -> Step {
     Step::CancelGroup { queue: queue(), group: group.into(), held: Vec::new() }
 }
 
-fn batch(steps: Vec<Step>) -> Op {
-    Op::Batch(BatchId { session: 1, sequence: 2, seen: 3 }, steps)
+fn bundle(steps: Vec<Step>) -> Op {
+    Op::Bundle(BundleId { session: 1, sequence: 2, seen: 3 }, steps)
 }
 
 fn reload(replica: &mut Replica) {
@@ -64,7 +64,7 @@ fn dead_jobs_are_gone_before_their_sweep_and_evict_no_outcome() {
     replica.step(push(NewJob::new(JobId(0)), "other"));
     replica.apply(vec![Op::Done(1)]);
     let last = MAX_OUTCOMES as u128;
-    replica.apply(vec![batch((1..=last).map(|id| push(NewJob::new(JobId(id)), "a")).collect())]);
+    replica.apply(vec![bundle((1..=last).map(|id| push(NewJob::new(JobId(id)), "a")).collect())]);
     let keyed = |id, delay| NewJob { unique: Some("key".into()), delay, ..NewJob::new(JobId(id)) };
     replica.step(push(keyed(last + 1, 1000), "a"));
     replica.step(push(NewJob { delay: 1, ..NewJob::new(JobId(last + 2)) }, "a"));
@@ -113,7 +113,7 @@ fn recorded_additions_lead_to_the_recorded_checkpoint() {
     let restored = Namespace::new("r").unwrap();
     let at = |record| RestorePosition { backup: 8, record };
     let ops = vec![
-        batch(vec![
+        bundle(vec![
             Step::LimitWithGroupRate(
                 queue(),
                 Limits::default(),

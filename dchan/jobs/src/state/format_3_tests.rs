@@ -70,8 +70,8 @@ fn a_bound_refuses_only_what_would_add_a_job() {
 
 #[test]
 fn an_entry_of_format_2_cannot_set_a_bound() {
-    let batch = BatchId { session: 1, sequence: 1, seen: 0 };
-    let ops = vec![Op::Batch(batch, vec![Step::SetBound(name("q"), Some(1))])];
+    let bundle = BundleId { session: 1, sequence: 1, seen: 0 };
+    let ops = vec![Op::Bundle(bundle, vec![Step::SetBound(name("q"), Some(1))])];
     assert!(Entry::decode(&Entry { format: Format::Two, wall: 0, ops }.encode()).is_err());
 }
 

@@ -52,7 +52,7 @@ use self::{
     remembered_sweep::RememberedSweep, sessions::Sessions, spared::Spared, uploads::Uploads,
 };
 use crate::{
-    entry::{BatchId, Entry, Format, JobNumber, Millis, Settings},
+    entry::{BundleId, Entry, Format, JobNumber, Millis, Settings},
     info::RestoreStatus,
     options::limits::Limits,
 };
@@ -316,7 +316,7 @@ impl State {
     }
 
     /// Returns whether the next entry would apply the steps of this bundle.
-    pub(crate) fn is_new(&self, bundle: BatchId) -> bool {
+    pub(crate) fn is_new(&self, bundle: BundleId) -> bool {
         self.sessions.check(bundle).is_none()
     }
 }
@@ -337,7 +337,7 @@ impl StateMachine for State {
         blobs: &mut dyn Blobs,
     ) -> io::Result<Applied> {
         let entry = Entry::decode(command)?;
-        Ok(apply::apply(self, entry, group_time(now), blobs))
+        Ok(apply::apply(self, entry, raft_time(now), blobs))
     }
 
     fn freeze(&self) -> Frozen {
@@ -364,6 +364,6 @@ impl StateMachine for State {
 }
 
 /// Converts a time of the Raft group. It is rounded down, so that nothing is due too early.
-pub(crate) fn group_time(now: Duration) -> Millis {
+pub(crate) fn raft_time(now: Duration) -> Millis {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }

@@ -121,7 +121,7 @@ impl Ready {
     pub(crate) fn best_of_group(&self, queue: QueueNumber, group: GroupKey) -> Option<Priority> {
         let first = self.members(queue, group, Role::FIRST_WAITING).next()?;
         match first.role {
-            Role::Waiting(priority) if !self.is_swept(queue, group) => Some(priority),
+            Role::Waiting(priority) if !self.is_being_swept(queue, group) => Some(priority),
             _ => None,
         }
     }
@@ -174,7 +174,8 @@ impl Ready {
         queue: QueueNumber,
         group: GroupKey,
     ) -> impl Iterator<Item = (Priority, JobNumber)> {
-        let is_passed_over = self.is_swept(queue, group) || self.paced.contains(&(queue, group));
+        let is_passed_over =
+            self.is_being_swept(queue, group) || self.paced.contains(&(queue, group));
         let limit = self.limits.get(&queue).map(|limit| *limit as usize);
 
         let (first_role, most) = match limit {
@@ -212,7 +213,9 @@ impl Ready {
 
         let next = members.next()?;
         match next.role {
-            Role::Resumed(_) | Role::Waiting(_) if !self.is_swept(queue, group) => Some(next.job),
+            Role::Resumed(_) | Role::Waiting(_) if !self.is_being_swept(queue, group) => {
+                Some(next.job)
+            }
             _ => None,
         }
     }
@@ -258,7 +261,7 @@ impl Ready {
     }
 
     /// Returns whether the dead jobs of a group are being swept. Its later jobs wait for that.
-    pub(crate) fn is_swept(&self, queue: QueueNumber, group: GroupKey) -> bool {
+    pub(crate) fn is_being_swept(&self, queue: QueueNumber, group: GroupKey) -> bool {
         self.swept.contains_key(&(queue, group))
     }
 
@@ -369,11 +372,15 @@ impl Ready {
     }
 
     /// Notes that the sweep of a cancelled group begins or has ended.
-    pub(super) fn set_swept(&mut self, queue: QueueNumber, group: GroupKey, is_swept: bool) {
+    pub(super) fn set_swept(&mut self, queue: QueueNumber, group: GroupKey, is_being_swept: bool) {
         let old_head = self.head(queue, group);
 
         let before = self.swept.remove(&(queue, group)).unwrap_or(0);
-        let sweeps = if is_swept { before + 1 } else { before.saturating_sub(1) };
+        let sweeps = if is_being_swept {
+            before + 1
+        } else {
+            before.saturating_sub(1)
+        };
         if sweeps > 0 {
             self.swept.insert((queue, group), sweeps);
         }

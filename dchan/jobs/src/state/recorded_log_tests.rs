@@ -14,7 +14,7 @@ use dchan_raft::internal::{Blobs, StateMachine};
 use super::{State, apply::MAX_OUTCOMES};
 use crate::{
     Priority,
-    entry::{BatchId, Entry, Millis, NewJob, Op, PushOptions, Recurring, Settings, Step},
+    entry::{BundleId, Entry, Millis, NewJob, Op, PushOptions, Recurring, Settings, Step},
     options::timing::every,
 };
 
@@ -53,7 +53,7 @@ fn a_recorded_log_leads_to_the_same_states_from_any_checkpoint() {
 #[test]
 fn the_recorded_limits_of_the_state_hold() {
     let queue = |name: &str| Namespace::new(name).unwrap();
-    let batch = |session, steps| Op::Batch(BatchId { session, sequence: 1, seen: 0 }, steps);
+    let bundle = |session, steps| Op::Bundle(BundleId { session, sequence: 1, seen: 0 }, steps);
     let checksum_after = |ops| {
         let mut member = Member::default();
         member.apply(0, &Entry { format: super::Format::One, wall: 0, ops }.encode());
@@ -80,10 +80,10 @@ fn the_recorded_limits_of_the_state_hold() {
         lend: false,
         held: None,
     };
-    let queues = checksum_after(vec![batch(1, (0..10_001).map(open).collect())]);
-    let schedules = checksum_after(vec![batch(1, (0..4097).map(schedule).collect())]);
-    let expiries = checksum_after(vec![batch(1, (0..20_002).map(push).collect())]);
-    let sessions = checksum_after((0..25_002).map(|session| batch(session, Vec::new())).collect());
+    let queues = checksum_after(vec![bundle(1, (0..10_001).map(open).collect())]);
+    let schedules = checksum_after(vec![bundle(1, (0..4097).map(schedule).collect())]);
+    let expiries = checksum_after(vec![bundle(1, (0..20_002).map(push).collect())]);
+    let sessions = checksum_after((0..25_002).map(|session| bundle(session, Vec::new())).collect());
     assert_eq!(
         [queues, schedules, expiries, sessions],
         [527_928_307, 2_553_219_004, 837_364_637, 1_886_382_251]
@@ -114,7 +114,7 @@ impl Member {
         bytes
     }
 
-    /// Covers the blobs and the checkpoint, which includes the outcomes of each session's last batch.
+    /// Covers the blobs and the checkpoint, which includes the outcomes of each session's last bundle.
     fn checksum(&self) -> u32 {
         crc32fast::hash(&postcard::to_extend(&self.blobs.payloads, self.checkpoint()).unwrap())
     }

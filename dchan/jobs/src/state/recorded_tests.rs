@@ -85,7 +85,7 @@ fn entry() -> Entry {
         Op::Part { upload: 13, index: 0, payload: 0 },
         Op::Part { upload: 31, index: 2, payload: 3 },
         Op::Abandon { upload: 32 },
-        Op::Batch(BatchId { session: 33, sequence: 34, seen: 35 }, steps),
+        Op::Bundle(BundleId { session: 33, sequence: 34, seen: 35 }, steps),
         Op::Done(4),
         Op::Back(5, Return::Unbegun),
         Op::Back(6, Return::Missing),
@@ -157,7 +157,7 @@ fn extended_entry() -> Entry {
     let (after, last) =
         (LastTick { time: 5000, wall: None }, LastTick { time: 5000, wall: Some(6) });
     let ops = vec![
-        Op::Batch(BatchId { session: 7, sequence: 8, seen: 9 }, steps),
+        Op::Bundle(BundleId { session: 7, sequence: 8, seen: 9 }, steps),
         Op::Back(2, Return::Snoozed { delay: 10 }),
         Op::Tick(Tick { queue: 0, name: "cron".into(), after, last, id: JobId(11), payload: 0 }),
     ];

@@ -189,7 +189,7 @@ impl Filler<'_, '_> {
             }
             Record::Job(saved, _) => self.add_job(*saved, payload)?,
             Record::Remembered(id, end, until) => {
-                let until = self.group_time(until);
+                let until = self.raft_time(until);
                 let key = (self.queue, id.0.to_le_bytes());
                 self.applier.state.remembered.insert(key, end, until);
             }
@@ -260,7 +260,7 @@ impl Filler<'_, '_> {
             queue,
             pushed_at: saved.pushed_at,
             phase,
-            time: self.group_time(time),
+            time: self.raft_time(time),
             attempts: saved.attempts.try_into().unwrap_or(u8::MAX),
             misses: 0,
             is_counted: false,
@@ -268,7 +268,7 @@ impl Filler<'_, '_> {
             details: details.unless_empty(),
         };
 
-        let expires = saved.expires.map_or(Options::NEVER, |time| self.group_time(time));
+        let expires = saved.expires.map_or(Options::NEVER, |time| self.raft_time(time));
         let is_started = saved.is_started && group.is_some() && phase != Phase::Failed;
         let options = Options { priority, group, expires, is_started, is_cancelled: false };
         self.applier.insert(number, job, options);
@@ -286,7 +286,7 @@ impl Filler<'_, '_> {
     }
 
     /// Converts milliseconds since 1970 to a time of the Raft group.
-    fn group_time(&self, wall: Millis) -> Millis {
+    fn raft_time(&self, wall: Millis) -> Millis {
         wall.saturating_add(self.applier.state.now).saturating_sub(self.wall)
     }
 }

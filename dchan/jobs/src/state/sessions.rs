@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{BatchId, Outcome};
+use crate::entry::{BundleId, Outcome};
 
 /// The limit for the weights of all sessions, which is reached at about 20,000 clients. Worst-case memory is 10 MB.
 const MAX_WEIGHT: usize = 200_000;
@@ -52,7 +52,7 @@ pub(crate) enum Verdict {
 
 impl Sessions {
     /// Returns the verdict on a bundle that must not be applied, and `None` for a new one.
-    pub(super) fn check(&self, bundle: BatchId) -> Option<Verdict> {
+    pub(super) fn check(&self, bundle: BundleId) -> Option<Verdict> {
         match self.by_id.get(&bundle.session) {
             Some(last) if last.sequence < bundle.sequence => None,
             Some(last) if last.sequence == bundle.sequence => {
@@ -67,7 +67,7 @@ impl Sessions {
     }
 
     /// Records the outcomes of a bundle in the entry with the number `entry`.
-    pub(super) fn record(&mut self, bundle: BatchId, entry: u64, outcomes: Vec<Outcome>) {
+    pub(super) fn record(&mut self, bundle: BundleId, entry: u64, outcomes: Vec<Outcome>) {
         self.insert(bundle.session, Session { sequence: bundle.sequence, used: entry, outcomes });
 
         while self.weight > MAX_WEIGHT

@@ -51,17 +51,17 @@ impl Replica {
 
     pub(super) fn steps(&mut self, steps: Vec<Step>) {
         self.sequence += 1;
-        self.batch(BatchId { session: 99, sequence: self.sequence, seen: u64::MAX }, steps);
+        self.bundle(BundleId { session: 99, sequence: self.sequence, seen: u64::MAX }, steps);
     }
 
-    fn batch(&mut self, batch: BatchId, steps: Vec<Step>) -> Verdict {
-        self.apply(vec![Op::Batch(batch, steps)]).verdicts.pop().unwrap()
+    fn bundle(&mut self, bundle: BundleId, steps: Vec<Step>) -> Verdict {
+        self.apply(vec![Op::Bundle(bundle, steps)]).verdicts.pop().unwrap()
     }
 
     pub(crate) fn step(&mut self, step: Step) -> Outcome {
         self.sequence += 1;
         match self
-            .batch(BatchId { session: 99, sequence: self.sequence, seen: u64::MAX }, vec![step])
+            .bundle(BundleId { session: 99, sequence: self.sequence, seen: u64::MAX }, vec![step])
         {
             Verdict::Applied(outcomes) => outcomes[0],
             Verdict::Forgotten => panic!("the session is forgotten"),
@@ -97,17 +97,17 @@ fn push(job: NewJob) -> Step {
 }
 
 #[test]
-fn a_repeated_batch_adds_nothing_although_its_job_is_done() {
+fn a_repeated_bundle_adds_nothing_although_its_job_is_done() {
     let mut replica = Replica::default();
-    let batch = BatchId { session: 7, sequence: 1, seen: 0 };
+    let bundle = BundleId { session: 7, sequence: 1, seen: 0 };
     let added = Verdict::Applied(vec![Outcome::Added]);
-    assert_eq!(replica.batch(batch, vec![push(job(1))]), added);
+    assert_eq!(replica.bundle(bundle, vec![push(job(1))]), added);
     replica.complete(1);
-    assert_eq!(replica.batch(batch, vec![push(job(1))]), added);
+    assert_eq!(replica.bundle(bundle, vec![push(job(1))]), added);
     assert!(replica.blobs.live.is_empty());
-    // The user's own second push of the id is a new job, and a straggler of the first batch changes nothing.
-    assert_eq!(replica.batch(BatchId { sequence: 2, ..batch }, vec![push(job(1))]), added);
-    assert_eq!(replica.batch(batch, vec![push(job(2))]), Verdict::Forgotten);
+    // The user's own second push of the id is a new job, and a straggler of the first bundle changes nothing.
+    assert_eq!(replica.bundle(BundleId { sequence: 2, ..bundle }, vec![push(job(1))]), added);
+    assert_eq!(replica.bundle(bundle, vec![push(job(2))]), Verdict::Forgotten);
     assert_eq!(replica.blobs.live.len(), 1);
 }
 
@@ -129,18 +129,18 @@ fn ids_are_found_although_the_numbers_of_their_jobs_end_alike() {
 #[test]
 fn a_repeat_from_an_evicted_session_is_not_applied() {
     let mut replica = Replica::default();
-    let batch = BatchId { session: 0, sequence: 1, seen: 0 };
-    replica.batch(batch, vec![push(job(1))]);
+    let bundle = BundleId { session: 0, sequence: 1, seen: 0 };
+    replica.bundle(bundle, vec![push(job(1))]);
     replica.complete(1);
     for session in 1..300 {
         let seen = replica.state.entries;
         replica
-            .batch(BatchId { session, sequence: 1, seen }, vec![Step::Answer(Outcome::OK); 1000]);
+            .bundle(BundleId { session, sequence: 1, seen }, vec![Step::Answer(Outcome::OK); 1000]);
     }
-    assert_eq!(replica.batch(batch, vec![push(job(1))]), Verdict::Forgotten);
+    assert_eq!(replica.bundle(bundle, vec![push(job(1))]), Verdict::Forgotten);
     assert!(replica.blobs.live.is_empty());
-    let later = BatchId { sequence: 2, seen: replica.state.entries, ..batch };
-    assert_eq!(replica.batch(later, vec![push(job(2))]), Verdict::Applied(vec![Outcome::Added]));
+    let later = BundleId { sequence: 2, seen: replica.state.entries, ..bundle };
+    assert_eq!(replica.bundle(later, vec![push(job(2))]), Verdict::Applied(vec![Outcome::Added]));
 }
 
 #[test]
@@ -152,8 +152,8 @@ fn a_remembered_id_outlasts_the_limit_of_outcomes_and_then_expires() {
     replica.complete(1);
     replica.now = 1;
     let ids = 2..MAX_OUTCOMES as u128 + 2;
-    replica.batch(
-        BatchId { session: 1, sequence: 1, seen: 0 },
+    replica.bundle(
+        BundleId { session: 1, sequence: 1, seen: 0 },
         ids.clone().map(|id| push(job(id))).collect(),
     );
     replica.apply(ids.map(|id| Op::Done(replica.number(id))).collect());
@@ -279,8 +279,8 @@ fn random_op(rng: &mut fastrand::Rng, sequence: u64, blobs: u64) -> Op {
         11 => Step::Open(queue, Settings { attempts: Some(rng.u32(..)), ..Settings::default() }),
         _ => Step::Push { queue, job: new, payload: 0, lend: rng.bool() },
     };
-    Op::Batch(
-        BatchId { session: rng.u64(..3), sequence: sequence - rng.u64(..2), seen: 0 },
+    Op::Bundle(
+        BundleId { session: rng.u64(..3), sequence: sequence - rng.u64(..2), seen: 0 },
         vec![step],
     )
 }

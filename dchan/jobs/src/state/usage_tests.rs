@@ -90,7 +90,8 @@ fn counted_by_allocated(kind: Kind) -> f64 {
     for first in (0..JOBS).step_by(500) {
         let mut steps = vec![Step::Open(queue(), settings.clone())];
         steps.extend((first..first + 500).map(|number| push(kind, number)));
-        let mut ops = vec![Op::Batch(BatchId { session: 1, sequence: first + 1, seen: 0 }, steps)];
+        let mut ops =
+            vec![Op::Bundle(BundleId { session: 1, sequence: first + 1, seen: 0 }, steps)];
         ops.extend((first..first + 500).filter_map(|number| outcome(kind, number)));
         let entry = Entry { format: Format::Two, wall: 0, ops }.encode();
         state.apply(&entry, Duration::from_millis(first), &mut blobs).unwrap();

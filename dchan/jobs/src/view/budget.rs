@@ -76,7 +76,7 @@ impl Budget {
     ///
     /// Beyond the capacity, the limit leaves at least another third of it. Backups get half of that, and checkpoints the
     /// rest. Queues that exceed their capacity can still be backed up while they change little.
-    pub(crate) fn room_for_backups(&self, used: u64) -> u64 {
+    pub(crate) fn memory_for_backups(&self, used: u64) -> u64 {
         let capacity = self.capacity();
         (capacity + capacity / 6).saturating_sub(used).max(capacity / 16)
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{
     Boot, Node, NodeId, View,
-    internal::{Farewell, environment, retry::ExponentialBackoff},
+    internal::{FinalCalls, environment, retry::ExponentialBackoff},
 };
 use futures::{FutureExt, future::join_all};
 use parking_lot::Mutex;
@@ -81,7 +81,7 @@ impl Announcer {
     }
 
     /// Returns the calls that tell the witnesses which jobs stay on the disk of a node that shuts down.
-    pub fn farewell(self: &Arc<Self>) -> Farewell {
+    pub fn final_calls(self: &Arc<Self>) -> FinalCalls {
         let this = self.clone();
         let calls = async move {
             let is_busy = |home: &Arc<Home>| home.counts().running > 0;
@@ -101,7 +101,7 @@ impl Announcer {
                 sleep(LAST_OUTCOMES_PERIOD).await;
             }
         };
-        Farewell { share: 0.05, calls: calls.boxed() }
+        FinalCalls { share: 0.05, calls: calls.boxed() }
     }
 
     /// Logs how many jobs stay on the disk. Call it after the queues are closed.

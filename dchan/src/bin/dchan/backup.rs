@@ -19,7 +19,7 @@ use crate::{
     errors::write_failure,
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
-    input::is_standard,
+    input::is_stdio,
     log::TARGET,
     node::{shut_down, start_viewer},
     output::{stdout, warn_if_stdout_is_public, write_to_stdout},
@@ -37,7 +37,7 @@ const NEXT_STEP: &str = "Jobs that were done since then will run again.\n\
 
 /// Runs `dchan backup`.
 pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
-    if !is_standard(&args.file) {
+    if !is_stdio(&args.file) {
         let text = write_backup(&args.node, &args.file, &stop).await?;
         return report_done(text, &stop).await;
     }
@@ -120,7 +120,7 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
     // A restore reads the backup twice, because it checks all of it first. A pipe can be read only once.
     let copy = stop.interrupt(copy_if_pipe(given), "stopped: nothing is restored").await??;
     let file = copy.as_deref().unwrap_or(given);
-    let name = if is_standard(given) { Path::new("stdin") } else { given };
+    let name = if is_stdio(given) { Path::new("stdin") } else { given };
 
     if args.check {
         let checking = internal::check_backup(file.into(), args.queues);
@@ -146,7 +146,7 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
 /// Resumes the queues and schedules that a restore has left paused.
 async fn resume(node: &Node) -> Result<String, Failure> {
     match node.resume_restored().await.map_err(change_failure)? {
-        0 => Err(Failure::new(Exit::NotAllTaken, anyhow!("no restore waits to be resumed"))),
+        0 => Err(Failure::new(Exit::Incomplete, anyhow!("no restore waits to be resumed"))),
         queues => Ok(format!("resumed the restore of {}\n", count(queues as u64, "queue"))),
     }
 }
@@ -160,7 +160,7 @@ async fn copy_if_pipe(given: &Path) -> Result<Option<TempPath>, Failure> {
     #[cfg(not(unix))]
     let is_pipe = false;
 
-    if !is_pipe && !is_standard(given) {
+    if !is_pipe && !is_stdio(given) {
         return Ok(None);
     }
     if !is_pipe && io::stdin().is_terminal() {
@@ -236,7 +236,7 @@ async fn transfer(backup: Backup, name: &Path) -> Result<String, Failure> {
 /// Returns the failure for a backup or restore of the file with this name.
 fn file_failure(error: BackupError, name: &Path) -> Failure {
     let exit = match error {
-        BackupError::Invalid(_) | BackupError::Queues(QueueError::Refused(_)) => Exit::NotAllTaken,
+        BackupError::Invalid(_) | BackupError::Queues(QueueError::Refused(_)) => Exit::Incomplete,
         _ => Exit::Broken,
     };
     Failure::new(exit, anyhow!("{}", Escaped(&format!("{}: {error}", name.display()))))

@@ -86,7 +86,7 @@ async fn read_request(format: Format, stop: &Stop) -> Result<Bytes, Failure> {
     };
     let reading = report_while_waiting(reading, || "reads the request from stdin".into());
 
-    match stop.unless_requested(reading).await? {
+    match stop.unless_stopped(reading).await? {
         Ok((_, Line::Whole(request))) => Ok(request),
         Ok((_, Line::TooLong(size))) => {
             let error = anyhow!("the request has {size} bytes: expected at most {limit}");
@@ -106,7 +106,7 @@ async fn open_and_call<A: IntoAnswer>(
 ) -> Result<Exit, Failure> {
     let opening = node.client::<Payload, A>(args.service.as_str());
     let client = stop
-        .unless_requested(opening)
+        .unless_stopped(opening)
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
 

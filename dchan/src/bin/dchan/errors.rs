@@ -22,7 +22,7 @@ pub(crate) fn report_recv_error(error: RecvError) -> Result<Exit, Failure> {
         }
         _ => return Err(Failure::new(Exit::Broken, error)),
     }
-    Ok(Exit::NotAllTaken)
+    Ok(Exit::Incomplete)
 }
 
 /// The failure of a command that cannot write its output.

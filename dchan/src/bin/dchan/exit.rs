@@ -10,7 +10,7 @@ pub(crate) enum Exit {
     /// The command has done everything.
     Done = 0,
     /// Some messages were not taken or did not arrive, or a requested change was not made.
-    NotAllTaken = 1,
+    Incomplete = 1,
     /// The arguments are wrong, or there is another error that a restart would not cure, so supervisors should not
     /// restart the command. clap reports most such errors itself.
     Usage = 2,

@@ -182,5 +182,5 @@ fn open(dir: &Path, queue: &Namespace) -> Result<StoppedQueues, Failure> {
         dir.display(),
         Quoted(queue.as_str())
     );
-    Err(Failure::new(Exit::NotAllTaken, error))
+    Err(Failure::new(Exit::Incomplete, error))
 }

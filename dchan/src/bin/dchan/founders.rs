@@ -56,7 +56,7 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
         }
         list(&node).await
     };
-    let finished = stop.unless_requested(changing_and_listing).await;
+    let finished = stop.unless_stopped(changing_and_listing).await;
     shut_down(node).await;
 
     let Listing { founders, has_leader, copies } = finished??;
@@ -72,10 +72,10 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
         return Ok(Exit::Done);
     }
     if !has_leader {
-        return Err(Failure::new(Exit::NotAllTaken, anyhow!(NO_LEADER)));
+        return Err(Failure::new(Exit::Incomplete, anyhow!(NO_LEADER)));
     }
     if let Err(error) = copies {
-        return Err(Failure::new(Exit::NotAllTaken, error));
+        return Err(Failure::new(Exit::Incomplete, error));
     }
     Ok(Exit::Done)
 }
@@ -90,7 +90,7 @@ async fn make_change(
     while !has_quorum(node) {
         if Instant::now() >= deadline {
             let error = anyhow!("the founders are not changed: {NO_LEADER}");
-            return Err(Failure::new(Exit::NotAllTaken, error));
+            return Err(Failure::new(Exit::Incomplete, error));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -99,7 +99,7 @@ async fn make_change(
     let reason = match timeout_at(deadline, node.change_founders(change.clone())).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error @ MembershipError::FoundersNotChanged(_))) => {
-            return Err(Failure::new(Exit::NotAllTaken, error));
+            return Err(Failure::new(Exit::Incomplete, error));
         }
         Ok(Err(error @ MembershipError::QueuesNotMoved(_))) => return Err(not_moved(&error)),
         Err(_) if is_moving(node, &change).await => {
@@ -172,7 +172,7 @@ pub(crate) fn copies_table(copies: &[CopyRow]) -> String {
 /// Finds out who the founders are, and in what state they and their copies are.
 async fn list(node: &Node) -> Result<Listing, Failure> {
     let mut founders =
-        node.founders().await.map_err(|error| Failure::new(Exit::NotAllTaken, error))?;
+        node.founders().await.map_err(|error| Failure::new(Exit::Incomplete, error))?;
     if has_quorum(node) {
         let copies = copies(node).await;
         return Ok(Listing { founders, has_leader: true, copies });

@@ -120,7 +120,7 @@ impl Source {
     pub(crate) fn is_typed(&self) -> bool {
         let uses_stdin = match self {
             Self::Stdin { .. } => true,
-            Self::Files(files) => files.iter().any(|path| is_standard(path)),
+            Self::Files(files) => files.iter().any(|path| is_stdio(path)),
         };
         uses_stdin && io::stdin().is_terminal()
     }
@@ -166,7 +166,7 @@ fn size_of_stdin() -> io::Result<Option<u64>> {
 /// The size of a regular file. `None` for any other path, and for the path that stands for stdin.
 fn size_of_file(path: &Path) -> Option<u64> {
     let metadata = path.metadata().ok()?;
-    if !metadata.is_file() || is_standard(path) {
+    if !metadata.is_file() || is_stdio(path) {
         return None;
     }
 
@@ -240,7 +240,7 @@ fn read_files(
     mut send: impl FnMut(Vec<Message>) -> bool,
 ) -> anyhow::Result<()> {
     for (number, path) in (1..).zip(files) {
-        let read = if is_standard(path) {
+        let read = if is_stdio(path) {
             read_file(Blocking(io::stdin().lock()), format, limit)
         } else {
             File::open(path).and_then(|file| read_file(file, format, limit))
@@ -296,6 +296,6 @@ pub(crate) fn describe_excess(size: u64) -> String {
 }
 
 /// Whether a path stands for stdin or stdout.
-pub(crate) fn is_standard(path: &Path) -> bool {
+pub(crate) fn is_stdio(path: &Path) -> bool {
     path == Path::new("-")
 }

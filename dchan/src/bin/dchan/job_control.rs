@@ -167,7 +167,7 @@ async fn set_limits(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Resul
 
 /// Returns the failure for a request that the queue has answered, but not as the user wanted.
 fn refusal(text: &str) -> Failure {
-    Failure::new(Exit::NotAllTaken, anyhow!("{text}"))
+    Failure::new(Exit::Incomplete, anyhow!("{text}"))
 }
 
 /// Returns the failure for a queue that could not be asked. The text is escaped, because it may come from another node.

@@ -311,7 +311,7 @@ impl<'a> QueueQuery<'a> {
     fn not_found(&self, name: &Namespace) -> Failure {
         let name = Quoted(name.as_str());
         if self.stranded.is_empty() {
-            return Failure::new(Exit::NotAllTaken, anyhow!("no node has a queue {name}"));
+            return Failure::new(Exit::Incomplete, anyhow!("no node has a queue {name}"));
         }
 
         let error = anyhow!("the queue {name} is only on nodes that are out of reach");
@@ -503,7 +503,7 @@ impl<'a> QueueQuery<'a> {
         let done = match change {
             QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
                 let error = anyhow!("no such job, or the job is running");
-                return Err(Failure::new(Exit::NotAllTaken, error));
+                return Err(Failure::new(Exit::Incomplete, error));
             }
             QueueChange::Retry(_) => format!("{} requeued", count_jobs(changed)),
             QueueChange::Pause => "paused".into(),
@@ -690,9 +690,7 @@ async fn replicate(node: &Node, queue: &Namespace) -> Result<String, Failure> {
 /// Runs `--forget`: makes the cluster stop reporting the stranded jobs of the node at `addr`.
 async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<String, Failure> {
     match node.forget_stranded_jobs(addr, queue).await {
-        Ok(0) => {
-            Err(Failure::new(Exit::NotAllTaken, anyhow!("no jobs are out of reach on {addr}")))
-        }
+        Ok(0) => Err(Failure::new(Exit::Incomplete, anyhow!("no jobs are out of reach on {addr}"))),
         Ok(jobs) => Ok(format!("{} forgotten\n", count_jobs(jobs))),
         Err(error) => {
             let error =

@@ -45,7 +45,7 @@ pub(crate) async fn run(args: ListArgs, stop: Stop) -> Result<Exit, Failure> {
     // The statistics are those of the whole cluster, so they do not fit a list of only some nodes.
     if args.with.is_empty() {
         let mut overview = node.overview();
-        let snapshot = stop.unless_requested(overview.next()).await?;
+        let snapshot = stop.unless_stopped(overview.next()).await?;
         cluster.statistics = Some(snapshot.into());
     }
     shut_down(node).await;

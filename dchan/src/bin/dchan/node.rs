@@ -206,7 +206,7 @@ pub(crate) async fn start_built(
     let (sender, status) = watch::channel(StartStatus::default());
     let starting = builder.report_start(sender).start();
     let starting = report_while_waiting(starting, || startup_wait(args, &status.borrow()));
-    stop.unless_requested(starting).await?.map_err(start_failure)
+    stop.unless_stopped(starting).await?.map_err(start_failure)
 }
 
 /// Describes what a starting node with this status is waiting for.

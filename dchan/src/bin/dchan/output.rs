@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::{
     errors::write_failure,
     exit::{Exit, Failure},
-    input::is_standard,
+    input::is_stdio,
     pipe::{Blocking, wait_until_unread},
     stop::Stop,
 };
@@ -78,7 +78,7 @@ impl Output {
     fn uses_stdout(&self) -> bool {
         match &self.destination {
             Destination::Stdout { .. } => true,
-            Destination::Files(files) => files.iter().any(|path| is_standard(path)),
+            Destination::Files(files) => files.iter().any(|path| is_stdio(path)),
         }
     }
 
@@ -213,7 +213,7 @@ pub(crate) async fn stdout_closed() {
 fn write_files(contents: Vec<(PathBuf, impl AsRef<[u8]>)>) -> Result<(), WriteError> {
     for (written, (path, message)) in contents.into_iter().enumerate() {
         if let Err(error) = write_file(&path, message.as_ref()) {
-            let to = if is_standard(&path) { "stdout".into() } else { path };
+            let to = if is_stdio(&path) { "stdout".into() } else { path };
             return Err(WriteError::Failed { written, to, error });
         }
     }
@@ -222,7 +222,7 @@ fn write_files(contents: Vec<(PathBuf, impl AsRef<[u8]>)>) -> Result<(), WriteEr
 
 /// Writes a message as the whole content of a file, or to stdout if the path is `-`.
 fn write_file(to: &Path, message: &[u8]) -> io::Result<()> {
-    if is_standard(to) {
+    if is_stdio(to) {
         return Blocking(stdout()?).write_all(message);
     }
     File::create(to)?.write_all(message)

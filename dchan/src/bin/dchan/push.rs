@@ -531,7 +531,7 @@ impl PushSession {
 
         match result {
             Ok(()) if returned == 0 => Ok(Exit::Done),
-            Ok(()) => Ok(Exit::NotAllTaken),
+            Ok(()) => Ok(Exit::Incomplete),
             Err(error) if self.target.is_replicated() && !self.unconfirmed.is_empty() => {
                 Err(Failure::new(Exit::NoAnswer, error))
             }

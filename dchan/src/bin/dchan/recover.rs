@@ -165,7 +165,7 @@ async fn confirm(stop: &Stop) -> Result<(), Failure> {
 
     stderr::print("\nType yes to recover:\n");
     let reading = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
-    let joined = stop.unless_requested(reading).await?;
+    let joined = stop.unless_stopped(reading).await?;
     let read = joined.unwrap_or_else(|error| Err(io::Error::other(error)));
     let answer = read.map_err(|error| Failure::new(Exit::Broken, error))?;
 
@@ -173,7 +173,7 @@ async fn confirm(stop: &Stop) -> Result<(), Failure> {
     if answer.is_some_and(|line| line.trim().eq_ignore_ascii_case("yes")) {
         return Ok(());
     }
-    Err(Failure::new(Exit::NotAllTaken, anyhow!("nothing has changed: the answer was not yes")))
+    Err(Failure::new(Exit::Incomplete, anyhow!("nothing has changed: the answer was not yes")))
 }
 
 fn recovery_failure(error: RecoveryError) -> Failure {

@@ -19,7 +19,7 @@ use crate::{
     errors::{report_recv_error, write_failure},
     escape::Quoted,
     exit::{Exit, Failure},
-    input::is_standard,
+    input::is_stdio,
     log::TARGET,
     missed::MissedReport,
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
@@ -73,7 +73,7 @@ async fn open_and_receive<T: Printable>(
 
 /// Checks that the files can be written. Creates none, as their messages may never come.
 fn check_files(files: &[PathBuf]) -> Result<(), Failure> {
-    for path in files.iter().filter(|path| !is_standard(path)) {
+    for path in files.iter().filter(|path| !is_stdio(path)) {
         check_file(path)
             .with_context(|| format!("cannot write to {}", path.display()))
             .map_err(|error| Failure::new(Exit::Usage, error))?;
@@ -140,7 +140,7 @@ async fn open_receiver<T: Printable>(
     let opening =
         report_while_waiting(opening, || not_ready(node, "the receiver cannot be opened yet"));
     let mut receiver = stop
-        .unless_requested(opening)
+        .unless_stopped(opening)
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
     if args.until_done {
@@ -208,7 +208,7 @@ async fn write_messages<T: Printable>(
             () = stop.requested() => {
                 // A script that asked for all messages must notice that some may be missing.
                 if args.until_done || output.next_file().is_some() {
-                    exit = Exit::NotAllTaken;
+                    exit = Exit::Incomplete;
                 }
                 break;
             }
@@ -233,7 +233,7 @@ async fn write_messages<T: Printable>(
             Ok(0) => {
                 if let Some(file) = output.next_file() {
                     error!(target: TARGET, "the senders have ended, and nothing came for {}", file.display());
-                    exit = Exit::NotAllTaken;
+                    exit = Exit::Incomplete;
                 }
                 break;
             }

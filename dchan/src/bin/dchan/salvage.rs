@@ -76,7 +76,7 @@ pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> 
 
     if has_replicated {
         let salvaging = tokio::task::spawn_blocking(move || salvage_replicated(&args.dir));
-        let joined = stop.unless_requested(salvaging).await?;
+        let joined = stop.unless_stopped(salvaging).await?;
         let outcome = joined.map_err(|error| Failure::new(Exit::Broken, error))?;
         let exit = print_outcome(outcome, &stop).await?;
         worst = worst.max(exit);
@@ -130,7 +130,7 @@ fn salvage_replicated(data: &Path) -> Result<Report, Failure> {
     if lost > 0 {
         text += "  The jobs whose content is lost fail when it is their turn.\n";
     }
-    Ok(Report { text, exit: Exit::NotAllTaken })
+    Ok(Report { text, exit: Exit::Incomplete })
 }
 
 /// Describes a local queue that was rebuilt.
@@ -156,7 +156,7 @@ fn describe_rebuilt(dir: &Path, salvaged: &Salvaged) -> Report {
         );
     }
 
-    let exit = if is_complete { Exit::Done } else { Exit::NotAllTaken };
+    let exit = if is_complete { Exit::Done } else { Exit::Incomplete };
     Report { text, exit }
 }
 

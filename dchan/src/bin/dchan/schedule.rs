@@ -60,14 +60,14 @@ pub(crate) async fn run(args: ScheduleArgs, stop: Stop) -> Result<Exit, Failure>
     // Only a declaration has a timing, and only a declaration reads stdin.
     let declaration = match timing(&args)? {
         Some(timing) => {
-            let job = stop.unless_requested(read_job(&args)).await??;
+            let job = stop.unless_stopped(read_job(&args)).await??;
             Some(Declaration { timing, job })
         }
         None => None,
     };
 
     let node = start_viewer(&args.node, &stop).await?;
-    let finished = stop.unless_requested(execute(&node, &args, declaration)).await;
+    let finished = stop.unless_stopped(execute(&node, &args, declaration)).await;
     shut_down(node).await;
 
     let text = finished??;
@@ -211,7 +211,7 @@ async fn change(
     }
 
     let error = anyhow!("{} has no schedule {}", Quoted(queue.as_str()), Quoted(name));
-    Err(Failure::new(Exit::NotAllTaken, error))
+    Err(Failure::new(Exit::Incomplete, error))
 }
 
 /// Makes the change that the arguments ask for. Returns the line to print, or `None` if there is no such schedule.
@@ -250,7 +250,7 @@ async fn list(node: &Node, only: Option<&Namespace>, as_json: bool) -> Result<St
         && queues.is_empty()
     {
         let error = anyhow!("there is no replicated queue {}", Quoted(name.as_str()));
-        return Err(Failure::new(Exit::NotAllTaken, error));
+        return Err(Failure::new(Exit::Incomplete, error));
     }
 
     let mut rows = Vec::new();
@@ -321,7 +321,7 @@ pub(crate) fn rfc_3339(time: SystemTime) -> Option<String> {
 /// changed.
 pub(crate) fn change_failure(error: QueueError) -> Failure {
     let exit = if matches!(error, QueueError::Refused(_)) {
-        Exit::NotAllTaken
+        Exit::Incomplete
     } else {
         Exit::Broken
     };

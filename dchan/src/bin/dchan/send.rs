@@ -18,7 +18,7 @@ use crate::{
     dead_letters::DeadLetterSender,
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
-    input::{Format, Input, Source, is_standard, largest_message},
+    input::{Format, Input, Source, is_stdio, largest_message},
     input_counts::InputCounts,
     lines::Line,
     log::TARGET,
@@ -127,7 +127,7 @@ async fn open_sender(
 
 /// Checks that all files can be sent, before the first is sent.
 fn check_files(files: &[PathBuf], limit: u64) -> Result<(), Failure> {
-    for path in files.iter().filter(|path| !is_standard(path)) {
+    for path in files.iter().filter(|path| !is_stdio(path)) {
         check_file(path, limit)
             .with_context(|| format!("cannot send {}", path.display()))
             .map_err(|error| Failure::new(Exit::Usage, error))?;
@@ -315,7 +315,7 @@ impl SendSession {
         let all_taken = ledger.taken + dropped_copies == ledger.accepted && returned == 0;
         let exit = match input_end {
             Ok(InputEnd::Exhausted) if all_taken => Exit::Done,
-            Ok(_) => Exit::NotAllTaken,
+            Ok(_) => Exit::Incomplete,
             Err(error) => {
                 stderr::print(&format!("error: {error:#}\n"));
                 Exit::Broken

@@ -74,7 +74,7 @@ async fn serve(
     let opening =
         report_while_waiting(opening, || not_ready(node, "the server cannot be opened yet"));
     let server = stop
-        .unless_requested(opening)
+        .unless_stopped(opening)
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
     info!(target: TARGET, addr = %node.addr(), service = %args.service, "ready");

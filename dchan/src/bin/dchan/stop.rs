@@ -112,7 +112,7 @@ impl Stop {
     }
 
     /// Waits for a step of the command's start. Fails with [`Exit::Interrupted`] if a stop is requested first.
-    pub(crate) async fn unless_requested<T>(
+    pub(crate) async fn unless_stopped<T>(
         &self,
         starting: impl IntoFuture<Output = T>,
     ) -> Result<T, Failure> {
@@ -245,9 +245,9 @@ mod tests {
     #[tokio::test]
     async fn a_stop_ends_the_wait_for_a_step_of_starting() {
         let stop = Stop::default();
-        assert_eq!(stop.unless_requested(async { 1 }).await.unwrap(), 1);
+        assert_eq!(stop.unless_stopped(async { 1 }).await.unwrap(), 1);
         let (stopped, ()) =
-            tokio::join!(stop.unless_requested(std::future::pending::<()>()), async {
+            tokio::join!(stop.unless_stopped(std::future::pending::<()>()), async {
                 stop.requested.cancel()
             });
         assert_eq!(stopped.unwrap_err().exit, Exit::Interrupted);

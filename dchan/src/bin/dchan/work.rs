@@ -75,7 +75,7 @@ async fn open_worker(node: &Node, args: &WorkArgs, stop: &Stop) -> Result<Worker
     let opening =
         report_while_waiting(opening, || not_ready(node, "the worker cannot be opened yet"));
     let worker = stop
-        .unless_requested(opening)
+        .unless_stopped(opening)
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
 

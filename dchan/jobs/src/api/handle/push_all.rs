@@ -18,11 +18,11 @@ use crate::{
     Priority, PushError, ReplicatedQueue,
     base::wall_clock::delay_until,
     entry::{NewJob, PushOptions, millis},
-    protocol::{MAX_BATCH_COMMANDS, PushExtras},
+    protocol::{MAX_BUNDLE_COMMANDS, PushExtras},
 };
 
 /// The number of pushes in flight. One bundle is encoded while another is committed.
-const MAX_IN_FLIGHT: usize = 2 * MAX_BATCH_COMMANDS;
+const MAX_IN_FLIGHT: usize = 2 * MAX_BUNDLE_COMMANDS;
 
 /// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
 ///

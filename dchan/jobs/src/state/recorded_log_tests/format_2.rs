@@ -8,7 +8,7 @@ use dchan_raft::internal::StateMachine;
 
 use super::{Logged, Member};
 use crate::{
-    entry::{BatchId, Entry, Format, Holder, NewJob, Op, PushOptions, Step},
+    entry::{BundleId, Entry, Format, Holder, NewJob, Op, PushOptions, Step},
     state::State,
 };
 
@@ -57,7 +57,7 @@ fn the_recorded_limits_of_a_cancelled_group_hold() {
 
     // Each entry removes only some of the jobs, and not all of their outcomes are kept.
     let mut member = Member::default();
-    apply(&mut member, vec![Op::Batch(BatchId { session: 1, sequence: 1, seen: 0 }, steps)]);
+    apply(&mut member, vec![Op::Bundle(BundleId { session: 1, sequence: 1, seen: 0 }, steps)]);
     let after_first = member.checksum();
     for _ in 0..8 {
         apply(&mut member, Vec::new());

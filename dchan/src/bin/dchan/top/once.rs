@@ -33,7 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     let starting = timeout(START_TIMEOUT, start_viewer(&args.node, &stop)).await;
     let node = starting.map_err(|_| no_answer())??;
-    let snapshot = stop.unless_requested(complete_snapshot(&node)).await;
+    let snapshot = stop.unless_stopped(complete_snapshot(&node)).await;
     shut_down(node).await;
 
     let timed = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
@@ -49,7 +49,7 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     write_to_stdout(output, &stop).await?;
 
     let has_critical = timed.snapshot.troubles.iter().any(|trouble| trouble.level >= CRITICAL);
-    Ok(if has_critical { Exit::NotAllTaken } else { Exit::Done })
+    Ok(if has_critical { Exit::Incomplete } else { Exit::Done })
 }
 
 fn no_answer() -> Failure {

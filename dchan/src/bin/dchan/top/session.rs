@@ -48,7 +48,7 @@ pub(super) async fn run(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
 
 async fn show(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
     let (mut snapshots, _following) = follow(node);
-    let Some(first) = stop.unless_requested(snapshots.recv()).await? else {
+    let Some(first) = stop.unless_stopped(snapshots.recv()).await? else {
         return Err(Failure::new(Exit::Broken, anyhow!("the node has stopped")));
     };
 
