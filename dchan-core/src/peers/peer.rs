@@ -78,8 +78,7 @@ use crate::{
 };
 
 pub(super) use connection::{Established, Path, Role};
-use detector::FailureDetector;
-use detector::Port;
+use detector::{FailureDetector, Port};
 use heartbeats::Heartbeats;
 pub(crate) use lanes::stop_lane;
 pub(crate) use late::LATE_JOBS_KEPT;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use tokio::time::timeout;
+use tokio::{task::unconstrained, time::timeout};
 
 use super::*;
 use crate::{
@@ -168,7 +168,7 @@ async fn a_relayed_connection_never_passes_for_a_direct_one() {
         let observer = Arc::new(Observer { peer: peer.clone(), saw_direct: OnceLock::new() });
         let waker = Waker::from(observer.clone());
         let mut up = peer.watch_up();
-        let mut changed = pin!(up.changed());
+        let mut changed = pin!(unconstrained(up.changed()));
         assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
 
         let rank = Rank { attempt: 9, dialler: b.id() };
