@@ -17,7 +17,7 @@ impl fmt::Display for ByteSize {
             }
         }
 
-        let decimals = usize::from(size < 10.0 && unit != "B");
+        let decimals: usize = if size < 10.0 && unit != "B" { 1 } else { 0 };
         write!(f, "{size:.decimals$} {unit}")
     }
 }

@@ -1,3 +1,5 @@
+//! A single job, in the report of a queue and in a snapshot.
+
 use dchan_core::JobId;
 use serde::{Deserialize, Serialize};
 

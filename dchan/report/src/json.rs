@@ -53,6 +53,7 @@ impl<'a> JsonWriter<'a> {
         JsonWriter::new(self.to, self.limit)
     }
 
+    /// Appends a value, and fails if the output then exceeds the limit.
     fn put<E: Error>(self, value: impl std::fmt::Display) -> Result<(), E> {
         write!(self.to, "{value}").map_err(E::custom)?;
         if self.to.len() <= self.limit {
@@ -71,9 +72,10 @@ impl<'a> JsonWriter<'a> {
                 break;
             }
         }
+        // This writes nothing, but fails if the loop has stopped at the limit.
         self.put("")?;
 
-        // This comes last, because a preview has only the start of the text.
+        // The text is validated after it is written, because a preview has only its start, which is not valid JSON.
         serde_json::from_str::<IgnoredAny>(json).map(drop).map_err(E::custom)
     }
 
@@ -86,22 +88,24 @@ impl<'a> JsonWriter<'a> {
         if first == Some(RAW_JSON_KEY) {
             return self.raw(&map.next_value::<String>()?);
         }
+
         self.to.push('{');
-        let mut is_next = match first {
-            Some(first) => {
-                self.to.push_str(first);
-                true
-            }
-            None => false,
+        let Some(first) = first else {
+            return self.put('}');
         };
-        while is_next {
+        self.to.push_str(first);
+
+        loop {
             self.to.push(':');
             map.next_value_seed(self.part())?;
+
+            // Reading a key also writes it, so the comma comes first, and is removed if no key follows.
             let end = self.to.len();
             self.to.push(',');
-            is_next = map.next_key_seed(Key(self.part()))?.is_some();
-            if !is_next {
+            let key = map.next_key_seed(Key(self.part()))?;
+            if key.is_none() {
                 self.to.truncate(end);
+                break;
             }
         }
         self.put('}')
@@ -122,6 +126,8 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
     fn deserialize<D: Deserializer<'de>>(mut self, from: D) -> Result<(), D::Error> {
         let begin = self.0.to.len();
         from.deserialize_any(self.0.part())?;
+
+        // A key of another type, such as a number, is written again as a string.
         if !self.0.to[begin..].starts_with('"') {
             let key = self.0.to.split_off(begin);
             self.0.put(JsonText(&key))?;
@@ -161,7 +167,8 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<(), E> {
-        // The start of a text that exceeds the limit fails, too, and escaping all of it would take six times its size.
+        // A text that exceeds the limit is cut just behind it. The write still fails, but does not escape the whole
+        // text, which could take six times its size.
         let end = (self.limit..value.len()).find(|end| value.is_char_boundary(*end));
         self.put(JsonText(&value[..end.unwrap_or(value.len())]))
     }
@@ -173,6 +180,7 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
                 Ok(())
             }
             None => {
+                // As with a text, bytes beyond the limit need not be converted for the write to fail.
                 let start = &value[..value.len().min(self.limit)];
                 self.put(serde_json::to_string(start).map_err(E::custom)?)
             }
@@ -197,16 +205,20 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut seq: A) -> Result<(), A::Error> {
         self.to.push('[');
+
+        // Each element is followed by a comma. `end` is where the last comma begins, which is removed.
         let mut end = self.to.len();
         while seq.next_element_seed(self.part())?.is_some() {
             end = self.to.len();
             self.to.push(',');
         }
+
         self.to.truncate(end);
         self.put(']')
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        // The first key is read aside, because it tells whether the map stands for a `RawValue`.
         let mut first = String::new();
         match map.next_key_seed(Key(JsonWriter::new(&mut first, self.limit))) {
             Ok(key) => self.map(key.map(|()| &first[..]), map),
@@ -243,9 +255,12 @@ fn write_printed(to: &mut impl Write, char: char) -> std::fmt::Result {
     if is_printed(char) {
         return to.write_char(char);
     }
-    char.encode_utf16(&mut [0; 2])
-        .iter()
-        .try_for_each(|unit| write!(to, "\\u{unit:04x}"))
+
+    // JSON escapes UTF-16 code units, so a character may need two escapes.
+    for unit in char.encode_utf16(&mut [0; 2]) {
+        write!(to, "\\u{unit:04x}")?;
+    }
+    Ok(())
 }
 
 /// Returns whether a character is printable when it follows another character, as combining marks do.
@@ -253,6 +268,9 @@ fn is_printed(char: char) -> bool {
     if char.is_ascii() {
         return !char.is_ascii_control();
     }
+
+    // The standard library reveals what is printable only through `escape_debug`, which also escapes a combining mark
+    // at the start of a string. So the character is put behind an `a`, and is printable if both stay as they are.
     let mut text = *b"a\0\0\0\0";
     let len = char.encode_utf8(&mut text[1..]).len();
     str::from_utf8(&text[..=len]).is_ok_and(|text| text.escape_debug().count() == 2)

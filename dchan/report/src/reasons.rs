@@ -30,29 +30,42 @@ struct Template<'a> {
     variables: Vec<&'a str>,
 }
 
+/// A group while its members are collected.
+struct PartialGroup<'a, T> {
+    /// The variables that all members share, with [`WILDCARD`] where they differ.
+    variables: Vec<&'a str>,
+    count: usize,
+    members: Vec<T>,
+}
+
 /// Groups members, each with its reason and the number of failures that it stands for. The largest group comes first.
 /// The reason of a group can be grouped again.
 pub fn group_reasons<'a, T>(
     all: impl IntoIterator<Item = (&'a str, usize, T)>,
 ) -> Vec<ReasonGroup<T>> {
-    let mut groups = BTreeMap::<Vec<&str>, (Vec<&str>, usize, Vec<T>)>::new();
+    let mut by_fixed_text = BTreeMap::<Vec<&str>, PartialGroup<'_, T>>::new();
     for (reason, count, member) in all {
         let Template { fixed, variables } = Template::of(reason);
-        let group = groups.entry(fixed).or_insert_with(|| (variables.clone(), 0, Vec::new()));
-        for (common, own) in group.0.iter_mut().zip(variables) {
+        let group = by_fixed_text.entry(fixed).or_insert_with(|| PartialGroup {
+            variables: variables.clone(),
+            count: 0,
+            members: Vec::new(),
+        });
+
+        for (common, own) in group.variables.iter_mut().zip(variables) {
             if *common != own {
                 *common = WILDCARD;
             }
         }
-        group.1 = group.1.saturating_add(count);
-        group.2.push(member);
+        group.count = group.count.saturating_add(count);
+        group.members.push(member);
     }
-    let groups = groups.into_iter().map(|(fixed, (variables, count, members))| ReasonGroup {
-        reason: Template { fixed, variables }.text(),
-        count,
-        members,
-    });
-    let mut groups: Vec<_> = groups.collect();
+
+    let mut groups = Vec::new();
+    for (fixed, PartialGroup { variables, count, members }) in by_fixed_text {
+        let reason = Template { fixed, variables }.text();
+        groups.push(ReasonGroup { reason, count, members });
+    }
     groups.sort_by_key(|group| std::cmp::Reverse(group.count));
     groups
 }
@@ -67,46 +80,66 @@ pub fn reason_matches(pattern: &str, reason: &str) -> bool {
     if !pattern.contains(WILDCARD) {
         return pattern == reason;
     }
-    let (pattern, reason) = (Template::of(pattern), Template::of(reason));
+
+    let pattern = Template::of(pattern);
+    let reason = Template::of(reason);
     let mut pairs = pattern.variables.into_iter().zip(reason.variables);
     pattern.fixed == reason.fixed
-        && pairs.all(|(wanted, found)| [WILDCARD, found].contains(&wanted))
+        && pairs.all(|(wanted, found)| wanted == WILDCARD || wanted == found)
 }
 
 impl<'a> Template<'a> {
     fn of(reason: &'a str) -> Self {
-        let (mut fixed, mut variables) = (Vec::new(), Vec::new());
+        let mut fixed = Vec::new();
+        let mut variables = Vec::new();
+
         // The current fixed text is `reason[start..at]`.
-        let (mut start, mut at) = (0, 0);
+        let mut start = 0;
+        let mut at = 0;
         while let Some(next) = reason[at..].chars().next() {
-            let (before, rest) = (&reason[start..at], &reason[at..]);
+            let before = &reason[start..at];
+            let rest = &reason[at..];
             let word = word_at(rest);
+
             let variable = if is_variable(before, word, &rest[word.len()..]) {
-                Some(at..at + word.len())
+                at..at + word.len()
+            } else if let Some(len) = quoted_len(before, rest) {
+                // `next` is the opening quote. Both quotes belong to the fixed text.
+                let inside = at + next.len_utf8();
+                inside..inside + len
             } else {
-                quoted_len(before, rest).map(|len| at + next.len_utf8()..at + next.len_utf8() + len)
-            };
-            let Some(variable) = variable else {
+                // The fixed text grows by the word, or by one character if no word begins here.
                 at += word.len().max(next.len_utf8());
                 continue;
             };
             fixed.push(&reason[start..variable.start]);
             variables.push(&reason[variable.clone()]);
-            // A closing quote must not open another quotation.
-            let closing = reason[variable.end..].chars().next().filter(|_| word.is_empty());
-            (start, at) = (variable.end, variable.end + closing.map_or(0, char::len_utf8));
+
+            start = variable.end;
+            at = variable.end;
+            // A variable that is no word is a quotation. Its closing quote is skipped, so that it opens no new one.
+            if word.is_empty()
+                && let Some(closing) = reason[at..].chars().next()
+            {
+                at += closing.len_utf8();
+            }
         }
+
         fixed.push(&reason[start..]);
         Self { fixed, variables }
     }
 
+    /// Joins the fixed texts and the variables again.
     fn text(&self) -> String {
-        let variables = self.variables.iter().copied().chain([""]);
-        self.fixed
-            .iter()
-            .zip(variables)
-            .flat_map(|(fixed, variable)| [*fixed, variable])
-            .collect()
+        let mut text = String::new();
+        for (index, fixed) in self.fixed.iter().enumerate() {
+            text.push_str(fixed);
+            // No variable follows the last fixed text.
+            if let Some(variable) = self.variables.get(index) {
+                text.push_str(variable);
+            }
+        }
+        text
     }
 }
 
@@ -115,36 +148,48 @@ fn word_at(text: &str) -> &str {
     if text.starts_with(WILDCARD) {
         return WILDCARD;
     }
-    let is_in_word = |char: char| char.is_alphanumeric() || "_-./\\@~".contains(char);
-    let word = &text[..text.find(|char| !is_in_word(char)).unwrap_or(text.len())];
-    // Dots alone are one word, so that a long row of them is scanned only once.
-    Some(word.trim_end_matches('.')).filter(|word| !word.is_empty()).unwrap_or(word)
+
+    let end = text.find(|char: char| !char.is_alphanumeric() && !"_-./\\@~".contains(char));
+    let word = &text[..end.unwrap_or(text.len())];
+    match word.trim_end_matches('.') {
+        // Dots alone are one word, so that a long row of them is scanned only once.
+        "" => word,
+        trimmed => trimmed,
+    }
 }
 
-/// `before` is the fixed text since the last variable.
+/// Returns whether a word is a variable by the rules at the top of this file. `before` is the fixed text since the last
+/// variable, and `after` is the rest of the reason.
 fn is_variable(before: &str, word: &str, after: &str) -> bool {
     if !word.contains(char::is_alphanumeric) {
         return word == WILDCARD;
     }
+
+    let is_number_or_path = word.contains(|char: char| char.is_numeric() || "./\\@".contains(char));
+    let is_value = before.ends_with('=');
+    let is_between_colons = before.ends_with(": ") && after.starts_with(": ");
+
     let mut letters = word.chars();
     let is_capitalized = letters.next().is_some_and(char::is_uppercase)
         && !letters.as_str().is_empty()
         && letters.all(char::is_lowercase);
-    let follows_word = before.strip_suffix(' ').is_some_and(|it| it.ends_with(char::is_lowercase));
-    word.contains(|char: char| char.is_numeric() || "./\\@".contains(char))
-        || before.ends_with('=')
-        || before.ends_with(": ") && after.starts_with(": ")
-        || is_capitalized && follows_word
+    let follows_word =
+        before.strip_suffix(' ').is_some_and(|text| text.ends_with(char::is_lowercase));
+    let is_name = is_capitalized && follows_word;
+
+    is_number_or_path || is_value || is_between_colons || is_name
 }
 
 /// Returns the length of the quoted text if `rest` starts with a quotation. An apostrophe starts none.
 fn quoted_len(before: &str, rest: &str) -> Option<usize> {
     /// Limits the search for the closing quote.
     const MAX_QUOTED_CHARS: usize = 256;
+
     let (open, close) = QUOTES.into_iter().find(|(open, _)| rest.starts_with(*open))?;
     if before.ends_with(char::is_alphanumeric) {
         return None;
     }
+
     let mut inside = rest[open.len_utf8()..].char_indices().take(MAX_QUOTED_CHARS);
     inside.find(|(_, char)| *char == close).map(|(len, _)| len)
 }

@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{copies::CopyRow, dispatch::Dispatch};
 
-/// Begins the fault of a queue that is intact, but whose jobs stay on its disk.
+/// The prefix of the fault of a local queue that is intact, but whose jobs cannot move into the replicated queue.
 pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
 
-/// What a node knows. Fields may be added: nodes of all versions ask each other.
+/// The status of one node. Nodes of all versions ask each other, so fields may be added, but never renamed or removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
     pub version: String,
     /// In seconds.
     pub uptime: f64,
-    /// A leader with a majority answers.
+    /// Whether a membership leader with a quorum answers the node.
     pub has_leader: bool,
     /// A problem of the node that an operator must solve.
     pub fault: Option<String>,
@@ -38,6 +38,7 @@ pub struct Report {
     pub wall_clock: Option<f64>,
     /// The node's settings name it as a founder, but the cluster has fewer founders, and the node is not one of them.
     pub lacks_vote: bool,
+    /// The processes that run on a copy of another node's data directory. These are no copies of replicated queues.
     pub copies: Vec<CopyReport>,
     /// `None` if the node cannot keep replicated queues.
     pub replica: Option<ReplicaReport>,
@@ -48,11 +49,11 @@ pub struct Report {
 #[serde(default)]
 pub struct ReplicaReport {
     pub has_copy: bool,
-    /// Why its copy does not take part.
+    /// Why the node's copy does not take part in the replication.
     pub fault: Option<String>,
-    /// What is slow about its disk.
+    /// What is slow about the node's disk.
     pub slow_disk: Option<String>,
-    /// The path of a copy that it has set aside, because the other founders have lost some of its changes.
+    /// The path of a copy that the node has set aside, because the other founders have lost some of its changes.
     pub diverged: Option<String>,
     /// Set if the node leads, and a majority follows it.
     pub leader: Option<LeaderReport>,
@@ -62,6 +63,7 @@ pub struct ReplicaReport {
     pub unreported_queues: Vec<String>,
 }
 
+/// What only the leader of the replicated queues knows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LeaderReport {
@@ -73,7 +75,7 @@ pub struct LeaderReport {
     pub singletons: Vec<crate::SingletonRow>,
     /// Set if the queues take more than half of the memory that they may.
     pub memory: Option<ShortageReport>,
-    /// The same for the disks.
+    /// Set if the queues take more than half of the disk space that they may.
     pub disk: Option<ShortageReport>,
 }
 
@@ -118,7 +120,7 @@ pub struct StallReport {
     pub channel: String,
     /// The address of the receiver's node.
     pub node: String,
-    /// For how long it has taken nothing, in seconds.
+    /// For how long the receiver has taken no message, in seconds.
     pub time: f64,
 }
 
@@ -143,11 +145,11 @@ pub struct LinkReport {
     pub is_up: bool,
     /// For how long nothing has come from that node, in seconds.
     pub silent: Option<f64>,
-    /// In milliseconds.
+    /// The smoothed round-trip time, in milliseconds.
     pub round_trip: Option<f64>,
     /// How often the connection was cut in the last hour.
     pub cuts: u64,
-    /// Whether the node is trying to reach the silent one. Release 0.3 does not tell.
+    /// Whether the reporting node is trying to reach the silent peer. Release 0.3 does not tell.
     pub is_awaited: Option<bool>,
     /// A direct connection has broken, and another node relays the new one.
     pub is_detoured: bool,
@@ -162,8 +164,9 @@ pub struct LinkReport {
 pub struct SendersReport {
     pub name: String,
     pub is_service: bool,
-    /// Messages a second.
+    /// The messages that are accepted for sending, per second.
     pub accepted: f64,
+    /// The messages that receivers take, per second.
     pub taken: f64,
     /// Messages that are accepted and not settled, and sends that wait.
     pub open: u64,
@@ -178,27 +181,30 @@ pub struct SendersReport {
 #[serde(default)]
 pub struct ReceiverReport {
     pub channel: String,
-    /// Messages in the last minute.
+    /// The messages that the receiver has taken in the last minute.
     pub taken: f64,
 }
 
+/// One worker of a channel or queue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WorkerReport {
     pub channel: String,
+    /// The number of slots, which is the concurrency limit.
     pub places: u64,
     pub running: u64,
-    /// The job that it has had for longest, and for how many seconds.
+    /// The longest-running job, and for how many seconds it has been running.
     pub oldest: Option<(JobId, f64)>,
-    /// Jobs in the last minute.
+    /// The jobs that were completed in the last minute.
     pub done: f64,
+    /// The attempts that failed in the last minute.
     pub failed: f64,
-    /// Attempts since the last job that it has done.
+    /// The failed attempts since the last completed job.
     pub failed_in_row: u64,
     pub last_failure: String,
-    /// Why a recent job has not fitted its type.
+    /// Why a recent job could not be decoded as the worker's type.
     pub unreadable: Option<String>,
-    /// Its last failed attempts, oldest first. Release 0.3 reports none.
+    /// The worker's last failed attempts, oldest first. Release 0.3 reports none.
     pub failures: Vec<FailureReport>,
 }
 
@@ -213,16 +219,19 @@ pub struct FailureReport {
     pub is_deliberate: bool,
 }
 
+/// One server of a service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerReport {
     pub service: String,
+    /// The number of slots, which is the concurrency limit.
     pub places: u64,
     pub running: u64,
-    /// Calls a second.
+    /// The calls that are answered, per second.
     pub answered: f64,
+    /// The calls that end without a reply, per second.
     pub failed: f64,
-    /// The calls of the last minute, by the time that they took: the limit in microseconds, and how many.
+    /// The latencies of the last minute, as a histogram: each bucket's upper bound in microseconds, and its calls.
     pub times: Vec<(u64, u64)>,
     /// The time that 99 of 100 calls stayed below in each minute of the last hour, in microseconds.
     pub past: Vec<u64>,
@@ -235,25 +244,26 @@ pub struct QueueReport {
     pub name: String,
     pub counts: JobCounts,
     pub is_paused: bool,
-    /// Jobs a second.
+    /// The jobs that are pushed, per second.
     pub pushed: f64,
+    /// The jobs that are completed, per second.
     pub done: f64,
     /// How many jobs waited at the end of each minute of the last hour.
     pub past: Vec<u64>,
     /// The age of the job that waits longest, in seconds.
     pub oldest: Option<f64>,
-    /// Why it accepts no jobs.
+    /// Why the queue accepts no jobs.
     pub refusal: Option<String>,
-    /// The contents of jobs that workers have, cut.
+    /// Running jobs, each with the start of its payload.
     pub running: Vec<(JobId, String)>,
     /// The failed jobs by their reasons.
     pub failed: Vec<FailedReport>,
-    /// Why most of those have failed that are tried again later, and how many these are.
+    /// The most frequent reason among the jobs that wait for a retry, and how many jobs have it.
     pub retried: Option<(String, usize)>,
     /// How many jobs no worker could read at their last attempt.
     pub unreadable: usize,
     pub is_replicated: bool,
-    /// It is a node's own queue, whose jobs have copies on other keepers.
+    /// Whether this is a local queue whose jobs have copies on other keepers.
     pub has_copies: bool,
     pub dispatch: Dispatch,
 }
@@ -271,17 +281,17 @@ pub struct SeenQueue {
 pub struct FailedReport {
     pub reason: String,
     pub count: usize,
-    /// Those that failed last. Newest first.
+    /// The jobs that failed last, newest first.
     pub jobs: Vec<FailedJob>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FailedJob {
     pub id: JobId,
-    /// Its content, cut.
+    /// The start of the job's payload.
     pub text: String,
     pub attempts: u32,
-    /// The time since it was pushed, in seconds.
+    /// The time since the job was pushed, in seconds.
     pub age: f64,
 }
 

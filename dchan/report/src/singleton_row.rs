@@ -1,3 +1,5 @@
+//! A singleton, in the report of the leader of the replicated queues and in a snapshot.
+
 use serde::{Deserialize, Serialize};
 
 /// A singleton whose lease a node holds.

@@ -1,3 +1,5 @@
+//! Reads the answer of a server of any type as JSON, and tells a returned `Err` from a success.
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -8,10 +10,11 @@ use serde::{
 
 use super::{JsonText, JsonWriter, Key, Text, WithTextForms, text::TextOrJson};
 
-/// Bytes, or why there are none.
+/// The JSON of a successful answer, or the text of the server's error.
 type Answer = Result<Bytes, String>;
 
-/// The answer of a server of any type, as JSON. Of a `Result`, only what is in it: `Err` has the error as a text.
+/// The answer of a server of any type, as JSON. A `Result` is unwrapped: `Ok` gives its content, and `Err` gives
+/// the error as a text.
 #[derive(Debug)]
 pub struct JsonAnswer(Answer);
 
@@ -24,8 +27,9 @@ impl JsonAnswer {
         Self(Err(String::from_utf8_lossy(error).into_owned()))
     }
 
-    /// What a command has written: JSON as it is, and anything else as a text.
-    fn written(output: &Text) -> Self {
+    /// Keeps JSON as it is, and turns anything else into a JSON string. Bytes, such as the output of a command, count
+    /// as JSON if they parse.
+    fn from_output(output: &Text) -> Self {
         let is_json = output.is_json() || serde_json::from_slice::<IgnoredAny>(output).is_ok();
         let text = String::from_utf8_lossy(output);
         if is_json {
@@ -55,7 +59,7 @@ impl<'de> Deserialize<'de> for JsonAnswer {
     }
 }
 
-/// What is in an `Ok`, in which bytes differ from texts.
+/// The content of an `Ok`. It is read as it was sent, so that a text becomes a JSON string and bytes stay bytes.
 struct Content(Text);
 
 impl<'de> Deserialize<'de> for Content {
@@ -64,13 +68,14 @@ impl<'de> Deserialize<'de> for Content {
     }
 }
 
+/// The visitor that builds a [`JsonAnswer`].
 struct AsAnswer;
 
 macro_rules! values {
     ($($name:ident($($value:ident: $type:ty)?))*) => {
         $(
             fn $name<E: Error>(self, $($value: $type)?) -> Result<JsonAnswer, E> {
-                Text::write(|to| to.$name($($value)?)).map(|text| JsonAnswer::written(&text))
+                Text::write(|to| to.$name($($value)?)).map(|text| JsonAnswer::from_output(&text))
             }
         )*
     };
@@ -90,11 +95,12 @@ impl<'de> Visitor<'de> for AsAnswer {
         f.write_str("an answer")
     }
 
+    /// Receives texts as well as bytes, because the answer is requested as bytes.
     fn visit_bytes<E: Error>(self, text: &[u8]) -> Result<JsonAnswer, E> {
         Ok(JsonAnswer::done(JsonText(&String::from_utf8_lossy(text))))
     }
 
-    /// Gets the name of a variant without content.
+    /// Receives the name of a variant without content.
     fn visit_str<E: Error>(self, name: &str) -> Result<JsonAnswer, E> {
         Ok(match name {
             "Ok" => JsonAnswer::done("null"),
@@ -104,20 +110,22 @@ impl<'de> Visitor<'de> for AsAnswer {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<JsonAnswer, A::Error> {
-        Text::write(|to| to.visit_seq(seq)).map(|text| JsonAnswer::written(&text))
+        Text::write(|to| to.visit_seq(seq)).map(|text| JsonAnswer::from_output(&text))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<JsonAnswer, A::Error> {
+        // A `Result` arrives as a map whose only key is `Ok` or `Err`.
         let mut first = String::new();
         let key = map.next_key_seed(Key(JsonWriter::new(&mut first, usize::MAX)))?;
         let answer = match &first[..] {
-            r#""Ok""# => JsonAnswer::written(&map.next_value::<Content>()?.0),
+            r#""Ok""# => JsonAnswer::from_output(&map.next_value::<Content>()?.0),
             r#""Err""# => JsonAnswer::failed(&map.next_value::<TextOrJson>()?.0),
             _ => {
                 let json = Text::write(|to| to.map(key.map(|()| &first[..]), map))?;
-                return Ok(JsonAnswer::written(&json));
+                return Ok(JsonAnswer::from_output(&json));
             }
         };
+
         match map.next_key::<IgnoredAny>()? {
             None => Ok(answer),
             Some(_) => Err(A::Error::custom("it begins as a `Result`, and goes on")),

@@ -1,3 +1,5 @@
+//! Reads a message of any type for display, within a limit on the memory that all such JSON takes in the process.
+
 use std::{
     ops::Deref,
     sync::{
@@ -16,7 +18,8 @@ use super::{JsonWriter, WithTextForms};
 
 /// The most bytes of JSON that messages in this process take together. A longer message cannot be read.
 const MAX_JSON_BYTES: usize = 256 << 20;
-static JSON: AtomicUsize = AtomicUsize::new(0);
+/// The bytes of JSON that all [`Text`]s in this process take now.
+static USED_JSON_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 static STYLE: OnceLock<Style> = OnceLock::new();
 
@@ -39,27 +42,31 @@ pub struct Text {
     json: Option<Arc<JsonMemory>>,
 }
 
-/// So many bytes of [`JSON`], until this is dropped.
+/// A share of [`USED_JSON_BYTES`], which is given back on drop.
 #[derive(Debug)]
 struct JsonMemory(usize);
 
 impl Drop for JsonMemory {
     fn drop(&mut self) {
-        JSON.fetch_sub(self.0, Relaxed);
+        USED_JSON_BYTES.fetch_sub(self.0, Relaxed);
     }
 }
 
 impl Text {
-    /// Makes a text of a value, which `write` gives to a writer of JSON. Bytes stay as they are.
+    /// Returns what `write` passes to a JSON writer. A byte string stays as it is, and any other value becomes JSON.
     pub(super) fn write<E>(write: impl FnOnce(JsonWriter<'_>) -> Result<(), E>) -> Result<Self, E> {
-        let (mut json, mut bytes) = (String::new(), None);
-        let limit = MAX_JSON_BYTES.saturating_sub(JSON.load(Relaxed));
+        let mut json = String::new();
+        let mut bytes = None;
+        let limit = MAX_JSON_BYTES.saturating_sub(USED_JSON_BYTES.load(Relaxed));
         write(JsonWriter::new(&mut json, limit).with_bytes(&mut bytes))?;
+
         if let Some(bytes) = bytes {
             return Ok(Self { bytes, json: None });
         }
-        JSON.fetch_add(json.len(), Relaxed);
-        Ok(Self { json: Some(Arc::new(JsonMemory(json.len()))), bytes: json.into() })
+
+        USED_JSON_BYTES.fetch_add(json.len(), Relaxed);
+        let memory = Arc::new(JsonMemory(json.len()));
+        Ok(Self { bytes: json.into(), json: Some(memory) })
     }
 
     /// Chooses how this process reads each message as a `Text`. Only the first call has an effect.
@@ -106,6 +113,7 @@ impl<'de> Deserialize<'de> for Text {
             Some(Style::TextForms) => WithTextForms::<TextOrJson>::deserialize(from)?.0.0,
             Some(Style::OnlyJson) => WithTextForms::<JsonLine>::deserialize(from)?.0.0,
         };
+
         if text.is_json() && STYLE.get() == Some(&Style::OnlyTexts) {
             return Err(de::Error::custom("it is neither text nor bytes: `--json` shows it"));
         }
@@ -131,8 +139,12 @@ pub struct JsonLine(pub Text);
 impl<'de> Deserialize<'de> for JsonLine {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let read = Text::write(|to| from.deserialize_any(to))?;
+        if read.is_json() {
+            return Ok(Self(read));
+        }
+
+        // The message is a byte string. It becomes a JSON string if it is UTF-8, and otherwise an array of numbers.
         let json = match str::from_utf8(&read) {
-            _ if read.is_json() => read,
             Ok(text) => Text::write(|to| to.visit_str(text))?,
             Err(_) => Text::write(|to| to.without_bytes().visit_bytes(&read))?,
         };

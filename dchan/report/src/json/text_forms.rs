@@ -1,14 +1,17 @@
+//! Asks dchan's decoder for the text forms of types that also have a binary form, such as uuids and addresses.
+
 use std::{fmt, marker::PhantomData};
 
 use dchan_core::internal::WITH_TEXT_FORMS;
 use serde::{Deserialize, Deserializer, de::Visitor};
 
-/// Makes a type that accepts any value get uuids and addresses as strings, as it would from `serde_json`.
+/// Wraps a type that accepts any value, so that it gets uuids and addresses as strings, as it would from `serde_json`.
 #[derive(Debug)]
 pub struct WithTextForms<T>(pub T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for WithTextForms<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // The decoder recognizes the request by the name of the newtype.
         from.deserialize_newtype_struct(WITH_TEXT_FORMS, Content(PhantomData)).map(Self)
     }
 }

@@ -1,3 +1,5 @@
+//! Parses JSON that a user has given, and sends it as a message that receivers can read as their own types.
+
 use serde::{
     Serialize, Serializer,
     ser::{Error, SerializeSeq},
@@ -7,7 +9,7 @@ use serde_json::Value;
 /// The byte order mark (BOM) in UTF-8.
 pub const BOM: &[u8] = "\u{feff}".as_bytes();
 
-/// A value for a receiver of any type that fits, as with `serde_json`.
+/// A JSON value as a message. A receiver can read it as any type that `serde_json` could read it as.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Json(Value);
 
@@ -24,22 +26,10 @@ impl Json {
         if message.trim_ascii().is_empty() {
             return Err("it is empty".into());
         }
-        serde_json::from_slice(message).map(Self).map_err(|error| {
-            let (why, line, column) = (error.to_string(), error.line(), error.column());
-            if let Err(error) = str::from_utf8(message) {
-                let byte = message[error.valid_up_to()];
-                return format!(
-                    "it is not UTF-8, as it has the byte {byte:#04x}: if it is Windows-1252 or Latin-1, convert it with \
-                     `iconv -f WINDOWS-1252 -t UTF-8`"
-                );
-            }
-            let why = why.split(" at line ").next().unwrap_or_default();
-            let hint = hint(message, line, column).unwrap_or_default();
-            match line {
-                0 | 1 => format!("{why} at column {column}{hint}"),
-                _ => format!("{why} at column {column} of its line {line}{hint}"),
-            }
-        })
+
+        serde_json::from_slice(message)
+            .map(Self)
+            .map_err(|error| describe_error(message, &error))
     }
 
     /// The part at a path: names of fields, and positions in lists, with dots between them. `None` if there is none.
@@ -51,10 +41,32 @@ impl Json {
     }
 }
 
+/// Says why a message is not JSON, and where.
+fn describe_error(message: &[u8], error: &serde_json::Error) -> String {
+    if let Err(not_utf8) = str::from_utf8(message) {
+        let byte = message[not_utf8.valid_up_to()];
+        return format!(
+            "it is not UTF-8, as it has the byte {byte:#04x}: if it is Windows-1252 or Latin-1, convert it with \
+             `iconv -f WINDOWS-1252 -t UTF-8`"
+        );
+    }
+
+    // serde_json ends its text with the position. That is replaced, so that the first line of a message is not named.
+    let text = error.to_string();
+    let why = text.split(" at line ").next().unwrap_or_default();
+    let line = error.line();
+    let column = error.column();
+    let hint = hint(message, line, column).unwrap_or_default();
+    match line {
+        0 | 1 => format!("{why} at column {column}{hint}"),
+        _ => format!("{why} at column {column} of its line {line}{hint}"),
+    }
+}
+
 /// Names what other languages allow and JSON does not, if that is at the position of an error. Positions begin at 1.
 fn hint(message: &[u8], line: usize, column: usize) -> Option<&'static str> {
-    let line = message.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;
-    match line.get(column.checked_sub(1)?..)? {
+    let text = message.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;
+    match text.get(column.checked_sub(1)?..)? {
         rest if rest.starts_with(b"NaN") || rest.starts_with(b"Infinity") => {
             Some(" (JSON has no NaN or Infinity)")
         }
@@ -71,8 +83,11 @@ impl Serialize for Json {
         if to.is_human_readable() {
             return self.0.serialize(to);
         }
-        // A list of unknown length needs such a format, too.
-        to.serialize_seq(None)?.end().and_then(|_| Err(S::Error::custom("it is JSON")))
+
+        // postcard cannot encode a list of unknown length. That failure makes dchan fall back to its encoding with
+        // names. A binary format that accepts the list gets an error instead.
+        to.serialize_seq(None)?.end()?;
+        Err(S::Error::custom("it is JSON"))
     }
 }
 
