@@ -4,7 +4,7 @@ use super::{ActError, Action, Overview};
 
 #[cfg(feature = "queue")]
 mod queues {
-    use dchan_core::{JobId, Namespace};
+    use dchan_core::{JobId, Namespace, Node, NodeId};
     use dchan_jobs::{
         JobStatus, PushOutcome, QueueChange, QueueError,
         internal::{Client, ClientError},
@@ -18,7 +18,7 @@ mod queues {
     use super::*;
     use crate::overview::Act;
 
-    /// Makes a change on all nodes that have the queue. Returns what was done.
+    /// Makes a change on all nodes that have the queue. Returns the confirmation for the user.
     pub(in crate::overview) async fn act(
         overview: &Overview,
         action: &Action,
@@ -27,6 +27,8 @@ mod queues {
         let queue = Namespace::new(&action.channel).map_err(|_| no_queue())?;
         let node = &overview.node;
         let client = overview.client();
+
+        // These actions exist only for replicated queues.
         if let Some(name) = &action.schedule {
             return change_schedule(client, &queue, name, action.act).await;
         }
@@ -39,23 +41,27 @@ mod queues {
         if action.act == Act::RunNow {
             return run_now(client, &queue, action).await;
         }
-        let change = change(action)?;
-        let may_have = async |at| {
-            let queues = QueueAt::new(node, at).try_status().await;
-            queues.map_or(true, |queues| queues.iter().any(|status| status.name == queue))
-        };
+
+        // The other actions apply to local queues, too. The queue must exist, because a pause would create it.
+        let change = queue_change(action)?;
         let is_in_use = client.is_in_use().await;
         let is_replicated =
             is_in_use == Ok(true) && client.status(&queue).await.map_err(no_answer)?.is_some();
-        if !is_replicated
-            && !join_all(nodes_with_queues(node).into_iter().map(may_have))
-                .await
-                .contains(&true)
-        {
-            return Err(is_in_use.map_or_else(no_answer, |_| no_queue()));
+        if !is_replicated {
+            let nodes = nodes_with_queues(node).into_iter();
+            let answers = join_all(nodes.map(|at| may_have_queue(node, at, &queue))).await;
+            if !answers.contains(&true) {
+                return Err(match is_in_use {
+                    Ok(_) => no_queue(),
+                    // A replicated queue with this name may exist.
+                    Err(error) => no_answer(error),
+                });
+            }
         }
+
         let changes = change_everywhere(node, client, &queue, &change).await;
-        let (mut changed, mut note) = (0, "");
+        let mut changed = 0;
+        let mut note = "";
         for (at, made) in changes.nodes {
             match made {
                 Ok(jobs) => changed += jobs,
@@ -66,7 +72,17 @@ mod queues {
                 Err(error) => return Err(ActError::NoAnswer(format!("node {at}: {error}"))),
             }
         }
-        Ok(said(action, changed)? + note)
+
+        Ok(confirmation(action, changed)? + note)
+    }
+
+    /// Returns whether the node `at` has the queue, or fails to tell.
+    async fn may_have_queue(node: &Node, at: NodeId, queue: &Namespace) -> bool {
+        let queues = QueueAt::new(node, at).try_status().await;
+        match queues {
+            Ok(queues) => queues.iter().any(|status| status.name == *queue),
+            Err(_) => true,
+        }
     }
 
     async fn change_schedule(
@@ -76,12 +92,18 @@ mod queues {
         act: Act,
     ) -> Result<String, ActError> {
         check_replicated(client, queue).await?;
-        let set_paused = async |is_paused| {
-            client.set_schedule_paused(queue, name, is_paused).await.map_err(no_answer)
-        };
-        let done = match act {
-            Act::PauseSchedule => set_paused(true).await?.then_some("Schedule paused."),
-            Act::ResumeSchedule => set_paused(false).await?.then_some("Schedule resumed."),
+
+        let confirmation = match act {
+            Act::PauseSchedule => {
+                let exists =
+                    client.set_schedule_paused(queue, name, true).await.map_err(no_answer)?;
+                exists.then_some("Schedule paused.")
+            }
+            Act::ResumeSchedule => {
+                let exists =
+                    client.set_schedule_paused(queue, name, false).await.map_err(no_answer)?;
+                exists.then_some("Schedule resumed.")
+            }
             Act::RunSchedule => match client.run_schedule(queue, name).await.map_err(no_answer)? {
                 Some(PushOutcome::Added(_)) => Some("Job added."),
                 Some(PushOutcome::Known { .. }) => Some("No job added: the last one is not over."),
@@ -89,8 +111,11 @@ mod queues {
             },
             _ => return Err(ActError::NotFound("the action is not for a schedule".into())),
         };
-        done.map(String::from)
-            .ok_or_else(|| ActError::NotFound("no such schedule".into()))
+
+        match confirmation {
+            Some(text) => Ok(text.into()),
+            None => Err(ActError::NotFound("no such schedule".into())),
+        }
     }
 
     async fn change_group(
@@ -103,12 +128,14 @@ mod queues {
             return Err(ActError::NotFound("expected jobs or a group, not both".into()));
         }
         check_replicated(client, queue).await?;
+
         let (changed, done) = match action.act {
             Act::Cancel => (client.cancel_group(queue, group).await, "cancelled"),
             Act::Retry => (client.retry_group(queue, group).await, "requeued"),
             _ => return Err(ActError::NotFound("a group can only be retried or cancelled".into())),
         };
-        Ok(format!("{} {done}.", count_jobs(changed.map_err(no_answer)?)))
+        let changed = changed.map_err(no_answer)?;
+        Ok(format!("{} {done}.", count_jobs(changed)))
     }
 
     async fn check_replicated(client: &Client, queue: &Namespace) -> Result<(), ActError> {
@@ -131,6 +158,7 @@ mod queues {
                 "only jobs of replicated queues can be cancelled".into(),
             ));
         }
+
         match client.cancel(queue, job).await.map_err(no_answer)? {
             JobStatus::Running => Ok("The worker is told to stop the job.".into()),
             JobStatus::Cancelled => Ok("Job cancelled.".into()),
@@ -143,7 +171,9 @@ mod queues {
         queue: &Namespace,
         action: &Action,
     ) -> Result<String, ActError> {
-        if client.run_now(queue, single_job(action)?).await.map_err(no_answer)? {
+        let job = single_job(action)?;
+        let was_delayed = client.run_now(queue, job).await.map_err(no_answer)?;
+        if was_delayed {
             Ok("The job is ready.".into())
         } else {
             Err(ActError::NotFound("no such delayed job: it may have begun already".into()))
@@ -155,10 +185,15 @@ mod queues {
         job.ok_or_else(|| ActError::NotFound("the action names no job".into()))
     }
 
-    fn change(action: &Action) -> Result<QueueChange, ActError> {
-        let job = |id: &Option<String>| id.as_ref().map(|id| id.parse::<JobId>()).transpose();
-        let no_job = |_| ActError::NotFound("the job id is invalid".into());
-        let (id, newest) = (job(&action.id).map_err(no_job)?, job(&action.newest).map_err(no_job)?);
+    fn optional_job_id(text: Option<&str>) -> Result<Option<JobId>, ActError> {
+        let id = text.map(str::parse::<JobId>).transpose();
+        id.map_err(|_| ActError::NotFound("the job id is invalid".into()))
+    }
+
+    fn queue_change(action: &Action) -> Result<QueueChange, ActError> {
+        let id = optional_job_id(action.id.as_deref())?;
+        let newest = optional_job_id(action.newest.as_deref())?;
+
         Ok(match (action.act, id, &action.reason, newest) {
             (Act::Pause, ..) => QueueChange::Pause,
             (Act::Resume, ..) => QueueChange::Resume,
@@ -186,7 +221,8 @@ mod queues {
         }
     }
 
-    fn said(action: &Action, changed: usize) -> Result<String, ActError> {
+    /// Describes a change that has affected `changed` jobs. A retry or discard that has affected none is an error.
+    fn confirmation(action: &Action, changed: usize) -> Result<String, ActError> {
         let jobs = count_jobs(changed);
         Ok(match action.act {
             Act::Pause => "Queue paused. Running jobs will finish.".into(),

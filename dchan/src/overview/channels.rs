@@ -23,18 +23,24 @@ pub(super) fn rows(parts: &Parts<'_>) -> Vec<ChannelRow> {
 fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
     let workers = workers(parts);
     let running: u64 = workers.iter().map(|worker| worker.running).sum();
+
+    // A job that a worker is running is still open at its sender, but is not waiting.
     let senders = &parts.senders;
+    let open: u64 = senders.iter().map(|report| report.open).sum();
+    let waiting = open.saturating_sub(running);
+
     let row = ChannelRow {
         name: name.into(),
-        arrived: sum_of_rates(senders.iter().map(|one| one.accepted)),
-        done: sum_of_rates(senders.iter().map(|one| one.taken)),
-        waiting: senders.iter().map(|one| one.open).sum::<u64>().saturating_sub(running),
-        past: sum_of_minutes(senders.iter().map(|one| &one.past[..])),
+        arrived: sum_of_rates(senders.iter().map(|report| report.accepted)),
+        done: sum_of_rates(senders.iter().map(|report| report.taken)),
+        waiting,
+        past: sum_of_minutes(senders.iter().map(|report| &report.past[..])),
         running: workers.iter().any(|worker| worker.places > 0).then_some(running),
-        failed: senders.iter().map(|one| one.failed).sum(),
+        failed: senders.iter().map(|report| report.failed).sum(),
         workers,
         ..ChannelRow::default()
     };
+
     if parts.queues.is_empty() {
         row
     } else {
@@ -44,28 +50,44 @@ fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
 
 /// The workers and receivers of a channel, by node.
 fn workers(parts: &ChannelParts<'_>) -> Vec<WorkerRow> {
-    let texts = parts.queues.iter().flat_map(|(_, queue)| &queue.running);
-    let texts: BTreeMap<JobId, &str> = texts.map(|(id, text)| (*id, &**text)).collect();
-    let workers = parts.workers.iter().map(|(node, worker)| worker_row(node, worker, &texts));
-    let receiver = |node: &str, done| WorkerRow { node: node.into(), done, ..WorkerRow::default() };
-    let receivers = parts.receivers.iter().map(|(node, one)| receiver(node, one.taken));
-    let listed = parts.listed.iter().map(|node| receiver(node, 0.0));
-    let mut rows: Vec<_> = workers.chain(receivers).chain(listed).collect();
+    let running = parts.queues.iter().flat_map(|(_, queue)| &queue.running);
+    let excerpts: BTreeMap<JobId, &str> = running.map(|(id, text)| (*id, &**text)).collect();
+
+    let mut rows = Vec::new();
+    for (node, worker) in &parts.workers {
+        rows.push(worker_row(node, worker, &excerpts));
+    }
+    for (node, receiver) in &parts.receivers {
+        rows.push(receiver_row(node, receiver.taken));
+    }
+    for node in &parts.listed {
+        rows.push(receiver_row(node, 0.0));
+    }
+
+    // `troubles::failures` pairs these rows with the workers' reports, and relies on this stable sort.
     rows.sort_by(|a, b| a.node.cmp(&b.node));
     rows
 }
 
-/// `texts`: the contents of jobs of queues.
-fn worker_row(node: &str, worker: &WorkerReport, texts: &BTreeMap<JobId, &str>) -> WorkerRow {
-    let text = |id: JobId| match texts.get(&id) {
-        Some(text) if !text.is_empty() => (*text).into(),
-        _ => id.to_string(),
+fn receiver_row(node: &str, done: f64) -> WorkerRow {
+    WorkerRow { node: node.into(), done, ..WorkerRow::default() }
+}
+
+/// `excerpts` has the start of the payload of running jobs. Any other job is shown by its id.
+fn worker_row(node: &str, worker: &WorkerReport, excerpts: &BTreeMap<JobId, &str>) -> WorkerRow {
+    let job = match worker.oldest {
+        Some((id, _)) => match excerpts.get(&id) {
+            Some(excerpt) if !excerpt.is_empty() => (*excerpt).into(),
+            _ => id.to_string(),
+        },
+        None => String::new(),
     };
+
     WorkerRow {
         node: node.into(),
         places: worker.places,
         running: worker.running,
-        job: worker.oldest.map_or_else(String::new, |(id, _)| text(id)),
+        job,
         age: worker.oldest.map_or(0.0, |(_, age)| age),
         done: worker.done,
         fails: worker.failed,
@@ -79,6 +101,7 @@ fn worker_row(node: &str, worker: &WorkerReport, texts: &BTreeMap<JobId, &str>) 
 fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
     let all = || queues.iter().map(|(_, queue)| *queue);
     let sum = |count: fn(&QueueReport) -> usize| all().map(|queue| count(queue) as u64).sum();
+
     ChannelRow {
         queue: true,
         replicated: all().any(|queue| queue.is_replicated),
@@ -104,14 +127,17 @@ fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
 fn reasons<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> Vec<ReasonRow> {
     let failed = queues.flat_map(|queue| &queue.failed);
     let groups = group_reasons(failed.map(|failed| (&*failed.reason, failed.count, failed)));
-    let row = |ReasonGroup { reason, count, members }: ReasonGroup<&FailedReport>| {
-        let jobs = members
-            .iter()
-            .flat_map(|failed| &failed.jobs)
-            .map(|job| JobRow::new(job.id, job.text.clone(), job.attempts, job.age));
-        ReasonRow { reason, count, jobs: jobs.collect() }
-    };
-    groups.into_iter().map(row).collect()
+    groups.into_iter().map(reason_row).collect()
+}
+
+fn reason_row(group: ReasonGroup<&FailedReport>) -> ReasonRow {
+    let jobs = group
+        .members
+        .iter()
+        .flat_map(|failed| &failed.jobs)
+        .map(|job| JobRow::new(job.id, job.text.clone(), job.attempts, job.age))
+        .collect();
+    ReasonRow { reason: group.reason, count: group.count, jobs }
 }
 
 /// Adds rates. Unlike [`Iterator::sum`], it returns 0.0 for none, and not -0.0.
@@ -119,17 +145,19 @@ pub(super) fn sum_of_rates(rates: impl Iterator<Item = f64>) -> f64 {
     rates.fold(0.0, |sum, rate| sum + rate)
 }
 
-/// Adds series of minutes whose last values belong together.
+/// Adds histories that have one value for each minute. See [`by_minute`].
 fn sum_of_minutes<'a>(all: impl Iterator<Item = &'a [u64]> + Clone) -> Vec<f64> {
     by_minute(all, |a, b| a + b)
 }
 
-/// Combines series of minutes whose last values belong together.
+/// Combines histories that have one value for each minute. They may differ in length, and are aligned at their ends,
+/// which are the present.
 pub(super) fn by_minute<'a>(
     all: impl Iterator<Item = &'a [u64]> + Clone,
     combine: impl Fn(f64, f64) -> f64,
 ) -> Vec<f64> {
-    let mut result = vec![0.0; all.clone().map(<[u64]>::len).max().unwrap_or(0)];
+    let longest = all.clone().map(<[u64]>::len).max().unwrap_or(0);
+    let mut result = vec![0.0; longest];
     for values in all {
         let begin = result.len() - values.len();
         for (result, value) in result[begin..].iter_mut().zip(values) {

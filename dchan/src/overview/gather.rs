@@ -30,29 +30,29 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(super) struct KnownNode {
     pub(super) addr: String,
-    /// What it has said last. `None` if it has never answered, or runs but cannot.
+    /// The node's last report. `None` if the node has never answered, or runs without the service.
     pub(super) report: Option<Report>,
-    /// When it was heard last or, if it never was, when it was asked first.
+    /// When the node last answered or, if it never has, when it was first asked.
     heard: Instant,
-    /// It has not answered the last question.
+    /// The node has not answered the last question.
     pub(super) is_silent: bool,
-    /// It was silent for a while when it was last in the view, and had not said goodbye.
-    is_missed: bool,
+    /// When the node was last in the view, it had been silent for [`MIN_LOSS_SILENCE`] without a graceful shutdown.
+    seems_failed: bool,
 }
 
 impl KnownNode {
     fn new(entry: &NodeEntry, now: Instant) -> Self {
         let addr = entry.addr.to_string();
-        Self { addr, report: None, heard: now, is_silent: true, is_missed: false }
+        Self { addr, report: None, heard: now, is_silent: true, seems_failed: false }
     }
 
     #[cfg(test)]
     pub(super) fn answering(report: Report) -> Self {
         let (addr, report, heard) = (String::new(), Some(report), Instant::now());
-        Self { addr, report, heard, is_silent: false, is_missed: false }
+        Self { addr, report, heard, is_silent: false, seems_failed: false }
     }
 
-    /// For how many seconds it has not answered.
+    /// Returns for how many seconds the node has not answered, or 0 if it has answered the last question.
     pub(super) fn silence(&self) -> f64 {
         if self.is_silent {
             self.heard.elapsed().as_secs_f64()
@@ -62,7 +62,8 @@ impl KnownNode {
     }
 
     fn on_heard(&mut self) {
-        (self.heard, self.is_silent) = (Instant::now(), false);
+        self.heard = Instant::now();
+        self.is_silent = false;
     }
 }
 
@@ -70,10 +71,13 @@ impl Known {
     /// Asks all nodes of the view, and waits for their answers for as long as some come.
     pub(super) async fn update(&mut self, node: &Node, view: &View) {
         let now = Instant::now();
-        self.follow(view, now);
+        self.follow_view(view, now);
+
         let ask = async |id| (id, ask(node, id, ANSWER_TIMEOUT).await);
         let mut answers: FuturesUnordered<_> = view.nodes.keys().map(|id| ask(*id)).collect();
         let mut without_service = Vec::new();
+
+        // The loop ends when all nodes have answered, or when one of the two timeouts expires.
         while let Ok(Ok(Some((id, answer)))) =
             timeout_at(now + ANSWER_TIMEOUT, timeout(IDLE_TIMEOUT, answers.next())).await
         {
@@ -85,11 +89,13 @@ impl Known {
                     }
                 }
                 Err(CallError::NoServer { .. } | CallError::ServerLost) => without_service.push(id),
+                // The node stays marked as silent.
                 Err(_) => {}
             }
         }
-        self.find_running(node, &without_service);
-        self.find_missed(node, view);
+
+        self.mark_running(node, &without_service);
+        self.mark_failed(node, view);
     }
 
     /// Forgets the removed nodes that another node reports as lost, so that they are shown as to a new observer. A
@@ -98,6 +104,7 @@ impl Known {
         let answering = self.nodes.values().filter(|known| !known.is_silent);
         let losses = answering.flat_map(|known| &known.report).flat_map(|report| &report.losses);
         let lost: BTreeSet<_> = losses.map(|loss| loss.addr.clone()).collect();
+
         self.nodes.retain(|id, known| {
             view.nodes.contains_key(id)
                 || founders.iter().any(|founder| founder.id == *id)
@@ -106,24 +113,25 @@ impl Known {
     }
 
     /// Tells nodes that have failed from those that are shutting down, which also miss a question or two.
-    fn find_missed(&mut self, node: &Node, view: &View) {
+    fn mark_failed(&mut self, node: &Node, view: &View) {
         let outages = outages(node);
         for (id, known) in self.nodes.iter_mut().filter(|(id, _)| view.nodes.contains_key(*id)) {
             let has_left = outages.get(id).is_some_and(|outage| outage.has_left);
-            known.is_missed = !has_left && known.silence() >= MIN_LOSS_SILENCE.as_secs_f64();
+            known.seems_failed = !has_left && known.silence() >= MIN_LOSS_SILENCE.as_secs_f64();
         }
     }
 
     /// Finds the nodes that run but do not have the service: those of earlier versions, and those that have restarted
     /// and wait for a leader. Unlike a node that is gone, they have a connection.
-    fn find_running(&mut self, node: &Node, without_service: &[NodeId]) {
+    fn mark_running(&mut self, node: &Node, without_service: &[NodeId]) {
         if without_service.is_empty() {
             return;
         }
+
         let peers = node.metrics().peers;
-        let is_heard = |id: &&NodeId| peers.get(id).is_some_and(|peer| peer.up && !peer.suspect);
-        for id in without_service.iter().filter(is_heard) {
-            if let Some(known) = self.nodes.get_mut(id) {
+        for id in without_service {
+            let is_connected = peers.get(id).is_some_and(|peer| peer.up && !peer.suspect);
+            if is_connected && let Some(known) = self.nodes.get_mut(id) {
                 known.report = None;
                 known.on_heard();
             }
@@ -131,16 +139,22 @@ impl Known {
     }
 
     /// Updates the set of nodes from the view. Nodes that shut down gracefully are forgotten.
-    fn follow(&mut self, view: &View, now: Instant) {
+    fn follow_view(&mut self, view: &View, now: Instant) {
         for (id, entry) in &view.nodes {
             self.nodes.entry(*id).or_insert_with(|| KnownNode::new(entry, now));
         }
+
         self.nodes.retain(|id, known| {
-            let has_successor =
-                || view.nodes.values().any(|entry| entry.addr.as_str() == known.addr);
-            let is_lost = known.is_missed && now - known.heard < LOSS_RETENTION;
-            view.nodes.contains_key(id) || is_lost && !has_successor()
+            if view.nodes.contains_key(id) {
+                return true;
+            }
+
+            // A failed node stays on display after its removal, until another node takes over its address.
+            let is_lost = known.seems_failed && now - known.heard < LOSS_RETENTION;
+            is_lost && !view.nodes.values().any(|entry| entry.addr.as_str() == known.addr)
         });
+
+        // Each node counts as silent until it answers the coming question.
         for known in self.nodes.values_mut() {
             known.is_silent = true;
         }

@@ -26,15 +26,19 @@ impl Jitter {
     }
 
     pub(super) fn record(&mut self, now: Instant, round_trips: &Histogram) {
-        let on_time = Histogram::BOUNDS.partition_point(|bound| *bound <= LATE);
+        let first_late_bucket = Histogram::BOUNDS.partition_point(|bound| *bound <= LATE);
         self.all.record(now, round_trips.count());
-        self.late.record(now, round_trips.counts[on_time..].iter().sum());
+        self.late.record(now, round_trips.counts[first_late_bucket..].iter().sum());
     }
 
     /// Whether a fifth of the recent round trips were late, on a path whose `fastest` round trip is far from that.
     pub(super) fn is_high(&self, fastest: Option<Duration>) -> bool {
-        let (all, late) = (self.all.growth(WINDOW), self.late.growth(WINDOW));
-        fastest.is_some_and(|fastest| fastest < LATE / 4) && late >= MIN_LATE && late * 5 >= all
+        let all = self.all.growth(WINDOW);
+        let late = self.late.growth(WINDOW);
+
+        // Between nodes that are far apart, long round trips are normal.
+        let is_short_path = fastest.is_some_and(|fastest| fastest < LATE / 4);
+        is_short_path && late >= MIN_LATE && late * 5 >= all
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
     time::Duration,
 };
 
@@ -18,7 +17,7 @@ use super::SHOWS_TAG;
 
 /// How long a lost node is shown.
 pub(super) const LOSS_RETENTION: Duration = Duration::from_secs(600);
-/// A node that leaves the view is lost if it has been silent for this long, and has not said goodbye.
+/// A node that leaves the view is lost if it has been silent for this long, and has not shut down gracefully.
 pub(super) const MIN_LOSS_SILENCE: Duration = Duration::from_secs(2);
 const MAX_LOSSES: usize = 100;
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -42,35 +41,43 @@ impl Losses {
         let leads = |view: &View| view.leader.is_none_or(|leader| leader == node.id());
         let mut views = node.view();
         loop {
-            let is_needed = |view: &Arc<View>| leads(view) || !self.0.lock().is_empty();
-            let Ok(before) = views.wait_for(is_needed).await.map(|view| view.clone()) else {
+            // A node that does not lead has work only while it remembers losses, which must expire.
+            let until_work = views.wait_for(|view| leads(view) || !self.0.lock().is_empty());
+            let Ok(before) = until_work.await.map(|view| view.clone()) else {
                 return;
             };
+
             // A peer is forgotten soon after its removal, so its silence is read beforehand.
-            let (silent, was_ready) = (outages(node), node.health().ready);
+            let silent = outages(node);
+            let was_ready = node.health().ready;
             sleep(CHECK_PERIOD).await;
-            let now = views.borrow().clone();
-            if was_ready && leads(&before) && leads(&now) {
-                self.add_removed(&before, &now, &silent);
+
+            let after = views.borrow().clone();
+            if was_ready && leads(&before) && leads(&after) {
+                self.add_removed(&before, &after, &silent);
             }
-            self.forget_old(&now);
+            self.forget_old(&after);
         }
     }
 
     pub(super) fn report(&self) -> Vec<LossReport> {
-        let report = |loss: &Loss| LossReport {
-            node: loss.node,
-            addr: loss.addr.to_string(),
-            age: loss.at.elapsed().as_secs_f64(),
-        };
-        self.0.lock().iter().map(report).collect()
+        let losses = self.0.lock();
+        losses
+            .iter()
+            .map(|loss| LossReport {
+                node: loss.node,
+                addr: loss.addr.to_string(),
+                age: loss.at.elapsed().as_secs_f64(),
+            })
+            .collect()
     }
 
-    fn add_removed(&self, before: &View, now: &View, silent: &BTreeMap<NodeId, Outage>) {
+    /// Notes the silent nodes that were removed between two views. Nodes that only monitor the cluster do not count.
+    fn add_removed(&self, before: &View, after: &View, silent: &BTreeMap<NodeId, Outage>) {
         let mut losses = self.0.lock();
         for (node, outage) in silent {
             if let Some(entry) = before.nodes.get(node)
-                && !now.nodes.contains_key(node)
+                && !after.nodes.contains_key(node)
                 && !entry.tags.contains_key(SHOWS_TAG)
                 && !outage.has_left
                 && outage.silent >= MIN_LOSS_SILENCE

@@ -23,7 +23,7 @@ pub mod units;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use dchan_core::{Node, NodeEntry, NodeId, NotReady, View, internal::Erased};
+use dchan_core::{Node, NodeId, NotReady, View, internal::Erased};
 pub use dchan_report::{
     CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow, SingletonRow,
 };
@@ -54,8 +54,9 @@ pub struct Overview {
     stranded: Vec<dchan_local_queue::StrandedJobs>,
     #[cfg(feature = "queue")]
     client: std::sync::OnceLock<dchan_jobs::internal::Client>,
-    lasting: Debouncer,
-    next: Instant,
+    debouncer: Debouncer,
+    /// The earliest time at which the nodes are queried again.
+    next_query: Instant,
 }
 
 /// The error returned by [`Overview::act`].
@@ -72,17 +73,16 @@ pub enum ActError {
 
 impl Overview {
     pub(crate) fn new(node: &Node) -> Self {
-        let (known, replicated, lasting) = Default::default();
         Self {
             node: node.that_lets_stop(),
-            known,
-            replicated,
+            known: Known::default(),
+            replicated: Replicated::default(),
             #[cfg(feature = "queue")]
             stranded: Vec::new(),
             #[cfg(feature = "queue")]
             client: Default::default(),
-            lasting,
-            next: Instant::now(),
+            debouncer: Debouncer::default(),
+            next_query: Instant::now(),
         }
     }
 
@@ -100,17 +100,20 @@ impl Overview {
 
     fn take_snapshot(&mut self) -> Erased<'_, Snapshot> {
         Erased::new(async move {
-            sleep_until(self.next).await;
-            self.next = Instant::now() + REFRESH_INTERVAL;
-            let view = self.seen_view();
-            let unanswered = self.gather(&view).await;
-            // A membership without votes has none.
+            sleep_until(self.next_query).await;
+            self.next_query = Instant::now() + REFRESH_INTERVAL;
+
+            let view = self.view_without_monitors();
+            let stranded_unknown = self.gather(&view).await;
+            // A custom membership without voters has no founders, and returns an error.
             let founders = self.node.founders().await.unwrap_or_default();
             self.known.forget_lost(&view, &founders);
             let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
             self.replicated.update(&self.known, &view);
-            let parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);
-            let parts = Parts { has_no_quorum, ..parts };
+
+            let mut parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);
+            parts.has_no_quorum = has_no_quorum;
+            let leader = self.replicated.leader.as_ref();
             let mut snapshot = Snapshot {
                 cluster: self.node.cluster_name().into(),
                 from: self.node.addr().to_string(),
@@ -118,26 +121,25 @@ impl Overview {
                 nodes: nodes::rows(&self.known, &view, &parts, &self.round_trips()),
                 channels: channels::rows(&parts),
                 services: services::rows(&parts),
-                copies: self.replicated.leader.iter().flat_map(|led| led.copies.clone()).collect(),
-                singletons: self
-                    .replicated
-                    .leader
-                    .iter()
-                    .flat_map(|led| led.singletons.clone())
-                    .collect(),
+                copies: leader.map(|leader| leader.copies.clone()).unwrap_or_default(),
+                singletons: leader.map(|leader| leader.singletons.clone()).unwrap_or_default(),
                 hints: troubles::hints(&parts),
             };
+
             let mut found = troubles::find(&snapshot, &parts);
-            found.extend(unanswered);
+            found.extend(stranded_unknown);
             #[cfg(feature = "queue")]
             let found = troubles::with_stranded(found, &self.stranded);
-            // The warm-up waits for an election, which is no problem once it is over.
-            if self.lasting.is_warming_up() {
-                self.lasting.forget(troubles::QUEUES_NO_LEADER);
+
+            // The warm-up waits for the replicated queues to elect a leader. Once they have one, the debouncer must not
+            // keep the election on display as a problem.
+            if self.debouncer.is_warming_up() {
+                self.debouncer.forget(troubles::QUEUES_NO_LEADER);
             }
-            snapshot.troubles = self.lasting.filter(Instant::now(), found);
+            snapshot.troubles = self.debouncer.filter(Instant::now(), found);
+
             let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);
-            self.lasting.warm_up_while(is_undecided || self.replicated.lacks_leader());
+            self.debouncer.warm_up_while(is_undecided || self.replicated.lacks_leader());
             snapshot
         })
     }
@@ -146,7 +148,7 @@ impl Overview {
     /// nor been silent for long enough to be reported, or because the replicated queues may be electing a leader.
     /// This ends a few seconds after the first snapshot at the latest.
     pub fn is_warming_up(&self) -> bool {
-        self.lasting.is_warming_up()
+        self.debouncer.is_warming_up()
     }
 
     /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.
@@ -154,8 +156,14 @@ impl Overview {
     async fn gather(&mut self, view: &View) -> Option<Trouble> {
         let stranded = dchan_local_queue::internal::stranded_jobs(&self.node);
         let ((), stranded) = futures::join!(self.known.update(&self.node, view), stranded);
-        let updated = stranded.map(|stranded| self.stranded = stranded);
-        updated.err().map(|error| troubles::stranded_unknown(&error))
+
+        match stranded {
+            Ok(stranded) => {
+                self.stranded = stranded;
+                None
+            }
+            Err(error) => Some(troubles::stranded_unknown(&error)),
+        }
     }
 
     #[cfg(not(feature = "queue"))]
@@ -165,10 +173,10 @@ impl Overview {
     }
 
     /// Returns the view without the nodes that only monitor the cluster.
-    fn seen_view(&self) -> View {
+    fn view_without_monitors(&self) -> View {
         let mut view = self.node.view().borrow().as_ref().clone();
-        let only_look = |(_, entry): &(&NodeId, &NodeEntry)| entry.tags.contains_key(SHOWS_TAG);
-        let hidden: Vec<NodeId> = view.nodes.iter().filter(only_look).map(|(id, _)| *id).collect();
+        let monitors = view.nodes.iter().filter(|(_, entry)| entry.tags.contains_key(SHOWS_TAG));
+        let hidden: Vec<NodeId> = monitors.map(|(id, _)| *id).collect();
         for id in hidden {
             view.nodes.remove(&id);
         }
@@ -177,11 +185,13 @@ impl Overview {
 
     /// The round trips from this node, in milliseconds.
     fn round_trips(&self) -> BTreeMap<NodeId, f64> {
-        let peers = self.node.metrics().peers;
-        let trips = peers
-            .into_iter()
-            .filter_map(|(id, peer)| Some((id, peer.round_trips.smoothed?)));
-        trips.map(|(id, time)| (id, time.as_secs_f64() * 1000.0)).collect()
+        let mut round_trips = BTreeMap::new();
+        for (id, peer) in self.node.metrics().peers {
+            if let Some(time) = peer.round_trips.smoothed {
+                round_trips.insert(id, time.as_secs_f64() * 1000.0);
+            }
+        }
+        round_trips
     }
 
     /// Applies the action on every node that stores the queue, and returns a confirmation to show to the user.

@@ -19,59 +19,80 @@ pub(super) const JITTER: &str = "many round trips take longer than 250 ms";
 /// A connection to a node that answers is reported after it has been silent for this many seconds.
 const BROKEN_LINK_SECONDS: f64 = 3.0;
 
-/// `trips`: the round trips from the node that asks, in milliseconds.
+/// Returns a row for each known node, sorted by name. `round_trips` are those from the observer, in milliseconds.
 pub(super) fn rows(
     known: &Known,
     view: &View,
     parts: &Parts<'_>,
-    trips: &BTreeMap<NodeId, f64>,
+    round_trips: &BTreeMap<NodeId, f64>,
 ) -> Vec<NodeRow> {
-    let rows = known.nodes.iter().map(|(id, node)| {
-        let said = node.report.as_ref();
-        let links = parts.links_to.get(id).map_or(&[][..], |links| links);
-        let links: Vec<_> = links.iter().filter(|(_, link)| is_current(link, node)).collect();
-        // The last node that heard it may have done so before this one began to ask.
-        let silences = links.iter().map(|(_, link)| link.silent.unwrap_or(0.0));
-        let silent_for_all = silences.reduce(f64::min).unwrap_or(0.0);
-        NodeRow {
-            name: node.addr.clone(),
-            silent: if node.is_silent {
-                silent_for_all.max(node.silence())
-            } else {
-                0.0
-            },
-            up: said.map_or(0.0, |said| said.uptime),
-            version: said.map_or_else(String::new, |said| said.version.clone()),
-            votes: parts.founders.iter().any(|founder| founder.id == *id),
-            // A leader that has lost its quorum stays in the view as the leader.
-            leads: view.leader == Some(*id)
-                && said.map_or(!parts.has_no_quorum, |said| said.has_leader),
-            trip: trips.get(id).copied().filter(|_| !node.is_silent),
-            hears: links.iter().filter(|(_, link)| link.is_up).count(),
-            of: links.len(),
-            links: links.iter().filter_map(|(from, link)| trouble(from, link)).collect(),
-        }
-    });
-    let mut rows: Vec<_> = rows.collect();
+    let mut rows: Vec<_> = known
+        .nodes
+        .iter()
+        .map(|(id, node)| row(*id, node, view, parts, round_trips.get(id).copied()))
+        .collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     rows
+}
+
+fn row(
+    id: NodeId,
+    node: &KnownNode,
+    view: &View,
+    parts: &Parts<'_>,
+    round_trip: Option<f64>,
+) -> NodeRow {
+    let report = node.report.as_ref();
+    let all_links = parts.links_to.get(&id).into_iter().flatten();
+    let links: Vec<_> = all_links.filter(|(_, link)| is_current(link, node)).collect();
+
+    let silent = if node.is_silent {
+        // The node may have fallen silent before the observer began to ask. The other nodes know since when.
+        let silences = links.iter().map(|(_, link)| link.silent.unwrap_or(0.0));
+        let silent_for_all = silences.reduce(f64::min).unwrap_or(0.0);
+        silent_for_all.max(node.silence())
+    } else {
+        0.0
+    };
+
+    // A leader that has lost its quorum stays in the view as the leader.
+    let has_quorum = report.map_or(!parts.has_no_quorum, |report| report.has_leader);
+
+    NodeRow {
+        name: node.addr.clone(),
+        silent,
+        up: report.map_or(0.0, |report| report.uptime),
+        version: report.map_or_else(String::new, |report| report.version.clone()),
+        votes: parts.founders.iter().any(|founder| founder.id == id),
+        leads: view.leader == Some(id) && has_quorum,
+        trip: if node.is_silent { None } else { round_trip },
+        hears: links.iter().filter(|(_, link)| link.is_up).count(),
+        of: links.len(),
+        links: links.iter().filter_map(|(from, link)| faulty_link(from, link)).collect(),
+    }
 }
 
 /// Whether the state of a connection says something about the present process of the node that it leads to. A
 /// connection that has ended stays silent for as long as nobody needs another one.
 fn is_current(link: &LinkReport, to: &KnownNode) -> bool {
+    // The only doubtful case is a connection that is down although its node answers the observer.
     let Some(silent) = link.silent.filter(|_| !link.is_up && !to.is_silent) else {
         return true;
     };
     if link.cuts >= MANY_CUTS {
         return true;
     }
+
     let uptime = to.report.as_ref().map_or(f64::INFINITY, |report| report.uptime);
-    link.is_awaited.unwrap_or(silent < uptime) && silent.min(uptime) >= BROKEN_LINK_SECONDS
+    // Release 0.3 does not tell whether it needs the connection. If its silence is longer than the node's uptime, it
+    // has last heard an earlier process.
+    let is_awaited = link.is_awaited.unwrap_or(silent < uptime);
+    // A short silence is a late heartbeat, and a node that has just restarted has had no time to connect.
+    is_awaited && silent.min(uptime) >= BROKEN_LINK_SECONDS
 }
 
-/// The row for a connection, if there is trouble with it.
-fn trouble(from: &str, link: &LinkReport) -> Option<LinkRow> {
+/// Returns the row for a connection, or `None` if the connection is healthy.
+fn faulty_link(from: &str, link: &LinkReport) -> Option<LinkRow> {
     let what = match link.silent {
         Some(silent) if !link.is_up => format!("silent {}", time(silent)),
         _ if link.cuts >= MANY_CUTS => format!("{} drops in the last hour", link.cuts),

@@ -1,4 +1,7 @@
 //! Indexes the reports of all nodes by channel, service and connection.
+//!
+//! A *part* is an item of a node's report, such as one worker or one queue. The *observer* is the node that takes the
+//! snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +12,10 @@ use dchan_report::internal::{
 
 use super::{gather::Known, replicated::Replicated};
 
-/// What the nodes say that answer. Texts before a part are the address of its node.
+/// The first character of the channel names that nodes generate themselves, as for calls and private channels.
+const INTERNAL_PREFIX: char = '\u{1}';
+
+/// The reports of the nodes that have answered. In each pair, the string is the address of the reporting node.
 #[derive(Default)]
 pub(super) struct Parts<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Report)>,
@@ -20,7 +26,7 @@ pub(super) struct Parts<'a> {
     /// The observer's wall clock, in seconds since 1970.
     pub(super) wall_clock: Option<f64>,
     pub(super) replicated: Option<&'a Replicated>,
-    /// The connections of all others to a node.
+    /// For each node, what the other nodes report about their connections to it.
     pub(super) links_to: BTreeMap<NodeId, Vec<(&'a str, &'a LinkReport)>>,
     pub(super) channels: BTreeMap<&'a str, ChannelParts<'a>>,
     pub(super) services: BTreeMap<&'a str, ServiceParts<'a>>,
@@ -32,7 +38,7 @@ pub(super) struct ChannelParts<'a> {
     pub(super) receivers: Vec<(&'a str, &'a ReceiverReport)>,
     pub(super) workers: Vec<(&'a str, &'a WorkerReport)>,
     pub(super) queues: Vec<(&'a str, &'a QueueReport)>,
-    /// The nodes with receivers and workers that are only known from the list.
+    /// The nodes that have sent no report, once for each receiver or worker that the view lists for them.
     pub(super) listed: Vec<&'a str>,
 }
 
@@ -40,7 +46,7 @@ pub(super) struct ChannelParts<'a> {
 pub(super) struct ServiceParts<'a> {
     pub(super) clients: Vec<&'a SendersReport>,
     pub(super) servers: Vec<(&'a str, &'a ServerReport)>,
-    /// The nodes with servers that are only known from the list.
+    /// The nodes that have sent no report, once for each server that the view lists for them.
     pub(super) listed: Vec<&'a str>,
 }
 
@@ -53,6 +59,8 @@ impl<'a> Parts<'a> {
                 parts.add(&node.addr, report);
             }
         }
+
+        // The receivers of a node without a report are still shown, as far as the view knows them.
         for ((channel, _), node) in &view.receivers {
             if let Some(node) = known.nodes.get(node)
                 && (node.is_silent || node.report.is_none())
@@ -63,20 +71,28 @@ impl<'a> Parts<'a> {
         parts
     }
 
-    /// Adds the replicated queues, once.
+    /// Adds the replicated queues. They come from the report of one leader, so that no job counts twice.
     pub(super) fn with(mut self, replicated: &'a Replicated) -> Self {
-        for one in &replicated.queues {
-            self.channels.entry(&one.name).or_default().queues.push((&replicated.from, one));
+        for queue in &replicated.queues {
+            self.channels
+                .entry(&queue.name)
+                .or_default()
+                .queues
+                .push((&replicated.from, queue));
         }
         Self { replicated: Some(replicated), ..self }
     }
 
     fn add(&mut self, node: &'a str, report: &'a Report) {
         self.nodes.push((node, report));
+
+        // A connection that is neither up nor silent is merely idle.
         for link in report.links.iter().filter(|link| link.is_up || link.silent.is_some()) {
             self.links_to.entry(link.node).or_default().push((node, link));
         }
-        // These queues get a row, but their senders do not count: what those hold are jobs that are safe on disk.
+
+        // A leader without a majority reports only the names of its queues. They get a row, but their senders do not
+        // count, because the messages that these hold are jobs that are safe on disk.
         let unreported: BTreeSet<_> =
             report.replica.iter().flat_map(|replica| &replica.unreported_queues).collect();
         for name in &unreported {
@@ -89,24 +105,30 @@ impl<'a> Parts<'a> {
                 self.channels.entry(&senders.name).or_default().senders.push(senders);
             }
         }
-        for one in &report.receivers {
-            self.channels.entry(&one.channel).or_default().receivers.push((node, one));
+
+        for receiver in &report.receivers {
+            self.channels
+                .entry(&receiver.channel)
+                .or_default()
+                .receivers
+                .push((node, receiver));
         }
-        for one in &report.workers {
-            self.channels.entry(&one.channel).or_default().workers.push((node, one));
+        for worker in &report.workers {
+            self.channels.entry(&worker.channel).or_default().workers.push((node, worker));
         }
-        for one in report.queues.iter().filter(|queue| !queue.is_replicated) {
-            self.channels.entry(&one.name).or_default().queues.push((node, one));
+        // `with` adds the replicated queues.
+        for queue in report.queues.iter().filter(|queue| !queue.is_replicated) {
+            self.channels.entry(&queue.name).or_default().queues.push((node, queue));
         }
-        for one in &report.servers {
-            self.services.entry(&one.service).or_default().servers.push((node, one));
+        for server in &report.servers {
+            self.services.entry(&server.service).or_default().servers.push((node, server));
         }
     }
 
     fn add_listed(&mut self, channel: &'a str, node: &'a str) {
         if let Some(service) = channel.strip_prefix(Namespace::SERVICE) {
             self.services.entry(service).or_default().listed.push(node);
-        } else if !channel.starts_with('\u{1}') {
+        } else if !channel.starts_with(INTERNAL_PREFIX) {
             self.channels.entry(channel).or_default().listed.push(node);
         }
     }

@@ -28,16 +28,30 @@ pub(super) struct Seen {
 
 /// Remembers what a node has seen of itself.
 pub(super) struct Recorder {
-    /// When it was asked last: what is new was 0 then.
-    last: Instant,
-    /// A minute ends with this call.
+    /// When the previous sample was taken. A counter that appears for the first time was 0 then.
+    last_sample: Instant,
+    /// Set only during [`Self::end_minute`]: the sample that is being recorded also goes into the history of the hour.
     ends_minute: bool,
+    /// For each peer, the total number of connections that have ended in a fault.
     cuts: BTreeMap<NodeId, Hour>,
     jitter: BTreeMap<NodeId, Jitter>,
-    senders: BTreeMap<(bool, String), SendersSeries>,
+    senders: BTreeMap<SendersKey, SendersSeries>,
     receivers: BTreeMap<ReceiverId, ReceiverSeries>,
-    /// By name, and by whether the queue is replicated.
-    queues: BTreeMap<(String, bool), QueueSeries>,
+    queues: BTreeMap<QueueKey, QueueSeries>,
+}
+
+/// Identifies the senders of a channel, or the clients of a service.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SendersKey {
+    is_service: bool,
+    name: String,
+}
+
+/// Identifies a queue. A local and a replicated queue may have the same name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct QueueKey {
+    name: String,
+    is_replicated: bool,
 }
 
 struct SendersSeries {
@@ -47,7 +61,7 @@ struct SendersSeries {
     failed: Hour,
 }
 
-/// Of a worker: its jobs that are done or failed. Of a server: its calls. Of a plain receiver, messages are done.
+/// Counts the jobs of a worker, the calls of a server, or the messages of a plain receiver, which has only `done`.
 struct ReceiverSeries {
     done: Counter,
     failed: Counter,
@@ -60,18 +74,21 @@ struct QueueSeries {
     waiting: Hour,
 }
 
-/// The calls of a server by the time that they took.
+/// The latencies of a server's calls.
 #[derive(Default)]
 struct CallSeries {
-    /// All at the end of the last two minutes.
-    before: [Vec<u64>; 2],
-    slowest: Hour,
+    /// The histogram of all answered calls when the last full minute began.
+    at_minute_start: Vec<u64>,
+    /// The histogram of all answered calls when the last full minute ended.
+    at_minute_end: Vec<u64>,
+    /// The 99th percentile of each minute, in microseconds.
+    p99: Hour,
 }
 
 impl Recorder {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            last: now,
+            last_sample: now,
             ends_minute: false,
             cuts: BTreeMap::new(),
             jitter: BTreeMap::new(),
@@ -88,7 +105,7 @@ impl Recorder {
         self.ends_minute = false;
     }
 
-    /// Records what the node sees, and returns what it says of itself.
+    /// Records what the node sees, and returns the part of its report that follows from that.
     pub(super) fn report(&mut self, now: Instant, seen: Seen) -> Report {
         let Seen { metrics, outages, detours, activity, queues } = seen;
         let mut report = Report {
@@ -105,12 +122,14 @@ impl Recorder {
                 .collect(),
             ..Report::default()
         };
+
         let open: BTreeSet<_> = activity.iter().map(|receiver| receiver.id).collect();
         self.receivers.retain(|id, _| open.contains(id));
-        activity
-            .into_iter()
-            .for_each(|receiver| self.receiver(now, receiver, &mut report));
-        self.last = now;
+        for receiver in activity {
+            self.add_receiver(now, receiver, &mut report);
+        }
+
+        self.last_sample = now;
         report
     }
 
@@ -123,43 +142,40 @@ impl Recorder {
     ) -> Vec<LinkReport> {
         self.cuts.retain(|id, _| metrics.peers.contains_key(id));
         self.jitter.retain(|id, _| metrics.peers.contains_key(id));
-        let links = metrics.peers.iter().map(|(id, peer)| {
-            let total = peer.cuts.iter().filter(|(why, _)| is_fault(why)).map(|(_, cuts)| cuts);
-            let (total, hour) = (total.sum(), self.cuts.entry(*id).or_default());
+
+        let mut links = Vec::new();
+        for (id, peer) in &metrics.peers {
+            let faults = peer.cuts.iter().filter(|(reason, _)| is_fault(reason));
+            let total_cuts: u64 = faults.map(|(_, cuts)| cuts).sum();
+            let cuts = self.cuts.entry(*id).or_default();
             if self.ends_minute {
-                hour.end_minute(total);
+                cuts.end_minute(total_cuts);
             }
-            // A node that has shut down is not silent until somebody calls it again.
-            let outage = outages.get(id).filter(|outage| outage.is_awaited || !outage.has_left);
-            let silent = outage.and(peer.silent).map(|silent| silent.as_secs_f64());
-            let is_awaited = outage.map(|outage| outage.is_awaited);
-            let round_trip = peer.round_trips.smoothed.map(|time| time.as_secs_f64() * 1000.0);
-            let is_up = peer.up && !peer.suspect;
-            let jitter = self.jitter.entry(*id).or_insert_with(|| Jitter::new(self.last));
+
+            let jitter = self.jitter.entry(*id).or_insert_with(|| Jitter::new(self.last_sample));
             jitter.record(now, &peer.round_trips.histogram);
-            LinkReport {
+
+            // A peer that has shut down gracefully does not count as silent until this node dials it again.
+            let outage = outages.get(id).filter(|outage| outage.is_awaited || !outage.has_left);
+            links.push(LinkReport {
                 node: *id,
-                is_up,
-                silent,
-                round_trip,
-                cuts: hour.grown_to(total),
-                is_awaited,
+                is_up: peer.up && !peer.suspect,
+                silent: outage.and(peer.silent).map(|silent| silent.as_secs_f64()),
+                round_trip: peer.round_trips.smoothed.map(|time| time.as_secs_f64() * 1000.0),
+                cuts: cuts.grown_to(total_cuts),
+                is_awaited: outage.map(|outage| outage.is_awaited),
                 is_detoured: detours.contains(id),
                 has_jitter: jitter.is_high(peer.round_trips.min),
-            }
-        });
-        links.collect()
+            });
+        }
+        links
     }
 
     fn senders(&mut self, now: Instant, metrics: &Metrics) -> Vec<SendersReport> {
         let with_senders = metrics.namespaces.iter().filter(|(_, channel)| channel.senders > 0);
-        let all: BTreeMap<_, _> = with_senders
-            .map(|(name, channel)| {
-                // The name of a service, as metrics show it, is without what tells it from a channel.
-                let service = name.as_str().strip_prefix(Namespace::SERVICE);
-                ((service.is_some(), service.unwrap_or(name.as_str()).to_owned()), channel)
-            })
-            .collect();
+        let all: BTreeMap<_, _> =
+            with_senders.map(|(name, channel)| (SendersKey::of(name), channel)).collect();
+
         self.senders.retain(|key, _| all.contains_key(key));
         all.into_iter().map(|(key, channel)| self.sender(now, key, channel)).collect()
     }
@@ -167,17 +183,18 @@ impl Recorder {
     fn sender(
         &mut self,
         now: Instant,
-        key: (bool, String),
+        key: SendersKey,
         channel: &NamespaceMetrics,
     ) -> SendersReport {
-        let (is_service, name) = key.clone();
-        let since = self.last;
+        let SendersKey { is_service, name } = key.clone();
+        let since = self.last_sample;
         let series = self.senders.entry(key).or_insert_with(|| SendersSeries {
             accepted: Counter::new(since),
             taken: Counter::new(since),
             open: Hour::default(),
             failed: Hour::default(),
         });
+
         let ledger = &channel.ledger;
         series.accepted.record(now, ledger.accepted);
         series.taken.record(now, ledger.taken);
@@ -186,6 +203,7 @@ impl Recorder {
             series.open.end_minute(open);
             series.failed.end_minute(ledger.dropped.failed);
         }
+
         SendersReport {
             name,
             is_service,
@@ -198,13 +216,14 @@ impl Recorder {
     }
 
     /// Adds a receiver, worker or server to the report.
-    fn receiver(&mut self, now: Instant, receiver: ReceiverActivity, report: &mut Report) {
-        let since = self.last;
+    fn add_receiver(&mut self, now: Instant, receiver: ReceiverActivity, report: &mut Report) {
+        let since = self.last_sample;
         let series = self.receivers.entry(receiver.id).or_insert_with(|| ReceiverSeries {
             done: Counter::new(since),
             failed: Counter::new(since),
             calls: CallSeries::default(),
         });
+
         let channel = receiver.namespace.as_str().to_owned();
         match receiver.kind {
             ActivityKind::Receiver { taken } => {
@@ -216,32 +235,35 @@ impl Recorder {
                 report.workers.push(series.worker(now, channel, worker));
             }
             ActivityKind::Server { service, places, running, calls } => {
-                let (answered, failed) = series.calls(now, &calls);
+                series.done.record(now, calls.answered.iter().sum());
+                series.failed.record(now, calls.failed);
                 if self.ends_minute {
                     series.calls.end_minute(&calls);
                 }
+
                 report.servers.push(ServerReport {
                     service,
                     places,
                     running,
-                    answered,
-                    failed,
+                    answered: series.done.per_second(),
+                    failed: series.failed.per_second(),
                     times: series.calls.last_minute(&calls),
-                    past: series.calls.slowest.values(),
+                    past: series.calls.p99.values(),
                 });
             }
-            // Of a later version.
+            // `ActivityKind` is non-exhaustive, and a report has no place for other kinds.
             _ => {}
         }
     }
 
     fn queues(&mut self, now: Instant, queues: Vec<SeenQueue>) -> Vec<QueueReport> {
-        let key = |report: &QueueReport| (report.name.clone(), report.is_replicated);
-        let open: BTreeSet<_> = queues.iter().map(|queue| key(&queue.report)).collect();
+        let open: BTreeSet<_> = queues.iter().map(|queue| QueueKey::of(&queue.report)).collect();
         self.queues.retain(|key, _| open.contains(key));
-        let since = self.last;
-        let reports = queues.into_iter().map(|SeenQueue { report, pushed, done }| {
-            let series = self.queues.entry(key(&report)).or_insert_with(|| QueueSeries {
+
+        let since = self.last_sample;
+        let mut reports = Vec::new();
+        for SeenQueue { report, pushed, done } in queues {
+            let series = self.queues.entry(QueueKey::of(&report)).or_insert_with(|| QueueSeries {
                 pushed: Counter::new(since),
                 done: Counter::new(since),
                 waiting: Hour::default(),
@@ -251,10 +273,31 @@ impl Recorder {
             if self.ends_minute {
                 series.waiting.end_minute(report.counts.waiting as u64);
             }
-            let (pushed, done) = (series.pushed.per_second(), series.done.per_second());
-            QueueReport { pushed, done, past: series.waiting.values(), ..report }
-        });
-        reports.collect()
+
+            reports.push(QueueReport {
+                pushed: series.pushed.per_second(),
+                done: series.done.per_second(),
+                past: series.waiting.values(),
+                ..report
+            });
+        }
+        reports
+    }
+}
+
+impl SendersKey {
+    fn of(channel: &Namespace) -> Self {
+        // The channel of a service has a prefix, which reports omit.
+        match channel.as_str().strip_prefix(Namespace::SERVICE) {
+            Some(service) => Self { is_service: true, name: service.to_owned() },
+            None => Self { is_service: false, name: channel.as_str().to_owned() },
+        }
+    }
+}
+
+impl QueueKey {
+    fn of(report: &QueueReport) -> Self {
+        Self { name: report.name.clone(), is_replicated: report.is_replicated }
     }
 }
 
@@ -262,6 +305,7 @@ impl ReceiverSeries {
     fn worker(&mut self, now: Instant, channel: String, worker: WorkerActivity) -> WorkerReport {
         self.done.record(now, worker.done);
         self.failed.record(now, worker.failed);
+
         WorkerReport {
             channel,
             failures: failures(&worker),
@@ -275,63 +319,65 @@ impl ReceiverSeries {
             unreadable: worker.unreadable.as_deref().map(String::from),
         }
     }
-
-    /// Records the calls of a server. Returns how many are answered and fail each second.
-    fn calls(&mut self, now: Instant, calls: &CallCounts) -> (f64, f64) {
-        self.done.record(now, calls.answered.iter().sum());
-        self.failed.record(now, calls.failed);
-        (self.done.per_second(), self.failed.per_second())
-    }
 }
 
 impl CallSeries {
     fn end_minute(&mut self, calls: &CallCounts) {
-        let times = since(&self.before[1], calls);
-        self.slowest.end_minute(percentile(&times, 0.99).unwrap_or(0));
-        self.before.swap(0, 1);
-        self.before[1].clone_from(&calls.answered);
+        let times = calls_since(&self.at_minute_end, calls);
+        self.p99.end_minute(percentile(&times, 0.99).unwrap_or(0));
+
+        std::mem::swap(&mut self.at_minute_start, &mut self.at_minute_end);
+        self.at_minute_end.clone_from(&calls.answered);
     }
 
     /// The calls since the beginning of the last full minute.
     fn last_minute(&self, calls: &CallCounts) -> Vec<(u64, u64)> {
-        since(&self.before[0], calls)
+        calls_since(&self.at_minute_start, calls)
     }
 }
 
 /// The last failed attempts of a worker. Only those since its last completed job need their reasons.
 fn failures(worker: &WorkerActivity) -> Vec<FailureReport> {
-    let newer = (0..worker.recent_failures.len() as u64).rev();
-    let reports = worker.recent_failures.iter().zip(newer).map(|(failure, newer)| FailureReport {
-        job: failure.job,
-        reason: (newer < worker.failed_in_row).then(|| failure.reason.as_ref().into()),
-        is_deliberate: failure.is_deliberate,
-    });
-    reports.collect()
+    let mut reports = Vec::new();
+    for (index, failure) in worker.recent_failures.iter().enumerate() {
+        let newer_failures = (worker.recent_failures.len() - 1 - index) as u64;
+        let is_in_streak = newer_failures < worker.failed_in_row;
+        reports.push(FailureReport {
+            job: failure.job,
+            reason: is_in_streak.then(|| failure.reason.as_ref().into()),
+            is_deliberate: failure.is_deliberate,
+        });
+    }
+    reports
 }
 
-/// The calls since the counts were `before`: the limit of the times in microseconds, and how many.
-fn since(before: &[u64], calls: &CallCounts) -> Vec<(u64, u64)> {
-    let before = before.iter().copied().chain(std::iter::repeat(0));
-    let new = calls
-        .answered
-        .iter()
-        .zip(before)
-        .map(|(now, before)| now.saturating_sub(before));
-    let limit = |bucket| CallCounts::limit(bucket).as_micros() as u64;
-    let times = new.enumerate().filter(|(_, count)| *count > 0);
-    times.map(|(bucket, count)| (limit(bucket), count)).collect()
+/// Returns the calls that were answered since the histogram was `before`. Each pair is a bucket that is not empty: its
+/// upper bound in microseconds, and its number of calls.
+fn calls_since(before: &[u64], calls: &CallCounts) -> Vec<(u64, u64)> {
+    let mut times = Vec::new();
+    for (bucket, total) in calls.answered.iter().enumerate() {
+        // `before` is empty in a server's first minutes.
+        let count = total.saturating_sub(before.get(bucket).copied().unwrap_or(0));
+        if count > 0 {
+            times.push((CallCounts::limit(bucket).as_micros() as u64, count));
+        }
+    }
+    times
 }
 
-/// The time that this share of calls stays below. `times`: in order, with how many took so long. `None` without calls.
+/// Returns the time that this share of the calls stays below, or `None` if there are no calls. `times` has the upper
+/// bound and the number of calls of each bucket, the fastest first.
 pub(super) fn percentile(times: &[(u64, u64)], share: f64) -> Option<u64> {
     let all: u64 = times.iter().map(|(_, count)| count).sum();
-    let mut rest = (all as f64 * share).ceil().max(1.0) as u64;
-    let is_reached = |(_, count): &&(u64, u64)| {
-        let is_reached = rest <= *count;
-        rest = rest.saturating_sub(*count);
-        is_reached
-    };
-    times.iter().find(is_reached).map(|(limit, _)| *limit)
+    let mut rank = (all as f64 * share).ceil().max(1.0) as u64;
+
+    for &(limit, count) in times {
+        if rank <= count {
+            return Some(limit);
+        }
+        rank -= count;
+    }
+    None
 }
 
 /// Whether connections that end for that reason are a fault. See `docs/internals/attacks.md`.

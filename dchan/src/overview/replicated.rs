@@ -14,9 +14,9 @@ pub(super) struct Replicated {
     pub(super) leader: Option<LeaderReport>,
     /// The address of a leader that no majority follows, and which copies it waits for.
     pub(super) lack_of_majority: Option<(String, String)>,
-    /// The last report of the queues. It outlasts its leader, so that the jobs do not vanish during an election.
+    /// The last report of the queues. It is kept without a leader, so that the jobs do not vanish during an election.
     pub(super) queues: Vec<QueueReport>,
-    /// The address of the node that has sent that report.
+    /// The address of the node that has reported `queues`. Empty until a leader has answered.
     pub(super) from: String,
 }
 
@@ -31,30 +31,47 @@ impl Replicated {
         self.lacks_leader() && self.from.is_empty()
     }
 
+    /// Takes over what the nodes have answered to the last question.
     pub(super) fn update(&mut self, known: &Known, view: &View) {
-        let answering = known.nodes.values().filter(|node| !node.is_silent);
-        let reports = answering.filter_map(|node| Some((&node.addr, node.report.as_ref()?)));
-        let replicas =
-            reports.filter_map(|(addr, report)| Some((addr, report, report.replica.as_ref()?)));
-        (self.members, self.leader, self.lack_of_majority) = (listed_members(view), None, None);
-        self.queues.iter_mut().for_each(|queue| (queue.pushed, queue.done) = (0.0, 0.0));
-        for (addr, report, replica) in replicas {
-            self.members.extend(replica.has_copy.then(|| addr.clone()));
+        self.members = listed_members(view);
+        self.leader = None;
+        self.lack_of_majority = None;
+        // If no leader answers, the queues keep their last counts, but no job is pushed or done.
+        for queue in &mut self.queues {
+            queue.pushed = 0.0;
+            queue.done = 0.0;
+        }
+
+        for node in known.nodes.values().filter(|node| !node.is_silent) {
+            let Some(report) = &node.report else {
+                continue;
+            };
+            let Some(replica) = &report.replica else {
+                continue;
+            };
+
+            if replica.has_copy {
+                self.members.push(node.addr.clone());
+            }
             if let Some(lack) = &replica.lack_of_majority {
-                self.lack_of_majority = Some((addr.clone(), lack.clone()));
+                self.lack_of_majority = Some((node.addr.clone(), lack.clone()));
             }
             // During a handover, two nodes may each have answered as the leader. Only one of them counts.
             if replica.leader.is_some() {
-                (self.leader, self.from) = (replica.leader.clone(), addr.clone());
+                self.leader = replica.leader.clone();
+                self.from = node.addr.clone();
                 self.queues =
                     report.queues.iter().filter(|queue| queue.is_replicated).cloned().collect();
             }
         }
+
+        // Most members are known from both the view and their reports.
         self.members.sort_unstable();
         self.members.dedup();
     }
 }
 
+/// Returns the addresses of the nodes that have a copy according to the view, whether or not they answer.
 #[cfg(feature = "queue")]
 fn listed_members(view: &View) -> Vec<String> {
     let members = view
@@ -64,7 +81,7 @@ fn listed_members(view: &View) -> Vec<String> {
     members.map(|entry| entry.addr.to_string()).collect()
 }
 
-/// Without the feature, only the reports tell.
+/// Without the feature `queue`, the members are known only from their reports.
 #[cfg(not(feature = "queue"))]
 fn listed_members(_view: &View) -> Vec<String> {
     Vec::new()

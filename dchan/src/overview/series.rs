@@ -12,10 +12,10 @@ const MIN_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(4);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A counter at moments of the last minute.
+/// Samples of a counter over the last minute, from which its rates follow.
 #[derive(Debug)]
 pub(super) struct Counter {
-    /// Oldest first. Never empty.
+    /// The time of each sample and the counter's value then, oldest first. Never empty.
     totals: VecDeque<(Instant, u64)>,
 }
 
@@ -25,17 +25,22 @@ impl Counter {
         Self { totals: [(since, 0)].into() }
     }
 
-    /// Records what the counter shows now. If it shows less than before, it has begun anew since.
+    /// Records the counter's present value. A value below the previous one means that the counter has restarted at 0.
     pub(super) fn record(&mut self, now: Instant, total: u64) {
         let (last, before) = self.newest();
         if total < before {
             *self = Self::new(last);
         }
-        let is_close = |at: usize| now.duration_since(self.totals[at].0) < MIN_SAMPLE_INTERVAL;
-        if self.totals.len() > 1 && is_close(self.totals.len() - 2) {
+
+        // Every report adds a sample. To bound their number, the newest sample is replaced for as long as the one
+        // before it is recent.
+        let len = self.totals.len();
+        if len > 1 && now.duration_since(self.totals[len - 2].0) < MIN_SAMPLE_INTERVAL {
             self.totals.pop_back();
         }
         self.totals.push_back((now, total));
+
+        // One sample that is at least a minute old stays, as the start of the rate per minute.
         while self.totals.len() > 2 && now.duration_since(self.totals[1].0) >= MINUTE {
             self.totals.pop_front();
         }
@@ -61,11 +66,12 @@ impl Counter {
         if seconds > 0.0 { growth as f64 / seconds } else { 0.0 }
     }
 
-    /// The growth since the newest sample that is at least this old, or else the oldest one, and its age in seconds.
+    /// Returns the growth since an earlier sample, and the age of that sample in seconds. It is the newest sample that
+    /// is at least `over` old, or else the oldest sample.
     fn change(&self, over: Duration) -> (u64, f64) {
         let (now, total) = self.newest();
-        let is_before = |(at, _): &&(Instant, u64)| now.duration_since(*at) >= over;
-        let (then, before) = self.totals.iter().rev().find(is_before).unwrap_or(&self.totals[0]);
+        let old_enough = self.totals.iter().rev().find(|(at, _)| now.duration_since(*at) >= over);
+        let (then, before) = old_enough.unwrap_or(&self.totals[0]);
         (total - before, now.duration_since(*then).as_secs_f64())
     }
 
@@ -87,18 +93,18 @@ impl Hour {
         self.0.push_back(value);
     }
 
-    /// The newest last. Empty if all are 0.
+    /// Returns the values, oldest first, or nothing if all of them are 0.
     pub(super) fn values(&self) -> Vec<u64> {
-        let any = self.0.iter().any(|value| *value > 0);
-        if any {
+        if self.0.iter().any(|value| *value > 0) {
             self.0.iter().copied().collect()
         } else {
             Vec::new()
         }
     }
 
-    /// How much a counter has grown within the last hour, if this has its totals.
+    /// Returns how much a counter has grown within the last hour. The recorded values must be its earlier totals.
     pub(super) fn grown_to(&self, total: u64) -> u64 {
+        // A counter with less than an hour of history was 0 an hour ago.
         let before = if self.0.len() == HISTORY_MINUTES { self.0[0] } else { 0 };
         total.saturating_sub(before)
     }

@@ -1,4 +1,4 @@
-//! The internal service through which each node reports its status.
+//! The internal service through which each node reports its status, and the task that samples the node's counters.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ const SAMPLES_PER_MINUTE: u32 = 6;
 /// How long a report waits for the excerpts of jobs.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is asked. Fields may be added.
+/// The request for a node's report. Later versions may add fields.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {}
 
@@ -39,8 +39,8 @@ pub(crate) struct ReportedQueues {
     pub(crate) local: Arc<dchan_local_queue::internal::Queues>,
 }
 
-/// What a node sees of itself, and remembers.
-struct Observer {
+/// Samples one node, and builds its reports.
+struct Reporter {
     node: Node,
     recorder: Mutex<Recorder>,
     losses: Losses,
@@ -50,38 +50,43 @@ struct Observer {
     queues: ReportedQueues,
 }
 
-/// Answers other nodes from now on, and counts over time until the node stops.
+/// Starts the service and the sampling task. Both run until the node stops.
 pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError> {
-    let observer = Arc::new(Observer {
+    let reporter = Arc::new(Reporter {
         node: node.that_lets_stop(),
         recorder: Mutex::new(Recorder::new(Instant::now())),
         losses: Losses::default(),
         reading: Arc::default(),
         queues,
     });
-    tokio::spawn(environment::task(observer.clone().observe()));
-    let observer = Arc::downgrade(&observer);
+    tokio::spawn(environment::task(reporter.clone().observe()));
+
+    let reporter = Arc::downgrade(&reporter);
     node.serve_nodes(OVERVIEW, move |Question {}| {
-        let observer = observer.upgrade();
+        let reporter = reporter.upgrade();
         async move {
-            match observer {
-                Some(observer) => observer.report().await,
+            match reporter {
+                Some(reporter) => reporter.report().await,
                 None => Report::default(),
             }
         }
     })
 }
 
-/// Asks a node what it knows.
+/// Asks the node `at` for its report.
 pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Report, CallError> {
     node.ask_node(at, OVERVIEW, Question {}, within).await
 }
 
-impl Observer {
+impl Reporter {
     async fn report(self: Arc<Self>) -> Report {
-        let seen = self.see(self.detailed_queues().await);
+        let queues = self.detailed_queues().await;
+        let seen = self.see(queues);
         let report = self.recorder.lock().report(Instant::now(), seen);
-        let (losses, wall_clock) = (self.losses.report(), dchan_report::internal::wall_clock());
+
+        // The recorder fills only a part of the report. The other fields need no history of samples.
+        let losses = self.losses.report();
+        let wall_clock = dchan_report::internal::wall_clock();
         Report {
             stalls: self.stalls(),
             slow_relays: self.slow_relays(),
@@ -96,26 +101,33 @@ impl Observer {
     }
 
     fn stalls(&self) -> Vec<StallReport> {
-        let report = |(channel, _, node, time): (Namespace, _, NodeId, Duration)| StallReport {
-            channel: channel.as_str().into(),
-            node: self.addr_of(node),
-            time: time.as_secs_f64(),
-        };
-        self.node.stalled_broadcasts().into_iter().map(report).collect()
+        let mut reports = Vec::new();
+        for (channel, _receiver, node, time) in self.node.stalled_broadcasts() {
+            reports.push(StallReport {
+                channel: channel.as_str().into(),
+                node: self.addr_of(node),
+                time: time.as_secs_f64(),
+            });
+        }
+        reports
     }
 
     fn slow_relays(&self) -> Vec<(String, String)> {
-        let report =
-            |(channel, relay): (Namespace, _)| (channel.as_str().into(), self.addr_of(relay));
-        slow_relays(&self.node).into_iter().map(report).collect()
+        slow_relays(&self.node)
+            .into_iter()
+            .map(|(channel, relay)| (channel.as_str().into(), self.addr_of(relay)))
+            .collect()
     }
 
     /// The address of a node, or its id if it is not in the view.
     fn addr_of(&self, node: NodeId) -> String {
         let view = self.node.view().borrow().clone();
-        view.nodes.get(&node).map_or_else(|| node.to_string(), |at| at.addr.to_string())
+        view.nodes
+            .get(&node)
+            .map_or_else(|| node.to_string(), |entry| entry.addr.to_string())
     }
 
+    /// Reports the processes that this node has refused, because they have the id of a node in the view.
     fn copies(&self) -> Vec<CopyReport> {
         let view = self.node.view().borrow().clone();
         let reports = refused_copies(&self.node).into_iter().filter_map(|(id, addr)| {
@@ -126,6 +138,7 @@ impl Observer {
         reports.collect()
     }
 
+    /// Reports the message types whose fields this node has matched by position instead of by name.
     fn positional(&self) -> Vec<PositionalReport> {
         let reports = self.node.positional_matches().into_iter().map(|found| {
             let channel = found.channel.as_ref().map_or("", Namespace::as_str);
@@ -149,15 +162,19 @@ impl Observer {
         }
     }
 
+    /// Feeds the recorder at a fixed interval. Never returns.
     async fn sample(&self) {
         let begin = Instant::now();
         for step in 1.. {
             sleep_until(begin + SAMPLE_INTERVAL * step).await;
-            let (seen, now) = (self.see(self.queues(false)), Instant::now());
+            let seen = self.see(self.queues(false));
+            let now = Instant::now();
+
             let mut recorder = self.recorder.lock();
             if step % SAMPLES_PER_MINUTE == 0 {
                 recorder.end_minute(now, seen);
             } else {
+                // Only the recording matters here, so the report is dropped.
                 recorder.report(now, seen);
             }
         }
@@ -169,20 +186,27 @@ impl Observer {
         if counted.is_empty() {
             return counted;
         }
+
         let reading = async {
-            let turn = self.reading.clone().lock_owned().await;
+            // The guard moves into the thread, which goes on reading after this future has timed out.
+            let guard = self.reading.clone().lock_owned().await;
             let this = self.clone();
-            let read = move || {
-                let _turn = turn;
+            let read = environment::spawn_reading(move || {
+                let _guard = guard;
                 this.queues(true)
-            };
-            environment::spawn_reading(read).await.ok()
+            });
+            read.await
         };
-        timeout(READ_TIMEOUT, reading).await.ok().flatten().unwrap_or(counted)
+        match timeout(READ_TIMEOUT, reading).await {
+            Ok(Ok(detailed)) => detailed,
+            Ok(Err(_)) | Err(_) => counted,
+        }
     }
 
+    /// Reads the node's present counters.
     fn see(&self, queues: Vec<SeenQueue>) -> Seen {
-        let (metrics, activity) = (self.node.metrics(), self.node.activity());
+        let metrics = self.node.metrics();
+        let activity = self.node.activity();
         Seen {
             metrics,
             outages: outages(&self.node),
@@ -192,10 +216,11 @@ impl Observer {
         }
     }
 
+    /// Returns the local and the replicated queues. With `details`, this reads excerpts of jobs from the disk.
     #[cfg(feature = "queue")]
     fn queues(&self, details: bool) -> Vec<SeenQueue> {
-        let own = self.queues.local.all().into_iter().map(|home| home.see(details));
-        own.chain(self.queues.replicated.see(details)).collect()
+        let local = self.queues.local.all().into_iter().map(|home| home.see(details));
+        local.chain(self.queues.replicated.see(details)).collect()
     }
 
     #[cfg(not(feature = "queue"))]

@@ -286,8 +286,7 @@ impl Action {
     /// Creates an action that retries or discards all jobs that failed for `reason`, up to and including the job with
     /// the id `newest`.
     pub fn reason(act: Act, channel: &str, reason: &str, newest: &str) -> Self {
-        let (reason, newest) = (Some(reason.into()), Some(newest.into()));
-        Self { reason, newest, ..Self::new(act, channel) }
+        Self { reason: Some(reason.into()), newest: Some(newest.into()), ..Self::new(act, channel) }
     }
 
     /// Creates an action that retries the failed jobs of a group, or cancels all of its jobs.

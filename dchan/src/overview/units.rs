@@ -4,6 +4,7 @@
 pub fn short(number: f64) -> String {
     let mut rest = number;
     for unit in ["", "k", "M", "G"] {
+        // The limits lie where rounding would add a digit: 999.5 to `1000`, and 9.95 to `10.0`.
         if rest < 999.5 {
             return if rest < 9.95 && rest % 1.0 != 0.0 {
                 format!("{rest:.1}{unit}")

@@ -20,7 +20,9 @@ pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         snapshot.nodes.iter().all(|node| node.name != *addr)
             && parts.founders.iter().all(|founder| founder.addr.as_str() != *addr)
     });
-    let ago = time(ages.values().copied().reduce(f64::min)?);
+    let latest = ages.values().copied().reduce(f64::min)?;
+
+    let ago = time(latest);
     let addrs: Vec<_> = ages.into_keys().collect();
     let what = format!("{} stopped responding without a graceful shutdown", list(&addrs));
     let (why, todo) = match addrs[..] {
@@ -34,7 +36,7 @@ pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         ),
     };
     let trouble = Trouble::new(WARNING, "lost", what).why(why).todo(todo);
-    Some(addrs.into_iter().fold(trouble, |trouble, addr| trouble.on("node", addr)))
+    Some(trouble.on_each("node", &addrs))
 }
 
 #[cfg(feature = "queue")]
@@ -56,9 +58,10 @@ mod stranded {
         stranded: &[StrandedJobs],
     ) -> Vec<Trouble> {
         let mut nodes = BTreeMap::<&str, Vec<&StrandedJobs>>::new();
-        stranded
-            .iter()
-            .for_each(|jobs| nodes.entry(jobs.addr.as_str()).or_default().push(jobs));
+        for jobs in stranded {
+            nodes.entry(jobs.addr.as_str()).or_default().push(jobs);
+        }
+
         troubles.extend(nodes.into_iter().map(|(addr, queues)| out_of_reach(addr, &queues)));
         troubles
     }
@@ -79,6 +82,7 @@ mod stranded {
         let verb = if jobs == 1 { "is" } else { "are" };
         let what =
             format!("{} of {} on {addr} {verb} out of reach", count(jobs, "job"), list(&names));
+
         let has_shut_down = queues.iter().all(|queue| queue.has_shut_down);
         let absent_for = queues.iter().map(|queue| queue.absent_for).max().unwrap_or_default();
         let level = if has_shut_down && absent_for < RESTART_TIME {
@@ -86,6 +90,7 @@ mod stranded {
         } else {
             CRITICAL
         };
+
         let why = format!(
             "The node {} {} ago. Its jobs do not run until its data directory is back.",
             if has_shut_down { "shut down" } else { "was lost" },
@@ -94,9 +99,6 @@ mod stranded {
         let trouble = Trouble::new(level, "stranded", what)
             .why(why)
             .todo("Start it again, or give the jobs up with `dchan jobs --forget ADDR`.");
-        names
-            .into_iter()
-            .fold(trouble, |trouble, name| trouble.on("channel", name))
-            .on("node", addr)
+        trouble.on_each("channel", &names).on("node", addr)
     }
 }

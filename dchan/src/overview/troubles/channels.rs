@@ -1,6 +1,6 @@
 //! Detects problems of channels and queues.
 
-use super::{CRITICAL, Trouble, WARNING, count, failures, quoted, wait};
+use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, quoted};
 use crate::overview::{
     ChannelRow, WorkerRow,
     parts::ChannelParts,
@@ -9,6 +9,8 @@ use crate::overview::{
 
 /// A backlog is reported if the workers need at least this many seconds to process it.
 const BACKLOG_SECONDS: f64 = 600.0;
+/// A backlog is growing if jobs arrive more than this many times as fast as they are completed.
+const GROWTH_FACTOR: f64 = 1.02;
 /// A job is stuck if it runs for longer than this many seconds, and [`STUCK_FACTOR`] times longer than the average job.
 const STUCK_SECONDS: f64 = 60.0;
 const STUCK_FACTOR: f64 = 10.0;
@@ -17,61 +19,72 @@ const STUCK_FACTOR: f64 = 10.0;
 const MIN_SKIPPED: u64 = 3;
 
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
-    let mut troubles =
-        vec![refused(row, parts), near_bound(row, parts), paused(row), no_workers(row), skips(row)];
+    let mut troubles = Vec::new();
+    troubles.extend(refused(row, parts));
+    troubles.extend(near_bound(row, parts));
+    troubles.extend(paused(row));
+    troubles.extend(no_workers(row));
+    troubles.extend(skips(row));
+
     let unreadable = unreadable(row, parts);
-    let failing = failures::find(row, parts, unreadable.is_some());
-    troubles.push(unreadable);
-    troubles.push(behind(row));
-    troubles.extend(stuck(row).map(Some));
-    troubles.into_iter().flatten().chain(failing).collect()
+    let has_unreadable = unreadable.is_some();
+    troubles.extend(unreadable);
+    troubles.extend(behind(row));
+    troubles.extend(stuck(row));
+    troubles.extend(failures::find(row, parts, has_unreadable));
+    troubles
 }
 
 fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let mut queues = parts?.queues.iter();
     let (node, refusal) =
         queues.find_map(|(node, queue)| Some((*node, queue.refusal.as_ref()?)))?;
+
     let what = format!("{node} is rejecting new jobs for {}", row.name);
     let trouble = Trouble::new(CRITICAL, "disk-full", what)
         .on("channel", &row.name)
-        .on("node", node);
-    Some(
-        trouble
-            .why(quoted(refusal))
-            .todo("Free disk space or fix the reported error. Do not delete queue files."),
-    )
+        .on("node", node)
+        .why(quoted(refusal))
+        .todo("Free disk space or fix the reported error. Do not delete queue files.");
+    Some(trouble)
 }
 
-/// Warns from four fifths of a queue's bound on.
+/// Reports a replicated queue whose unfinished jobs have reached four fifths of its bound.
 fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let bound = row.dispatch.at_most?;
     let (_, queue) = parts?.queues.iter().find(|(_, queue)| queue.is_replicated)?;
     let counts = queue.counts;
-    let jobs = [counts.waiting, counts.delayed, counts.running, counts.failed];
-    let jobs = jobs.into_iter().fold(0, usize::saturating_add) as u64;
+    let by_state = [counts.waiting, counts.delayed, counts.running, counts.failed];
+    let jobs = by_state.into_iter().fold(0, usize::saturating_add) as u64;
     if jobs < bound - bound / 5 {
         return None;
     }
 
-    let trouble = match jobs >= bound {
-        true => Trouble::new(
-            CRITICAL,
-            "queue-full",
-            format!("{} is full, and is rejecting new jobs", row.name),
-        ),
-        false => Trouble::new(WARNING, "queue-full", format!("{} is nearly full", row.name)),
+    let (level, what) = if jobs >= bound {
+        (CRITICAL, format!("{} is full, and is rejecting new jobs", row.name))
+    } else {
+        (WARNING, format!("{} is nearly full", row.name))
     };
     let why = format!(
         "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
         counts.failed
     );
     let todo = "Run more workers, retry or discard its failed jobs, or raise the bound with `dchan jobs NAME --at-most N`.";
-    Some(trouble.on("channel", &row.name).why(why).todo(todo))
+    Some(
+        Trouble::new(level, "queue-full", what)
+            .on("channel", &row.name)
+            .why(why)
+            .todo(todo),
+    )
 }
 
 fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let parts = parts?;
     let jobs: usize = parts.queues.iter().map(|(_, queue)| queue.unreadable).sum();
+    if jobs == 0 {
+        return None;
+    }
+
     let mut workers = parts.workers.iter();
     let why = match workers.find_map(|(node, worker)| Some((node, worker.unreadable.as_ref()?))) {
         Some((node, reason)) => format!("The worker on {node} reports {}.", quoted(reason)),
@@ -84,19 +97,19 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
         .cells(&["later"])
         .why(why)
         .todo("Start a worker that can decode them. The jobs stay in the queue until then.");
-    (jobs > 0).then_some(trouble)
+    Some(trouble)
 }
 
+/// Reports the schedule that has skipped the most ticks, because its last job is not over.
 fn skips(row: &ChannelRow) -> Option<Trouble> {
-    let is_blocked = |status| matches!(status, "waiting" | "delayed" | "running");
-    let schedules = row
-        .dispatch
-        .schedules
-        .iter()
-        .filter(|it| !it.paused && is_blocked(&*it.last_status));
-    let worst = schedules
-        .max_by_key(|it| it.skipped)
-        .filter(|it| it.skipped >= MIN_SKIPPED && !row.paused)?;
+    let blocked = row.dispatch.schedules.iter().filter(|schedule| {
+        !schedule.paused && matches!(&*schedule.last_status, "waiting" | "delayed" | "running")
+    });
+    let worst = blocked.max_by_key(|schedule| schedule.skipped)?;
+    if worst.skipped < MIN_SKIPPED || row.paused {
+        return None;
+    }
+
     let what = format!(
         "the schedule {} of {} has skipped {} ticks in a row",
         quoted(&worst.name),
@@ -111,28 +124,36 @@ fn skips(row: &ChannelRow) -> Option<Trouble> {
 }
 
 fn paused(row: &ChannelRow) -> Option<Trouble> {
+    // A queue that a restore has paused is reported as the problem `restore`.
+    if !row.paused || row.dispatch.restored.is_some() {
+        return None;
+    }
+
     let trouble = Trouble::new(WARNING, "paused", format!("{} is paused", row.name))
         .on("channel", &row.name)
         .cells(&["waiting"])
-        .why(wait(row.waiting, "job", "") + ".")
+        .why(are_waiting(row.waiting, "job", "") + ".")
         .todo("Resume the queue when you are ready.");
-    (row.paused && row.dispatch.restored.is_none()).then_some(trouble)
+    Some(trouble)
 }
 
 fn no_workers(row: &ChannelRow) -> Option<Trouble> {
-    let takes = |worker: &WorkerRow| worker.places > 0 || !row.queue;
-    if row.waiting == 0 || row.paused || row.workers.iter().any(takes) {
+    // A plain receiver, which has no slots, gets no jobs of a queue.
+    let has_consumer = row.workers.iter().any(|worker| worker.places > 0 || !row.queue);
+    if row.waiting == 0 || row.paused || has_consumer {
         return None;
     }
+
     let name = &row.name;
     let trouble = if row.queue {
-        let what = wait(row.waiting, "job", &format!(" of {name}")) + ", but there is no worker";
+        let what =
+            are_waiting(row.waiting, "job", &format!(" of {name}")) + ", but there is no worker";
         Trouble::new(CRITICAL, "no-workers", what)
             .why("The jobs are stored on disk, and wait there.")
             .todo(format!("Start a worker for {name}."))
     } else {
-        let what =
-            wait(row.waiting, "message", &format!(" of {name}")) + ", but there is no receiver";
+        let what = are_waiting(row.waiting, "message", &format!(" of {name}"))
+            + ", but there is no receiver";
         Trouble::new(CRITICAL, "no-workers", what)
             .why("The messages are held in their senders' memory, and are lost if those exit.")
             .todo(format!("Start a receiver for {name}."))
@@ -140,32 +161,38 @@ fn no_workers(row: &ChannelRow) -> Option<Trouble> {
     Some(trouble.on("channel", name).cells(&["waiting", "workers"]))
 }
 
-/// Whether the workers need long for what waits: forever if more comes in than they finish.
+/// Reports a backlog that the workers need long to process. It grows if more jobs arrive than they complete.
 fn behind(row: &ChannelRow) -> Option<Trouble> {
-    let needs = row.waiting as f64 / row.done;
-    if row.waiting == 0 || row.done <= 0.0 || needs < BACKLOG_SECONDS {
+    let seconds_to_clear = row.waiting as f64 / row.done;
+    if row.waiting == 0 || row.done <= 0.0 || seconds_to_clear < BACKLOG_SECONDS {
         return None;
     }
-    let (name, waiting) = (&row.name, count(row.waiting, "job"));
-    let is_growing = row.arrived > row.done * 1.02;
-    let (what, todo) = if is_growing {
-        let todo = format!("Start {}.", count(missing_workers(row), "more worker"));
-        (format!("{name} has a growing backlog of {waiting}"), todo)
+
+    let name = &row.name;
+    let waiting = count(row.waiting, "job");
+    let is_growing = row.arrived > row.done * GROWTH_FACTOR;
+    let what = if is_growing {
+        format!("{name} has a growing backlog of {waiting}")
     } else {
-        let todo = "Start more workers to clear the backlog sooner.".into();
-        (
-            format!("{name} has a backlog of {waiting}, which will take {} to clear", time(needs)),
-            todo,
-        )
+        let needed = time(seconds_to_clear);
+        format!("{name} has a backlog of {waiting}, which will take {needed} to clear")
     };
-    let todo = match &*row.dispatch.held_back_by {
-        "" => todo,
-        limit => format!("Raise the limit `{limit}` of the queue. More workers do not help."),
+
+    let limit = &row.dispatch.held_back_by;
+    let todo = if !limit.is_empty() {
+        format!("Raise the limit `{limit}` of the queue. More workers do not help.")
+    } else if is_growing {
+        format!("Start {}.", count(missing_workers(row), "more worker"))
+    } else {
+        "Start more workers to clear the backlog sooner.".into()
     };
-    let oldest = row
-        .oldest
-        .map_or_else(String::new, |oldest| format!(" The oldest job has waited {}.", time(oldest)));
-    let (arrived, done) = (short(row.arrived), short(row.done));
+
+    let oldest = match row.oldest {
+        Some(age) => format!(" The oldest job has waited {}.", time(age)),
+        None => String::new(),
+    };
+    let arrived = short(row.arrived);
+    let done = short(row.done);
     let trouble = Trouble::new(WARNING, "behind", what)
         .on("channel", name)
         .cells(&["waiting"])
@@ -174,44 +201,50 @@ fn behind(row: &ChannelRow) -> Option<Trouble> {
     Some(trouble)
 }
 
-/// How many more workers finish as many jobs as come in.
+/// Estimates how many more workers it takes to complete jobs as fast as they arrive. Returns at least 1.
 fn missing_workers(row: &ChannelRow) -> u64 {
-    let workers = row.workers.iter().filter(|worker| worker.places > 0 && worker.done > 0.0);
-    let workers = workers.count() as f64;
-    ((row.arrived / row.done * workers).ceil() - workers).max(1.0) as u64
+    let working = row.workers.iter().filter(|worker| worker.places > 0 && worker.done > 0.0);
+    let present = working.count() as f64;
+    let needed = (row.arrived / row.done * present).ceil();
+    (needed - present).max(1.0) as u64
 }
 
-fn stuck(row: &ChannelRow) -> impl Iterator<Item = Trouble> {
-    let (running, done) = row.workers.iter().fold((0.0, 0.0), |(running, done), worker| {
-        (running + worker.running as f64, done + worker.done)
-    });
-    // How long jobs take on average, if workers are busy all the time.
-    let usual = if done > 0.0 {
-        running * 60.0 / done
+/// Reports each worker whose oldest job has been running for much longer than the average job.
+fn stuck(row: &ChannelRow) -> Vec<Trouble> {
+    let running: f64 = row.workers.iter().map(|worker| worker.running as f64).sum();
+    let done_per_minute: f64 = row.workers.iter().map(|worker| worker.done).sum();
+
+    // The average duration follows from Little's law, if the workers are always as busy as now. While no job is
+    // completed, all jobs may take long, and none counts as stuck.
+    let usual_seconds = if done_per_minute > 0.0 {
+        running * 60.0 / done_per_minute
     } else {
         f64::INFINITY
     };
-    let is_stuck = move |worker: &&WorkerRow| worker.age > STUCK_SECONDS.max(usual * STUCK_FACTOR);
+    let max_age = STUCK_SECONDS.max(usual_seconds * STUCK_FACTOR);
+
+    let workers = row.workers.iter().filter(|worker| worker.age > max_age);
+    workers.map(|worker| stuck_job(row, worker)).collect()
+}
+
+fn stuck_job(row: &ChannelRow, worker: &WorkerRow) -> Trouble {
+    let what = format!(
+        "a job of {} has been running for {} on {}",
+        row.name,
+        time(worker.age),
+        worker.node
+    );
     // Without a queue, the job's sender may have chosen at-most-once delivery.
     let todo = if row.queue {
         "Check what blocks the job. If you stop the worker, the queue keeps the job."
     } else {
         "Check what blocks the job. Killing the worker may lose the job."
     };
-    let trouble = |worker: &WorkerRow| {
-        let what = format!(
-            "a job of {} has been running for {} on {}",
-            row.name,
-            time(worker.age),
-            worker.node
-        );
-        Trouble::new(WARNING, "stuck", what)
-            .on("channel", &row.name)
-            .on("node", &worker.node)
-            .cells(&["age"])
-            .why(format!("Other jobs finish much faster. The job is {}.", quoted(&worker.job)))
-            .todo(todo)
-    };
-    let stuck: Vec<_> = row.workers.iter().filter(is_stuck).map(trouble).collect();
-    stuck.into_iter()
+
+    Trouble::new(WARNING, "stuck", what)
+        .on("channel", &row.name)
+        .on("node", &worker.node)
+        .cells(&["age"])
+        .why(format!("Other jobs finish much faster. The job is {}.", quoted(&worker.job)))
+        .todo(todo)
 }

@@ -7,27 +7,40 @@ use crate::overview::{parts::Parts, units::time};
 const MAX_SKEW_SECONDS: f64 = 30.0;
 
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
-    let clocks = parts.nodes.iter().filter_map(|(node, said)| Some((*node, said.wall_clock?)));
-    let clocks: Vec<(&str, f64)> = clocks.filter(|(_, clock)| clock.is_finite()).collect();
+    let mut clocks = Vec::new();
+    for (node, report) in &parts.nodes {
+        if let Some(clock) = report.wall_clock
+            && clock.is_finite()
+        {
+            clocks.push((*node, clock));
+        }
+    }
+
     let mut sorted: Vec<f64> = clocks.iter().map(|(_, clock)| *clock).collect();
-    // The observer's own clock decides between two halves.
-    sorted.extend(parts.wall_clock.filter(|_| sorted.len().is_multiple_of(2)));
+    // An even number of clocks may split into two halves. The observer's own clock then decides which half is right.
+    if sorted.len().is_multiple_of(2) {
+        sorted.extend(parts.wall_clock);
+    }
     sorted.sort_by(f64::total_cmp);
     let Some(median) = sorted.get(sorted.len() / 2) else {
         return Vec::new();
     };
-    let skews = clocks.into_iter().map(|(node, clock)| (node, clock - median));
-    skews.filter(|(_, skew)| skew.abs() >= MAX_SKEW_SECONDS).map(skewed).collect()
+
+    let mut troubles = Vec::new();
+    for (node, clock) in clocks {
+        let skew = clock - median;
+        if skew.abs() >= MAX_SKEW_SECONDS {
+            troubles.push(skewed(node, skew));
+        }
+    }
+    troubles
 }
 
-fn skewed((node, skew): (&str, f64)) -> Trouble {
+fn skewed(node: &str, skew: f64) -> Trouble {
     let direction = if skew > 0.0 { "ahead" } else { "behind" };
-    Trouble::new(
-        WARNING,
-        "clock",
-        format!("the clock of {node} is {} {direction}", time(skew.abs())),
-    )
-    .on("node", node)
-    .why("The wall clock decides about certificates, the delays of jobs and `keep_last`.")
-    .todo("Check the time synchronization (NTP) on its machine.")
+    let what = format!("the clock of {node} is {} {direction}", time(skew.abs()));
+    Trouble::new(WARNING, "clock", what)
+        .on("node", node)
+        .why("The wall clock decides about certificates, the delays of jobs and `keep_last`.")
+        .todo("Check the time synchronization (NTP) on its machine.")
 }

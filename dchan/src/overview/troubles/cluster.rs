@@ -6,7 +6,7 @@ use dchan_report::internal::STUCK_MOVE;
 
 use super::{CRITICAL, Trouble, WARNING, count, list};
 use crate::overview::{
-    NodeRow, Snapshot,
+    LinkRow, NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
     parts::Parts,
     units::time,
@@ -16,36 +16,45 @@ use crate::overview::{
 pub(super) const SILENT_SECONDS: f64 = 5.0;
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
+    let mut troubles = Vec::new();
+    // The lack of a leader names the founders that are down, so they need no second problem.
+    troubles.extend(no_leader(snapshot, parts).or_else(|| founders_down(snapshot, parts)));
+
+    for (node, report) in &parts.nodes {
+        if let Some(fault) = &report.fault {
+            troubles.push(node_fault(node, fault));
+        }
+    }
+    for (node, report) in &parts.nodes {
+        for (queue, fault) in &report.queue_faults {
+            troubles.push(queue_fault(node, queue, fault));
+        }
+    }
+    troubles.extend(copies(parts));
+    troubles.extend(without_vote(parts));
+
     let silent = snapshot.nodes.iter().filter(|node| node.silent >= SILENT_SECONDS);
-    let faults = parts
-        .nodes
-        .iter()
-        .filter_map(|(node, said)| Some((*node, said.fault.as_deref()?)));
-    no_leader(snapshot, parts)
-        .or_else(|| founders_down(snapshot, parts))
-        .into_iter()
-        .chain(faults.map(|(node, fault)| broken(node, fault)))
-        .chain(parts.nodes.iter().flat_map(|(node, said)| {
-            said.queue_faults.iter().map(|(queue, fault)| queue_fault(node, queue, fault))
-        }))
-        .chain(copies(parts))
-        .chain(without_vote(parts))
-        .chain(silent.map(silence))
-        .chain(links(snapshot))
-        .collect()
+    troubles.extend(silent.map(silence));
+    troubles.extend(links(snapshot));
+    troubles
 }
 
 fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
-    let without = parts.nodes.iter().filter(|(_, said)| !said.has_leader).count();
-    // Nodes that have restarted without a quorum answer, but send no report.
+    let without_leader = parts.nodes.iter().filter(|(_, report)| !report.has_leader).count();
+    let most_lack_leader = without_leader * 2 > parts.nodes.len();
+    // Nodes that have restarted without a quorum answer, but send no report. If all nodes do that, only the observer's
+    // own state tells whether there is a leader.
     let all_wait = parts.nodes.is_empty() && snapshot.nodes.iter().any(|node| node.silent == 0.0);
-    if without * 2 <= parts.nodes.len() && !(all_wait && parts.has_no_quorum) {
+    let is_leaderless = most_lack_leader || (all_wait && parts.has_no_quorum);
+    if !is_leaderless {
         return None;
     }
+
     let founders = snapshot.nodes.iter().filter(|node| node.votes);
     let silent: Vec<&str> =
         founders.filter(|node| node.silent > 0.0).map(|node| &*node.name).collect();
     let down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
+
     let what = "the cluster has no leader with a quorum of founders".into();
     let advice = if down.is_empty() {
         ""
@@ -59,8 +68,9 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     } else {
         format!("Start the founders that are down: {}.", list(&down))
     };
+
     let trouble = Trouble::new(CRITICAL, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
-    Some(silent.into_iter().fold(trouble, |trouble, node| trouble.on("node", node)))
+    Some(trouble.on_each("node", &silent))
 }
 
 /// Reports founders that have shut down, or were lost before the first snapshot. Unlike other nodes that leave, they
@@ -78,19 +88,23 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
             "Start them. If one is permanently lost, run `dchan founders replace`.",
         ),
     };
+
     let all = parts.founders.len();
     let running = snapshot
         .nodes
         .iter()
         .filter(|node| node.votes && node.silent < SILENT_SECONDS)
         .count();
-    let (level, risk) = match running.saturating_sub(all / 2 + 1) {
+    let quorum = all / 2 + 1;
+    let spare_votes = running.saturating_sub(quorum);
+    let (level, risk) = match spare_votes {
         0 => (
             CRITICAL,
             " If another one fails, the quorum is lost and no receiver or worker can be opened.",
         ),
         _ => (WARNING, ""),
     };
+
     let why = format!("{running} of {all} founders are running.{risk}");
     Some(Trouble::new(level, "founder-down", what).why(why).todo(todo))
 }
@@ -106,9 +120,10 @@ fn founders_without_row<'a>(snapshot: &Snapshot, parts: &Parts<'a>) -> Vec<&'a s
 
 /// Reports the running nodes that their operator takes for founders, so that the cluster is weaker than intended.
 fn without_vote(parts: &Parts<'_>) -> Option<Trouble> {
-    let lacking = parts.nodes.iter().filter(|(_, said)| said.lacks_vote);
+    let lacking = parts.nodes.iter().filter(|(_, report)| report.lacks_vote);
     let mut nodes: Vec<&str> = lacking.map(|(node, _)| *node).collect();
     nodes.sort_unstable();
+
     let what = match nodes[..] {
         [] => return None,
         [one] => format!("{one} is named as a founder, but has no vote"),
@@ -117,27 +132,25 @@ fn without_vote(parts: &Parts<'_>) -> Option<Trouble> {
     let trouble = Trouble::new(WARNING, "no-vote", what)
         .why(format!("The cluster has only {}.", count(parts.founders.len() as u64, "founder")))
         .todo("Run `dchan founders add ADDR`, or restart with the current founders.");
-    Some(nodes.into_iter().fold(trouble, |trouble, node| trouble.on("node", node)))
+    Some(trouble.on_each("node", &nodes))
 }
 
 /// Reports the processes that run outside of the view, because a copy of their data directory has taken their place.
 fn copies(parts: &Parts<'_>) -> impl Iterator<Item = Trouble> + use<> {
-    let reported = parts.nodes.iter().flat_map(|(_, said)| &said.copies);
+    let reported = parts.nodes.iter().flat_map(|(_, report)| &report.copies);
+    // Several nodes may have refused the same process.
     let pairs: BTreeSet<_> = reported.map(|copy| (copy.addr.clone(), copy.of.clone())).collect();
     pairs.into_iter().map(|(addr, of)| {
-        Trouble::new(
-            CRITICAL,
-            "copied",
-            format!("{addr} is shut out, because {of} has its identity"),
-        )
-        .on("node", &addr)
-        .on("node", &of)
-        .why("One data directory is a copy of the other. Jobs that are in both run twice.")
-        .todo("Stop one of the two, and give it a new identity. Keep its queues.")
+        let what = format!("{addr} is shut out, because {of} has its identity");
+        Trouble::new(CRITICAL, "copied", what)
+            .on("node", &addr)
+            .on("node", &of)
+            .why("One data directory is a copy of the other. Jobs that are in both run twice.")
+            .todo("Stop one of the two, and give it a new identity. Keep its queues.")
     })
 }
 
-fn broken(node: &str, fault: &str) -> Trouble {
+fn node_fault(node: &str, fault: &str) -> Trouble {
     Trouble::new(CRITICAL, "fault", format!("{node} has a fault that needs an operator"))
         .on("node", node)
         // The fault is not shortened, because it contains instructions.
@@ -152,6 +165,7 @@ fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
         }
         None => (format!("the queue {queue} on {node} is damaged or cannot be opened"), fault),
     };
+
     // The fault is not shortened, because it contains instructions.
     Trouble::new(CRITICAL, "queue-fault", what)
         .on("channel", queue)
@@ -162,57 +176,64 @@ fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
 
 fn silence(node: &NodeRow) -> Trouble {
     let what = format!("{} has not responded for {}", node.name, time(node.silent));
-    let trouble = Trouble::new(CRITICAL, "silent", what).on("node", &node.name).cells(&["silent"]);
-    let deaf: Vec<&str> = node.links.iter().map(|link| &*link.node).collect();
-    match (node.hears, node.of) {
-        (0, 0..=1) => trouble
-            .why("No other node can reach it.")
-            .todo("Check that its process is running and that its host is reachable."),
-        (0, of) => trouble
-            .why(format!("None of the {of} other nodes can reach it."))
-            .todo("Check that its process is running and that its host is reachable."),
-        (hears, of) => {
-            trouble
-                .why(format!("{hears} of {of} other nodes can reach it."))
-                .todo(match deaf[..] {
-                    [] => "Check whether that node or this one is overloaded.".into(),
-                    _ => format!("Check the network between it and {}.", list(&deaf)),
-                })
-        }
-    }
+    let why: String = match (node.hears, node.of) {
+        (0, 0..=1) => "No other node can reach it.".into(),
+        (0, of) => format!("None of the {of} other nodes can reach it."),
+        (hears, of) => format!("{hears} of {of} other nodes can reach it."),
+    };
+
+    let badly_connected: Vec<&str> = node.links.iter().map(|link| &*link.node).collect();
+    let todo: String = if node.hears == 0 {
+        "Check that its process is running and that its host is reachable.".into()
+    } else if badly_connected.is_empty() {
+        "Check whether that node or this one is overloaded.".into()
+    } else {
+        format!("Check the network between it and {}.", list(&badly_connected))
+    };
+
+    Trouble::new(CRITICAL, "silent", what)
+        .on("node", &node.name)
+        .cells(&["silent"])
+        .why(why)
+        .todo(todo)
 }
 
-/// Connections between nodes that both answer. One trouble for each pair.
+/// Reports the faulty connections between nodes that both answer. A silent node has a problem of its own.
 fn links(snapshot: &Snapshot) -> Vec<Trouble> {
-    let answering = snapshot.nodes.iter().filter(|node| node.silent == 0.0);
+    let answering = || snapshot.nodes.iter().filter(|node| node.silent == 0.0);
+
+    // Both ends may report a connection. With their addresses in order, each pair of nodes has one entry.
     let mut pairs = BTreeMap::new();
-    for node in answering {
-        let links = node.links.iter().filter(|link| {
-            snapshot
-                .nodes
-                .iter()
-                .any(|other| other.name == link.node && other.silent == 0.0)
-        });
-        for link in links {
-            let (a, b) = (node.name.as_str().min(&link.node), node.name.as_str().max(&link.node));
-            pairs.entry((a, b)).or_insert(link);
+    for node in answering() {
+        for link in &node.links {
+            if answering().any(|other| other.name == link.node) {
+                let first = node.name.as_str().min(&link.node);
+                let second = node.name.as_str().max(&link.node);
+                pairs.entry((first, second)).or_insert(link);
+            }
         }
     }
-    let trouble = |((a, b), link): ((&str, &str), &crate::overview::LinkRow)| {
-        let what = if link.cuts >= MANY_CUTS {
-            format!("the connection between {a} and {b} keeps dropping")
-        } else if link.what == JITTER {
-            format!("the connection between {a} and {b} is unstable")
-        } else {
-            format!("{a} and {b} cannot reach each other")
-        };
-        Trouble::new(WARNING, "link", what)
-            .on("node", a)
-            .on("node", b)
-            .why(format!("Connection status: {}.", link.what))
-            .todo("Check the network between the two nodes.")
+
+    pairs
+        .into_iter()
+        .map(|((first, second), link)| faulty_link(first, second, link))
+        .collect()
+}
+
+fn faulty_link(first: &str, second: &str, link: &LinkRow) -> Trouble {
+    let what = if link.cuts >= MANY_CUTS {
+        format!("the connection between {first} and {second} keeps dropping")
+    } else if link.what == JITTER {
+        format!("the connection between {first} and {second} is unstable")
+    } else {
+        format!("{first} and {second} cannot reach each other")
     };
-    pairs.into_iter().map(trouble).collect()
+
+    Trouble::new(WARNING, "link", what)
+        .on("node", first)
+        .on("node", second)
+        .why(format!("Connection status: {}.", link.what))
+        .todo("Check the network between the two nodes.")
 }
 
 #[cfg(test)]

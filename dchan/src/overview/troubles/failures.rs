@@ -1,4 +1,6 @@
 //! Detects failing jobs, and decides whether a worker or the jobs are to blame.
+//!
+//! A worker's *streak* is its failed attempts since the last job that it completed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +30,8 @@ struct Worker<'a> {
     failures: &'a [FailureReport],
 }
 
-/// `has_unreadable`: jobs that no worker can decode are reported already. They also wait for a retry.
+/// Returns the problems that failed attempts cause. `has_unreadable` says that jobs which no worker can decode are
+/// reported already.
 pub(super) fn find(
     row: &ChannelRow,
     parts: Option<&ChannelParts<'_>>,
@@ -40,19 +43,23 @@ pub(super) fn find(
     if !critical.is_empty() {
         return critical;
     }
-    let retried = retried(row, parts).filter(|_| !has_unreadable);
-    retried
-        .or_else(|| bad_jobs(row, &failing))
-        .into_iter()
-        .chain(failed(row))
-        .collect()
+
+    // Jobs that cannot be decoded also wait for a retry, and must not be reported twice.
+    let retried = if has_unreadable { None } else { retried(row, parts) };
+
+    let mut troubles = Vec::new();
+    troubles.extend(retried.or_else(|| bad_jobs(row, &failing)));
+    troubles.extend(failed(row));
+    troubles
 }
 
 /// Pairs the rows of workers with their reports. The rows are in the order of the reports, after a stable sort by node.
 fn workers<'a>(row: &'a ChannelRow, parts: Option<&ChannelParts<'a>>) -> Vec<Worker<'a>> {
+    // Plain receivers have rows too, but no slots. Both sides leave out whatever has no slots, so that they match.
     let mut reports = parts.map(|parts| parts.workers.clone()).unwrap_or_default();
     reports.retain(|(_, report)| report.places > 0);
     reports.sort_by_key(|(node, _)| *node);
+
     let mut failures = reports.into_iter().map(|(_, report)| &report.failures[..]);
     let rows = row.workers.iter().filter(|worker| worker.places > 0);
     rows.map(|row| Worker { row, failures: failures.next().unwrap_or_default() })
@@ -64,31 +71,56 @@ fn workers<'a>(row: &'a ChannelRow, parts: Option<&ChannelParts<'a>>) -> Vec<Wor
 fn blame(row: &ChannelRow, failing: &[Worker<'_>], others: &[Worker<'_>]) -> Vec<Trouble> {
     let all = || failing.iter().chain(others).copied();
     if !all().any(Worker::succeeds) {
-        let are_many = different_jobs(failing, |_| true) >= MANY_JOBS;
-        return are_many.then(|| all_fail(row, failing)).into_iter().collect();
+        if different_jobs(failing, |_| true) < MANY_JOBS {
+            return Vec::new();
+        }
+        return vec![all_fail(row, failing)];
     }
+
+    // The workers that are to blame, by node: each node gets one problem.
     let mut nodes = BTreeMap::<&str, Vec<Worker<'_>>>::new();
     for worker in failing {
-        let is_other = |other: &Worker<'_>| !std::ptr::eq(other.row, worker.row);
-        let healthy: Vec<_> = all().filter(|other| is_other(other) && other.succeeds()).collect();
-        let is_own = |failure: &FailureReport| worker.is_to_blame(failure, &healthy);
-        if !healthy.is_empty() && different_jobs(&[*worker], is_own) >= MANY_JOBS {
+        let healthy: Vec<_> = all()
+            .filter(|other| !std::ptr::eq(other.row, worker.row) && other.succeeds())
+            .collect();
+        if healthy.is_empty() {
+            continue;
+        }
+
+        let blamed_jobs =
+            different_jobs(&[*worker], |failure| worker.is_to_blame(failure, &healthy));
+        if blamed_jobs >= MANY_JOBS {
             nodes.entry(&worker.row.node).or_default().push(*worker);
         }
     }
+
     nodes
         .into_iter()
         .map(|(node, workers)| worker_fails(row, node, &workers))
         .collect()
 }
 
-/// Counts the jobs among the consecutive failures of these workers. A failure of an unknown job counts as another job.
-fn different_jobs(workers: &[Worker<'_>], counts: impl Fn(&FailureReport) -> bool) -> usize {
-    let failures = workers.iter().flat_map(|worker| worker.streak()).filter(|one| counts(one));
-    let jobs: Vec<_> = failures.map(|failure| failure.job).collect();
-    let known: BTreeSet<JobId> = jobs.iter().flatten().copied().collect();
-    let unreported = workers.iter().filter(|worker| worker.failures.is_empty()).count() * MANY_JOBS;
-    known.len() + jobs.iter().filter(|job| job.is_none()).count() + unreported
+/// Counts the different jobs in the streaks of these workers. Only the failures that `include` accepts count.
+fn different_jobs(workers: &[Worker<'_>], include: impl Fn(&FailureReport) -> bool) -> usize {
+    let mut known = BTreeSet::<JobId>::new();
+    let mut unknown = 0;
+    for worker in workers {
+        // Release 0.3 reports no single failures, so its workers are assumed to have failed at many jobs.
+        if worker.failures.is_empty() {
+            unknown += MANY_JOBS;
+        }
+
+        for failure in worker.streak().filter(|failure| include(failure)) {
+            match failure.job {
+                Some(job) => {
+                    known.insert(job);
+                }
+                // Each failure without an id counts as another job.
+                None => unknown += 1,
+            }
+        }
+    }
+    known.len() + unknown
 }
 
 impl<'a> Worker<'a> {
@@ -96,24 +128,30 @@ impl<'a> Worker<'a> {
         self.row.fails > 0.0 && self.row.fails_in_row >= MANY_FAILURES
     }
 
-    /// Whether it has completed a job within about a minute.
+    /// Whether the worker has completed a job within about a minute. `done` is a rate, so one job may give less than 1.
     fn succeeds(self) -> bool {
         self.row.done >= 0.5
     }
 
-    /// The reported failures since its last completed job.
+    /// The reported failures since the worker's last completed job. Only these have a reason.
     fn streak(self) -> impl Iterator<Item = &'a FailureReport> {
         self.failures.iter().filter(|failure| failure.reason.is_some())
     }
 
+    /// Whether a failure is this worker's fault: it is not deliberate, and no healthy worker fails in the same way.
     fn is_to_blame(self, failure: &FailureReport, healthy: &[Worker<'_>]) -> bool {
+        if failure.is_deliberate {
+            return false;
+        }
+
         let reason = failure.reason.as_deref().unwrap_or_default();
-        let shares = |other: &Worker<'_>| {
-            let has_job = other.failures.iter().any(|it| it.job.is_some() && it.job == failure.job);
+        let is_shared = healthy.iter().any(|other| {
+            let has_job = failure.job.is_some()
+                && other.failures.iter().any(|theirs| theirs.job == failure.job);
             let has_reason = other.row.fails > 0.0 && are_reasons_alike(&other.row.reason, reason);
-            has_job || has_reason && self.row.fails_in_row < LONG_STREAK
-        };
-        !failure.is_deliberate && !healthy.iter().any(shares)
+            has_job || (has_reason && self.row.fails_in_row < LONG_STREAK)
+        });
+        !is_shared
     }
 }
 
@@ -121,7 +159,7 @@ fn all_fail(row: &ChannelRow, failing: &[Worker<'_>]) -> Trouble {
     Trouble::new(CRITICAL, "all-fail", format!("all jobs of {} are failing", row.name))
         .on("channel", &row.name)
         .cells(&["failed", "later", "fails"])
-        .why(in_a_row(failing) + &used_up(row))
+        .why(describe_streaks(failing) + &describe_exhausted(row))
         .todo(format!("Fix the reported error{}.", then_retry(row)))
 }
 
@@ -130,7 +168,11 @@ fn worker_fails(row: &ChannelRow, node: &str, workers: &[Worker<'_>]) -> Trouble
         .on("channel", &row.name)
         .on("node", node)
         .cells(&["failed", "later", "fails"])
-        .why(format!("Other workers succeed. {}{}", in_a_row(workers), used_up(row)))
+        .why(format!(
+            "Other workers succeed. {}{}",
+            describe_streaks(workers),
+            describe_exhausted(row)
+        ))
         .todo(format!("Fix or restart that worker{}.", then_retry(row)))
 }
 
@@ -140,34 +182,39 @@ fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
     if failing.is_empty() || !has_jobs {
         return None;
     }
+
     let todo = if row.queue {
         format!("Inspect the jobs with `dchan jobs {}`.", row.name)
     } else {
         "Check the jobs, and fix the reported error.".into()
     };
-    let trouble =
-        Trouble::new(WARNING, "jobs-fail", format!("some jobs of {} keep failing", row.name));
-    Some(
-        trouble
-            .on("channel", &row.name)
-            .cells(&["later", "fails"])
-            .why(in_a_row(failing))
-            .todo(todo),
-    )
+    let what = format!("some jobs of {} keep failing", row.name);
+    let trouble = Trouble::new(WARNING, "jobs-fail", what)
+        .on("channel", &row.name)
+        .cells(&["later", "fails"])
+        .why(describe_streaks(failing))
+        .todo(todo);
+    Some(trouble)
 }
 
 /// Describes the consecutive failures of workers, as sentences.
-fn in_a_row(workers: &[Worker<'_>]) -> String {
+fn describe_streaks(workers: &[Worker<'_>]) -> String {
     let mut reasons = Vec::new();
     for worker in workers {
-        reasons.extend(worker.streak().filter_map(|one| Some((one.reason.as_deref()?, 1, ()))));
+        reasons.extend(
+            worker.streak().filter_map(|failure| Some((failure.reason.as_deref()?, 1, ()))),
+        );
         if worker.failures.is_empty() {
             // Release 0.3 tells only the last reason.
             reasons.push((&worker.row.reason, worker.row.fails_in_row as usize, ()));
         }
     }
-    let groups: Vec<_> =
-        group_reasons(reasons).into_iter().map(|one| (one.reason, one.count)).collect();
+    let groups: Vec<_> = group_reasons(reasons)
+        .into_iter()
+        .map(|group| (group.reason, group.count))
+        .collect();
+
+    // A worker reports only its last failures, so the reasons may cover only the end of a streak.
     let known = groups.iter().map(|(_, count)| *count).fold(0, usize::saturating_add);
     let fails = workers
         .iter()
@@ -188,7 +235,9 @@ fn by_reason(groups: &[(String, usize)], all: usize) -> String {
     {
         return quoted(reason);
     }
-    let (mut parts, mut rest) = (Vec::new(), all);
+
+    let mut parts = Vec::new();
+    let mut rest = all;
     for (reason, count) in groups.iter().take(MAX_QUOTED_REASONS) {
         parts.push(format!("{} with {}", short(*count as f64), quoted(reason)));
         rest = rest.saturating_sub(*count);
@@ -208,7 +257,7 @@ fn then_retry(row: &ChannelRow) -> &'static str {
     }
 }
 
-fn used_up(row: &ChannelRow) -> String {
+fn describe_exhausted(row: &ChannelRow) -> String {
     match row.failed {
         0 => String::new(),
         1 => " 1 job has exhausted its attempts.".into(),
@@ -216,7 +265,12 @@ fn used_up(row: &ChannelRow) -> String {
     }
 }
 
+/// Reports the jobs that have exhausted their attempts.
 fn failed(row: &ChannelRow) -> Option<Trouble> {
+    if row.failed == 0 {
+        return None;
+    }
+
     let verb = if row.failed == 1 {
         "has exhausted its"
     } else {
@@ -226,9 +280,10 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
     let trouble = Trouble::new(WARNING, "failed", what)
         .on("channel", &row.name)
         .cells(&["failed"]);
+
     let trouble = if row.queue {
         let groups: Vec<_> =
-            row.reasons.iter().map(|one| (one.reason.clone(), one.count)).collect();
+            row.reasons.iter().map(|group| (group.reason.clone(), group.count)).collect();
         trouble
             .why(by_reason(&groups, row.failed as usize))
             .todo(format!("Inspect and retry them with `dchan jobs {}`.", row.name))
@@ -237,20 +292,24 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
             .why("Their senders stopped retrying them within the last hour.")
             .todo("Check the sender's log or its dead-letter channel.")
     };
-    (row.failed > 0).then_some(trouble)
+    Some(trouble)
 }
 
+/// Reports the most frequent reason for which jobs wait for a retry, if many do.
 fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let retried = parts?.queues.iter().filter_map(|(_, queue)| queue.retried.as_ref());
-    let most = group_reasons(retried.map(|(reason, jobs)| (&**reason, *jobs, ())))
-        .into_iter()
-        .next()?;
-    let jobs = count(most.count as u64, "job");
+    let groups = group_reasons(retried.map(|(reason, jobs)| (&**reason, *jobs, ())));
+    let largest = groups.first()?;
+    if largest.count < MANY_RETRIES {
+        return None;
+    }
+
+    let jobs = count(largest.count as u64, "job");
     let what = format!("{jobs} of {} are waiting for a retry", row.name);
     let trouble = Trouble::new(WARNING, "later", what)
         .on("channel", &row.name)
         .cells(&["later"])
-        .why(quoted(&most.reason))
+        .why(quoted(&largest.reason))
         .todo("Fix the reported error. The jobs stay in the queue and are retried.");
-    (most.count >= MANY_RETRIES).then_some(trouble)
+    Some(trouble)
 }

@@ -1,4 +1,6 @@
 //! Debounces problems, so that short-lived ones do not make the display flicker.
+//!
+//! The first snapshots are the *warm-up*. Their problems are shown at once, because they may have existed for long.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -16,15 +18,16 @@ const MAX_WARM_UP: Duration = Duration::from_secs(6);
 /// The problems that were detected recently.
 #[derive(Debug, Default)]
 pub(in crate::overview) struct Debouncer {
+    /// A problem is identified by its kind and its affected rows, because its text changes.
     troubles: HashMap<(String, Vec<String>), RecentTrouble>,
-    first_look: Option<Instant>,
+    first_snapshot: Option<Instant>,
     is_warm: bool,
 }
 
 #[derive(Debug)]
 struct RecentTrouble {
-    since: Instant,
-    last: Instant,
+    first_seen: Instant,
+    last_seen: Instant,
     trouble: Trouble,
 }
 
@@ -36,32 +39,38 @@ impl Debouncer {
         now: Instant,
         found: Vec<Trouble>,
     ) -> Vec<Trouble> {
-        let since = match self.is_warm {
-            true => now,
-            false => now.checked_sub(SHOW_DELAY).unwrap_or(now),
+        // During the warm-up, a new problem is backdated, so that it is shown at once.
+        let new_since = if self.is_warm {
+            now
+        } else {
+            now.checked_sub(SHOW_DELAY).unwrap_or(now)
         };
-        self.first_look.get_or_insert(now);
+        self.first_snapshot.get_or_insert(now);
+
         for trouble in found {
             let key = (trouble.kind.clone(), trouble.on.clone());
-            let since = self.troubles.get(&key).map_or(since, |lately| lately.since);
-            self.troubles.insert(key, RecentTrouble { since, last: now, trouble });
+            let first_seen = self.troubles.get(&key).map_or(new_since, |recent| recent.first_seen);
+            self.troubles.insert(key, RecentTrouble { first_seen, last_seen: now, trouble });
         }
-        self.troubles.retain(|_, lately| now - lately.last < HIDE_DELAY);
-        let lasting = self.troubles.values().filter(|lately| now - lately.since >= SHOW_DELAY);
-        let mut lasting: Vec<_> = lasting.map(|lately| lately.trouble.clone()).collect();
+        self.troubles.retain(|_, recent| now - recent.last_seen < HIDE_DELAY);
+
+        let lasting = self.troubles.values().filter(|recent| now - recent.first_seen >= SHOW_DELAY);
+        let mut lasting: Vec<_> = lasting.map(|recent| recent.trouble.clone()).collect();
         sort(&mut lasting);
         lasting
     }
 
     /// Forgets the problems of this kind, so that they are only shown if they are found again.
     pub(in crate::overview) fn forget(&mut self, kind: &str) {
-        self.troubles.retain(|(of, _), _| of != kind);
+        self.troubles.retain(|_, recent| recent.trouble.kind != kind);
     }
 
     /// Ends the warm-up, unless the last snapshot was incomplete and is one of the first.
     pub(in crate::overview) fn warm_up_while(&mut self, is_incomplete: bool) {
-        let is_late = self.first_look.is_some_and(|first| first.elapsed() >= MAX_WARM_UP);
-        self.is_warm |= !is_incomplete || is_late;
+        let is_late = self.first_snapshot.is_some_and(|first| first.elapsed() >= MAX_WARM_UP);
+        if !is_incomplete || is_late {
+            self.is_warm = true;
+        }
     }
 
     pub(in crate::overview) fn is_warming_up(&self) -> bool {

@@ -84,16 +84,17 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     for row in &snapshot.services {
         troubles.extend(services::find(row, parts.services.get(&*row.name)));
     }
+
     sort(&mut troubles);
     troubles
 }
 
 /// Sorts by severity. Problems of one kind keep their order from one snapshot to the next.
 fn sort(troubles: &mut [Trouble]) {
-    let place = |trouble: &Trouble| KINDS.iter().position(|kind| **kind == *trouble.kind);
+    let rank = |trouble: &Trouble| KINDS.iter().position(|kind| **kind == *trouble.kind);
     troubles.sort_by(|a, b| {
         let by_level = b.level.cmp(&a.level);
-        by_level.then_with(|| (place(a), &a.on).cmp(&(place(b), &b.on)))
+        by_level.then_with(|| (rank(a), &a.on).cmp(&(rank(b), &b.on)))
     });
 }
 
@@ -102,8 +103,16 @@ impl Trouble {
         Self { level, kind: kind.into(), what, ..Self::default() }
     }
 
+    /// Adds an affected row. `table` is `channel`, `service` or `node`.
     fn on(mut self, table: &str, row: &str) -> Self {
         self.on.push(format!("{table}/{row}"));
+        self
+    }
+
+    fn on_each(mut self, table: &str, rows: &[&str]) -> Self {
+        for row in rows {
+            self = self.on(table, row);
+        }
         self
     }
 
@@ -123,18 +132,22 @@ impl Trouble {
     }
 }
 
-/// The beginning of a reason, in quotes. Of several lines it has the last one too, which ends a traceback.
+/// Returns the beginning of a reason, in quotes. If the reason has several lines, the last one is included, because it
+/// ends a traceback.
 fn quoted(reason: &str) -> String {
+    let mut lines = reason.trim().lines();
+    let first = shortened(lines.next().unwrap_or_default());
+    match lines.next_back() {
+        Some(last) => format!("“{first} … {}”", shortened(last.trim())),
+        None => format!("“{first}”"),
+    }
+}
+
+fn shortened(line: &str) -> String {
     const MAX_CHARS: usize = 100;
-    let start = |line: &str| match line.char_indices().nth(MAX_CHARS) {
+    match line.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{}…", &line[..end]),
         None => line.to_owned(),
-    };
-    let mut lines = reason.trim().lines();
-    let first = start(lines.next().unwrap_or_default());
-    match lines.next_back() {
-        Some(last) => format!("“{first} … {}”", start(last.trim())),
-        None => format!("“{first}”"),
     }
 }
 
@@ -147,19 +160,19 @@ fn list(names: &[&str]) -> String {
         [first, second, third, rest @ ..] => {
             format!("{first}, {second}, {third} and {} more", rest.len())
         }
-        // There are more than four.
+        // Not reached: the arms above cover every length, but the compiler does not evaluate guards.
         _ => String::new(),
     }
 }
 
-/// `1 job is waiting`, `38 jobs of pictures are waiting`. `one` is the singular noun, and `of` follows the noun.
-fn wait(number: u64, one: &str, of: &str) -> String {
+/// `1 job is waiting`, `38 jobs of pictures are waiting`. `noun` is singular, and `suffix` follows it.
+fn are_waiting(number: u64, noun: &str, suffix: &str) -> String {
     let verb = if number == 1 { "is waiting" } else { "are waiting" };
-    format!("{}{of} {verb}", count(number, one))
+    format!("{}{suffix} {verb}", count(number, noun))
 }
 
 /// `1 job`, `38 jobs`, `1.2k jobs`.
-fn count(number: u64, one: &str) -> String {
+fn count(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
-    format!("{} {one}{plural}", super::units::short(number as f64))
+    format!("{} {noun}{plural}", super::units::short(number as f64))
 }

@@ -13,23 +13,47 @@ const STALLED_SECONDS: f64 = 5.0;
 const POSITIONAL_SHOWN_SECONDS: f64 = 3600.0;
 
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
-    // One for each receiving node and channel, however many senders or types there are.
-    let (mut stalls, mut positional) = (BTreeMap::<_, f64>::new(), BTreeMap::new());
-    for (node, report) in &parts.nodes {
+    let mut troubles = stalls(parts);
+    troubles.extend(slow_relays(parts));
+    troubles.extend(positional_matches(parts));
+    troubles
+}
+
+/// Returns one problem for each channel and receiving node, however many senders are blocked.
+fn stalls(parts: &Parts<'_>) -> Vec<Trouble> {
+    let mut stalls = BTreeMap::<_, f64>::new();
+    for (_, report) in &parts.nodes {
         for stall in report.stalls.iter().filter(|stall| stall.time >= STALLED_SECONDS) {
             let longest = stalls.entry((&*stall.channel, &*stall.node)).or_default();
             *longest = longest.max(stall.time);
         }
-        for found in report.positional.iter().filter(|found| found.age < POSITIONAL_SHOWN_SECONDS) {
-            positional.entry((found.is_service, &*found.name, *node)).or_insert(found);
-        }
     }
-    let stalls = stalls.into_iter().map(|((channel, node), time)| holds_up(channel, node, time));
+
+    stalls
+        .into_iter()
+        .map(|((channel, node), time)| holds_up(channel, node, time))
+        .collect()
+}
+
+/// Returns one problem for each channel and relay, however many senders report it.
+fn slow_relays(parts: &Parts<'_>) -> Vec<Trouble> {
     let relays: BTreeSet<_> =
         parts.nodes.iter().flat_map(|(_, report)| &report.slow_relays).collect();
-    stalls
-        .chain(relays.into_iter().map(|(channel, node)| slow_relay(channel, node)))
-        .chain(positional.into_iter().map(|((.., node), found)| by_position(node, found)))
+    relays.into_iter().map(|(channel, node)| slow_relay(channel, node)).collect()
+}
+
+/// Returns one problem for each channel or service and receiving node, however many types are affected.
+fn positional_matches(parts: &Parts<'_>) -> Vec<Trouble> {
+    let mut matches = BTreeMap::new();
+    for (node, report) in &parts.nodes {
+        for found in report.positional.iter().filter(|found| found.age < POSITIONAL_SHOWN_SECONDS) {
+            matches.entry((found.is_service, &*found.name, *node)).or_insert(found);
+        }
+    }
+
+    matches
+        .into_iter()
+        .map(|((.., node), found)| by_position(node, found))
         .collect()
 }
 

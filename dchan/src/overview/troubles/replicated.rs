@@ -16,20 +16,27 @@ const START_SECONDS: f64 = 10.0;
 const AWAITS_COPY: &str = "this founder has no copy";
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
-    let faults = parts
-        .nodes
-        .iter()
-        .filter_map(|(node, said)| Some(broken(node, cause(parts, node, fault_of(said)?))));
-    let mut troubles: Vec<_> = faults.collect();
-    troubles.extend(restore(snapshot));
-    for (node, replica) in parts
-        .nodes
-        .iter()
-        .filter_map(|(node, said)| Some((node, said.replica.as_ref()?)))
-    {
-        troubles.extend(replica.slow_disk.as_deref().map(|reason| slow(node, reason)));
-        troubles.extend(replica.diverged.as_deref().map(|path| diverged(node, path)));
+    let mut troubles = Vec::new();
+
+    // Each node reports on its own copy, with or without a leader.
+    for (node, report) in &parts.nodes {
+        if let Some(fault) = fault_of(report) {
+            troubles.push(copy_fault(node, cause(parts, node, fault)));
+        }
     }
+    troubles.extend(restore(snapshot));
+    for (node, report) in &parts.nodes {
+        let Some(replica) = &report.replica else {
+            continue;
+        };
+        if let Some(reason) = &replica.slow_disk {
+            troubles.push(slow_disk(node, reason));
+        }
+        if let Some(path) = &replica.diverged {
+            troubles.push(diverged(node, path));
+        }
+    }
+
     let Some(replicated) = parts.replicated else {
         return troubles;
     };
@@ -37,11 +44,17 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         troubles.extend(no_leader(snapshot, replicated));
         return troubles;
     };
-    troubles.extend(lack_of_room(leader));
+
+    // Only the leader reports shortages and missing copies.
+    troubles.extend(shortages(leader));
     for copy in &leader.copies {
-        let report = parts.nodes.iter().find(|(node, _)| *node == copy.node).map(|(_, said)| *said);
+        let report = parts
+            .nodes
+            .iter()
+            .find(|(node, _)| *node == copy.node)
+            .map(|(_, report)| *report);
         let is_stalled = leader.stalled.contains(&copy.node);
-        if is_missed(copy, &leader.copies)
+        if needs_recovery(copy, &leader.copies)
             && !is_explained(copy, is_stalled, report, &snapshot.nodes)
         {
             troubles.push(missing(copy, &leader.copies));
@@ -50,8 +63,8 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     troubles
 }
 
-/// Returns whether a missing copy needs no trouble of its own: its node reports a fault, or is only just starting or
-/// stopping. That excuses no copy which is stalled.
+/// Returns whether a missing copy needs no problem of its own, because its node reports a fault, or is just starting or
+/// stopping. Starting does not excuse a stalled copy, or a founder that keeps restarting would never be reported.
 fn is_explained(
     copy: &CopyRow,
     is_stalled: bool,
@@ -71,51 +84,59 @@ fn is_explained(
 
 /// Names the queues whose jobs lie on one disk, if three founders could keep them.
 pub(in crate::overview) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
-    let is_able =
-        |addr: &str| parts.nodes.iter().any(|(node, said)| *node == addr && said.replica.is_some());
-    if parts.founders.len() < 3 || !parts.founders.iter().all(|one| is_able(one.addr.as_str())) {
+    let can_replicate = parts.founders.iter().all(|founder| {
+        let mut nodes = parts.nodes.iter();
+        nodes.any(|(node, report)| *node == founder.addr.as_str() && report.replica.is_some())
+    });
+    if parts.founders.len() < 3 || !can_replicate {
         return Vec::new();
     }
+
     let exposed = parts.channels.iter().filter(|(_, channel)| has_jobs_on_one_disk(channel));
     let names: Vec<&str> = exposed.map(|(name, _)| *name).collect();
     if names.is_empty() {
         return Vec::new();
     }
-    let hint =
-        Trouble::new(HINT, "one-disk", format!("the jobs of {} lie on one disk", list(&names)))
-            .why(format!(
-                "They are lost with that disk, although {} founders could keep them.",
-                parts.founders.len()
-            ))
-            .todo("Run `dchan jobs NAME --replicate`, or open it with `node.jobs`.");
-    vec![names.into_iter().fold(hint, |hint, name| hint.on("channel", name))]
+
+    let what = format!("the jobs of {} lie on one disk", list(&names));
+    let why = format!(
+        "They are lost with that disk, although {} founders could keep them.",
+        parts.founders.len()
+    );
+    let hint = Trouble::new(HINT, "one-disk", what)
+        .on_each("channel", &names)
+        .why(why)
+        .todo("Run `dchan jobs NAME --replicate`, or open it with `node.jobs`.");
+    vec![hint]
 }
 
+/// Reports the queues whose restore is unfinished or, if there are none, those that wait to be resumed after it.
 fn restore(snapshot: &Snapshot) -> Option<Trouble> {
+    // `false` is less than `true`, so one unfinished queue decides.
     let is_whole = snapshot.channels.iter().filter_map(|row| row.dispatch.restored).min()?;
     let rows = snapshot.channels.iter().filter(|row| row.dispatch.restored == Some(is_whole));
     let names: Vec<&str> = rows.map(|row| &*row.name).collect();
+
     let trouble = if is_whole {
-        Trouble::new(
-            WARNING,
-            "restore",
-            format!("the restore of {} is not yet resumed", list(&names)),
-        )
-        .why("A restore leaves queues and their schedules paused.")
-        .todo("Run `dchan restore --resume` when you are ready.")
+        let what = format!("the restore of {} is not yet resumed", list(&names));
+        Trouble::new(WARNING, "restore", what)
+            .why("A restore leaves queues and their schedules paused.")
+            .todo("Run `dchan restore --resume` when you are ready.")
     } else {
-        Trouble::new(CRITICAL, "restore", format!("the restore of {} is unfinished", list(&names)))
+        let what = format!("the restore of {} is unfinished", list(&names));
+        Trouble::new(CRITICAL, "restore", what)
             .why("These queues may lack jobs of their backup, and refuse pushes.")
             .todo("Wait for `dchan restore FILE`, or repeat it. To give up, delete the queues.")
     };
-    Some(names.into_iter().fold(trouble, |trouble, name| trouble.on("channel", name)))
+    Some(trouble.on_each("channel", &names))
 }
 
 fn has_jobs_on_one_disk(channel: &ChannelParts<'_>) -> bool {
     channel.queues.iter().any(|(_, queue)| {
         let counts =
             [queue.counts.waiting, queue.counts.delayed, queue.counts.running, queue.counts.failed];
-        !queue.is_replicated && !queue.has_copies && (counts != [0; 4] || queue.pushed > 0.0)
+        let is_in_use = counts != [0; 4] || queue.pushed > 0.0;
+        !queue.is_replicated && !queue.has_copies && is_in_use
     })
 }
 
@@ -124,7 +145,7 @@ fn fault_of(report: &Report) -> Option<&str> {
 }
 
 /// Returns the cause of a node's fault. A founder that waits for a copy cannot know why it gets none, and earlier
-/// releases guess that there is no leader. If there is one, it knows.
+/// releases guess that there is no leader. If there is a leader, its reason for the missing copy is used instead.
 fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
     let leader = parts.replicated.and_then(|replicated| replicated.leader.as_ref());
     let copies = leader.map_or(&[][..], |leader| &leader.copies);
@@ -141,18 +162,18 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
     if !replicated.lacks_leader() {
         return None;
     }
-    let answers = |addr: &&str| {
-        snapshot
+
+    let mut down: Vec<&str> = Vec::new();
+    for member in &replicated.members {
+        let answers = snapshot
             .nodes
             .iter()
-            .any(|node| node.name == *addr && node.silent < SILENT_SECONDS)
-    };
-    let down: Vec<&str> = replicated
-        .members
-        .iter()
-        .map(String::as_str)
-        .filter(|addr| !answers(addr))
-        .collect();
+            .any(|node| node.name == *member && node.silent < SILENT_SECONDS);
+        if !answers {
+            down.push(member);
+        }
+    }
+
     let shown = if replicated.queues.is_empty() {
         "are not shown"
     } else {
@@ -165,6 +186,7 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
     let why = format!(
         "Their pushes fail, no job begins, and their jobs {shown}.{cause} If most copies are lost for good, see `dchan recover --help`."
     );
+
     let todo = match down[..] {
         [] if !cause.is_empty() => {
             "Start those nodes, or fix the cause, such as a full disk. Keep their files.".into()
@@ -176,25 +198,25 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
     Some(Trouble::new(CRITICAL, QUEUES_NO_LEADER, what).why(why).todo(todo))
 }
 
-fn broken(node: &str, fault: &str) -> Trouble {
+fn copy_fault(node: &str, fault: &str) -> Trouble {
+    let what = format!("the copy of the replicated queues on {node} has a fault");
     // The fault is not shortened, because it contains instructions.
-    Trouble::new(
-        CRITICAL,
-        "copy-fault",
-        format!("the copy of the replicated queues on {node} has a fault"),
-    )
-    .on("node", node)
-    .cells(&["copy"])
-    .why(format!("“{fault}”"))
-    .todo("Fix the reported fault. Do not delete files unless it says so.")
+    Trouble::new(CRITICAL, "copy-fault", what)
+        .on("node", node)
+        .cells(&["copy"])
+        .why(format!("“{fault}”"))
+        .todo("Fix the reported fault. Do not delete files unless it says so.")
 }
 
-fn slow(node: &str, reason: &str) -> Trouble {
+fn slow_disk(node: &str, reason: &str) -> Trouble {
+    let why = format!(
+        "It reports “{reason}”. Pushes and jobs wait for the disks of a majority of the founders."
+    );
     Trouble::new(WARNING, "slow-disk", format!("the disk of {node} is slow"))
-.on("node", node)
-.cells(&["copy"])
-.why(format!("It reports “{reason}”. Pushes and jobs wait for the disks of a majority of the founders."))
-.todo("Check that disk, and what else uses it.")
+        .on("node", node)
+        .cells(&["copy"])
+        .why(why)
+        .todo("Check that disk, and what else uses it.")
 }
 
 fn diverged(node: &str, path: &str) -> Trouble {
@@ -210,7 +232,7 @@ fn diverged(node: &str, path: &str) -> Trouble {
         .todo("Export and import every queue of that directory. Only then remove it.")
 }
 
-fn lack_of_room(leader: &LeaderReport) -> impl Iterator<Item = Trouble> {
+fn shortages(leader: &LeaderReport) -> impl Iterator<Item = Trouble> {
     let disk = match &leader.lack_of_room {
         Some(reason) => Some(full(reason, &leader.copies)),
         None => leader.disk.as_ref().map(|report| shortage("disk", "disk space", report)),
@@ -221,17 +243,19 @@ fn lack_of_room(leader: &LeaderReport) -> impl Iterator<Item = Trouble> {
 
 /// `kind` begins the kind of the problem, and `resource` names the same thing in a sentence.
 fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
-    let mut what = match report.is_refusing {
-        true => format!("the founders are rejecting new jobs for lack of {resource}"),
-        false => format!("the founders are getting short of {resource}"),
+    let mut what = if report.is_refusing {
+        format!("the founders are rejecting new jobs for lack of {resource}")
+    } else {
+        format!("the founders are getting short of {resource}")
     };
     if let Some(largest) = report.queues.first() {
         what += &format!(", and {largest} holds the most");
     }
 
-    let mut trouble = match report.is_refusing {
-        true => Trouble::new(CRITICAL, &format!("{kind}-full"), what),
-        false => Trouble::new(WARNING, &format!("{kind}-low"), what),
+    let mut trouble = if report.is_refusing {
+        Trouble::new(CRITICAL, &format!("{kind}-full"), what)
+    } else {
+        Trouble::new(WARNING, &format!("{kind}-low"), what)
     };
     if let Some(largest) = report.queues.first() {
         trouble = trouble.on("channel", largest);
@@ -242,6 +266,7 @@ fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
 }
 
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {
+    // Workers can finish jobs only while a majority of the copies works.
     let or_work = if spare_votes(all).is_some() {
         ", or let workers finish jobs"
     } else {
@@ -256,11 +281,13 @@ fn full(reason: &str, all: &[CopyRow]) -> Trouble {
 fn spare_votes(all: &[CopyRow]) -> Option<usize> {
     let voters = all.iter().filter(|copy| copy.votes);
     let working = voters.clone().filter(|copy| copy.state != CopyState::Missing).count();
-    working.checked_sub(voters.count() / 2 + 1)
+    let majority = voters.count() / 2 + 1;
+    working.checked_sub(majority)
 }
 
-/// Returns whether an operator should bring a copy back. That of a former founder matters if the queues have stopped.
-fn is_missed(copy: &CopyRow, all: &[CopyRow]) -> bool {
+/// Returns whether an operator should bring a copy back. The copy of a former founder matters only if the
+/// queues have stopped, and its node has not begun a new copy.
+fn needs_recovery(copy: &CopyRow, all: &[CopyRow]) -> bool {
     let is_replaced = all.iter().any(|other| other.founder && other.node == copy.node);
     let is_needed = copy.votes && !is_replaced && spare_votes(all).is_none();
     copy.state == CopyState::Missing && (copy.founder || is_needed)
@@ -274,6 +301,7 @@ fn missing(copy: &CopyRow, all: &[CopyRow]) -> Trouble {
         Some(0) => (CRITICAL, " If another copy fails, the queues stop.", REPLACE),
         _ => (WARNING, "", REPLACE),
     };
+
     let what = format!("the copy of the replicated queues on {} is missing", copy.node);
     Trouble::new(level, "copy-missing", what)
         .on("node", &copy.node)
@@ -343,7 +371,7 @@ mod tests {
     #[test]
     fn a_former_founder_is_missed_only_if_the_queues_have_stopped() {
         let missed = |all: &[CopyRow]| {
-            let missed = all.iter().filter(|copy| is_missed(copy, all));
+            let missed = all.iter().filter(|copy| needs_recovery(copy, all));
             missed.map(|copy| copy.node.clone()).collect::<Vec<_>>()
         };
         let mut all = vec![

@@ -1,6 +1,6 @@
 //! Detects problems of services.
 
-use super::{CRITICAL, Trouble, WARNING, wait};
+use super::{CRITICAL, Trouble, WARNING, are_waiting};
 use crate::overview::{ServiceRow, parts::ServiceParts, units::millis};
 
 /// A service is slow if its p99 latency is at least this multiple of the usual one, and at least [`MIN_SLOW_MILLIS`].
@@ -12,22 +12,29 @@ pub(super) fn find(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Vec<Tr
 }
 
 fn no_servers(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trouble> {
-    let waiting = parts?.clients.iter().map(|client| client.open).sum();
-    let what = wait(waiting, "call", &format!(" to {}", row.name)) + ", but there is no server";
+    let waiting: u64 = parts?.clients.iter().map(|client| client.open).sum();
+    if waiting == 0 || !row.servers.is_empty() {
+        return None;
+    }
+
+    let what =
+        are_waiting(waiting, "call", &format!(" to {}", row.name)) + ", but there is no server";
     let trouble = Trouble::new(CRITICAL, "no-workers", what)
         .on("service", &row.name)
         .cells(&["places"])
         .why("The calls fail when their timeouts expire.")
         .todo(format!("Start a server for {}.", row.name));
-    (waiting > 0 && row.servers.is_empty()).then_some(trouble)
+    Some(trouble)
 }
 
 fn slow(row: &ServiceRow) -> Option<Trouble> {
-    let (now, usual) = (row.p99?, row.usual?);
-    if now < MIN_SLOW_MILLIS || now < usual * SLOW_FACTOR {
+    let p99 = row.p99?;
+    let usual = row.usual?;
+    if p99 < MIN_SLOW_MILLIS || p99 < usual * SLOW_FACTOR {
         return None;
     }
-    let what = format!("{} is slow: its p99 latency is {}", row.name, millis(now));
+
+    let what = format!("{} is slow: its p99 latency is {}", row.name, millis(p99));
     let trouble = Trouble::new(WARNING, "slow", what)
         .on("service", &row.name)
         .cells(&["p99", "busy"]);
