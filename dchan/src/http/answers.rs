@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    Method, Request, Response, StatusCode,
     body::{Body, Frame, Incoming},
     header::{ALLOW, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
@@ -24,6 +24,7 @@ use super::{
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A response of the server or of the dashboard.
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, BoxError>;
 
@@ -31,7 +32,7 @@ pub(super) const WRONG_METHOD: &str = "expected another method";
 pub(super) const OVERLOADED: &str =
     "this node has too many open requests: see `--http-connections`";
 const TEXT: &str = "text/plain; charset=utf-8";
-/// The version of the format is required.
+/// The content type of the metrics. Prometheus requires the version of the format in it.
 const METRICS: &str = "text/plain; version=0.0.4";
 
 impl Site {
@@ -42,9 +43,14 @@ impl Site {
         access: &Access,
         exchange: &Exchange,
     ) -> Answer {
-        let proxy = self.api.auth.filter(|it| it.is_behind_proxy).map(|it| Access::Proxy(it.token));
-        let mut answer = self.route(request, proxy.as_ref().unwrap_or(access), exchange).await;
-        page::forbid_other_uses(answer.headers_mut());
+        // Behind a proxy, the connection says nothing about the client, so only the token counts.
+        let access = match self.api.auth {
+            Some(auth) if auth.is_behind_proxy => &Access::Proxy(auth.token),
+            _ => access,
+        };
+
+        let mut answer = self.route(request, access, exchange).await;
+        page::add_security_headers(answer.headers_mut());
         answer
     }
 
@@ -58,16 +64,22 @@ impl Site {
         if Api::serves(&path) {
             return self.api.answer(request, access, exchange).await;
         }
+
         if let Some(refusal) = page::refuse_method(&request) {
             return refusal;
         }
         if let Some(route) = Route::of(&path) {
             return self.dashboard(route, request, access, exchange).await;
         }
+
+        // The probes and the metrics are open to everyone, and do not count against the limit of busy connections.
         match &*path {
             "/live" | "/ready" => self.probe(&path),
             "/ready/replica" => self.probe_replica().await,
-            "/metrics" => self.metrics().map_or_else(starting, |text| ok(METRICS, text)),
+            "/metrics" => match self.metrics() {
+                Some(metrics) => ok(METRICS, metrics),
+                None => starting(),
+            },
             _ => text(StatusCode::NOT_FOUND, "expected /live, /ready, /metrics or /"),
         }
     }
@@ -83,6 +95,7 @@ impl Site {
         if access.lacks_password(headers) {
             return ask_for_password();
         }
+        // Other sites may link to the page, but may not use the routes behind it.
         let checked = if route == Route::Page {
             access.check_host(headers)
         } else {
@@ -91,9 +104,17 @@ impl Site {
         if let Err(refusal) = checked {
             return forbidden(refusal);
         }
+
+        // The page itself is served even if the server is overloaded.
+        if route != Route::Page {
+            let is_admitted = exchange.try_admit();
+            if !is_admitted {
+                return overloaded();
+            }
+        }
+
         match route {
             Route::Page => page::page(true),
-            _ if !exchange.admit() => overloaded(),
             Route::Events => event_stream(self.events.subscribe()),
             Route::Act => page::act(self.overview(), request.map(erase_body)).await,
             #[cfg(feature = "queue")]
@@ -106,31 +127,35 @@ impl Site {
 
     /// The health of the node, with a status for the probe at this path.
     fn probe(&self, path: &str) -> Answer {
-        let (live, ready, health) = self.health();
-        let is_fine = if path == "/live" { live } else { ready };
-        text(
-            if is_fine {
-                StatusCode::OK
-            } else {
-                StatusCode::SERVICE_UNAVAILABLE
-            },
-            health,
-        )
+        let health = self.health();
+        let passes = if path == "/live" {
+            health.is_live
+        } else {
+            health.is_ready
+        };
+        let status = if passes {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        text(status, health.description)
     }
 
     /// Like `/ready`, but also waits for this node's replica of the queues.
     async fn probe_replica(&self) -> Answer {
-        let (_, ready, health) = self.health();
-        if !ready {
-            return text(StatusCode::SERVICE_UNAVAILABLE, health);
+        let health = self.health();
+        if !health.is_ready {
+            return text(StatusCode::SERVICE_UNAVAILABLE, health.description);
         }
+
         match self.api.why_replica_lags().await {
             Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}")),
-            None => text(StatusCode::OK, health),
+            None => text(StatusCode::OK, health.description),
         }
     }
 }
 
+/// Boxes the body of a request, so that the code that reads it is not generic.
 pub(super) fn erase_body<B>(body: B) -> RequestBody
 where
     B: Body<Data = Bytes> + Send + 'static,
@@ -150,7 +175,7 @@ pub(super) async fn read_body(
         return Err(too_large());
     }
 
-    // A piece may keep a whole buffer of the connection alive, so each one is copied.
+    // A frame may keep a whole buffer of the connection alive, so each frame is copied.
     let reading = async {
         let mut whole = Vec::new();
         while let Some(frame) = body.frame().await {
@@ -165,16 +190,23 @@ pub(super) async fn read_body(
         }
         Ok(whole.into())
     };
-    let endless = |_| Err((StatusCode::REQUEST_TIMEOUT, "the request has no end".into()));
-    timeout(BODY_TIMEOUT, reading).await.unwrap_or_else(endless)
+    match timeout(BODY_TIMEOUT, reading).await {
+        Ok(read) => read,
+        Err(_) => Err((StatusCode::REQUEST_TIMEOUT, "the request has no end".into())),
+    }
 }
 
-pub(super) fn ok(kind: &'static str, body: Bytes) -> Answer {
-    whole(StatusCode::OK, kind, body)
+pub(super) fn ok(content_type: &'static str, body: Bytes) -> Answer {
+    whole(StatusCode::OK, content_type, body)
 }
 
-pub(super) fn whole(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Answer {
-    answer(status, kind, Full::new(body.into()).boxed_unsync())
+/// Returns a response whose body is complete, as opposed to a stream.
+pub(super) fn whole(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Answer {
+    answer(status, content_type, Full::new(body.into()).boxed_unsync())
 }
 
 /// Returns a response with server-sent events, which are encoded already.
@@ -218,21 +250,25 @@ pub(super) fn starting() -> Answer {
     text(StatusCode::SERVICE_UNAVAILABLE, "the node is starting")
 }
 
-/// Adds the methods that a path has to a response.
+/// Lists the methods that a path allows in the `Allow` header of a response.
 pub(super) fn allowing(allowed: &[Method], mut answer: Answer) -> Answer {
-    let allowed = allowed.iter().filter_map(|method| HeaderValue::from_str(method.as_str()).ok());
-    allowed.for_each(|method| _ = answer.headers_mut().append(ALLOW, method));
+    for method in allowed {
+        if let Ok(name) = HeaderValue::from_str(method.as_str()) {
+            answer.headers_mut().append(ALLOW, name);
+        }
+    }
     answer
 }
 
 fn answer(
     status: StatusCode,
-    kind: &'static str,
+    content_type: &'static str,
     body: UnsyncBoxBody<Bytes, Infallible>,
 ) -> Answer {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
-    let headers: &mut HeaderMap = answer.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    answer
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     answer
 }

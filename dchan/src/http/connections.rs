@@ -22,8 +22,11 @@ const SPARE: usize = 256;
 /// The open connections.
 pub(super) struct Connections {
     pub(super) tasks: JoinSet<()>,
+    /// Each connection with its task. The entry of a connection that has ended stays until `add` sweeps the list.
     open: Vec<(AbortHandle, Arc<Connection>)>,
+    /// How many connections may be busy.
     limit: usize,
+    /// Each busy connection holds one of these.
     permits: Arc<Semaphore>,
 }
 
@@ -38,7 +41,7 @@ enum State {
     Busy { _permit: OwnedSemaphorePermit },
 }
 
-/// One request. Its connection is idle again when this is dropped.
+/// One request and its response. The connection is idle again when this is dropped.
 pub(super) struct Exchange(pub(super) Arc<Connection>);
 
 impl Connections {
@@ -57,13 +60,11 @@ impl Connections {
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
-        while self.tasks.try_join_next().is_some() {}
-        if self.open.len() >= (self.limit + SPARE).min(2 * self.tasks.len() + 1) {
-            self.open.retain(|(task, _)| !task.is_finished());
-        }
-        if self.open.len() >= self.limit + SPARE {
+        self.forget_ended();
+        if self.is_full() {
             self.close_idlest();
         }
+
         let state = Mutex::new(State::Idle { since: Instant::now() });
         let connection = Arc::new(Connection { permits: self.permits.clone(), state });
         let serving = serve(connection.clone());
@@ -75,23 +76,47 @@ impl Connections {
         self.open.push((task, connection));
     }
 
+    fn is_full(&self) -> bool {
+        self.open.len() >= self.limit + SPARE
+    }
+
+    /// Frees what is left of the connections that have ended.
+    fn forget_ended(&mut self) {
+        while self.tasks.try_join_next().is_some() {}
+
+        // A sweep visits every entry, so it is put off until it is needed or would remove most of them.
+        let is_mostly_ended = self.open.len() > 2 * self.tasks.len();
+        if self.is_full() || is_mostly_ended {
+            self.open.retain(|(task, _)| !task.is_finished());
+        }
+    }
+
+    /// Closes the connection that has been idle for the longest time, if any is idle.
     fn close_idlest(&mut self) {
-        let idle =
-            self.open.iter().enumerate().filter_map(|(at, (_, connection))| {
-                match *connection.state.lock() {
-                    State::Idle { since } => Some((since, at)),
-                    State::Busy { .. } => None,
-                }
-            });
-        if let Some((_, at)) = idle.min() {
-            self.open.swap_remove(at).0.abort();
+        let idle = self.open.iter().enumerate().filter_map(|(index, (_, connection))| {
+            let since = connection.idle_since()?;
+            Some((since, index))
+        });
+        if let Some((_, index)) = idle.min() {
+            let (task, _) = self.open.swap_remove(index);
+            task.abort();
+        }
+    }
+}
+
+impl Connection {
+    /// Returns `None` if the connection is busy.
+    fn idle_since(&self) -> Option<Instant> {
+        match *self.state.lock() {
+            State::Idle { since } => Some(since),
+            State::Busy { .. } => None,
         }
     }
 }
 
 impl Exchange {
-    /// Makes the connection busy. Returns `false` if too many are.
-    pub(super) fn admit(&self) -> bool {
+    /// Makes the connection busy. Returns `false` if too many connections are busy already.
+    pub(super) fn try_admit(&self) -> bool {
         let Ok(permit) = self.0.permits.clone().try_acquire_owned() else {
             return false;
         };
@@ -103,14 +128,16 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        // A request without access does not protect its connection from being closed.
+        // Only an admitted request restarts the idle time. A client without access could otherwise keep its connection
+        // from being closed.
         if matches!(*state, State::Busy { .. }) {
             *state = State::Idle { since: Instant::now() };
         }
     }
 }
 
-/// Leaves most of the process's files to the node, which needs them for its disk and its peers.
+/// Returns a limit that leaves three quarters of the process's files to the node, which needs them for its disk and its
+/// peers.
 fn default_limit() -> usize {
     #[cfg(unix)]
     if let Some(files) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {

@@ -69,7 +69,7 @@ pub struct DashboardBody(UnsyncBoxBody<Bytes, Infallible>);
 
 struct Shared {
     node: Node,
-    /// For actions and jobs, which wait for no snapshot.
+    /// Serves actions and lookups of jobs. It is apart from `snapshots`, so that they do not wait for that lock.
     overview: Overview,
     /// The request that holds this lock takes a snapshot for all that wait behind it.
     snapshots: Mutex<Snapshots>,
@@ -77,7 +77,7 @@ struct Shared {
 
 struct Snapshots {
     overview: Overview,
-    /// As a server-sent event, with the time at which it was complete.
+    /// The latest snapshot as a server-sent event, with the time at which it was complete.
     latest: Option<(Instant, Bytes)>,
 }
 
@@ -96,14 +96,14 @@ impl Dashboard {
         Self { has_actions: true, ..self }
     }
 
-    /// It has no type parameter, so that the application does not compile what it awaits.
+    /// Answers a request. This function is not generic, so its future is compiled here and not in the application.
     fn answer(
         self,
         request: Request<RequestBody>,
     ) -> BoxFuture<'static, Result<Response<DashboardBody>, Infallible>> {
         Box::pin(async move {
             let mut answer = self.route(request).await;
-            page::forbid_other_uses(answer.headers_mut());
+            page::add_security_headers(answer.headers_mut());
             Ok(answer.map(DashboardBody))
         })
     }
@@ -118,16 +118,18 @@ impl Dashboard {
         if let Some(refusal) = page::refuse_method(&request) {
             return refusal;
         }
-        // Other sites may link to the page.
+        // Other sites may link to the page, but may not use the routes behind it.
         if route != Route::Page
             && let Err(refusal) = check_proxied_origin(request.headers())
         {
             return forbidden(refusal);
         }
+
         let Shared { node, overview, .. } = &*self.shared;
         if node.health().reasons.contains(&NotReady::Stopped) {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
         }
+
         match route {
             Route::Page => page::page(self.has_actions),
             Route::Events => match self.next_event().await {
@@ -138,6 +140,7 @@ impl Dashboard {
             Route::Act => forbidden("this dashboard only reads: see `Dashboard::with_actions`"),
             #[cfg(feature = "queue")]
             Route::Browse(question) => {
+                // The request is not `Sync`, so it cannot be borrowed across an `await`.
                 let uri = request.uri().clone();
                 question.answer(overview.client(), uri.query()).await
             }
@@ -148,10 +151,16 @@ impl Dashboard {
     async fn next_event(&self) -> serde_json::Result<Bytes> {
         let asked = Instant::now();
         let mut snapshots = self.shared.snapshots.lock().await;
-        if let Some((_, event)) = snapshots.latest.as_ref().filter(|(made, _)| *made >= asked) {
+
+        // Another request may have completed a snapshot while this one waited for the lock.
+        if let Some((made, event)) = &snapshots.latest
+            && *made >= asked
+        {
             return Ok(event.clone());
         }
-        let json = serde_json::to_string(&snapshots.overview.next().await)?;
+
+        let snapshot = snapshots.overview.next().await;
+        let json = serde_json::to_string(&snapshot)?;
         let event = Bytes::from(format!("retry: 500\ndata: {json}\n\n"));
         snapshots.latest = Some((Instant::now(), event.clone()));
         Ok(event)

@@ -12,13 +12,14 @@ use crate::overview::Snapshot;
 /// The latest snapshot, shared by all connected browsers. A slow browser skips snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Events {
-    /// As a server-sent event. `None` until there is one.
+    /// The latest snapshot as a server-sent event, or `None` if there is no recent one. Each browser has a receiver.
     latest: watch::Sender<Option<Bytes>>,
+    /// Wakes `publish` when a browser connects.
     has_browser: Notify,
 }
 
 impl Events {
-    /// Takes one snapshot after the other, as long as there is a browser. Returns only if they end.
+    /// Publishes one snapshot after the other while a browser is connected. Returns only if `snapshots` ends.
     pub(super) async fn publish(&self, snapshots: impl Stream<Item = Snapshot>) {
         let mut snapshots = pin!(snapshots);
         loop {
@@ -29,16 +30,19 @@ impl Events {
                 };
                 self.latest.send_replace(event(&snapshot));
             }
-            // The next browser may come much later.
+
+            // The next browser may come much later, and must not get an old snapshot.
             self.latest.send_replace(None);
         }
     }
 
-    /// The events for one browser: the newest one, and then each that comes while it is ready for it.
+    /// Returns the events for one browser, beginning with the latest. Events that come while the browser is not reading
+    /// replace each other.
     pub(super) fn subscribe(&self) -> impl Stream<Item = Bytes> + use<> {
         let mut latest = self.latest.subscribe();
         latest.mark_changed();
         self.has_browser.notify_one();
+
         stream::unfold(latest, async |mut latest| {
             loop {
                 latest.changed().await.ok()?;

@@ -25,7 +25,7 @@ pub(super) enum Access {
     /// Any client of a proxy that terminates TLS. The token takes the place of the checks of the connection and of the
     /// host name.
     Proxy(Token),
-    /// Everyone: there is nothing but probes and metrics.
+    /// A client without TLS, on an address that is not a loopback address. It gets nothing but probes and metrics.
     Everyone,
 }
 
@@ -44,17 +44,20 @@ impl Access {
 
     /// Returns whether the client must give the token before it sees the page, and has not.
     pub(super) fn lacks_password(&self, headers: &HeaderMap) -> bool {
-        matches!(self, Self::Proxy(token) if token.check(headers).is_err() && !token.is_password(headers))
+        let Self::Proxy(token) = self else {
+            return false;
+        };
+        token.check(headers).is_err() && !token.is_password(headers)
     }
 
     /// Checks that the client may see the page, and that the `Host` header names this node. This prevents DNS
     /// rebinding, in which a third party points its own name at this address to share an origin with this server.
     pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let is_for_all = "only probes and metrics are here: the page needs a loopback address, or https and a \
+        let no_page_here = "only probes and metrics are here: the page needs a loopback address, or https and a \
                           certificate of the cluster";
-        let host = only(headers, HOST).and_then(host_of);
+        let host = single_header(headers, HOST).and_then(host_of);
         match (self, host) {
-            (Self::Encrypted | Self::Everyone, _) => Err(is_for_all),
+            (Self::Encrypted | Self::Everyone, _) => Err(no_page_here),
             (Self::Proxy(_), _) => Ok(()),
             (_, Some(host)) if host.is_loopback() => Ok(()),
             (Self::Certificate(tls), Some(host)) if is_own_host(tls, host.host()) => Ok(()),
@@ -73,16 +76,25 @@ impl Access {
 
 /// Checks that a request does not come from the page of another origin.
 pub(super) fn check_own_origin(headers: &HeaderMap) -> Result<(), Refusal> {
+    // Programs send neither header, so a request passes without them. `none` means that the user has opened the address.
     let site = headers.get("sec-fetch-site").map(|site| site.as_bytes());
     let is_own_site = matches!(site, None | Some(b"same-origin" | b"none"));
-    let host = only(headers, HOST);
-    let is_own = |origin: &str| origin.split_once("://").map(|(_, host)| host) == host;
-    let is_own_origin = !headers.contains_key(ORIGIN) || only(headers, ORIGIN).is_some_and(is_own);
+    let is_own_origin = !headers.contains_key(ORIGIN) || origin_matches_host(headers);
+
     if is_own_site && is_own_origin {
         Ok(())
     } else {
         Err("the request comes from another page")
     }
+}
+
+/// Returns whether the `Origin` header, without its scheme, equals the `Host` header.
+fn origin_matches_host(headers: &HeaderMap) -> bool {
+    let Some(origin) = single_header(headers, ORIGIN) else {
+        return false;
+    };
+    let origin_host = origin.split_once("://").map(|(_, host)| host);
+    origin_host == single_header(headers, HOST)
 }
 
 /// Like [`check_own_origin`], behind proxies that may have changed the `Host` header.
@@ -97,23 +109,32 @@ pub(super) fn check_proxied_origin(headers: &HeaderMap) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a client may name this node so. A certificate for any host must not admit every name, as that would allow
-/// DNS rebinding. It admits IP addresses, which cannot be rebound.
+/// Returns whether `host` is a name of this node. A certificate for any host must not admit every name, as that would
+/// allow DNS rebinding. It admits IP addresses, which cannot be rebound.
 fn is_own_host(tls: &Tls, host: &str) -> bool {
-    tls.is_for(host) || host.parse::<IpAddr>().is_ok() && !tls.clusters().is_empty()
+    if tls.is_for(host) {
+        return true;
+    }
+    // Only a certificate for any host names clusters.
+    host.parse::<IpAddr>().is_ok() && !tls.clusters().is_empty()
 }
 
-/// Whether a request has JSON. Pages of other origins cannot send this type without asking first, which is refused.
+/// Returns whether a request declares its body as JSON. Pages of other origins cannot send this content type without a
+/// CORS preflight, which is refused.
 pub(super) fn is_json(headers: &HeaderMap) -> bool {
-    let kind = only(headers, CONTENT_TYPE).and_then(|kind| kind.split(';').next());
-    kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
+    let content_type = single_header(headers, CONTENT_TYPE);
+    let media_type = content_type.and_then(|value| value.split(';').next());
+    media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json"))
 }
 
-/// The value of a header that is there once.
-pub(super) fn only(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+/// Returns the value of a header, or `None` if it is missing, repeated or not text.
+pub(super) fn single_header(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     let mut values = headers.get_all(name).iter();
     let value = values.next()?;
-    values.next().is_none().then(|| value.to_str().ok())?
+    if values.next().is_some() {
+        return None;
+    }
+    value.to_str().ok()
 }
 
 /// Parses a Host header. Its port may be missing.

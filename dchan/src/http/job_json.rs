@@ -25,6 +25,7 @@ pub(super) fn parse_state(text: &str) -> Result<JobState, &'static str> {
         .ok_or("expected waiting, delayed, running or failed")
 }
 
+/// Returns the name of a state in JSON and in queries, which is the name of its variant in lower case.
 fn name_of(state: JobState) -> String {
     format!("{state:?}").to_lowercase()
 }

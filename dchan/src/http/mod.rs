@@ -1,4 +1,7 @@
 //! A node's HTTP server: health probes, Prometheus metrics, the web dashboard, and the API for other languages.
+//!
+//! `server` accepts connections, and `answers` routes their requests to the probes, to `page` or to `api`. `dashboard`
+//! serves the same page from an application's own server.
 
 mod answers;
 mod api;

@@ -1,5 +1,5 @@
-//! What the dashboard has in a node's own server and in an application's: its routes, the page with its Content Security
-//! Policy, and the actions.
+//! The parts of the dashboard that a node's own server and an application's server share: its routes, the page with its
+//! Content Security Policy, and the actions.
 
 use hyper::{
     HeaderMap, Method, Request, StatusCode,
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::overview::{ActError, Action, Overview};
 
-// They are served as one document, which needs no build and does not depend on its path.
+// The markup, the style and the script are served as one document, which needs no build and does not depend on its path.
 const HTML: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/style.css");
 const SCRIPT: &str = concat!(
@@ -74,7 +74,7 @@ impl Route {
     }
 }
 
-/// Returns a refusal unless the request posts an action, or gets anything else.
+/// Returns a refusal if the request has the wrong method. An action needs `POST`, and any other path `GET` or `HEAD`.
 pub(super) fn refuse_method<B>(request: &Request<B>) -> Option<Answer> {
     let is_action = Route::of(request.uri().path()) == Some(Route::Act);
     let allowed = if is_action {
@@ -82,22 +82,26 @@ pub(super) fn refuse_method<B>(request: &Request<B>) -> Option<Answer> {
     } else {
         &[Method::GET, Method::HEAD]
     };
-    let refusal = || allowing(allowed, text(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD));
-    (!allowed.contains(request.method())).then(refusal)
+    if allowed.contains(request.method()) {
+        return None;
+    }
+    Some(allowing(allowed, text(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD)))
 }
 
+/// Returns the page, with its style and its script inside.
 pub(super) fn page(has_actions: bool) -> Answer {
     let html = HTML
         .replace("{mode}", if has_actions { "actions" } else { "read-only" })
         .replace("{style}", STYLE)
         .replace("{script}", SCRIPT);
+
     let mut page = ok("text/html; charset=utf-8", html.into());
     page.headers_mut()
         .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     page
 }
 
-/// Changes a queue. There is no overview while the node is starting.
+/// Carries out the action in the body of a request. `overview` is `None` while the node is starting.
 pub(super) async fn act(overview: Option<&Overview>, request: Request<RequestBody>) -> Answer {
     if !is_json(request.headers()) {
         return text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "expected application/json");
@@ -110,6 +114,7 @@ pub(super) async fn act(overview: Option<&Overview>, request: Request<RequestBod
         Ok(action) => action,
         Err(error) => return text(StatusCode::BAD_REQUEST, error.to_string()),
     };
+
     let Some(overview) = overview else {
         return starting();
     };
@@ -120,8 +125,7 @@ pub(super) async fn act(overview: Option<&Overview>, request: Request<RequestBod
     }
 }
 
-/// Adds the rules for browsers.
-pub(super) fn forbid_other_uses(headers: &mut HeaderMap) {
+pub(super) fn add_security_headers(headers: &mut HeaderMap) {
     for (name, value) in SECURITY_HEADERS {
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }

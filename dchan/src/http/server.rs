@@ -1,3 +1,5 @@
+//! Accepts the connections of a node's HTTP server, and speaks TLS and HTTP/1.1 on them.
+
 use std::{
     convert::Infallible,
     io,
@@ -41,13 +43,14 @@ use super::{
 };
 use crate::{StartError, overview::Overview};
 
-/// How long a client may go on sending a body that is not read. It could not read the response if the socket closed.
+/// How long a client may go on sending a body that the server does not need. If the socket closed at once, the client
+/// could not read the response.
 const LINGER: Duration = Duration::from_secs(5);
 /// How long a client may take for a TLS handshake, for the head of a request, and until it sends the next one.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest head of a request in bytes. Browsers send the cookies of all servers on the machine.
 const MAX_HEAD_SIZE: usize = 32 << 10;
-/// How many bytes the operating system keeps for a client that does not read. It would take megabytes.
+/// How many bytes the operating system keeps for a client that does not read. By default it would keep megabytes.
 const SEND_BUFFER: usize = 64 << 10;
 /// The pause after an error of the operating system, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -80,14 +83,18 @@ impl Server {
         let failed = |source| StartError::Http { addr: at.clone(), source };
         let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
+
         let site = Arc::new(Site::new(addr, tls, cluster, auth));
         let is_exposed =
             site.tls.is_none() && matches!(site.access_without_tls(), Access::Everyone);
         if is_exposed && auth.is_some_and(|auth| !auth.is_behind_proxy) {
             warn!(%addr, "the HTTP API refuses all requests: beyond loopback it needs a certificate, or a declared proxy");
         }
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
         tasks.spawn(run(listener, site.clone(), Connections::new(connections), stop.clone()));
+        // Only a closed tracker can be waited for. It still takes the task of `attach`.
         tasks.close();
         Ok(Self { addr, site, stop, tasks })
     }
@@ -102,7 +109,9 @@ impl Server {
         let overview = Overview::new(&backend.node);
         self.site.attach(&backend.node);
         self.site.api.attach(backend);
-        let (site, stop) = (self.site.clone(), self.stop.clone());
+
+        let site = self.site.clone();
+        let stop = self.stop.clone();
         let snapshots =
             stream::unfold(overview, async |mut overview| Some((overview.next().await, overview)));
         self.tasks.spawn(async move {
@@ -132,8 +141,10 @@ async fn run(
     tokio::select! {
         () = accept(&listener, &site, &mut connections) => {}
         () = stop.cancelled() => {}
+        // The task that publishes snapshots has to end too.
         () = node_stopped(&site) => stop.cancel(),
     }
+
     drop(listener);
     connections.tasks.shutdown().await;
 }
@@ -148,6 +159,7 @@ async fn accept(listener: &TcpListener, site: &Arc<Site>, connections: &mut Conn
                 connections.add(|connection| serve(site.clone(), socket, connection));
             }
             Err(error) => {
+                // Of several failures in a row, only the first is logged.
                 if !has_failed {
                     warn!(%error, "cannot accept HTTP connections");
                 }
@@ -158,22 +170,25 @@ async fn accept(listener: &TcpListener, site: &Arc<Site>, connections: &mut Conn
     }
 }
 
-/// Waits until the node has stopped. After a shutdown that is known at once, but a node whose last handle is dropped
-/// tells nobody.
+/// Waits until the node has stopped. A shutdown stops the server itself, but a node whose last handle is dropped tells
+/// nobody, so this polls.
 async fn node_stopped(site: &Site) {
     while !site.has_stopped() {
         sleep(STOPPED_INTERVAL).await;
     }
 }
 
-/// Serves a connection to its end: with TLS if the client begins with that and the node has certificates.
+/// Serves a connection to its end. It uses TLS if the node has certificates and the client begins a handshake.
 async fn serve(site: Arc<Site>, socket: TcpStream, connection: Arc<Connection>) -> io::Result<()> {
     SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER)?;
     socket.set_nodelay(true)?;
+
     let Some(tls) = site.tls.clone() else {
         let access = site.access_without_tls();
         return answer_requests(site, TimedWrites::new(socket), access, connection).await;
     };
+
+    // Probes and metrics need no certificate, so the same port also serves plain HTTP.
     let mut first = [0];
     timeout(HEAD_TIMEOUT, socket.peek(&mut first)).await??;
     let socket = TimedWrites::new(socket);
@@ -181,6 +196,8 @@ async fn serve(site: Arc<Site>, socket: TcpStream, connection: Arc<Connection>) 
         let access = site.access_without_tls();
         return answer_requests(site, socket, access, connection).await;
     }
+
+    // Clients of the API have the token instead of a certificate, so the handshake must not demand one.
     let config = if site.api.auth.is_some() {
         tls.open_server(PROTOCOL)
     } else {
@@ -188,7 +205,9 @@ async fn serve(site: Arc<Site>, socket: TcpStream, connection: Arc<Connection>) 
     };
     let accepting = TlsAcceptor::from(Arc::new(config)).accept(socket);
     let socket = timeout(HEAD_TIMEOUT, accepting).await??;
-    let client = socket.get_ref().1.peer_certificates().and_then(identity_of);
+
+    let (_, session) = socket.get_ref();
+    let client = session.peer_certificates().and_then(identity_of);
     let access = Access::of_client(tls, client.as_ref(), &site.cluster);
     answer_requests(site, socket, access, connection).await
 }
@@ -200,30 +219,32 @@ async fn answer_requests(
     access: Access,
     connection: Arc<Connection>,
 ) -> io::Result<()> {
-    let answer = service_fn(async |request| {
+    let service = service_fn(async |request| {
         let exchange = Exchange(connection.clone());
         let answer = site.answer(request, &access, &exchange).await;
-        Ok::<_, Infallible>(answer.map(|body| Keeping { body, _kept: exchange }))
+        Ok::<_, Infallible>(answer.map(|body| ExchangeBody { body, _exchange: exchange }))
     });
+
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(MAX_HEAD_SIZE);
-    http.serve_connection(TokioIo::new(&mut socket), answer)
+    http.serve_connection(TokioIo::new(&mut socket), service)
         .await
         .map_err(io::Error::other)?;
-    timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink()))
-        .await?
-        .map(drop)
+
+    // Discard what the client is still sending, so that it gets to read the last response.
+    timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await??;
+    Ok(())
 }
 
-/// The body of a response, with which its exchange ends.
-struct Keeping<B> {
+/// The body of a response. It owns the exchange, so that the connection counts as busy until the body is sent.
+struct ExchangeBody<B> {
     body: B,
-    _kept: Exchange,
+    _exchange: Exchange,
 }
 
-impl<B: Body + Unpin> Body for Keeping<B> {
+impl<B: Body + Unpin> Body for ExchangeBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 

@@ -1,3 +1,5 @@
+//! The state that all connections of a server share.
+
 use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
@@ -8,11 +10,11 @@ use tokio::time::Instant;
 use super::{Auth, api::Api, events::Events, guard::Access};
 use crate::overview::Overview;
 
-/// How long the text with the metrics is used again. Many clients that do not read then hold few texts, and cost the node
-/// little time.
+/// How long the text with the metrics is cached. Many clients that ask and do not read then share a few texts, and cost
+/// the node little time.
 const MAX_METRICS_AGE: Duration = Duration::from_secs(1);
 
-/// What the server shows.
+/// All that the server needs to answer a request. The routes are in `answers`.
 #[derive(Debug)]
 pub(super) struct Site {
     /// Only programs on this machine can connect.
@@ -22,7 +24,8 @@ pub(super) struct Site {
     /// The name of the node's cluster.
     pub(super) cluster: String,
     /// Empty while the node is starting.
-    shown: OnceLock<AttachedNode>,
+    attached: OnceLock<AttachedNode>,
+    /// The cached text of the metrics, and when it was made.
     metrics: Mutex<Option<(Instant, Bytes)>>,
     pub(super) events: Events,
     pub(super) api: Api,
@@ -32,26 +35,40 @@ pub(super) struct Site {
 struct AttachedNode {
     /// Does not keep the node running.
     node: Node,
-    /// For changes of queues.
+    /// Carries out the page's actions, and looks up its jobs.
     overview: Overview,
 }
 
+/// The node's health, as the probes report it.
+pub(super) struct ProbedHealth {
+    pub(super) is_live: bool,
+    pub(super) is_ready: bool,
+    /// The body of a probe's response.
+    pub(super) description: String,
+}
+
 impl Site {
-    /// `addr`: where the server listens.
+    /// Creates the site of a server that listens on `addr`.
     pub(super) fn new(
         addr: SocketAddr,
         tls: Option<Tls>,
         cluster: String,
         auth: Option<Auth>,
     ) -> Self {
-        let is_loopback = addr.ip().to_canonical().is_loopback();
-        let (shown, metrics, events) = Default::default();
-        Self { is_loopback, tls, cluster, shown, metrics, events, api: Api::new(auth) }
+        Self {
+            is_loopback: addr.ip().to_canonical().is_loopback(),
+            tls,
+            cluster,
+            attached: OnceLock::new(),
+            metrics: Mutex::new(None),
+            events: Events::default(),
+            api: Api::new(auth),
+        }
     }
 
-    /// Shows this node from now on, if there was none before.
+    /// Reports on this node from now on. Only the first call has an effect.
     pub(super) fn attach(&self, node: &Node) {
-        self.shown.get_or_init(|| AttachedNode {
+        self.attached.get_or_init(|| AttachedNode {
             node: node.that_lets_stop(),
             overview: Overview::new(node),
         });
@@ -68,34 +85,45 @@ impl Site {
 
     /// Whether the node has stopped.
     pub(super) fn has_stopped(&self) -> bool {
-        let shown = self.shown.get();
-        shown.is_some_and(|shown| shown.node.health().reasons.contains(&NotReady::Stopped))
+        let Some(AttachedNode { node, .. }) = self.attached.get() else {
+            return false;
+        };
+        node.health().reasons.contains(&NotReady::Stopped)
     }
 
-    /// Whether the node is live, whether it is ready, and a text that says so.
-    pub(super) fn health(&self) -> (bool, bool, String) {
-        let Some(AttachedNode { node, .. }) = self.shown.get() else {
-            return (true, false, "not ready: it is starting".into());
+    /// Returns the health of the node. A starting node is live, because it may wait a long time for the founders.
+    pub(super) fn health(&self) -> ProbedHealth {
+        let Some(AttachedNode { node, .. }) = self.attached.get() else {
+            let description = "not ready: it is starting".into();
+            return ProbedHealth { is_live: true, is_ready: false, description };
         };
+
         let health = node.health();
-        (health.live, health.ready, health.to_string())
+        ProbedHealth {
+            is_live: health.live,
+            is_ready: health.ready,
+            description: health.to_string(),
+        }
     }
 
     /// The metrics for Prometheus, at most [`MAX_METRICS_AGE`] old. `None` while the node is starting.
     pub(super) fn metrics(&self) -> Option<Bytes> {
-        let AttachedNode { node, .. } = self.shown.get()?;
-        let mut metrics = self.metrics.lock();
-        let known = metrics.as_ref().filter(|(made, _)| made.elapsed() < MAX_METRICS_AGE);
-        if let Some((_, text)) = known {
+        let AttachedNode { node, .. } = self.attached.get()?;
+
+        let mut cached = self.metrics.lock();
+        if let Some((made, text)) = &*cached
+            && made.elapsed() < MAX_METRICS_AGE
+        {
             return Some(text.clone());
         }
+
         let text = Bytes::from(node.metrics().to_prometheus());
-        *metrics = Some((Instant::now(), text.clone()));
+        *cached = Some((Instant::now(), text.clone()));
         Some(text)
     }
 
-    /// For changes of queues. `None` while the node is starting.
+    /// Returns the overview for the page's actions and jobs, or `None` while the node is starting.
     pub(super) fn overview(&self) -> Option<&Overview> {
-        self.shown.get().map(|shown| &shown.overview)
+        self.attached.get().map(|attached| &attached.overview)
     }
 }

@@ -1,3 +1,5 @@
+//! Cuts off clients that stop reading.
+
 use std::{
     io,
     pin::Pin,
@@ -10,14 +12,15 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-/// How long a client may read nothing while there is something for it.
+/// How long a write may wait for the client to read.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A socket whose writes fail if the client does not read for [`WRITE_TIMEOUT`].
 pub(super) struct TimedWrites<S> {
     socket: S,
+    /// When the blocked write fails. It has no meaning unless `is_blocked` is set.
     deadline: Pin<Box<Sleep>>,
-    /// A write waits for the client.
+    /// Whether a write is waiting for the client.
     is_blocked: bool,
 }
 
@@ -36,6 +39,8 @@ impl<S> TimedWrites<S> {
             self.is_blocked = false;
             return written;
         }
+
+        // The time counts from the first poll that could not write.
         if !self.is_blocked {
             self.is_blocked = true;
             self.deadline.as_mut().reset(Instant::now() + WRITE_TIMEOUT);

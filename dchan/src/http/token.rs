@@ -5,7 +5,7 @@ use std::fmt;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper::{HeaderMap, header::AUTHORIZATION};
 
-use super::guard::only;
+use super::guard::single_header;
 
 /// The minimum length of a token, in bytes.
 const MIN_LEN: usize = 16;
@@ -37,22 +37,28 @@ impl Token {
     /// Checks that a request has this bearer token.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         match credentials(headers, "bearer") {
-            Some(token) if self.is(token.as_bytes()) => Ok(()),
+            Some(token) if self.matches(token.as_bytes()) => Ok(()),
             Some(_) => Err("the token is wrong"),
             None => Err("expected the header `Authorization: Bearer TOKEN`"),
         }
     }
 
-    /// Returns whether a request has this token as its password. Browsers add that by themselves, also for other pages.
+    /// Returns whether a request has this token as its password of basic authentication. This does not prove where the
+    /// request comes from: a browser also adds the password to the requests of other pages.
     pub(super) fn is_password(&self, headers: &HeaderMap) -> bool {
-        let login =
-            credentials(headers, "basic").and_then(|text| BASE64_STANDARD.decode(text).ok());
-        login.is_some_and(|it| {
-            it.splitn(2, |byte| *byte == b':').nth(1).is_some_and(|it| self.is(it))
-        })
+        let Some(encoded) = credentials(headers, "basic") else {
+            return false;
+        };
+        let Ok(login) = BASE64_STANDARD.decode(encoded) else {
+            return false;
+        };
+
+        // The login has the form `USER:PASSWORD`, and any user will do.
+        let password = login.splitn(2, |byte| *byte == b':').nth(1);
+        password.is_some_and(|password| self.matches(password))
     }
 
-    fn is(&self, token: &[u8]) -> bool {
+    fn matches(&self, token: &[u8]) -> bool {
         blake3::hash(token) == self.0
     }
 }
@@ -63,7 +69,8 @@ impl fmt::Debug for Token {
     }
 }
 
+/// Returns what follows the scheme in the `Authorization` header, if the header has this scheme.
 fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
-    let (found, credentials) = only(headers, AUTHORIZATION)?.split_once(' ')?;
+    let (found, credentials) = single_header(headers, AUTHORIZATION)?.split_once(' ')?;
     found.eq_ignore_ascii_case(scheme).then_some(credentials.trim())
 }

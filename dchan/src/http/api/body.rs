@@ -26,18 +26,20 @@ impl JsonBody {
             let advice = "expected the header `Content-Type: application/json`";
             return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, advice));
         }
-        if let Some(encoding) = headers
-            .get(CONTENT_ENCODING)
-            .filter(|it| !it.as_bytes().eq_ignore_ascii_case(b"identity"))
+        if let Some(encoding) = headers.get(CONTENT_ENCODING)
+            && !encoding.as_bytes().eq_ignore_ascii_case(b"identity")
         {
             let advice = format!(
                 "the body has the `Content-Encoding` {encoding:?}: expected one that is not compressed"
             );
             return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, advice));
         }
+
         let body = read_body(erase_body(body), MAX_SIZE)
             .await
             .map_err(|(status, why)| Problem::new(status, why))?;
+
+        // This only validates the text. It is parsed again when it is serialized.
         Json::read(&body).map_err(|why| Problem::invalid(format!("the body is no JSON: {why}")))?;
         Ok(Self(body))
     }
@@ -45,7 +47,7 @@ impl JsonBody {
 
 impl Serialize for JsonBody {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        // A binary format refuses every value, so the text need not be parsed for it.
+        // `Json` fails to serialize to a binary format whatever its value, so the text need not be parsed for that.
         if !to.is_human_readable() {
             return Json::from(Value::Null).serialize(to);
         }

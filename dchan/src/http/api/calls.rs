@@ -8,21 +8,28 @@ use hyper::StatusCode;
 use super::{JSON, JsonBody, Params, Problem};
 use crate::http::answers::{Answer, ok};
 
+/// Calls a service, and answers with its reply as JSON.
 pub(super) async fn call(
     node: &Node,
     name: &Namespace,
     mut params: Params,
     request: JsonBody,
 ) -> Result<Answer, Problem> {
-    let (within, is_idempotent) = (params.timeout()?, params.flag("idempotent")?);
+    let within = params.timeout()?;
+    let is_idempotent = params.flag("idempotent")?;
     params.finish()?;
+
     let client = node.client::<JsonBody, WithTextForms<JsonAnswer>>(name.as_str()).await?;
-    let call = client.call(request).within(within);
-    let answer: Result<Bytes, String> =
-        if is_idempotent { call.idempotent() } else { call }.await?.into();
-    answer
-        .map(|json| ok(JSON, json))
-        .map_err(|reason| Problem::new(StatusCode::BAD_GATEWAY, reason))
+    let mut call = client.call(request).within(within);
+    if is_idempotent {
+        call = call.idempotent();
+    }
+
+    let reply: Result<Bytes, String> = call.await?.into();
+    match reply {
+        Ok(json) => Ok(ok(JSON, json)),
+        Err(reason) => Err(Problem::new(StatusCode::BAD_GATEWAY, reason)),
+    }
 }
 
 impl From<CallError> for Problem {

@@ -16,11 +16,12 @@ use tokio::{
 use super::{JsonBody, Params, Problem, json};
 use crate::http::answers::{Answer, event_stream};
 
-/// How long the receivers in the membership view may take until a broadcast can reach them.
+/// How long a broadcast waits for connections to the receivers in the membership view.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The buffer of a listener, in bytes.
 const LISTENER_CAPACITY: usize = 1 << 20;
-/// How long a listener gets nothing before it gets a comment, by which proxies and this server see that it is alive.
+/// How long a stream may be silent before the server sends a comment. The comment shows proxies that the stream is
+/// alive, and shows the server whether the listener still is.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// How often a listener that gets nothing is told of the broadcasts that it has missed since its last message.
 const MISSED_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +37,9 @@ pub(super) async fn send(
 ) -> Result<Answer, Problem> {
     let within = params.timeout()?;
     params.finish()?;
-    let (sender, deadline) = (node.sender(name.as_str()).await?, Instant::now() + within);
+
+    let sender = node.sender(name.as_str()).await?;
+    let deadline = Instant::now() + within;
     let sending = async {
         sender.wait_for_receivers(1).await.map_err(Problem::unavailable)?;
         Ok::<_, Problem>(sender.send_tracked(message).await?)
@@ -45,6 +48,8 @@ pub(super) async fn send(
     let mut receipt = timeout_at(deadline, sending)
         .await
         .map_err(|_| Problem::unavailable(unsent))??;
+
+    // From here on the message may have had an effect, so no error may be `unavailable`.
     match timeout_at(deadline, receipt.taken()).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &json!({"receivers": 1}))),
         Ok(Err(error @ ReceiptError::Undecodable)) => Err(Problem::refused(error)),
@@ -63,18 +68,30 @@ pub(super) async fn broadcast(
     mut params: Params,
     message: JsonBody,
 ) -> Result<Answer, Problem> {
-    let (within, headers) = (params.timeout()?, params.headers()?);
+    let within = params.timeout()?;
+    let headers = params.headers()?;
     params.finish()?;
-    let (sender, deadline) = (node.sender(name.as_str()).await?, Instant::now() + within);
+
+    let sender = node.sender(name.as_str()).await?;
+    let deadline = Instant::now() + within;
+
+    // A receiver whose node is down must not hold up the others, so this wait is short and may time out. The answer
+    // counts such a receiver as unreached.
     let listed = node.view().borrow().receivers_of(name).count();
-    // A receiver whose node is down must not hold up the others, so the answer counts it as unreached.
     let _late = timeout(CONNECT_TIMEOUT.min(within / 2), sender.wait_for_receivers(listed)).await;
+
     let unsent =
         format!("a receiver was silent or had no room for {within:?}; the message is not sent");
     let sending = timeout_at(deadline, sender.broadcast_with(headers, message));
     let receivers = sending.await.map_err(|_| Problem::unavailable(unsent))??;
-    let is_unreached = |count: &usize| sender.wait_for_receivers(*count).now_or_never().is_none();
-    let unreached = (1..=listed).rev().take_while(is_unreached).count();
+
+    // The sender reaches the largest number of receivers for which it would not have to wait.
+    let mut reached = listed;
+    while reached > 0 && sender.wait_for_receivers(reached).now_or_never().is_none() {
+        reached -= 1;
+    }
+    let unreached = listed - reached;
+
     match timeout_at(deadline, sender.flush()).await {
         Ok(Ok(())) => {
             Ok(json(StatusCode::OK, &json!({"receivers": receivers, "unreached": unreached})))
@@ -95,41 +112,58 @@ pub(super) async fn listen(
 ) -> Result<Answer, Problem> {
     let within = params.timeout()?;
     params.finish()?;
-    let permit = listeners.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| Problem::unavailable("this node has too many listeners"))?;
+
+    let Ok(permit) = listeners.clone().try_acquire_owned() else {
+        return Err(Problem::unavailable("this node has too many listeners"));
+    };
     let opening = node.receiver(name.as_str()).may_miss().capacity_bytes(LISTENER_CAPACITY);
-    let late = |_| Problem::unavailable(format!("the cluster had no quorum for {within:?}"));
-    let receiver = timeout(within, opening).await.map_err(late)??;
+    let receiver = timeout(within, opening)
+        .await
+        .map_err(|_| Problem::unavailable(format!("the cluster had no quorum for {within:?}")))??;
+
+    // The stream owns the receiver and the permit, so both are released when the client leaves.
     let events = stream::unfold((receiver, permit), async |(mut receiver, permit)| {
-        Some((next_event(&mut receiver).await?, (receiver, permit)))
+        let event = next_event(&mut receiver).await?;
+        Some((event, (receiver, permit)))
     });
-    Ok(event_stream(stream::once(ready(Bytes::from_static(b": listening\n\n"))).chain(events)))
+    let greeting = stream::once(ready(Bytes::from_static(b": listening\n\n")));
+    Ok(event_stream(greeting.chain(events)))
 }
 
-/// Returns `None` at the end of the stream.
+/// Waits for what a listener gets next: a message, a count of missed broadcasts, or a comment that keeps the stream
+/// alive. Returns `None` at the end of the stream.
 async fn next_event(receiver: &mut Listener) -> Option<Bytes> {
-    let missed = |count: u64| format!("event: missed\ndata: {count}\n\n");
     let began = Instant::now();
     loop {
-        return Some(match timeout(MISSED_INTERVAL, receiver.recv_delivery()).await {
+        match timeout(MISSED_INTERVAL, receiver.recv_delivery()).await {
             Ok(Ok(Some(delivery))) => {
                 let notice = if delivery.missed > 0 {
-                    missed(delivery.missed)
+                    missed_event(delivery.missed)
                 } else {
                     String::new()
                 };
                 let WithTextForms(JsonLine(json)) = &delivery.value;
-                [notice.as_bytes(), b"data: ", json, b"\n\n"].concat().into()
+                return Some([notice.as_bytes(), b"data: ", json, b"\n\n"].concat().into());
             }
-            Ok(Err(RecvError::Undecodable { .. })) => missed(1).into(),
+            // A message that cannot be turned into JSON counts as missed.
+            Ok(Err(RecvError::Undecodable { .. })) => return Some(missed_event(1).into()),
             Ok(Ok(None) | Err(_)) => return None,
-            Err(_) => match receiver.take_missed() {
-                0 if began.elapsed() < KEEP_ALIVE => continue,
-                0 => Bytes::from_static(b":\n\n"),
-                count => missed(count).into(),
-            },
-        });
+            Err(_elapsed) => {}
+        }
+
+        // No message has come that could tell of missed broadcasts.
+        let missed = receiver.take_missed();
+        if missed > 0 {
+            return Some(missed_event(missed).into());
+        }
+        if began.elapsed() >= KEEP_ALIVE {
+            return Some(Bytes::from_static(b":\n\n"));
+        }
     }
+}
+
+fn missed_event(count: u64) -> String {
+    format!("event: missed\ndata: {count}\n\n")
 }
 
 impl From<SendError<JsonBody>> for Problem {

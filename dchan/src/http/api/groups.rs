@@ -15,9 +15,10 @@ use crate::{
     parse::positive,
 };
 
-const DEFAULT_LISTED: u32 = 100;
-const MAX_LISTED: u32 = 1000;
+const DEFAULT_PAGE_SIZE: u32 = 100;
+const MAX_PAGE_SIZE: u32 = 1000;
 
+/// Answers a request about the jobs of `group`, which is still percent-encoded.
 pub(super) async fn answer(
     backend: &Backend,
     queue: &Namespace,
@@ -29,28 +30,34 @@ pub(super) async fn answer(
     let group = percent_decode_str(group)
         .decode_utf8()
         .map_err(|_| Problem::invalid("the group is not UTF-8"))?;
+
     let queues = queues(backend)?;
     let client = queues.replicated.client();
     check_exists(client, queue).await?;
+
     let body = match route {
         GroupRoute::Jobs => {
             let state = params.require("state", job_json::parse_state)?;
             let cursor = params.take("cursor", |text| {
                 text.parse().map_err(|_| "expected `next` of the previous page")
             })?;
-            let count = params.take("count", page_size)?.unwrap_or(DEFAULT_LISTED);
+            let count = params.take("count", page_size)?.unwrap_or(DEFAULT_PAGE_SIZE) as usize;
             params.finish()?;
-            let jobs = client.jobs_of(queue, Some(&group), state, cursor, count as usize).await?;
-            let next = jobs.get(count as usize - 1).map(|last| last.number.to_string());
+
+            let jobs = client.jobs_of(queue, Some(&group), state, cursor, count).await?;
+            // Only a full page may have another page after it.
+            let next = jobs.get(count - 1).map(|last| last.number.to_string());
             json!({"jobs": Vec::from_iter(jobs.iter().map(job_json::describe)), "next": next})
         }
         GroupRoute::Retry => {
             params.finish()?;
-            json!({"jobs": client.retry_group(queue, &group).await?})
+            let retried = client.retry_group(queue, &group).await?;
+            json!({"jobs": retried})
         }
         GroupRoute::Whole if method == Method::DELETE => {
             params.finish()?;
-            json!({"jobs": client.cancel_group(queue, &group).await?})
+            let cancelled = client.cancel_group(queue, &group).await?;
+            json!({"jobs": cancelled})
         }
         GroupRoute::Whole => {
             params.finish()?;
@@ -61,8 +68,8 @@ pub(super) async fn answer(
 }
 
 fn page_size(text: &str) -> Result<u32, String> {
-    positive(text)
-        .ok()
-        .filter(|count| *count <= MAX_LISTED)
-        .ok_or_else(|| format!("expected a number from 1 to {MAX_LISTED}"))
+    match positive(text) {
+        Ok(count) if count <= MAX_PAGE_SIZE => Ok(count),
+        _ => Err(format!("expected a number from 1 to {MAX_PAGE_SIZE}")),
+    }
 }

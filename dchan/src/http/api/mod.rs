@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use dchan_core::{Namespace, Node};
 use hyper::{
-    Method, Request, StatusCode,
+    HeaderMap, Method, Request, StatusCode,
     body::{Body, Incoming},
     header::HeaderValue,
 };
@@ -39,9 +39,12 @@ use super::{
 
 const DESCRIPTION: &str = include_str!("openapi.json");
 const DESCRIPTION_PATH: &str = "/openapi.json";
+/// All other paths of the API begin with one of these.
+const PATH_PREFIXES: [&str; 3] = ["/queues/", "/channels/", "/calls/"];
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const JSON: &str = "application/json";
-/// The maximum number of listeners, which leaves most connections to others.
+/// The maximum number of listeners, which are the clients that stream the events of a channel. It leaves most
+/// connections to other requests.
 const MAX_LISTENERS: usize = 64;
 
 #[derive(Debug)]
@@ -50,6 +53,7 @@ pub(super) struct Api {
     pub(super) auth: Option<Auth>,
     /// Empty while the node is starting.
     backend: OnceLock<Backend>,
+    /// Each listener holds one permit.
     listeners: Arc<Semaphore>,
 }
 
@@ -76,9 +80,9 @@ impl Api {
         self.backend.get_or_init(|| backend);
     }
 
+    /// Returns whether a request for this path goes to the API, even if the API is off or has no such route.
     pub(super) fn serves(path: &str) -> bool {
-        path == DESCRIPTION_PATH
-            || ["/queues/", "/channels/", "/calls/"].iter().any(|it| path.starts_with(it))
+        path == DESCRIPTION_PATH || PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
     }
 
     pub(super) async fn answer(
@@ -87,13 +91,16 @@ impl Api {
         access: &Access,
         exchange: &Exchange,
     ) -> Answer {
+        // A client that relies on a key which has no effect could repeat its request unsafely, so it gets a warning.
         let ignores_key = request.headers().contains_key(IDEMPOTENCY_KEY)
             && request.method() == Method::POST
-            && !Target::of(request.uri().path()).is_ok_and(|it| it.route == Route::Jobs);
+            && !Target::of(request.uri().path()).is_ok_and(|target| target.route == Route::Jobs);
+
         let mut answer = self
             .try_answer(request, access, exchange)
             .await
             .unwrap_or_else(Problem::into_answer);
+
         if ignores_key {
             let warning =
                 "`Idempotency-Key` has no effect here: only a push to a queue is deduplicated";
@@ -102,7 +109,8 @@ impl Api {
         answer
     }
 
-    /// Returns why this node's replica of the queues could not stand in for another one, if it needs a replica.
+    /// Returns why this node's replica of the queues could not stand in for another replica. Returns `None` if it could,
+    /// or if the node needs no replica.
     pub(super) async fn why_replica_lags(&self) -> Option<String> {
         #[cfg(feature = "queue")]
         if let Some(backend) = self.backend.get() {
@@ -118,38 +126,42 @@ impl Api {
         exchange: &Exchange,
     ) -> Result<Answer, Problem> {
         let (head, body) = request.into_parts();
-        let off =
-            "the API is off: start the node with DCHAN_HTTP_TOKEN, or with `Builder::http_token`";
-        let auth = self.auth.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, off))?;
+        let Some(auth) = self.auth else {
+            let advice = "the API is off: start the node with DCHAN_HTTP_TOKEN, or with `Builder::http_token`";
+            return Err(Problem::new(StatusCode::NOT_FOUND, advice));
+        };
+
+        // The description is the only path that needs no token.
         if head.uri.path() == DESCRIPTION_PATH {
             Problem::check_method(&head.method, &[Method::GET, Method::HEAD])?;
             return Ok(ok(JSON, DESCRIPTION.into()));
         }
-        if matches!(access, Access::Everyone) {
-            let advice = "beyond loopback the API needs https, or --http-behind-proxy if a proxy does the TLS";
-            return Err(Problem::new(StatusCode::FORBIDDEN, advice));
-        }
-        check_own_origin(&head.headers).map_err(|why| Problem::new(StatusCode::FORBIDDEN, why))?;
-        auth.token
-            .check(&head.headers)
-            .map_err(|why| Problem::new(StatusCode::UNAUTHORIZED, why))?;
-        if !exchange.admit() {
+
+        // The checks come first, so that clients without access cannot use up the busy connections.
+        check_access(auth, access, &head.headers)?;
+        let is_admitted = exchange.try_admit();
+        if !is_admitted {
             return Err(Problem::unavailable(OVERLOADED));
         }
+
         let target = Target::of(head.uri.path())?;
         let route = target.route;
         Problem::check_method(&head.method, route.methods())?;
-        let (name, params) = (parse_name(target.name)?, Params::parse(head.uri.query())?);
-        let backend =
-            self.backend.get().ok_or_else(|| Problem::unavailable("the node is starting"))?;
-        if matches!(route, Route::Limits | Route::Group(_) | Route::Schedule(_))
-            && !body.is_end_stream()
-        {
+        let name = parse_name(target.name)?;
+        let params = Params::parse(head.uri.query())?;
+        let Some(backend) = self.backend.get() else {
+            return Err(Problem::unavailable("the node is starting"));
+        };
+        let refuses_body = matches!(route, Route::Limits | Route::Group(_) | Route::Schedule(_));
+        if refuses_body && !body.is_end_stream() {
             return Err(Problem::invalid(
                 "this path takes no body: its parameters go into the query",
             ));
         }
-        let (node, body) = (&backend.node, JsonBody::read(&head.headers, body));
+
+        let node = &backend.node;
+        // Only the routes that await this future read and check the body.
+        let body = JsonBody::read(&head.headers, body);
         match route {
             #[cfg(feature = "queue")]
             Route::Jobs => queues::push(backend, name, params, &head.headers, body.await?).await,
@@ -164,7 +176,7 @@ impl Api {
                 schedules::answer(backend, &name, target.item, route, params).await
             }
             #[cfg(feature = "queue")]
-            Route::Limits => queues::limit(backend, &name, params).await,
+            Route::Limits => queues::set_limits(backend, &name, params).await,
             #[cfg(not(feature = "queue"))]
             Route::Jobs | Route::Job | Route::Group(_) | Route::Schedule(_) | Route::Limits => {
                 Err(Problem::new(
@@ -174,6 +186,7 @@ impl Api {
             }
             Route::Send => channels::send(node, &name, params, body.await?).await,
             Route::Broadcast => channels::broadcast(node, &name, params, body.await?).await,
+            // The response to `HEAD` has no body, so it needs no receiver.
             Route::Events if head.method == Method::HEAD => {
                 Ok(event_stream(futures::stream::empty()))
             }
@@ -183,6 +196,20 @@ impl Api {
     }
 }
 
+/// Checks that the connection is safe for a token, that no other page has sent the request, and that it has the token.
+fn check_access(auth: Auth, access: &Access, headers: &HeaderMap) -> Result<(), Problem> {
+    if matches!(access, Access::Everyone) {
+        let advice =
+            "beyond loopback the API needs https, or --http-behind-proxy if a proxy does the TLS";
+        return Err(Problem::new(StatusCode::FORBIDDEN, advice));
+    }
+    check_own_origin(headers).map_err(|why| Problem::new(StatusCode::FORBIDDEN, why))?;
+    auth.token
+        .check(headers)
+        .map_err(|why| Problem::new(StatusCode::UNAUTHORIZED, why))
+}
+
+/// Parses the percent-encoded name of a queue, a channel or a service.
 fn parse_name(encoded: &str) -> Result<Namespace, Problem> {
     let name = percent_decode_str(encoded).decode_utf8();
     let name = name.map_err(|_| Problem::invalid("the name is not UTF-8"))?;

@@ -11,20 +11,22 @@ use crate::parse::duration;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// The parameters of one request. A route takes those that it knows, and then calls [`finish`](Self::finish).
 pub(crate) struct Params {
     /// The parameters that the route has not taken yet.
     rest: Vec<(String, String)>,
-    /// The names that it has asked for.
+    /// The names that the route has asked for, which the error for an unknown parameter lists.
     known: Vec<&'static str>,
 }
 
 impl Params {
     pub(crate) fn parse(query: Option<&str>) -> Result<Self, Problem> {
         let query = query.unwrap_or_default();
-        // The parser would replace such bytes, and so make different keys equal.
+        // The parser would replace bytes that are not UTF-8, and so make different keys equal.
         percent_decode_str(query)
             .decode_utf8()
             .map_err(|_| Problem::invalid("the parameters are not UTF-8"))?;
+
         let rest = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
         Ok(Self { rest, known: Vec::new() })
     }
@@ -55,21 +57,18 @@ impl Params {
             .ok_or_else(|| Problem::invalid(format!("`{name}` is missing")))
     }
 
+    /// Takes a parameter that is true or false. It is false if it is missing.
     pub(crate) fn flag(&mut self, name: &'static str) -> Result<bool, Problem> {
-        let parse = |value: &str| match &*value.to_ascii_lowercase() {
-            "" | "true" | "1" => Ok(true),
-            "false" | "0" => Ok(false),
-            _ => Err("expected true or false"),
-        };
-        Ok(self.take(name, parse)?.unwrap_or(false))
+        Ok(self.take(name, parse_flag)?.unwrap_or(false))
     }
 
     /// Takes `within`, the timeout of the request.
     pub(crate) fn timeout(&mut self) -> Result<Duration, Problem> {
-        match self.take("within", duration)?.unwrap_or(DEFAULT_TIMEOUT) {
-            time if time > MAX_TIMEOUT => Err(Problem::invalid("`within`: expected at most 1h")),
-            time => Ok(time),
+        let time = self.take("within", duration)?.unwrap_or(DEFAULT_TIMEOUT);
+        if time > MAX_TIMEOUT {
+            return Err(Problem::invalid("`within`: expected at most 1h"));
         }
+        Ok(time)
     }
 
     /// Takes each `header`, which has the form `KEY=VALUE`.
@@ -86,6 +85,7 @@ impl Params {
         let Some((name, _)) = self.rest.first() else {
             return Ok(());
         };
+
         let known = if self.known.is_empty() {
             "none".into()
         } else {
@@ -100,5 +100,14 @@ impl Params {
             .extract_if(.., |(key, _)| key == name)
             .map(|(_, value)| value)
             .collect()
+    }
+}
+
+/// Parses the value of a flag. A flag without a value, as in `?replace`, is true.
+fn parse_flag(value: &str) -> Result<bool, &'static str> {
+    match &*value.to_ascii_lowercase() {
+        "" | "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err("expected true or false"),
     }
 }

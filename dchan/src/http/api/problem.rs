@@ -16,7 +16,7 @@ use crate::http::answers::{Answer, WRONG_METHOD, allowing, retry_later, whole};
 pub(crate) struct Problem {
     status: StatusCode,
     detail: String,
-    /// The methods that the path has, if the request has another.
+    /// The methods that the path allows. Empty unless the request's method is the problem.
     allowed: &'static [Method],
 }
 
@@ -25,6 +25,7 @@ impl Problem {
         Self { status, detail: detail.to_string(), allowed: &[] }
     }
 
+    /// The request is malformed.
     pub(crate) fn invalid(detail: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
@@ -55,6 +56,7 @@ impl Problem {
         let Self { status, detail, allowed } = self;
         let body = json!({"title": status.canonical_reason(), "status": status.as_u16(), "detail": detail});
         let mut answer = whole(status, "application/problem+json", format!("{body}\n"));
+
         if status == StatusCode::UNAUTHORIZED {
             answer
                 .headers_mut()

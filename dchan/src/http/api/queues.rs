@@ -1,4 +1,5 @@
-//! Pushes, inspects and cancels the jobs of replicated queues.
+//! Pushes, inspects and cancels the jobs of replicated queues, and sets their limits. It also answers the probe of this
+//! node's replica.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use dchan_jobs::{
 use hyper::{HeaderMap, Method, StatusCode};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Backend, IDEMPOTENCY_KEY, JsonBody, Params, Problem, json};
 use crate::{
@@ -34,7 +35,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The queues of the node, held for the time of one request.
 pub(super) struct Queues {
     pub(super) replicated: Arc<Replicated>,
-    /// No request pushes to these. A new replicated queue inherits their pause, and an opened one their jobs.
+    /// No request pushes to the local queues. A replicated queue inherits their pause when it is created, and their
+    /// jobs when it is opened.
     local: Arc<dyn LocalQueues>,
 }
 
@@ -48,22 +50,30 @@ impl Queues {
     }
 }
 
-/// A cache of the queues that were checked recently. A push to any other name may create its queue.
+/// The queues that are assumed to exist, because a push has checked them recently. A push to any other name may create
+/// its queue. The whole set is forgotten [`KNOWN_QUEUE_TTL`] after it was begun.
 #[derive(Debug, Default)]
 pub(crate) struct KnownQueues(Mutex<Option<(Instant, BTreeSet<Namespace>)>>);
 
 impl KnownQueues {
+    /// Calls `access` with the names, which start anew if they are too old.
     fn with<T>(&self, access: impl FnOnce(&mut BTreeSet<Namespace>) -> T) -> T {
         let mut known = self.0.lock();
-        known.take_if(|(since, _)| since.elapsed() >= KNOWN_QUEUE_TTL);
-        access(&mut known.get_or_insert_with(|| (Instant::now(), BTreeSet::new())).1)
+        if known.as_ref().is_some_and(|(since, _)| since.elapsed() >= KNOWN_QUEUE_TTL) {
+            *known = None;
+        }
+
+        let (_, names) = known.get_or_insert_with(|| (Instant::now(), BTreeSet::new()));
+        access(names)
     }
 }
 
-/// The last answer about this node's replica, and its time. Probes need no token, so they share one question.
+/// The last result of [`why_replica_lags`], and its time. Anyone may send probes without a token, so all probes share
+/// one request to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaProbe(tokio::sync::Mutex<Option<(Instant, Option<String>)>>);
 
+/// Returns why this node's replica has not caught up, or `None` if it has or if the node needs no replica.
 pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
     let Some(queues) = Queues::of(backend) else {
         return Some("the node has stopped".into());
@@ -71,21 +81,26 @@ pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
     if queues.replicated.is_reading() {
         return Some("it is reading its directory".into());
     }
+
+    // The lock is held while the leader is asked, so that concurrent probes wait for the same answer.
     let mut last = backend.replica_probe.0.lock().await;
-    if let Some((_, reason)) = last.as_ref().filter(|(at, _)| at.elapsed() < PROBE_TIMEOUT) {
+    if let Some((answered, reason)) = &*last
+        && answered.elapsed() < PROBE_TIMEOUT
+    {
         return reason.clone();
     }
-    let reason =
-        match tokio::time::timeout(PROBE_TIMEOUT, queues.replicated.client().why_replica_lags())
-            .await
-        {
-            Ok(answer) => answer.unwrap_or_else(|error| Some(error.to_string())),
-            Err(_) => Some("no leader of the replicated queues has answered".into()),
-        };
+
+    let client = queues.replicated.client();
+    let reason = match timeout(PROBE_TIMEOUT, client.why_replica_lags()).await {
+        Ok(Ok(reason)) => reason,
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_) => Some("no leader of the replicated queues has answered".into()),
+    };
     *last = Some((Instant::now(), reason.clone()));
     reason
 }
 
+/// Pushes a job, which creates its queue if necessary.
 pub(super) async fn push(
     backend: &Backend,
     name: Namespace,
@@ -93,26 +108,39 @@ pub(super) async fn push(
     headers: &HeaderMap,
     job: JsonBody,
 ) -> Result<Answer, Problem> {
-    let keyed = id_of_key(&name, headers)?;
+    let key_id = id_of_key(&name, headers)?;
     let queues = queues(backend)?;
+
     let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated.clone());
-    let (push, warnings) = with_options(with_id(queue.push(job), &mut params, keyed)?, params)?;
-    if !backend.known_queues.with(|names| names.contains(&name)) {
+    let push = with_id(queue.push(job), &mut params, key_id)?;
+    let (push, warnings) = with_options(push, params)?;
+
+    // If this push creates the queue, a cluster-wide pause of its name must hold for it (protocol rule 63). The check
+    // asks the leader, so it is not repeated for every push.
+    let is_known = backend.known_queues.with(|names| names.contains(&name));
+    if !is_known {
         inherit_pause(queues.replicated.client(), &*queues.local, &name).await?;
         backend.known_queues.with(|names| names.insert(name));
     }
-    Ok(pushed(push.await?, &warnings))
+
+    let outcome = push.await?;
+    Ok(push_answer(outcome, &warnings))
 }
 
-pub(super) fn pushed(outcome: PushOutcome, warnings: &[&str]) -> Answer {
+/// Returns the response to a push. Its status tells whether a job was added.
+pub(super) fn push_answer(outcome: PushOutcome, warnings: &[&str]) -> Answer {
     let is_added = matches!(outcome, PushOutcome::Added(_));
     let mut body = json!({"id": outcome.id().to_string(), "added": is_added});
     if !warnings.is_empty() {
         body["warning"] = warnings.join("; ").into();
     }
-    json(if is_added { StatusCode::CREATED } else { StatusCode::OK }, &body)
+
+    let status = if is_added { StatusCode::CREATED } else { StatusCode::OK };
+    json(status, &body)
 }
 
+/// Derives the id of a job from the request's `Idempotency-Key`, if it has one. A repeated request then has the same id
+/// on every node, and the queue adds its job only once.
 fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Problem> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(key) = keys.next() else {
@@ -121,19 +149,24 @@ fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Pr
     if key.is_empty() || keys.next().is_some() {
         return Err(Problem::invalid("expected one `Idempotency-Key` that is not empty"));
     }
-    // No key has a newline.
+
+    // A header cannot contain a newline, so different pairs of a key and a queue give different bytes.
     let material = [key.as_bytes(), b"\n", queue.as_str().as_bytes()].concat();
     let mut id = [0; 16];
     id.copy_from_slice(&blake3::derive_key(KEY_CONTEXT, &material)[..16]);
     Ok(Some(JobId(u128::from_be_bytes(id))))
 }
 
+/// Applies the parameters `id` and `remember`. `key_id` is the id that was derived from an `Idempotency-Key`.
 fn with_id(
     push: ReplicatedPush<JsonBody>,
     params: &mut Params,
-    keyed: Option<JobId>,
+    key_id: Option<JobId>,
 ) -> Result<ReplicatedPush<JsonBody>, Problem> {
-    match (params.take("id", job_id)?, keyed, params.take("remember", delay)?) {
+    let given_id = params.take("id", job_id)?;
+    let remember = params.take("remember", delay)?;
+
+    match (given_id, key_id, remember) {
         (Some(_), Some(_), _) => {
             Err(Problem::invalid("expected `id` or `Idempotency-Key`, not both"))
         }
@@ -146,16 +179,19 @@ fn with_id(
     }
 }
 
-/// Also returns what is doubtful about the options.
+/// Applies all remaining parameters of a push, and fails if one is unknown. Also returns warnings about options that
+/// are valid but probably not meant.
 fn with_options(
-    push: ReplicatedPush<JsonBody>,
+    mut push: ReplicatedPush<JsonBody>,
     mut params: Params,
 ) -> Result<(ReplicatedPush<JsonBody>, Vec<&'static str>), Problem> {
-    let text = |text: &str| Ok::<_, Infallible>(text.to_owned());
-    let push = push.headers(params.headers()?);
+    push = push.headers(params.headers()?);
+
+    // The warnings depend on these options together.
     let after = params.take("after", delay)?;
     let expiry = params.take("expires-after", duration)?;
-    let unique = params.take("unique", text)?;
+    let unique = params.take("unique", any_text)?;
+    // In a query, the `+` of an offset stands for a space unless it is encoded.
     let at = params
         .take("at", |text| timestamp(text).map_err(|why| format!("{why}. Write + as %2B")))?;
     if at.is_some() && after.is_some() {
@@ -163,73 +199,92 @@ fn with_options(
     }
     let due_in = after.or(at.map(delay_until)).unwrap_or_default();
     let warnings = push_warnings(unique.as_deref(), due_in, expiry).collect();
-    let push = at.into_iter().fold(push, ReplicatedPush::at);
-    let push = params
-        .take("attempts", positive)?
-        .into_iter()
-        .fold(push, ReplicatedPush::attempts);
-    let push = params
-        .take("retry-after", backoff)?
-        .into_iter()
-        .fold(push, ReplicatedPush::retry_after);
-    let push = after.into_iter().fold(push, ReplicatedPush::after);
-    let push = expiry.into_iter().fold(push, ReplicatedPush::expires_after);
-    let push = params
-        .take("priority", priority)?
-        .into_iter()
-        .fold(push, ReplicatedPush::priority);
-    let push = params.take("group", text)?.into_iter().fold(push, ReplicatedPush::group);
-    let push = unique.into_iter().fold(push, ReplicatedPush::unique);
-    let push = if params.flag("replace")? { push.replace() } else { push };
-    params.finish().map(|()| (push, warnings))
+
+    if let Some(time) = at {
+        push = push.at(time);
+    }
+    if let Some(attempts) = params.take("attempts", positive)? {
+        push = push.attempts(attempts);
+    }
+    if let Some(delays) = params.take("retry-after", backoff)? {
+        push = push.retry_after(delays);
+    }
+    if let Some(time) = after {
+        push = push.after(time);
+    }
+    if let Some(time) = expiry {
+        push = push.expires_after(time);
+    }
+    if let Some(priority) = params.take("priority", parse_priority)? {
+        push = push.priority(priority);
+    }
+    if let Some(group) = params.take("group", any_text)? {
+        push = push.group(group);
+    }
+    if let Some(key) = unique {
+        push = push.unique(key);
+    }
+    if params.flag("replace")? {
+        push = push.replace();
+    }
+    params.finish()?;
+
+    Ok((push, warnings))
 }
 
-fn priority(text: &str) -> Result<Priority, &'static str> {
+/// The parser of a parameter that may have any value.
+fn any_text(text: &str) -> Result<String, Infallible> {
+    Ok(text.to_owned())
+}
+
+fn parse_priority(text: &str) -> Result<Priority, &'static str> {
     Priority::ALL
         .into_iter()
-        .find(|it| it.to_string() == text)
+        .find(|priority| priority.to_string() == text)
         .ok_or("expected high, normal or low")
 }
 
-/// Changes the limits of a queue that are given, and returns all of them in words.
-pub(super) async fn limit(
+/// Changes those limits of a queue that the request names, and answers with all its limits in words.
+pub(super) async fn set_limits(
     backend: &Backend,
     name: &Namespace,
     mut params: Params,
 ) -> Result<Answer, Problem> {
     let queues = queues(backend)?;
-    let open = OpenJobs::<()>::new(
+
+    // Limits are set by opening the queue with them. No job is pushed, so the type of the jobs does not matter.
+    let mut open = OpenJobs::<()>::new(
         backend.node.clone(),
         queues.replicated.clone(),
         queues.local.clone(),
         name.as_str(),
     );
-    let open = if params.flag("clear")? {
-        open.clear_limits()
-    } else {
-        open
-    };
-    let open = params.take("at-once", positive)?.into_iter().fold(open, OpenJobs::at_once);
-    let open = params
-        .take("at-once-per-group", positive)?
-        .into_iter()
-        .fold(open, OpenJobs::at_once_per_group);
-    let open = params
-        .take("rate", rate)?
-        .into_iter()
-        .fold(open, |it, (jobs, per)| it.rate(jobs, per));
-    let open = params
-        .take("rate-per-group", rate)?
-        .into_iter()
-        .fold(open, |it, (jobs, per)| it.rate_per_group(jobs, per));
+    if params.flag("clear")? {
+        open = open.clear_limits();
+    }
+    if let Some(jobs) = params.take("at-once", positive)? {
+        open = open.at_once(jobs);
+    }
+    if let Some(jobs) = params.take("at-once-per-group", positive)? {
+        open = open.at_once_per_group(jobs);
+    }
+    if let Some((jobs, per)) = params.take("rate", rate)? {
+        open = open.rate(jobs, per);
+    }
+    if let Some((jobs, per)) = params.take("rate-per-group", rate)? {
+        open = open.rate_per_group(jobs, per);
+    }
     params.finish()?;
+
     open.await.map_err(|error| match error {
         OpenQueueError::Limit(_) => Problem::invalid(error),
         OpenQueueError::NoQuorum(_) => Problem::unavailable(error),
         _ => Problem::refused(error),
     })?;
-    let limits = queues.replicated.client().status(name).await?.map(|status| status.limits);
-    Ok(json(StatusCode::OK, &json!({"limits": limits.unwrap_or_default()})))
+
+    let status = queues.replicated.client().status(name).await?;
+    let limits = status.map(|status| status.limits).unwrap_or_default();
+    Ok(json(StatusCode::OK, &json!({"limits": limits})))
 }
 
 /// Returns the state of a job, after cancelling it if the method is `DELETE`.
@@ -242,13 +297,18 @@ pub(super) async fn job(
 ) -> Result<Answer, Problem> {
     params.finish()?;
     let id = job_id(id).map_err(|why| Problem::invalid(format!("the id of the job: {why}")))?;
+
     let queues = queues(backend)?;
     let client = queues.replicated.client();
-    let status = match client.is_in_use().await? {
-        false => JobStatus::Unknown,
-        true if method == Method::DELETE => client.cancel(queue, id).await?,
-        true => client.job_status(queue, id).await?,
+    let status = if !client.is_in_use().await? {
+        // A cluster that has never had a queue has no leader to ask.
+        JobStatus::Unknown
+    } else if method == Method::DELETE {
+        client.cancel(queue, id).await?
+    } else {
+        client.job_status(queue, id).await?
     };
+
     let state = match status {
         JobStatus::Waiting => "waiting",
         JobStatus::Delayed => "delayed",
@@ -263,6 +323,7 @@ pub(super) async fn job(
             return Err(Problem::new(StatusCode::NOT_FOUND, detail));
         }
     };
+
     let mut job = json!({"id": id.to_string(), "state": state});
     if status == JobStatus::Failed
         && let Some(JobEnd::Failed(reason)) = client.end_of(queue, id).await?
@@ -272,6 +333,7 @@ pub(super) async fn job(
     Ok(json(StatusCode::OK, &job))
 }
 
+/// Fails with the status 404 unless the replicated queue exists.
 pub(super) async fn check_exists(client: &Client, queue: &Namespace) -> Result<(), Problem> {
     if !client.is_in_use().await? || client.status(queue).await?.is_none() {
         return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
@@ -279,6 +341,7 @@ pub(super) async fn check_exists(client: &Client, queue: &Namespace) -> Result<(
     Ok(())
 }
 
+/// Returns the queues of the node, or fails with the status 503 if the node has stopped.
 pub(super) fn queues(backend: &Backend) -> Result<Queues, Problem> {
     Queues::of(backend).ok_or_else(|| Problem::unavailable("the node has stopped"))
 }

@@ -25,6 +25,7 @@ const ROUTES: &[(&str, Route)] = &[
 /// What the path of a request means. Its parts are still percent-encoded.
 pub(super) struct Target<'a> {
     pub(super) route: Route,
+    /// The queue, channel or service.
     pub(super) name: &'a str,
     /// The job, group or schedule. Empty if the route has none.
     pub(super) item: &'a str,
@@ -45,6 +46,7 @@ pub(super) enum Route {
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum GroupRoute {
+    /// The group itself: its counts, or the cancellation of its jobs.
     Whole,
     Jobs,
     Retry,
@@ -61,12 +63,17 @@ pub(super) enum ScheduleRoute {
 impl<'a> Target<'a> {
     pub(super) fn of(path: &'a str) -> Result<Self, Problem> {
         let path = path.strip_suffix('/').unwrap_or(path);
-        let found =
-            ROUTES.iter().find_map(|(pattern, route)| Self::matching(path, pattern, *route));
+        for (pattern, route) in ROUTES {
+            if let Some(target) = Self::matching(path, pattern, *route) {
+                return Ok(target);
+            }
+        }
+
         let advice = "no such path: see /openapi.json, and write a `/` in a name as %2F";
-        found.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, advice))
+        Err(Problem::new(StatusCode::NOT_FOUND, advice))
     }
 
+    /// Returns the target if the path fits the pattern, in which a part in braces stands for any text.
     fn matching(path: &'a str, pattern: &str, route: Route) -> Option<Self> {
         let mut target = Self { route, name: "", item: "" };
         let mut parts = path.split('/');
@@ -80,7 +87,9 @@ impl<'a> Target<'a> {
                 return None;
             }
         }
-        parts.next().is_none().then_some(target)
+
+        let has_more_parts = parts.next().is_some();
+        if has_more_parts { None } else { Some(target) }
     }
 }
 

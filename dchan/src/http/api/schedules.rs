@@ -8,11 +8,13 @@ use serde_json::{Value, json};
 
 use super::{
     Backend, Params, Problem, json,
-    queues::{check_exists, pushed, queues},
+    queues::{check_exists, push_answer, queues},
     route::ScheduleRoute,
 };
 use crate::http::answers::Answer;
 
+/// Answers a request about the schedules of a queue. `name` is the schedule, still percent-encoded, or empty for the
+/// list.
 pub(super) async fn answer(
     backend: &Backend,
     queue: &Namespace,
@@ -24,24 +26,34 @@ pub(super) async fn answer(
     let name = percent_decode_str(name)
         .decode_utf8()
         .map_err(|_| Problem::invalid("the schedule is not UTF-8"))?;
+
     let queues = queues(backend)?;
     let client = queues.replicated.client();
     check_exists(client, queue).await?;
-    let answer = match route {
+
+    match route {
         ScheduleRoute::List => {
-            let schedules = Vec::from_iter(client.schedules(queue).await?.iter().map(describe));
-            Some(json(StatusCode::OK, &json!({"schedules": schedules})))
+            let schedules = client.schedules(queue).await?;
+            let described: Vec<_> = schedules.iter().map(describe).collect();
+            Ok(json(StatusCode::OK, &json!({"schedules": described})))
         }
         ScheduleRoute::Pause | ScheduleRoute::Resume => {
             let is_paused = route == ScheduleRoute::Pause;
             let exists = client.set_schedule_paused(queue, &name, is_paused).await?;
-            exists.then(|| json(StatusCode::OK, &json!({"paused": is_paused})))
+            if !exists {
+                return Err(no_such_schedule());
+            }
+            Ok(json(StatusCode::OK, &json!({"paused": is_paused})))
         }
-        ScheduleRoute::Run => {
-            client.run_schedule(queue, &name).await?.map(|outcome| pushed(outcome, &[]))
-        }
-    };
-    answer.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "the queue has no such schedule"))
+        ScheduleRoute::Run => match client.run_schedule(queue, &name).await? {
+            Some(outcome) => Ok(push_answer(outcome, &[])),
+            None => Err(no_such_schedule()),
+        },
+    }
+}
+
+fn no_such_schedule() -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "the queue has no such schedule")
 }
 
 fn describe(schedule: &ScheduleStatus) -> Value {
