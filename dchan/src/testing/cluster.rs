@@ -1,3 +1,7 @@
+//! The test cluster: its simulated processes, and the faults that a test can cause.
+//!
+//! Nodes are known by their numbers, which the parameters `at`, `a` and `b` hold.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -8,15 +12,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{
-    Addr, Config, Faults, MemoryNetwork, NodeId, NodeOptions, Transport, internal::Erased,
-};
+use dchan_core::{Addr, Config, Faults, MemoryNetwork, NodeId, NodeOptions, internal::Erased};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::{
-    membership::{Member, SharedView},
-    process::{Process, Storage},
+    membership::SharedView,
+    process::{NodeSetup, Process, Storage},
     start::{SEED_VARIABLE, StartCluster},
 };
 use crate::Node;
@@ -37,7 +39,7 @@ pub struct Cluster {
     network: MemoryNetwork,
     view: Arc<SharedView>,
     state: Mutex<State>,
-    /// Dropped after the processes.
+    /// This field comes after `state`, so that the processes are dropped before their temporary directory.
     #[cfg(feature = "queue")]
     replicas: super::replicas::Replicas,
 }
@@ -91,6 +93,7 @@ impl Cluster {
             view,
             state: Mutex::default(),
         };
+
         for at in 0..nodes {
             let process = cluster.start_process(at).await;
             cluster.state.lock().processes.insert(at, process);
@@ -110,15 +113,18 @@ impl Cluster {
     }
 
     /// Returns what a new process of a node is started with.
-    fn prepare(&self, at: usize) -> (NodeOptions, Arc<dyn Transport>, Arc<Member>) {
+    fn prepare(&self, at: usize) -> NodeSetup {
         let (id, addr) = identity(at);
         let (member, incarnation) = self.view.member();
+
         let mut options = NodeOptions::new(addr.clone());
         options.id = id;
         options.incarnation = incarnation;
         options.config = self.config.clone();
+        // No two processes have the same incarnation, so each gets a seed of its own.
         options.config.seed = self.seed.wrapping_add(incarnation.0);
-        (options, self.network.transport(&addr), member)
+
+        NodeSetup { options, transport: self.network.transport(&addr), member }
     }
 
     /// Returns the data directory of a node, if the cluster has any.
@@ -192,7 +198,9 @@ impl Cluster {
     #[track_caller]
     pub fn isolate(&self, at: usize) {
         self.with_process(at, Process::isolate);
-        self.others(at).for_each(|other| self.partition(at, other));
+        for other in self.others(at) {
+            self.partition(at, other);
+        }
     }
 
     /// Ends the [isolation](Self::isolate) of a node and every [`partition`](Self::partition) that involves it. Other
@@ -200,13 +208,18 @@ impl Cluster {
     #[track_caller]
     pub fn reconnect(&self, at: usize) {
         self.with_process(at, Process::reconnect);
-        let reachable = |other: &usize| !self.with_process(*other, |other| other.is_isolated());
-        self.others(at).filter(reachable).for_each(|other| self.heal(at, other));
+        for other in self.others(at) {
+            if !self.is_isolated(other) {
+                self.heal(at, other);
+            }
+        }
     }
 
     /// Ends every [`partition`](Self::partition) and every [isolation](Self::isolate).
     pub fn heal_all(&self) {
-        self.numbers().for_each(|at| self.reconnect(at));
+        for at in self.numbers() {
+            self.reconnect(at);
+        }
     }
 
     /// Breaks the connection between two nodes once.
@@ -260,13 +273,17 @@ impl Cluster {
     /// If the future is dropped, the other nodes may get no sign that the process has ended. Call the method again.
     pub async fn kill(&self, at: usize) {
         let others: Vec<usize> = self.others(at).collect();
+
         // Discard anything that the node's tasks send while they are being stopped.
         for other in &others {
             let [from, to] = self.addrs(at, *other);
             self.network.partition(&from, &to);
         }
+
         let killed = self.with_process(at, Process::kill);
         killed.ended().await;
+
+        // Only the partitions that the test has asked for remain.
         for other in others {
             let [from, to] = self.addrs(at, other);
             if !self.state.lock().partitions.contains(&pair(at, other)) {
@@ -281,12 +298,13 @@ impl Cluster {
     /// first, and an [isolated](Self::isolate) node is reconnected.
     pub async fn restart(&self, at: usize) -> Node {
         self.kill(at).await;
-        if self.with_process(at, |process| process.is_isolated()) {
+        if self.is_isolated(at) {
             self.reconnect(at);
         }
+
         let process = self.start_process(at).await;
         let node = process.node.clone();
-        self.with_process(at, |last| *last = process);
+        self.with_process(at, |killed| *killed = process);
         node
     }
 
@@ -298,11 +316,15 @@ impl Cluster {
     #[cfg(feature = "queue")]
     pub async fn replace_disk(&self, at: usize) -> Node {
         self.kill(at).await;
+
         let dir = self.dir_of(at).or_else(|| self.replicas.dir_of(at));
-        if let Some(dir) = dir.filter(|dir| dir.exists()) {
+        if let Some(dir) = dir
+            && dir.exists()
+        {
             std::fs::remove_dir_all(&dir)
                 .unwrap_or_else(|error| panic!("cannot remove {}: {error}", dir.display()));
         }
+
         self.restart(at).await
     }
 
@@ -318,21 +340,27 @@ impl Cluster {
     pub async fn skip(&self, time: Duration) {
         const PAUSE: Duration = Duration::from_millis(50);
         const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-        let (mut left, mut leaderless) = (time, Duration::ZERO);
+
+        let mut left = time;
+        let mut leaderless_for = Duration::ZERO;
         while !left.is_zero() {
             let pause = PAUSE.min(left);
             tokio::time::sleep(pause).await;
             left -= pause;
+
             match self.numbers().find_map(|at| self.node(at).replicated().leader()) {
-                // The last pause is for what is due just before the end.
                 Some(leader) => {
-                    (left, leaderless) =
-                        (left - leader.skip(left.saturating_sub(PAUSE)), Duration::ZERO)
+                    // The jump leaves time for a last pause, in which workers get the jobs that are due just before
+                    // the end.
+                    let skipped = leader.skip(left.saturating_sub(PAUSE));
+                    left -= skipped;
+                    leaderless_for = Duration::ZERO;
                 }
-                None if leaderless >= ELECTION_TIMEOUT => {
-                    return self.replicas.wall_clock.skip(left);
+                None if leaderless_for >= ELECTION_TIMEOUT => {
+                    self.replicas.wall_clock.skip(left);
+                    return;
                 }
-                None => leaderless += pause,
+                None => leaderless_for += pause,
             }
         }
     }
@@ -360,6 +388,7 @@ impl Cluster {
         &self,
         limit: Duration,
     ) -> Result<Vec<(dchan_core::Namespace, dchan_jobs::QueueJob)>, super::DrainError> {
+        // The nodes are looked up in each round, because the test may restart some in the meantime.
         super::drain::drain(&|| self.numbers().map(|at| self.node(at)).collect(), limit).await
     }
 
@@ -386,12 +415,19 @@ impl Cluster {
         [a, b].map(|at| self.with_process(at, |process| process.node.addr().clone()))
     }
 
+    fn is_isolated(&self, at: usize) -> bool {
+        self.with_process(at, |process| process.is_isolated())
+    }
+
+    /// Returns the numbers of all nodes except `at`.
     fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
         self.numbers().filter(move |other| *other != at)
     }
 
+    /// Returns the numbers of all nodes. They are a copy, so the caller may use the cluster while it iterates.
     fn numbers(&self) -> impl Iterator<Item = usize> + use<> {
-        self.state.lock().processes.keys().copied().collect::<Vec<_>>().into_iter()
+        let numbers: Vec<usize> = self.state.lock().processes.keys().copied().collect();
+        numbers.into_iter()
     }
 
     fn change_faults(&self, change: impl FnOnce(&mut Faults)) {
@@ -415,7 +451,7 @@ impl Cluster {
     /// Starts a node that offers no services, so that the test can answer in their place. The test owns it, and the
     /// methods that take a node number do not know it.
     pub(crate) async fn start_bare(&self, at: usize, tags: &[(&str, &str)]) -> dchan_core::Node {
-        let (mut options, transport, member) = self.prepare(at);
+        let NodeSetup { mut options, transport, member } = self.prepare(at);
         options
             .tags
             .extend(tags.iter().map(|(key, value)| (key.to_string(), value.to_string())));

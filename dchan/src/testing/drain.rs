@@ -19,6 +19,7 @@ pub struct DrainError {
     stuck: String,
 }
 
+/// Implements [`Cluster::drain_within`](super::Cluster::drain_within). `nodes` returns the cluster's current nodes.
 pub(super) fn drain(
     nodes: &(dyn Fn() -> Vec<Node> + Sync),
     limit: Duration,
@@ -27,27 +28,34 @@ pub(super) fn drain(
         let began = Instant::now();
         loop {
             sleep(PAUSE).await;
-            let all: Vec<_> = nodes().iter().map(|node| node.replicated().clone()).collect();
-            let stuck = match all.iter().find_map(|it| it.leader()) {
+
+            let replicas: Vec<_> = nodes().iter().map(|node| node.replicated().clone()).collect();
+            let stuck = match replicas.iter().find_map(|replica| replica.leader()) {
                 Some(leader) => {
                     let left = leader.work_left();
                     if left.queues.is_empty() {
                         return Ok(leader.failed_jobs());
                     }
+                    let stuck = left.queues.join("; ");
                     if left.is_endless {
-                        return Err(DrainError {
-                            waited: began.elapsed(),
-                            stuck: left.queues.join("; "),
-                        });
+                        return Err(DrainError { waited: began.elapsed(), stuck });
                     }
+
+                    // While no job runs, the clocks jump to the end of the next backoff or rate limit.
                     leader.skip(left.idle_for.unwrap_or_default());
-                    left.queues.join("; ")
+                    stuck
                 }
-                None if all.iter().any(|it| it.is_known_here() || it.is_reading()) => {
+                // The cluster has queues, or a node that is still reading its directory may find some.
+                None if replicas
+                    .iter()
+                    .any(|replica| replica.is_known_here() || replica.is_reading()) =>
+                {
                     "the founders have no leader".into()
                 }
+                // The cluster has never had a queue.
                 None => return Ok(Vec::new()),
             };
+
             if began.elapsed() >= limit {
                 return Err(DrainError { waited: limit, stuck });
             }

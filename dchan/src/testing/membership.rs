@@ -46,6 +46,7 @@ enum Reach {
 #[derive(Debug)]
 pub(super) struct Member {
     shared: Arc<SharedView>,
+    /// It changes only while the shared state is locked.
     reach: watch::Sender<Reach>,
     /// The view as this node knows it.
     known: watch::Sender<Arc<View>>,
@@ -69,9 +70,11 @@ impl SharedView {
             known: watch::Sender::new(Arc::new(state.view.clone())),
             listed: Mutex::default(),
         });
+
         state.members.retain(|member| member.strong_count() > 0);
         state.members.push(Arc::downgrade(&member));
-        (member, state.next_incarnation())
+        let incarnation = state.next_incarnation();
+        (member, incarnation)
     }
 
     /// Removes a node from the view, unless it has left already.
@@ -93,12 +96,12 @@ impl State {
     /// Applies changes, and publishes the new view to all connected nodes.
     fn change(&mut self, changes: &[Change]) -> Version {
         self.view.apply(changes);
-        self.show();
+        self.publish();
         self.view.version
     }
 
     /// Publishes the current view to all connected nodes.
-    fn show(&self) {
+    fn publish(&self) {
         let view = Arc::new(self.view.clone());
         for member in self.members.iter().filter_map(Weak::upgrade) {
             if member.reach() == Reach::Connected {
@@ -128,13 +131,15 @@ impl Member {
         if self.reach() != Reach::Isolated {
             return false;
         }
+
         self.reach.send_replace(Reach::Connected);
         match &mut *self.listed.lock() {
             Some((id, entry)) if !state.view.nodes.contains_key(id) => {
                 entry.incarnation = state.next_incarnation();
                 state.change(&[Change::Node { id: *id, entry: entry.clone() }]);
             }
-            _ => state.show(),
+            // The view stays as it is, but the node has missed the changes during its isolation.
+            _ => state.publish(),
         }
         true
     }
@@ -148,8 +153,10 @@ impl Member {
     /// Removes the node from the view if it is isolated or killed.
     pub(super) fn remove(&self) {
         let mut state = self.shared.state.lock();
-        if let (true, Some((id, entry))) = (self.reach() != Reach::Connected, &*self.listed.lock())
-        {
+        if self.reach() == Reach::Connected {
+            return;
+        }
+        if let Some((id, entry)) = &*self.listed.lock() {
             state.change(&[Change::NodeGone { id: *id, incarnation: entry.incarnation }]);
         }
     }
@@ -163,7 +170,7 @@ impl Member {
         let mut reach = self.reach.subscribe();
         loop {
             {
-                // `reach` changes only while this is locked.
+                // `reach` cannot change while the state is locked, so the wait below misses no change.
                 let mut state = self.shared.state.lock();
                 match self.reach() {
                     Reach::Connected => return Ok(state.change(changes)),
@@ -171,7 +178,8 @@ impl Member {
                     Reach::Isolated => reach.mark_unchanged(),
                 }
             }
-            // The sender lives as long as this membership.
+
+            // This cannot fail, because the sender lives as long as this membership.
             let _changed = reach.changed().await;
         }
     }
@@ -184,7 +192,8 @@ impl Membership for Member {
         let entry =
             NodeEntry { addr: me.addr, boot: me.boot, incarnation: me.incarnation, tags: me.tags };
         *self.listed.lock() = Some((me.id, entry.clone()));
-        self.change(&[Change::Node { id: me.id, entry }]).await.map(drop)
+        self.change(&[Change::Node { id: me.id, entry }]).await?;
+        Ok(())
     }
 
     async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {
@@ -202,22 +211,24 @@ impl Membership for Member {
     }
 
     async fn founders(&self) -> Result<Vec<Founder>, MembershipError> {
-        let view = self.known.borrow().clone();
-        let describe = |(id, addr): &(NodeId, Addr)| {
-            Founder::new(*id, addr.clone(), false, view.nodes.contains_key(id))
-        };
-        let founders: Vec<_> = self.shared.founders.iter().map(describe).collect();
-        if founders.is_empty() {
-            Err(MembershipError::NoFounders)
-        } else {
-            Ok(founders)
+        if self.shared.founders.is_empty() {
+            return Err(MembershipError::NoFounders);
         }
+
+        let view = self.known.borrow().clone();
+        let mut founders = Vec::new();
+        for (id, addr) in &self.shared.founders {
+            // This membership has no leader.
+            founders.push(Founder::new(*id, addr.clone(), false, view.nodes.contains_key(id)));
+        }
+        Ok(founders)
     }
 
     async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
         let Some((id, entry)) = self.listed.lock().clone() else {
             return Ok(());
         };
+
         let gone = [Change::NodeGone { id, incarnation: entry.incarnation }];
         match tokio::time::timeout(within, self.change(&gone)).await {
             Ok(Ok(_)) => {
@@ -227,6 +238,7 @@ impl Membership for Member {
             // The process was killed, so no caller would see an error.
             Ok(Err(_)) => Ok(()),
             Err(_) => {
+                // The node stops in any case, so a later `reconnect` must not bring it back into the view.
                 self.kill();
                 Err(MembershipError::Unknown("the node is isolated".into()))
             }

@@ -1,3 +1,5 @@
+//! A simulated process: a node and the application's tasks, which are killed together.
+
 use std::{
     future::{Future, poll_fn},
     path::PathBuf,
@@ -33,6 +35,13 @@ pub(super) struct Process {
     is_isolated: bool,
 }
 
+/// What the node of a new process is started with.
+pub(super) struct NodeSetup {
+    pub(super) options: NodeOptions,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) member: Arc<Member>,
+}
+
 /// How a node stores queues.
 pub(crate) struct Storage {
     pub(crate) dir: Option<PathBuf>,
@@ -55,29 +64,31 @@ impl Process {
     /// # Panics
     ///
     /// Panics if the node cannot start, because a setting is out of range or the tokio runtime has no timer.
-    pub(super) async fn start(
+    pub(super) async fn start(setup: NodeSetup, storage: Storage) -> Self {
         #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
-        (mut options, transport, member): (NodeOptions, Arc<dyn Transport>, Arc<Member>),
-        storage: Storage,
-    ) -> Self {
-        let (addr, seed) = (options.listen.clone(), options.config.seed);
+        let NodeSetup { mut options, transport, member } = setup;
         #[cfg(feature = "queue")]
         if storage.dir.is_some() {
             let stores = if storage.is_keeper { FOR_ALL } else { OWN };
             options.tags.insert(QUEUES_TAG.into(), stores.into());
             options.tags.insert(dchan_raft::internal::LINEAGE_TAG.into(), "1".into());
         }
+
+        let addr = options.listen.clone();
+        let seed = options.config.seed;
         let starting = dchan_core::Node::start(options, transport, member.clone());
-        let node = with_seed(seed, starting).await;
-        let node = node.unwrap_or_else(|error| panic!("{addr} cannot start: {error}"));
-        let (tasks, removal, is_isolated) = (Vec::new(), None, false);
-        let id = node.id();
-        let node = Node::new(node, storage.dir.as_deref(), storage.lane, Some(id));
+        let started = with_seed(seed, starting).await;
+        let core = started.unwrap_or_else(|error| panic!("{addr} cannot start: {error}"));
+
+        // A node of a test cluster keeps its id when it is restarted.
+        let lasting_id = Some(core.id());
+        let node = Node::new(core, storage.dir.as_deref(), storage.lane, lasting_id);
         #[cfg(feature = "queue")]
         if storage.dir.is_some() && storage.is_keeper {
             node.local_queues().keep_all().await;
         }
-        Self { node, member, tasks, removal, is_isolated }
+
+        Self { node, member, tasks: Vec::new(), removal: None, is_isolated: false }
     }
 
     pub(super) fn spawn<F>(&mut self, task: F) -> JoinHandle<F::Output>
@@ -104,8 +115,15 @@ impl Process {
 
     /// Ends [`isolate`](Self::isolate).
     pub(super) fn reconnect(&mut self) {
-        if std::mem::take(&mut self.is_isolated) && self.member.reconnect() {
-            self.removal.take().inspect(AbortHandle::abort);
+        if !self.is_isolated {
+            return;
+        }
+        self.is_isolated = false;
+
+        // A killed process cannot reconnect, so its node is still removed from the view.
+        let has_reconnected = self.member.reconnect();
+        if has_reconnected && let Some(removal) = self.removal.take() {
+            removal.abort();
         }
     }
 
@@ -114,19 +132,27 @@ impl Process {
     pub(super) fn kill(&mut self) -> Killed {
         self.member.kill();
         self.remove_later();
+
         self.node.abort();
-        self.tasks.iter().for_each(AbortHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
         Killed { node: self.node.clone(), tasks: std::mem::take(&mut self.tasks) }
     }
 
     /// Removes the node from the view after [`REMOVAL_AFTER`], unless it reconnects first.
     fn remove_later(&mut self) {
+        // The time counts from when the node first fell silent.
+        if self.removal.is_some() {
+            return;
+        }
+
         let member = self.member.clone();
-        let removal = async move {
+        let removal = tokio::spawn(async move {
             sleep(REMOVAL_AFTER).await;
             member.remove();
-        };
-        self.removal.get_or_insert_with(|| tokio::spawn(removal).abort_handle());
+        });
+        self.removal = Some(removal.abort_handle());
     }
 }
 
@@ -134,8 +160,13 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.member.kill();
         self.node.abort();
-        self.tasks.iter().chain(&self.removal).for_each(AbortHandle::abort);
-        let violations = self.node.violations()();
+        for task in self.tasks.iter().chain(&self.removal) {
+            task.abort();
+        }
+
+        let read_violations = self.node.violations();
+        let violations = read_violations();
+        // A second panic in a test that is already failing would abort the whole test program.
         if !violations.is_empty()
             && std::env::var_os(STRICT_VARIABLE).is_some()
             && !std::thread::panicking()
@@ -161,13 +192,14 @@ impl Killed {
 /// Runs a future with its own seeded random number generator, without disturbing the application's generator on this
 /// thread. A node draws its boot id from this generator, and receivers are ordered by boot id.
 async fn with_seed<T>(seed: u64, future: impl Future<Output = T>) -> T {
-    let (mut future, mut own) = (pin!(future), seed);
+    let mut future = pin!(future);
+    let mut own_seed = seed;
     poll_fn(|cx| {
-        let others = fastrand::get_seed();
-        fastrand::seed(own);
+        let application_seed = fastrand::get_seed();
+        fastrand::seed(own_seed);
         let polled = future.as_mut().poll(cx);
-        own = fastrand::get_seed();
-        fastrand::seed(others);
+        own_seed = fastrand::get_seed();
+        fastrand::seed(application_seed);
         polled
     })
     .await

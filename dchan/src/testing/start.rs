@@ -1,3 +1,5 @@
+//! The settings of a test cluster.
+
 use std::{
     env,
     future::{Future, IntoFuture},
@@ -22,6 +24,7 @@ pub struct StartCluster {
     seed: Option<u64>,
     config: Config,
     data_dir: Option<PathBuf>,
+    /// The time on the founders' wall clocks when the cluster starts.
     start: Option<SystemTime>,
 }
 
@@ -113,9 +116,9 @@ impl IntoFuture for StartCluster {
 }
 
 fn seed_of_environment() -> Option<u64> {
-    let seed = env::var(SEED_VARIABLE).ok()?;
-    Some(
-        seed.parse()
-            .unwrap_or_else(|_| panic!("{SEED_VARIABLE} is {seed:?}: expected a number")),
-    )
+    let text = env::var(SEED_VARIABLE).ok()?;
+    match text.parse() {
+        Ok(seed) => Some(seed),
+        Err(_) => panic!("{SEED_VARIABLE} is {text:?}: expected a number"),
+    }
 }
