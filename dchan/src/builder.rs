@@ -1,3 +1,5 @@
+//! The settings of a node, and the steps of its start.
+
 mod addrs;
 #[cfg(feature = "http")]
 mod http;
@@ -16,7 +18,11 @@ use dchan_local_queue::internal::{FOR_ALL, OWN};
 use self::addrs::CheckedAddrs;
 #[cfg(any(feature = "grpc", feature = "quic"))]
 use crate::transport_choice::{BuiltInTransport, TransportSecurity};
-use crate::{Node, StartError, prebound::PreboundTransport, transport_choice::TransportChoice};
+use crate::{
+    Node, StartError,
+    prebound::{Prebound, PreboundTransport},
+    transport_choice::TransportChoice,
+};
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`] or [`Node::builder_for`].
 ///
@@ -40,8 +46,9 @@ pub struct Builder {
     /// `None` until the node has found its own address.
     listen: Option<String>,
     advertise: Option<String>,
-    peers: Vec<String>,
-    joins: JoinMode,
+    founders: Vec<String>,
+    join_mode: JoinMode,
+    /// `None` if no built-in transport is enabled and no custom one was set.
     transport: Option<TransportChoice>,
     #[cfg(any(feature = "grpc", feature = "quic"))]
     security: TransportSecurity,
@@ -62,6 +69,7 @@ pub struct Builder {
     raft: dchan_raft::RaftConfig,
     #[cfg(feature = "raft")]
     start_status: Option<tokio::sync::watch::Sender<dchan_raft::StartStatus>>,
+    /// A custom membership, which takes the place of Raft.
     membership: Option<Arc<dyn Membership>>,
 }
 
@@ -100,9 +108,8 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn builder_for(founders: impl IntoIterator<Item = impl ToString>) -> Builder {
-        Builder { listen: None, ..Builder::new(String::new()) }
-            .founders(founders)
-            .join()
+        let builder = Builder { listen: None, ..Builder::new(String::new()) };
+        builder.founders(founders).join()
     }
 }
 
@@ -111,8 +118,8 @@ impl Builder {
         Self {
             listen: Some(listen),
             advertise: None,
-            peers: Vec::new(),
-            joins: JoinMode::Never,
+            founders: Vec::new(),
+            join_mode: JoinMode::Never,
             transport: TransportChoice::default_choice(),
             #[cfg(any(feature = "grpc", feature = "quic"))]
             security: TransportSecurity::default(),
@@ -150,7 +157,7 @@ impl Builder {
     /// A cluster has at most 15 founders, including this node if it is one. See [Founders](Self#founders).
     /// [`peers`](Self::peers) is an alias of this method.
     pub fn founders(mut self, founders: impl IntoIterator<Item = impl ToString>) -> Self {
-        self.peers = founders.into_iter().map(|founder| founder.to_string()).collect();
+        self.founders = founders.into_iter().map(|founder| founder.to_string()).collect();
         self
     }
 
@@ -163,7 +170,7 @@ impl Builder {
     ///
     /// The list of founders must not contain this node.
     pub fn join(mut self) -> Self {
-        self.joins = JoinMode::Always;
+        self.join_mode = JoinMode::Always;
         self
     }
 
@@ -175,7 +182,7 @@ impl Builder {
     /// `127.0.0.1`, but does not resolve other host names. If such a name turns out to refer to this node,
     /// [`start`](Self::start) returns an error that explains the problem.
     pub fn join_unless_founder(mut self) -> Self {
-        self.joins = JoinMode::UnlessFounder;
+        self.join_mode = JoinMode::UnlessFounder;
         self
     }
 
@@ -388,33 +395,47 @@ impl Builder {
         self.listen_and_start().await
     }
 
+    /// Checks the settings, opens the node's ports, and starts the node.
     fn listen_and_start(mut self) -> Erased<'static, Result<Node, StartError>> {
         Erased::new(async move {
             self.config.check()?;
             self.find_listen_addr().await?;
             let addrs = self.check_addrs()?;
             #[cfg(feature = "queue")]
-            match (&self.data_dir, self.keeps_queues) {
-                (None, true) => return Err(StartError::NoDataDir),
-                (None, false) => {}
-                (Some(_), true) => self.tags.push((QUEUES_TAG.into(), FOR_ALL.into())),
-                (Some(_), false) => self.tags.push((QUEUES_TAG.into(), OWN.into())),
-            }
-            #[cfg(feature = "queue")]
-            if self.data_dir.is_some() {
-                self.tags.push((dchan_raft::internal::LINEAGE_TAG.into(), "1".into()));
-                self.tags.extend(self.max_memory.tag().map(|limit| (MEMORY_TAG.into(), limit)));
-            }
+            self.add_queue_tags()?;
             #[cfg(feature = "http")]
             let http = self.http_server()?;
             let transport = self.take_transport()?;
-            let (transport, _port, local) =
+
+            // The slot has to live until the start is over, because it keeps the port open between attempts.
+            let Prebound { transport, slot: _slot, local } =
                 PreboundTransport::listen(transport, &addrs.listen).await?;
+
             let starting = self.start_listening(addrs, transport, local);
             #[cfg(feature = "http")]
             let starting = http.serve_from_start(starting);
             starting.await
         })
+    }
+
+    /// Adds the tags from which other nodes learn that this node has a disk for queues. Fails if a keeper has none.
+    #[cfg(feature = "queue")]
+    fn add_queue_tags(&mut self) -> Result<(), StartError> {
+        if self.data_dir.is_none() {
+            if self.keeps_queues {
+                return Err(StartError::NoDataDir);
+            }
+            return Ok(());
+        }
+
+        let stores = if self.keeps_queues { FOR_ALL } else { OWN };
+        self.tags.push((QUEUES_TAG.into(), stores.into()));
+        // The node has this tag from its start, so that no other node takes it for a release that compares no logs.
+        self.tags.push((dchan_raft::internal::LINEAGE_TAG.into(), "1".into()));
+        if let Some(limit) = self.max_memory.tag() {
+            self.tags.push((MEMORY_TAG.into(), limit));
+        }
+        Ok(())
     }
 
     /// Starts the node on a transport that is already listening on `local`.
@@ -424,25 +445,33 @@ impl Builder {
         transport: Arc<PreboundTransport>,
         local: Addr,
     ) -> Result<Node, StartError> {
+        // The listen address may have port 0, so the port comes from the listener.
         let me = addrs.advertise.unwrap_or_else(|| addrs.listen.with_port(local.port()));
-        let founders = if addrs.joins { None } else { Some(me.clone()) };
-        let founders: Vec<_> = founders.into_iter().chain(addrs.peers).collect();
+        let mut founders = addrs.founders;
+        if !addrs.joins {
+            // A founder may have left its own address out of the list.
+            founders.insert(0, me.clone());
+        }
+
         #[cfg_attr(
             not(feature = "raft"),
             allow(clippy::never_loop, reason = "only Raft starts again")
         )]
-        let (node, identity) = loop {
+        let (core, identity) = loop {
             let (identity, membership) = self.take_membership(founders.clone())?;
+
             let mut options = NodeOptions::new(addrs.listen.clone());
             if let Some((id, incarnation)) = identity {
-                (options.id, options.incarnation) = (id, incarnation);
+                options.id = id;
+                options.incarnation = incarnation;
             }
             options.advertise = Some(me.clone());
             options.tags = self.tags.iter().cloned().collect();
             options.config = self.config.clone();
 
             match dchan_core::Node::start(options, transport.clone(), membership).await {
-                // The other founders were started from older files. The next membership takes their log.
+                // The other founders were started from older files, so the Raft membership has erased its log. The
+                // next attempt takes their log.
                 #[cfg(feature = "raft")]
                 Err(dchan_core::StartError::Membership(error))
                     if identity.is_some() && dchan_raft::internal::is_log_erased(&error) => {}
@@ -450,10 +479,11 @@ impl Builder {
             }
         };
 
-        let lane = self.config.times.lane;
+        let lasting_id = identity.map(|(id, _)| id);
         #[cfg(feature = "queue")]
         let replica = self.replica_config();
-        let node = Node::new(node, self.data_dir.as_deref(), lane, identity.map(|(id, _)| id));
+        let node = Node::new(core, self.data_dir.as_deref(), self.config.times.lane, lasting_id);
+
         #[cfg(feature = "queue")]
         {
             if let Some(config) = replica {
@@ -462,6 +492,7 @@ impl Builder {
             if self.keeps_queues {
                 node.local_queues().keep_all().await;
             } else if self.data_dir.is_some() {
+                // Release 0.3 asks for the replicated queues through the services of the local queues.
                 node.local_queues().offer_with_replicated();
             }
         }
@@ -471,9 +502,8 @@ impl Builder {
     /// Returns the settings for this node's copy of the replicated queues, unless it has no data directory.
     #[cfg(feature = "queue")]
     fn replica_config(&self) -> Option<dchan_raft::internal::GroupConfig> {
-        let mut config = dchan_raft::internal::GroupConfig::new(
-            self.data_dir.as_ref()?.join(dchan_raft::internal::DIR_NAME),
-        );
+        let dir = self.data_dir.as_ref()?.join(dchan_raft::internal::DIR_NAME);
+        let mut config = dchan_raft::internal::GroupConfig::new(dir);
         config.segment = self.replica_segment.unwrap_or(config.segment);
         config.max_version = self.replica_format.unwrap_or(config.max_version);
         #[cfg(feature = "raft")]
@@ -493,7 +523,8 @@ impl Builder {
             Some(TransportChoice::Custom(transport)) => Ok(transport),
             #[cfg(any(feature = "grpc", feature = "quic"))]
             Some(TransportChoice::BuiltIn(built_in)) => {
-                Ok(built_in.build(std::mem::take(&mut self.security)))
+                let security = std::mem::take(&mut self.security);
+                Ok(built_in.build(security))
             }
         }
     }
@@ -514,11 +545,13 @@ impl Builder {
         let mut config = self.raft.clone();
         config.cluster.clone_from(&self.config.cluster_name);
         config.founders = founders;
+
         let dir = match &self.data_dir {
             Some(path) => DataDir::open(path)?,
             None => DataDir::in_memory(),
         };
         let identity = (dir.node_id(), dir.incarnation());
+
         let status = self.start_status.clone().unwrap_or_default();
         let membership = RaftMembership::new(dir, config)?.report_start(status);
         Ok((Some(identity), Arc::new(membership)))
@@ -531,6 +564,7 @@ impl Builder {
     }
 }
 
+/// A membership, and the identity that it gives the node. A custom membership gives none.
 type NodeMembership = (Option<(NodeId, Incarnation)>, Arc<dyn Membership>);
 
 #[cfg(test)]

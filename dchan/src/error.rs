@@ -1,3 +1,5 @@
+//! Why a node has failed to start.
+
 use dchan_core::{Addr, AddrError, ConfigError};
 
 /// The error returned when a node fails to start. No part of the node keeps running.

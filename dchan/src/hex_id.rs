@@ -33,8 +33,12 @@ pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<JobId, D::Error
     parse(&String::deserialize(from)?).map_err(D::Error::custom)
 }
 
+/// Parses exactly 32 hexadecimal digits, and ignores hyphens.
 pub(crate) fn parse(text: &str) -> Result<JobId, &'static str> {
+    let expected = "expected 32 hexadecimal digits";
     let digits = text.replace('-', "");
-    let is_whole = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    digits.parse().ok().filter(|_| is_whole).ok_or("expected 32 hexadecimal digits")
+    if digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(expected);
+    }
+    digits.parse().map_err(|_| expected)
 }

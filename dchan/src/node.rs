@@ -1,3 +1,5 @@
+//! The node that applications use: a node of the core, together with its queues and its HTTP server.
+
 #[cfg(feature = "queue")]
 use std::sync::Arc;
 use std::{fmt, ops::Deref, path::Path, time::Duration};
@@ -21,6 +23,11 @@ use dchan_local_queue::{
 use tracing::warn;
 
 use crate::overview::{Overview, ReportedQueues, offer};
+
+/// How long the node that stores a local queue may be gone before this node takes over its jobs, as a multiple of
+/// `times.lane`.
+#[cfg(feature = "queue")]
+const TAKEOVER_DELAY_FACTOR: u32 = 4;
 
 /// A handle to a running node, which is this process's member of the cluster.
 ///
@@ -51,6 +58,7 @@ pub struct Node {
     /// The local queues. The replicated ones know them only through the trait `LocalQueues`.
     #[cfg(feature = "queue")]
     local_queues: Arc<Queues>,
+    /// Tells other nodes which jobs the local queues have, so that they can report them as stranded.
     #[cfg(feature = "queue")]
     announcer: Arc<Announcer>,
     #[cfg(feature = "http")]
@@ -68,12 +76,15 @@ impl Node {
         lasting_id: Option<dchan_core::NodeId>,
     ) -> Self {
         #[cfg(feature = "opentelemetry")]
-        crate::traces::begin();
+        crate::traces::enable();
 
         #[cfg(feature = "queue")]
         let replicated = Replicated::new(&core);
         #[cfg(feature = "queue")]
-        let local_queues = Queues::new(&core, replicated.clone(), data_dir, lane * 4, lasting_id);
+        let takeover_delay = lane * TAKEOVER_DELAY_FACTOR;
+        #[cfg(feature = "queue")]
+        let local_queues =
+            Queues::new(&core, replicated.clone(), data_dir, takeover_delay, lasting_id);
 
         let reported = ReportedQueues {
             #[cfg(feature = "queue")]
@@ -101,6 +112,7 @@ impl Node {
     /// Attaches the HTTP server, which reports on this node from now on.
     #[cfg(feature = "http")]
     pub(crate) fn with_http(mut self, server: crate::http::Server) -> Self {
+        // The server runs until the node stops, so none of its handles may keep the node running.
         let backend = crate::http::Backend {
             node: self.core.that_lets_stop(),
             #[cfg(feature = "queue")]
@@ -113,6 +125,7 @@ impl Node {
             replica_probe: Default::default(),
         };
         server.attach(backend);
+
         self.http = Some(server);
         self
     }
@@ -422,6 +435,8 @@ impl Node {
         Erased::new(async move {
             #[cfg(feature = "queue")]
             let result = {
+                // The local queues stop delivering jobs. Each farewell is a last exchange with other nodes, which the
+                // core runs as a part of its shutdown.
                 self.local_queues.stop();
                 let final_calls =
                     vec![self.announcer.final_calls(), self.replicated.begin_shutdown()];
@@ -439,6 +454,8 @@ impl Node {
                 Some(time) => self.core.clone().shutdown_within(time).await,
                 None => self.core.clone().shutdown().await,
             };
+
+            // The server stops last, so that it answers probes during the shutdown.
             #[cfg(feature = "http")]
             if let Some(server) = &self.http {
                 server.stop().await;

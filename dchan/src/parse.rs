@@ -7,7 +7,7 @@ use std::{
 
 use dchan_core::JobId;
 
-/// The longest time. Clocks can count so far.
+/// The longest time that is accepted, because clocks can count no further.
 const MAX: Duration = Duration::from_millis(u64::MAX);
 
 const EXPECTED: &str = "expected a time such as 30s, 500ms, 5m, 1.5h, 1h30m, 2d or 1w";
@@ -26,19 +26,16 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     if let Some(period) = text.strip_prefix('P') {
         return delay(&from_iso(period)?);
     }
+
     if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
         return Err("`M` is ambiguous: write `m` for minutes, or `months`".into());
     }
     // humantime would read `1 30m` as `130m`.
-    let is_number = |char: char| char.is_ascii_digit() || char == '.';
-    let words: Vec<_> = text.split_whitespace().collect();
-    if words
-        .windows(2)
-        .any(|pair| pair[0].ends_with(is_number) && pair[1].starts_with(is_number))
-    {
+    if has_adjacent_numbers(text) {
         return Err(format!("each number needs a unit: {EXPECTED}"));
     }
-    let unit = if text.chars().all(is_number) { "s" } else { "" };
+
+    let unit = if text.chars().all(is_part_of_number) { "s" } else { "" };
     match humantime::parse_duration(&format!("{text}{unit}")) {
         Ok(time) if time <= MAX => Ok(time),
         Ok(_) | Err(humantime::DurationError::NumberOverflow) => {
@@ -48,28 +45,43 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Rewrites a duration of ISO 8601, which lacks its `P` here.
+/// Returns whether only whitespace separates two numbers.
+fn has_adjacent_numbers(text: &str) -> bool {
+    let words: Vec<_> = text.split_whitespace().collect();
+    words
+        .windows(2)
+        .any(|pair| pair[0].ends_with(is_part_of_number) && pair[1].starts_with(is_part_of_number))
+}
+
+fn is_part_of_number(char: char) -> bool {
+    char.is_ascii_digit() || char == '.'
+}
+
+/// Rewrites an ISO 8601 duration without its leading `P` in the form that humantime reads: `1DT2H` becomes `1d2h`.
 fn from_iso(period: &str) -> Result<String, String> {
     let (days, time) = period.split_once('T').unwrap_or((period, ""));
     if days.contains(['Y', 'M']) {
         return Err("years and months differ in length: write days, as in P30D".into());
     }
-    let is_valid = |part: &str, units: &str| {
-        part.chars()
-            .all(|char| char.is_ascii_digit() || char == '.' || units.contains(char))
-            && part.chars().last().is_none_or(|last| units.contains(last))
-    };
-    if !is_valid(days, "WD") || !is_valid(time, "HMS") {
+    if !is_iso_part(days, "WD") || !is_iso_part(time, "HMS") {
         return Err(EXPECTED.into());
     }
     Ok(format!("{days}{time}").to_ascii_lowercase())
 }
 
-/// Parses a time of day in RFC 3339. It must have its offset, as the time zones of machines differ.
+/// Returns whether `part` has only numbers and the letters in `units`, and does not end in a number without a unit.
+fn is_iso_part(part: &str, units: &str) -> bool {
+    part.chars().all(|char| is_part_of_number(char) || units.contains(char))
+        && part.chars().last().is_none_or(|last| units.contains(last))
+}
+
+/// Parses a date and time in RFC 3339. It must have its offset, as the time zones of machines differ.
 pub fn timestamp(text: &str) -> Result<SystemTime, &'static str> {
     let expected = "expected a time before the year 9999 in RFC 3339, with Z or an offset as in 2027-01-31T13:00:00+01:00";
     let time: jiff::Timestamp = text.trim().parse().map_err(|_| expected)?;
-    Ok(UNIX_EPOCH + Duration::from_millis(time.as_millisecond().try_into().unwrap_or(0)))
+    // A time before 1970 counts as the epoch.
+    let millis = u64::try_from(time.as_millisecond()).unwrap_or(0);
+    Ok(UNIX_EPOCH + Duration::from_millis(millis))
 }
 
 /// Parses the first and the longest delay of a backoff, such as `1m..1d`. A single time stands for both.
@@ -84,11 +96,10 @@ pub fn backoff(text: &str) -> Result<RangeInclusive<Duration>, String> {
 
 /// Parses a limit, such as a number of attempts.
 pub fn positive(text: &str) -> Result<u32, &'static str> {
-    text.trim()
-        .parse()
-        .ok()
-        .filter(|number| *number > 0)
-        .ok_or("expected a number from 1 to 4294967295")
+    match text.trim().parse::<u32>() {
+        Ok(0) | Err(_) => Err("expected a number from 1 to 4294967295"),
+        Ok(number) => Ok(number),
+    }
 }
 
 /// Parses a rate, such as `10/s` or `500/15m`.
@@ -96,12 +107,15 @@ pub fn rate(text: &str) -> Result<(u32, Duration), String> {
     let expected = "expected a number above 0 and a time, such as 10/s or 500/15m";
     let (jobs, per) = text.split_once('/').ok_or(expected)?;
     let jobs = positive(jobs).map_err(|_| expected)?;
-    let one = if per.trim_start().starts_with(char::is_alphabetic) {
-        "1"
+
+    // A unit without a number, as in `10/s`, stands for one of that unit.
+    let is_bare_unit = per.trim_start().starts_with(char::is_alphabetic);
+    let period = if is_bare_unit {
+        duration(&format!("1{per}"))?
     } else {
-        ""
+        duration(per)?
     };
-    Ok((jobs, duration(&format!("{one}{per}"))?))
+    Ok((jobs, period))
 }
 
 /// Parses the id of a job, which may be written as a uuid.

@@ -1,3 +1,5 @@
+//! Opens a node's port before the node starts, and lends the listener to each attempt to start it.
+
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -16,32 +18,43 @@ use parking_lot::Mutex;
 #[derive(Debug)]
 pub(crate) struct PreboundTransport {
     transport: Arc<dyn Transport>,
-    port: Weak<Port>,
+    slot: Weak<ListenerSlot>,
 }
 
-/// Holds the listener while no node has it. As long as this exists, a node that has failed to start leaves its port
-/// open for the next attempt.
-pub(crate) type Port = Mutex<Option<Box<dyn Listener>>>;
+/// What [`PreboundTransport::listen`] returns.
+pub(crate) struct Prebound {
+    pub(crate) transport: Arc<PreboundTransport>,
+    /// The only strong reference to the slot.
+    pub(crate) slot: Arc<ListenerSlot>,
+    /// The address on which the transport listens.
+    pub(crate) local: Addr,
+}
 
-/// The listener of a node.
+/// Holds the listener while no node has it. As long as the slot exists, a node that has failed to start leaves its port
+/// open for the next attempt.
+pub(crate) type ListenerSlot = Mutex<Option<Box<dyn Listener>>>;
+
+/// The listener while a node has it. When dropped, it returns to its slot if that still exists, and closes otherwise.
 #[derive(Debug)]
 struct LentListener {
     /// `None` only while it is dropped.
     listener: Option<Box<dyn Listener>>,
     local: Addr,
-    port: Weak<Port>,
+    slot: Weak<ListenerSlot>,
 }
 
 impl PreboundTransport {
-    /// Starts listening, and returns the transport, its port and the address of that.
+    /// Starts listening at this address.
     pub(crate) async fn listen(
         transport: Arc<dyn Transport>,
         at: &Addr,
-    ) -> Result<(Arc<Self>, Arc<Port>, Addr), StartError> {
+    ) -> Result<Prebound, StartError> {
         let listener = listen(&*transport, at).await?.map_err(StartError::Listen)?;
         let local = listener.local_addr();
-        let port = Arc::new(Mutex::new(Some(listener)));
-        Ok((Arc::new(Self { transport, port: Arc::downgrade(&port) }), port, local))
+
+        let slot = Arc::new(Mutex::new(Some(listener)));
+        let transport = Arc::new(Self { transport, slot: Arc::downgrade(&slot) });
+        Ok(Prebound { transport, slot, local })
     }
 }
 
@@ -53,20 +66,27 @@ async fn listen(
     at: &Addr,
 ) -> Result<Result<Box<dyn Listener>, Error>, StartError> {
     let mut listening = transport.listen(at);
-    let listened = poll_fn(|cx| {
-        let polled = catch_unwind(AssertUnwindSafe(|| listening.as_mut().poll(cx)));
-        polled.map_or_else(|panic| Poll::Ready(Err(panic)), |polled| polled.map(Ok))
-    });
+    let listened =
+        poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| listening.as_mut().poll(cx))) {
+            Ok(polled) => polled.map(Ok),
+            Err(panic) => Poll::Ready(Err(panic)),
+        });
     let panic = match listened.await {
         Ok(listener) => return Ok(listener),
         Err(panic) => panic,
     };
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or(panic.downcast_ref::<String>().map(String::as_str)).unwrap_or_default();
-    let missing = match text {
-        text if text.contains("enable_io") => "it has no I/O: build it with `enable_all`",
-        text if text.contains("enable_time") => "it has no timer: build it with `enable_all`",
-        _ => resume_unwind(panic),
+
+    // Only the message tells tokio's panics from any other, which must go on unwinding.
+    let message = match panic.downcast_ref::<&str>() {
+        Some(literal) => *literal,
+        None => panic.downcast_ref::<String>().map_or("", String::as_str),
+    };
+    let missing = if message.contains("enable_io") {
+        "it has no I/O: build it with `enable_all`"
+    } else if message.contains("enable_time") {
+        "it has no timer: build it with `enable_all`"
+    } else {
+        resume_unwind(panic)
     };
     Err(StartError::Runtime { missing })
 }
@@ -79,10 +99,11 @@ impl Transport for PreboundTransport {
 
     /// Returns the listener that was created before the node started. Fails while a node has it.
     async fn listen(&self, at: &Addr) -> Result<Box<dyn Listener>, Error> {
-        let listener = self.port.upgrade().and_then(|port| port.lock().take());
-        let listener = listener.ok_or_else(|| Error::new(ErrorKind::InUse, "listen at", at))?;
+        let Some(listener) = self.slot.upgrade().and_then(|slot| slot.lock().take()) else {
+            return Err(Error::new(ErrorKind::InUse, "listen at", at));
+        };
         let local = listener.local_addr();
-        Ok(Box::new(LentListener { listener: Some(listener), local, port: self.port.clone() }))
+        Ok(Box::new(LentListener { listener: Some(listener), local, slot: self.slot.clone() }))
     }
 
     async fn dial(&self, to: &Addr) -> Result<Connection, Error> {
@@ -97,18 +118,15 @@ impl Listener for LentListener {
     }
 
     async fn accept(&mut self) -> Result<Incoming, Error> {
-        self.listener
-            .as_mut()
-            .expect("it is taken only when this is dropped")
-            .accept()
-            .await
+        let listener = self.listener.as_mut().expect("it is taken only when this is dropped");
+        listener.accept().await
     }
 }
 
 impl Drop for LentListener {
     fn drop(&mut self) {
-        if let Some(port) = self.port.upgrade() {
-            *port.lock() = self.listener.take();
+        if let Some(slot) = self.slot.upgrade() {
+            *slot.lock() = self.listener.take();
         }
     }
 }

@@ -1,4 +1,6 @@
-use std::net::IpAddr;
+//! Recognizes an address in another spelling, without resolving names.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use dchan_core::Addr;
 
@@ -12,18 +14,23 @@ pub(crate) fn find_same<'a>(addr: &Addr, among: &'a [Addr]) -> Option<&'a Addr> 
 /// Returns whether two hosts are known to be the same: equal IP addresses, equal names, or `localhost` and either
 /// 127.0.0.1 or ::1. Names are not resolved, so `false` does not prove that the hosts differ.
 fn is_same_host(one: &str, other: &str) -> bool {
-    let ip = |host: &str| host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
-    // No other name is resolved.
-    let is_localhost = |ip: IpAddr, host: &str| {
-        let usual = [IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])];
-        usual.contains(&ip) && normalized(host) == "localhost"
-    };
-    match (ip(one), ip(other)) {
+    match (parse_ip(one), parse_ip(other)) {
         (Some(one), Some(other)) => one == other,
         (Some(ip), None) => is_localhost(ip, other),
         (None, Some(ip)) => is_localhost(ip, one),
         (None, None) => normalized(one) == normalized(other),
     }
+}
+
+/// Parses a host that is an IP address. An IPv4 address that is mapped into IPv6 is returned as IPv4.
+fn parse_ip(host: &str) -> Option<IpAddr> {
+    host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
+}
+
+/// Returns whether `host` is the name `localhost`, and `ip` is one of the two addresses that it usually has.
+fn is_localhost(ip: IpAddr, host: &str) -> bool {
+    let is_usual = ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
+    is_usual && normalized(host) == "localhost"
 }
 
 /// Returns the host name in lower case and without a trailing dot.

@@ -14,7 +14,7 @@ use tracing_opentelemetry::{OpenTelemetrySpanExt, SetParentError};
 const KNOWN_FLAGS: TraceFlags = TraceFlags::new(0b11);
 
 /// Enables spans for all nodes in this process. Spans cost almost nothing unless a subscriber records them.
-pub(crate) fn begin() {
+pub(crate) fn enable() {
     set_propagator(&OpenTelemetry);
 }
 
@@ -29,9 +29,11 @@ impl Propagator for OpenTelemetry {
             report_missing_layer(span.set_parent(Context::new()));
             return None;
         }
-        let (trace, span) = (context.trace_id(), context.span_id());
+
+        let trace_id = context.trace_id();
+        let span_id = context.span_id();
         let flags = context.trace_flags() & KNOWN_FLAGS;
-        Some(format!("00-{trace}-{span}-{flags:02x}"))
+        Some(format!("00-{trace_id}-{span_id}-{flags:02x}"))
     }
 
     fn set_parent(&self, span: &Span, traceparent: &str) {
@@ -43,15 +45,16 @@ impl Propagator for OpenTelemetry {
     }
 
     fn tracestate(&self, span: &Span) -> Option<String> {
-        Some(span.context().span().span_context().trace_state().header())
-            .filter(|state| !state.is_empty())
+        let state = span.context().span().span_context().trace_state().header();
+        if state.is_empty() { None } else { Some(state) }
     }
 
     fn set_parent_with_state(&self, span: &Span, traceparent: &str, tracestate: Option<&str>) {
-        if let Some(parent) = parse(traceparent).map(|parent| with_state(&parent, tracestate)) {
-            let parent = Context::new().with_remote_span_context(parent);
-            report_missing_layer(span.set_parent(parent));
-        }
+        let Some(parent) = parse(traceparent) else {
+            return;
+        };
+        let context = Context::new().with_remote_span_context(with_state(&parent, tracestate));
+        report_missing_layer(span.set_parent(context));
     }
 
     fn add_link_with_state(&self, span: &Span, traceparent: &str, tracestate: Option<&str>) {
@@ -71,18 +74,26 @@ fn report_missing_layer(set: Result<(), SetParentError>) {
     }
 }
 
-/// Parses a `traceparent` header, or returns `None` if it is invalid. Later versions of the header may have more
-/// fields.
+/// Parses a `traceparent` header, or returns `None` if it is invalid.
 fn parse(traceparent: &str) -> Option<SpanContext> {
     let mut fields = traceparent.split('-');
-    let mut field = |len| fields.next().filter(|field| is_lower_hex(field, len));
-    let (version, trace, span, flags) = (field(2)?, field(32)?, field(16)?, field(2)?);
-    if version == "ff" || version == "00" && fields.next().is_some() {
+    let mut next_field = |len| fields.next().filter(|field| is_lower_hex(field, len));
+    let version = next_field(2)?;
+    let trace_id = next_field(32)?;
+    let span_id = next_field(16)?;
+    let flags = next_field(2)?;
+
+    // W3C Trace Context forbids the version `ff`. Only versions after `00` may have more fields.
+    let has_more_fields = fields.next().is_some();
+    if version == "ff" || (version == "00" && has_more_fields) {
         return None;
     }
+
     let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & KNOWN_FLAGS;
-    let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
-    let context = SpanContext::new(trace, span, flags, true, TraceState::default());
+    let trace_id = TraceId::from_hex(trace_id).ok()?;
+    let span_id = SpanId::from_hex(span_id).ok()?;
+    let context = SpanContext::new(trace_id, span_id, flags, true, TraceState::default());
+    // An id that consists of zeros is invalid.
     context.is_valid().then_some(context)
 }
 

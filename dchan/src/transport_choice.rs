@@ -1,3 +1,5 @@
+//! Which transport a builder will use, and the security settings of the built-in transports.
+
 use std::sync::Arc;
 
 use dchan_core::Transport;
@@ -54,22 +56,21 @@ mod built_in {
 
     impl BuiltInTransport {
         /// Creates the transport.
-        pub(crate) fn build(
-            self,
-            TransportSecurity { tls, insecure }: TransportSecurity,
-        ) -> Arc<dyn Transport> {
+        pub(crate) fn build(self, security: TransportSecurity) -> Arc<dyn Transport> {
             // Both transports have these methods, but share no trait for them.
             macro_rules! secured {
                 ($transport:expr) => {{
-                    let transport = $transport;
-                    let transport = if insecure { transport.insecure() } else { transport };
-                    Arc::new(if let Some(tls) = tls {
-                        transport.tls(tls)
-                    } else {
-                        transport
-                    })
+                    let mut transport = $transport;
+                    if security.insecure {
+                        transport = transport.insecure();
+                    }
+                    if let Some(tls) = security.tls {
+                        transport = transport.tls(tls);
+                    }
+                    Arc::new(transport)
                 }};
             }
+
             match self {
                 #[cfg(feature = "grpc")]
                 Self::Grpc => secured!(dchan_transport_grpc::GrpcTransport::new()),
@@ -92,6 +93,7 @@ mod built_in {
             let host = me.host();
             match &self.tls {
                 Some(tls) if tls.is_for(host) || tls.is_for_any_host(cluster) => Ok(()),
+                // A certificate that names no host is one for any host, but of another cluster.
                 Some(tls) if tls.names().is_empty() => Err(StartError::CertificateCluster {
                     certified: tls.clusters(),
                     cluster: cluster.to_owned(),

@@ -1,3 +1,7 @@
+//! Validates the addresses that a builder was given.
+//!
+//! Errors call the list of founders `peers`, after the method `Builder::peers`.
+
 use dchan_core::{Addr, ConfigError};
 
 use super::{Builder, JoinMode};
@@ -9,7 +13,8 @@ use crate::{StartError, same_addr::find_same};
 pub(super) struct CheckedAddrs {
     pub(super) listen: Addr,
     pub(super) advertise: Option<Addr>,
-    pub(super) peers: Vec<Addr>,
+    /// The founders as they were listed, which may or may not include this node.
+    pub(super) founders: Vec<Addr>,
     /// Whether the node joins as a non-voting member instead of being a founder.
     pub(super) joins: bool,
 }
@@ -19,50 +24,68 @@ impl Builder {
     /// whether the node is a founder.
     pub(super) fn check_addrs(&self) -> Result<CheckedAddrs, StartError> {
         let listen = parse("listen", self.listen.as_deref().unwrap_or_default())?;
-        let advertise = self.advertise.as_deref().map(|addr| parse("advertise", addr));
-        let advertise: Option<Addr> = advertise.transpose()?;
-        match &advertise {
-            None if is_wildcard(&listen) => {
-                let found = format!("missing, and the node listens at {listen}");
-                let expected = "an address that others can reach";
-                return Err(ConfigError::new("advertise", found, expected).into());
-            }
-            Some(addr) if is_wildcard(addr) || addr.port() == 0 => {
-                let expected = "an address that others can reach";
-                return Err(ConfigError::new("advertise", addr.as_str(), expected).into());
-            }
-            _ => {}
+        let advertise = self.parse_advertise()?;
+        check_reachable(&listen, advertise.as_ref())?;
+
+        let founders = self.parse_founders()?;
+        if let Some(founder) = founders.iter().find(|founder| founder.port() == 0) {
+            return Err(ConfigError::new("peers", founder.as_str(), "ports from 1 to 65535").into());
         }
-        let peers: Result<Vec<Addr>, _> = self.peers.iter().map(|p| parse("peers", p)).collect();
-        let peers = peers?;
-        if let Some(peer) = peers.iter().find(|peer| peer.port() == 0) {
-            return Err(ConfigError::new("peers", peer.as_str(), "ports from 1 to 65535").into());
-        }
-        if self.joins != JoinMode::Never && peers.is_empty() {
+        if self.join_mode != JoinMode::Never && founders.is_empty() {
             return Err(ConfigError::new("peers", "empty", "the founders to join").into());
         }
+
+        // The node looks for itself in the list, and prefers an entry with exactly its own spelling.
         let me = advertise.as_ref().unwrap_or(&listen);
-        let listed = peers.iter().find(|peer| *peer == me).or_else(|| find_same(me, &peers));
-        if let Some(listed) = listed.filter(|_| self.joins == JoinMode::Always) {
+        let listed = founders
+            .iter()
+            .find(|founder| *founder == me)
+            .or_else(|| find_same(me, &founders));
+        if self.join_mode == JoinMode::Always
+            && let Some(listed) = listed
+        {
             let expected = "only other nodes, as this one joins: a founder starts without `join`";
             return Err(ConfigError::new("peers", listed.as_str(), expected).into());
         }
-        let joins = self.joins != JoinMode::Never && listed.is_none();
-        // The founders must agree on the spelling of each address.
+        let joins = self.join_mode != JoinMode::Never && listed.is_none();
+
+        // The founders must agree on the spelling of each address, so a listed node advertises that of the list.
         let advertise = listed.cloned().or(advertise);
         #[cfg(any(feature = "grpc", feature = "quic"))]
         if let Some(TransportChoice::BuiltIn(_)) = self.transport {
             let me = advertise.as_ref().unwrap_or(&listen);
-            self.security.check(
-                &self.config.cluster_name,
-                me,
-                [&listen].into_iter().chain(&peers),
-            )?;
+            let others = [&listen].into_iter().chain(&founders);
+            self.security.check(&self.config.cluster_name, me, others)?;
         }
-        Ok(CheckedAddrs { listen, advertise, peers, joins })
+
+        Ok(CheckedAddrs { listen, advertise, founders, joins })
+    }
+
+    pub(super) fn parse_advertise(&self) -> Result<Option<Addr>, StartError> {
+        self.advertise.as_deref().map(|addr| parse("advertise", addr)).transpose()
+    }
+
+    pub(super) fn parse_founders(&self) -> Result<Vec<Addr>, StartError> {
+        self.founders.iter().map(|founder| parse("peers", founder)).collect()
     }
 }
 
+/// Checks that other nodes can dial the address that this node will advertise.
+fn check_reachable(listen: &Addr, advertise: Option<&Addr>) -> Result<(), ConfigError> {
+    let expected = "an address that others can reach";
+    match advertise {
+        None if is_wildcard(listen) => {
+            let found = format!("missing, and the node listens at {listen}");
+            Err(ConfigError::new("advertise", found, expected))
+        }
+        Some(addr) if is_wildcard(addr) || addr.port() == 0 => {
+            Err(ConfigError::new("advertise", addr.as_str(), expected))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Parses an address. `field` is the name of its setting, for the error.
 pub(super) fn parse(field: &'static str, text: &str) -> Result<Addr, StartError> {
     text.parse().map_err(|source| StartError::Addr { field, source })
 }

@@ -1,5 +1,8 @@
-use dchan_core::{Addr, tls::Tls};
+//! The builder's settings for the HTTP server, and the start of that server.
+
 use std::num::NonZeroUsize;
+
+use dchan_core::{Addr, tls::Tls};
 
 use super::{Builder, addrs::parse};
 use crate::{
@@ -11,6 +14,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct HttpSettings {
     addr: Option<String>,
+    /// The setter cannot fail, so the error of an invalid token waits here until the node starts.
     token: Option<Result<Token, &'static str>>,
     is_behind_proxy: bool,
     connections: Option<NonZeroUsize>,
@@ -75,20 +79,24 @@ impl Builder {
         self
     }
 
-    /// Validates the address of the HTTP server and returns the server's settings.
+    /// Validates the address and the token of the HTTP server, and returns the server's settings.
     pub(super) fn http_server(&self) -> Result<ServerToStart, StartError> {
         let at = self.http.addr.as_deref().map(|addr| parse("http", addr)).transpose()?;
         #[cfg(any(feature = "grpc", feature = "quic"))]
         let tls = self.security.tls.clone();
         #[cfg(not(any(feature = "grpc", feature = "quic")))]
         let tls = None;
+
         let is_behind_proxy = self.http.is_behind_proxy;
-        let token = self
-            .http
-            .token
-            .or(is_behind_proxy.then_some(Err("a server behind a proxy needs one")));
-        let token = token.transpose().map_err(|reason| StartError::HttpToken { reason })?;
-        let auth = token.map(|token| Auth { token, is_behind_proxy });
+        let auth = match self.http.token {
+            Some(Ok(token)) => Some(Auth { token, is_behind_proxy }),
+            Some(Err(reason)) => return Err(StartError::HttpToken { reason }),
+            None if is_behind_proxy => {
+                return Err(StartError::HttpToken { reason: "a server behind a proxy needs one" });
+            }
+            None => None,
+        };
+
         Ok(ServerToStart {
             at,
             tls,
@@ -109,9 +117,12 @@ impl ServerToStart {
         let Some(at) = self.at else {
             return starting.await;
         };
+
         let server =
             Server::listen(&at, self.tls, self.cluster, self.auth, self.connections).await?;
+        // A start that is cancelled must leave no server behind.
         let stop_if_dropped = server.stop_if_dropped();
+
         match starting.await {
             Ok(node) => {
                 stop_if_dropped.disarm();

@@ -9,7 +9,7 @@ use dchan_core::{Addr, ConfigError};
 use futures::future::join_all;
 use tokio::net::lookup_host;
 
-use super::{Builder, JoinMode, addrs::parse};
+use super::{Builder, JoinMode};
 use crate::StartError;
 
 /// A founder, and the result of resolving its host.
@@ -24,18 +24,24 @@ impl Builder {
         if self.listen.is_some() {
             return Ok(());
         }
-        let founders: Result<Vec<_>, _> = self.peers.iter().map(|it| parse("peers", it)).collect();
-        let founders = join_all(founders?.into_iter().map(Resolved::new)).await;
-        let advertise = self.advertise.as_deref().map(|it| parse("advertise", it)).transpose()?;
+
+        let founders = self.parse_founders()?;
+        let founders = join_all(founders.into_iter().map(Resolved::new)).await;
+        let advertise = self.parse_advertise()?;
+
+        // A node that finds a founder on its own machine is that founder.
         if advertise.is_none()
-            && self.joins == JoinMode::UnlessFounder
+            && self.join_mode == JoinMode::UnlessFounder
             && let Some((founder, listen)) = own_entry(&founders)?
         {
-            (self.listen, self.advertise) = (Some(listen.to_string()), Some(founder.to_string()));
+            self.listen = Some(listen.to_string());
+            self.advertise = Some(founder.to_string());
             return Ok(());
         }
+
+        let ip = source_ip(founders)?;
         let port = advertise.map_or(0, |addr| addr.port());
-        self.listen = Some(SocketAddr::new(source_ip(founders)?, port).to_string());
+        self.listen = Some(SocketAddr::new(ip, port).to_string());
         Ok(())
     }
 }
@@ -49,41 +55,57 @@ impl Resolved {
     /// Returns where this founder has to listen, or `None` if it is on another machine.
     fn listen_addr(&self) -> Option<SocketAddr> {
         let found = self.found.as_ref().ok()?.iter().copied();
+        // `false` sorts first, so this prefers an address that other machines can reach.
         let own = found.filter(|at| is_local(*at)).min_by_key(|at| at.ip().is_loopback())?;
+
         // Many systems resolve their own name to a loopback address, while other machines resolve it to a real one.
-        let is_shadowed = own.ip().is_loopback() && !self.founder.is_loopback();
-        Some(if is_shadowed {
-            SocketAddr::new(unspecified(own), own.port())
-        } else {
-            own
-        })
+        // The founder then listens on all addresses.
+        if own.ip().is_loopback() && !self.founder.is_loopback() {
+            return Some(SocketAddr::new(unspecified(own), own.port()));
+        }
+        Some(own)
     }
 }
 
-/// Returns the founder that is on this machine, and where it has to listen.
+/// Returns the founder that is on this machine, and where it has to listen. Fails if there are several, or if a founder
+/// that could not be resolved may be the one.
 fn own_entry(founders: &[Resolved]) -> Result<Option<(&Addr, SocketAddr)>, StartError> {
-    let mut own = founders.iter().filter_map(|it| Some((&it.founder, it.listen_addr()?)));
-    let Some(first) = own.next() else {
-        // A founder that joined as a non-voter by mistake would wait for itself forever.
-        return match founders.iter().find_map(|it| Some((it, it.found.as_ref().err()?))) {
-            Some((Resolved { founder, .. }, error)) => Err(StartError::OwnAddr {
-                founder: founder.clone(),
-                source: io::Error::new(error.kind(), error.to_string()),
-            }),
-            None => Ok(None),
+    let mut own: Option<(&Addr, SocketAddr)> = None;
+    for resolved in founders {
+        let Some(listen) = resolved.listen_addr() else {
+            continue;
         };
-    };
-    if let Some((second, _)) = own.find(|(founder, _)| *founder != first.0) {
-        let found = format!("missing, and both {} and {second} are on this machine", first.0);
-        return Err(ConfigError::new("listen", found, "the address of this node").into());
+        let founder = &resolved.founder;
+        match own {
+            None => own = Some((founder, listen)),
+            // The list names the same founder twice.
+            Some((first, _)) if first == founder => {}
+            Some((first, _)) => {
+                let found = format!("missing, and both {first} and {founder} are on this machine");
+                return Err(ConfigError::new("listen", found, "the address of this node").into());
+            }
+        }
     }
-    Ok(Some(first))
+    if own.is_some() {
+        return Ok(own);
+    }
+
+    // A host that could not be resolved may be this machine. A founder that joined as a non-voter by mistake would wait
+    // for itself forever.
+    for Resolved { founder, found } in founders {
+        if let Err(error) = found {
+            let source = io::Error::new(error.kind(), error.to_string());
+            return Err(StartError::OwnAddr { founder: founder.clone(), source });
+        }
+    }
+    Ok(None)
 }
 
-/// Returns the IP address from which this machine reaches the founders. It is a loopback address only if no founder is
-/// reached from another one, because other machines could not dial it.
+/// Returns the IP address from which this machine reaches the founders. A loopback address is the last resort, because
+/// other machines could not dial it.
 fn source_ip(founders: Vec<Resolved>) -> Result<IpAddr, StartError> {
-    let (mut loopback, mut failure) = (None, None);
+    let mut loopback = None;
+    let mut failure = None;
     for Resolved { founder, found } in founders {
         let routes = match found {
             Ok(found) => found.into_iter().map(|to| route(unspecified(to), to)).collect(),
@@ -99,8 +121,12 @@ fn source_ip(founders: Vec<Resolved>) -> Result<IpAddr, StartError> {
             }
         }
     }
-    let no_founders = || ConfigError::new("peers", "empty", "the founders to join").into();
-    loopback.ok_or_else(|| failure.unwrap_or_else(no_founders))
+
+    match (loopback, failure) {
+        (Some(ip), _) => Ok(ip),
+        (None, Some(error)) => Err(error),
+        (None, None) => Err(ConfigError::new("peers", "empty", "the founders to join").into()),
+    }
 }
 
 /// Whether this machine has the address. Binding alone would not show that where non-local binds are allowed.

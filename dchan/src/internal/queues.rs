@@ -11,7 +11,7 @@ use dchan_local_queue::QueueAt;
 
 use crate::{Node, overview::CopyRow};
 
-/// Returns a handle for the own queues of the node `at`, without the replicated ones that it may lead.
+/// Returns a handle for the local queues of the node `at`, without the replicated ones that it may lead.
 pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {
     QueueAt::new(node, at)
 }
@@ -27,7 +27,8 @@ pub async fn find_job(
     queue: &Namespace,
     id: JobId,
 ) -> Result<Option<FoundJob>, QueueError> {
-    Ok(queue_client(node).find(Some(queue.clone()), id).await?.pop())
+    let mut found = queue_client(node).find(Some(queue.clone()), id).await?;
+    Ok(found.pop())
 }
 
 /// Reads a job of a replicated queue.
@@ -50,13 +51,15 @@ pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, Queue
     if !client.is_in_use().await? {
         return Ok(None);
     }
+
     let copies = client.copies().await?;
     Ok(Some((copies.leader, copy_rows(copies.leader, &copies.all))))
 }
 
-/// Returns a handle for a replicated queue, without creating that.
+/// Returns a handle for a replicated queue, without creating the queue.
 pub fn unopened(node: &Node, queue: &Namespace) -> ReplicatedQueue<()> {
-    ReplicatedQueue::new(queue.clone(), (**node).clone(), node.replicated().clone())
+    let core: &dchan_core::Node = node;
+    ReplicatedQueue::new(queue.clone(), core.clone(), node.replicated().clone())
 }
 
 /// Adds an exported job to a replicated queue, and keeps its id taken for the time `remember` after its end. Small jobs
