@@ -71,7 +71,7 @@ impl<C: RaftTypeConfig> AppendEntriesResponse<C> {
     ) -> Option<AppendResult<C>> {
         match self {
             Self::Success => Some(Ok(last)),
-            Self::PartialSuccess(upto) if (prev..=last).contains(&upto) => Some(Ok(upto)),
+            Self::PartialSuccess(upto) if prev <= upto && upto <= last => Some(Ok(upto)),
             Self::PartialSuccess(_) => None,
             Self::Conflict => {
                 // A request that begins at the start of the log has no previous entry that the follower could lack.
