@@ -93,8 +93,12 @@ fn origin_matches_host(headers: &HeaderMap) -> bool {
     let Some(origin) = single_header(headers, ORIGIN) else {
         return false;
     };
-    let origin_host = origin.split_once("://").map(|(_, host)| host);
-    origin_host == single_header(headers, HOST)
+
+    // The origin `null`, as of a sandboxed frame, has no host and matches none.
+    let Some((_scheme, origin_host)) = origin.split_once("://") else {
+        return false;
+    };
+    single_header(headers, HOST) == Some(origin_host)
 }
 
 /// Like [`check_own_origin`], behind proxies that may have changed the `Host` header.
@@ -216,6 +220,9 @@ mod tests {
         ] {
             assert!(is_refused(other), "{other:?}");
         }
+
+        // HTTP/2 has no `Host` header.
+        assert!(check_own_origin(&headers(&[("origin", "null")])).is_err());
     }
 
     #[test]
