@@ -248,7 +248,7 @@ impl Router {
         clones: &mut Vec<T>,
         first_new: LaneId,
     ) -> Option<usize> {
-        let lanes = state.admit_copies_or_ask(first_new)?;
+        let mut lanes = state.admit_copies_or_ask(first_new)?;
 
         let len = u64::from(bytes);
         if let Some(max) = lanes.iter().filter_map(Route::max_message).min()
@@ -256,6 +256,11 @@ impl Router {
         {
             message.fail(EncodeFault::TooLarge { len, max });
             return Some(0);
+        }
+
+        // A receiver without schemas cannot get a type that needs names. That must show before any lane has a copy.
+        if let Some(strictest) = lanes.iter().position(Route::lacks_schemas) {
+            lanes.swap(0, strictest);
         }
 
         let shared = self.share(state, &lanes, message, bytes, mark);
@@ -278,6 +283,8 @@ impl Router {
             if is_put {
                 route.on_copied(mark);
                 copies += 1;
+            } else if message.fault.is_some() {
+                break;
             }
         }
         Some(copies)
@@ -632,6 +639,14 @@ impl Route {
         match self {
             Self::Remote(lane) => lane.read(|out| out.lane.largest()),
             Self::Local(_) => None,
+        }
+    }
+
+    /// Whether the lane is open, and leads to a node whose release knows no schemas.
+    fn lacks_schemas(&self) -> bool {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.lane.is_open() && !out.lane.takes_schemas()),
+            Self::Local(_) => false,
         }
     }
 

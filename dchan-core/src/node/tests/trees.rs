@@ -171,6 +171,31 @@ async fn nodes_of_earlier_versions_get_direct_copies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_broadcast_that_an_earlier_version_cannot_get_reaches_nobody() {
+    #[derive(Clone, Debug, Serialize, serde::Deserialize)]
+    struct Sparse {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<u8>,
+    }
+
+    let mut fleet = Fleet::start(0, |_| {}).await;
+    let mut receivers = Vec::new();
+    for is_old in [false, true, false] {
+        let node = fleet.idle_node(|_| {}).await;
+        if is_old {
+            let lacks = Features::TREE | Features::SCHEMAS | Features::NOTICES;
+            node.inner().shared.features.set(Features::OURS.without(lacks)).unwrap();
+        }
+        receivers.push(node.receiver::<Sparse>("s").await.unwrap());
+    }
+    let sender = fleet.origin.sender::<Sparse>("s").await.unwrap();
+    sender.router().wait_for_receivers(3).await;
+
+    assert!(sender.broadcast(Sparse { note: None }).await.is_err());
+    assert_eq!(sender.router().ledger().accepted, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_without_memory_for_the_stream_gets_direct_copies() {
     let mut fleet = Fleet::start(5, |_| {}).await;
     fleet.add(|config| config.limits.retained = 64 << 10).await;
