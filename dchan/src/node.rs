@@ -435,8 +435,8 @@ impl Node {
         Erased::new(async move {
             #[cfg(feature = "queue")]
             let result = {
-                // The local queues stop delivering jobs. Each farewell is a last exchange with other nodes, which the
-                // core runs as a part of its shutdown.
+                // The local queues stop delivering jobs. The final calls are last exchanges with other nodes, which
+                // the core runs as a part of its shutdown.
                 self.local_queues.stop();
                 let final_calls =
                     vec![self.announcer.final_calls(), self.replicated.begin_shutdown()];
