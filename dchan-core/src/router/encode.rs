@@ -280,20 +280,22 @@ impl ByteSink for RecordWriter<'_> {
 }
 
 /// Marks the thread as encoding until it is dropped, also by a panic.
-struct EncodingGuard;
+struct EncodingGuard {
+    /// The mark to go back to. A `Serialize` that tries to send has its message encoded within its own encoding.
+    outer: Purpose,
+}
 
 impl EncodingGuard {
     /// Marks the thread as encoding for this `purpose`, until the returned value is dropped.
     #[inline]
     fn begin(purpose: Purpose) -> Self {
-        PURPOSE.set(purpose);
-        Self
+        Self { outer: PURPOSE.replace(purpose) }
     }
 }
 
 impl Drop for EncodingGuard {
     #[inline]
     fn drop(&mut self) {
-        PURPOSE.set(Purpose::None);
+        PURPOSE.set(self.outer);
     }
 }

@@ -71,3 +71,18 @@ async fn a_message_meddles() {
 fn a_message_may_meddle_with_its_channel_while_it_is_encoded() {
     takes_no_lock_twice(a_message_meddles);
 }
+
+#[test]
+fn a_tap_lets_no_message_send_while_it_is_encoded() {
+    takes_no_lock_twice(|| async {
+        let (_network, a, b) = two().await;
+        let mut receiver = b.receiver::<Meddler>("n").await.unwrap();
+        let _tap = b.tap::<Meddler>("n").await.unwrap();
+        let sender = a.sender::<Meddler>("n").await.unwrap();
+        super::taps::tapped(&sender, 1).await;
+
+        let means = Arc::new(Means { sender: sender.clone(), permits: Mutex::default() });
+        sender.send(Meddler(0, Some(means))).await.unwrap();
+        assert_eq!(receiver.recv().await.unwrap().unwrap().0, 0);
+    });
+}
