@@ -279,7 +279,12 @@ impl OtherPeers for Peers {
         };
         self.shared.spawn_until_stopped(async move {
             peers.handshake_relayed(connection, from).await;
-            if let Some(peer) = peers.known(from).filter(|peer| peer.is_up()) {
+
+            // A direct connection may have come first, and must not be replaced.
+            if let Some(peer) = peers.known(from)
+                && peer.is_up()
+                && peer.direct_outbox().is_none()
+            {
                 peer.log_relayed(&through);
                 peer.replace_relayed().await;
             }
