@@ -36,7 +36,13 @@ pub(super) async fn remove_silent_nodes(shared: &Shared, raft: &Raft, metrics: &
     };
 
     let replaced = replaced_nodes(shared, &view, members.voter_ids()).await;
-    silent.extend(&replaced);
+    for node in &replaced {
+        // Its lease may have expired too.
+        if !silent.contains(node) {
+            silent.push(*node);
+        }
+    }
+
     let are_removed = remove_from_view(shared, raft, &view, &silent, &replaced).await;
     if !are_removed {
         return;
