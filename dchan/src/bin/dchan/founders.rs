@@ -19,7 +19,7 @@ use crate::{
     node::{NO_LEADER, has_quorum, shut_down, start_built, viewer},
     output::write_to_stdout,
     stderr,
-    stop::Stop,
+    stop::{STOPPED_WITHOUT_ANSWER, Stop},
     table::table,
 };
 
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
         }
         list(&node).await
     };
-    let finished = stop.unless_stopped(changing_and_listing).await;
+    let finished = stop.interrupt(changing_and_listing, STOPPED_WITHOUT_ANSWER).await;
     shut_down(node).await;
 
     let Listing { founders, has_leader, copies } = finished??;

@@ -23,7 +23,7 @@ use crate::{
     node::{shut_down, start_viewer},
     output::write_to_stdout,
     payload::Payload,
-    stop::Stop,
+    stop::{STOPPED_WITHOUT_ANSWER, Stop},
     table::table,
 };
 
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: ScheduleArgs, stop: Stop) -> Result<Exit, Failure>
     };
 
     let node = start_viewer(&args.node, &stop).await?;
-    let finished = stop.unless_stopped(execute(&node, &args, declaration)).await;
+    let finished = stop.interrupt(execute(&node, &args, declaration), STOPPED_WITHOUT_ANSWER).await;
     shut_down(node).await;
 
     let text = finished??;

@@ -14,6 +14,10 @@ use crate::{
 /// How long a command may take to stop gracefully after its `--timeout`.
 const GRACE: Duration = Duration::from_secs(3);
 
+/// The error of a command that is stopped while it may be changing the cluster.
+pub(crate) const STOPPED_WITHOUT_ANSWER: &str =
+    "stopped before the answer came: a change may still take effect";
+
 /// Tells a command when to stop gracefully, and when at once. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop {
