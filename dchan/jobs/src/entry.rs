@@ -6,6 +6,10 @@
 //!
 //! Entries and checkpoints are encoded by position. No type here may change, and a new variant belongs to a new
 //! format. The queues begin in format 1. The leader commits the first entry of a later one when a request needs it.
+//!
+//! A *blob* is a payload that Raft keeps on the disk. Some jobs come from a *local queue*, which is on the disk of one
+//! node. A *receipt* in the state records each such job, and each pause from there, so that it is taken over only once.
+//! A *keeper* is a node that stores the pushes of other nodes in its local queues.
 
 pub(crate) mod backup;
 
@@ -142,7 +146,8 @@ pub(crate) struct BundleId {
     pub(crate) session: u64,
     /// Counts the bundles of the session.
     pub(crate) sequence: u64,
-    /// A number of entries that had been applied before the bundle was first sent.
+    /// A number of entries that had been applied before the bundle was first sent. If the state does not know the
+    /// session, but has evicted none that was used after that entry, the bundle is no repeat.
     pub(crate) seen: u64,
 }
 
@@ -286,7 +291,7 @@ pub struct NewJob {
     pub id: JobId,
     pub delay: Millis,
     pub unique: Option<Box<str>>,
-    /// How long the id stays taken after the job is over.
+    /// How long the id stays taken after the job is over. With 0, it is free at once.
     pub remember: Millis,
     /// The parts that precede the payload, if the job is large.
     pub upload: Option<Upload>,
@@ -317,7 +322,8 @@ pub struct Past {
 pub enum Arrival {
     /// The job moves from a disk, and does not overtake the job `after`. Its receipt stays for the time `keep`.
     Moved { origin: Origin, after: Option<Origin>, keep: Millis },
-    /// A keeper passes a push on. It is a duplicate if a job with its id has arrived `within` this time.
+    /// A keeper passes a push on. It is a duplicate if a job with its id has arrived `within` this time. `is_repeat`
+    /// says that the pusher is retrying, so such a job is its own.
     PassedOn { origin: Origin, within: Millis, is_repeat: bool },
 }
 
@@ -359,9 +365,11 @@ pub struct Settings {
 /// The jobs that a change of many jobs has yet to look at. Such a change takes several entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
+    /// The number of the next job to look at.
     pub(crate) first: JobNumber,
+    /// The jobs from this number on were pushed after the change began, and are left out.
     pub(crate) end: JobNumber,
-    /// For a change by reason, the time after which a job must not have failed.
+    /// For a change by reason, the time after which a job must not have failed. Any other change has `Millis::MAX`.
     pub(crate) failed_until: Millis,
 }
 
@@ -390,7 +398,8 @@ pub enum Outcome {
     TooLarge {
         limit: u64,
     },
-    /// The parts of a large job have expired before its push.
+    /// The parts of a large job have expired before its push. A step with `NO_PAYLOAD` that finds no duplicate has this
+    /// outcome too.
     PartsMissing,
     /// The disks or the memory of the founders are too full.
     Full,

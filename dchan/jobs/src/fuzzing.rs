@@ -34,6 +34,7 @@ pub fn queue_requests(data: &[u8]) {
         input = Input::new(rest);
         member.now += Duration::from_secs(step.into());
         drop(decode::<Answer>(message));
+        // `step` is the seconds that pass. Its highest values also stand for full disks.
         let proposed = decode(message)
             .and_then(|request| propose(&member.state, request, step > 240, member.now));
         let Some((command, payloads)) = proposed else {

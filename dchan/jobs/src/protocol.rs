@@ -5,6 +5,9 @@
 //!
 //! A leader ignores a field that it does not know, and fails on such a variant. So what needs a later format
 //! travels in variants that the releases before that format lack.
+//!
+//! A *format* is a version of the log (`entry::Format`). A *service* is the number under which a node takes one kind of
+//! calls. Each admits only so many calls at a time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

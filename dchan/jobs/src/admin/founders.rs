@@ -1,4 +1,8 @@
 //! Changes the founders so that the replicated queues can follow, and waits until they have.
+//!
+//! The founders are the voters of the cluster's membership. The queues have a Raft group of their own, with a *copy* on
+//! each founder. They *move* after a change: the copy on a new founder catches up and gets its vote, and that of a
+//! former founder loses it.
 
 use std::{collections::BTreeSet, time::Duration};
 

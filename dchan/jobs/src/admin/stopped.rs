@@ -128,6 +128,8 @@ impl StoppedQueues {
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
 
         let state = self.0.state();
+        // A worker may have had this last attempt. `describe_for_export` turns a running last attempt into a failed
+        // job.
         let shown = if state.is_last_loan(number, job) {
             JobState::Running
         } else {

@@ -1,4 +1,7 @@
 //! Opens a replicated queue: checks its options, and sends those that are set to the leader.
+//!
+//! The options travel as three commands: the *settings* (attempts, backoff, `keep_outcomes`), the *limits* on running
+//! jobs (`at_once`, `rate` and those for groups), and the *bound* on unfinished jobs (`at_most`).
 
 use std::{
     fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, pin::Pin, sync::Arc,
@@ -196,6 +199,7 @@ impl Opening {
                 client.warn(&name, warnings::KEEPS_NO_OUTCOMES);
             }
 
+            // If the local queues of this name are paused in the whole cluster, this creates the queue as a paused one.
             inherit_pause(client, &*self.local, &name).await?;
 
             // An older founder refuses a command that needs a later format. Such commands come first, so that a refusal

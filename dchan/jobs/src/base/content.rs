@@ -1,4 +1,4 @@
-//! The content of a job as the group stores it: its headers, its schema and its value, in one string of bytes.
+//! The content of a job as the Raft group stores it: its headers, its schema and its value, in one string of bytes.
 
 use bytes::Bytes;
 use dchan_core::{Headers, StoredMessage};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A duration or a time of the group, in milliseconds.
+/// A duration or a time on the clock of the Raft group, in milliseconds.
 pub type Millis = u64;
 
 /// Converts a duration, and rounds it up.

@@ -16,8 +16,8 @@ const UNREADABLE_BACKOFF: ExponentialBackoff =
 /// are still in the queue.
 #[derive(Default)]
 pub struct Redeliveries {
-    /// Jobs whose lost worker may still acknowledge them. Each has its stamp, because a later job
-    /// may reuse the id.
+    /// Jobs whose lost worker may still acknowledge them. Each has its *stamp*, a number that tells it from a later job
+    /// with the same id. The leader of replicated queues passes the job's number, and not the stamp of its loan.
     lost: HashMap<JobId, (Option<u64>, LentJob)>,
     /// For each job, the number of consecutive times that no worker could decode it.
     unreadable: HashMap<JobId, u32>,

@@ -1,4 +1,7 @@
 //! What operators ask of the replicated queues: whether there are any, how far their copies are, exports and imports.
+//!
+//! A *copy*, or *replica*, is one node's log and state of all queues. A node that has one is a *member* of their Raft
+//! group. A founder is *listed* while it is in the view.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -64,6 +67,7 @@ impl Client {
         let answers = join_all(asked).await;
         for (founder, answer) in listed.iter().zip(answers) {
             let reason = match answer {
+                // The founder knows that the cluster has the group, even if it has no copy itself.
                 Ok(Status { is_known: true, .. }) => return Ok(true),
                 Ok(Status { fault, .. }) => fault,
                 // A founder without this service has no replica.

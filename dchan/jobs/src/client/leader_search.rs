@@ -2,6 +2,9 @@
 //!
 //! The search begins with the last leader, and follows the redirects of the nodes that it asks. In one *round*, it asks
 //! each node that may lead once. While a node is slow to answer, it *probes* the others, in case that node is frozen.
+//!
+//! The nodes that may lead are the *founders* (the Raft voters) and the *members*, which the view shows with a copy of
+//! the queues. A *process* is one run of a node's program, and is named by its `Boot`.
 
 use std::{collections::BTreeMap, future::pending, time::Duration};
 
@@ -118,6 +121,7 @@ impl LeaderSearch {
                     // The successor is asked next, even if it has been asked in this round or has failed lately.
                     asked.retain(|other| *other != successor);
                     self.failures.lock().retain(|process, _| Some(*process) != self.process_of(successor));
+                    // This stands in for a redirect from the silent node. The reason of a redirect is never shown.
                     Ok(Answer::NotLeader { leader: Some(successor), reason: String::new() })
                 }
             };

@@ -2,6 +2,10 @@
 //!
 //! A *command* changes a queue. It goes through the `session`, which makes it take effect once. A *query* changes nothing,
 //! so it goes straight to `leader_search`, which repeats any request until a leader has answered.
+//!
+//! A *bundle* is the commands that the session sends in one request. A job above `PART_LEN` is *large*: its first
+//! *parts* are uploaded before its push. A *format* is a version of the log. The first command that needs a later one
+//! switches all queues to it for good, and is refused while any founder is too old for it.
 
 mod ends;
 mod inspect;
@@ -84,6 +88,7 @@ pub enum ClientError {
 }
 
 impl Client {
+    /// Creates the client, and starts the task that stops the jobs which have gone on without their worker (`orphans`).
     /// Call it in the node's runtime.
     pub fn new(node: &Node) -> Self {
         let node = node.that_lets_stop();
@@ -345,6 +350,7 @@ impl Client {
         match self.submit(queue, Action::RunSchedule(name.into(), id)).await? {
             Outcome::Added => Ok(Some(PushOutcome::Added(id))),
             Outcome::Known { id, state } => Ok(Some(PushOutcome::Known { id, state })),
+            // `Changed`, with no job, is the answer if the queue has no such schedule.
             Outcome::Changed { .. } | Outcome::NoQueue => Ok(None),
             _ => Err(ClientError::unexpected()),
         }
@@ -457,7 +463,8 @@ impl Client {
         self.submit(queue, Action::Adopt(settings, pause)).await.map(drop)
     }
 
-    /// Lets the receipts of moved jobs expire after the time `keep`.
+    /// Lets the receipts of moved jobs expire after the time `keep`. A receipt keeps a job from a local queue from
+    /// being added twice, so call this once the jobs are gone from their disk.
     pub async fn release(
         &self,
         queue: &Namespace,
@@ -481,7 +488,8 @@ impl Client {
         self.ask(Request::Outcomes(outcomes)).await.map(drop)
     }
 
-    /// Adds a command to the next bundle at once. The future is small, so it needs no box.
+    /// Adds a command to the next bundle at once, even before the future is polled. The outcomes that mean a refusal
+    /// become errors. The future is small, so it needs no box.
     pub(crate) fn submit(
         &self,
         queue: &Namespace,

@@ -3,6 +3,10 @@
 //! A leader gives a job to another worker once the first one is cut off or frozen. If the first one returns, it has
 //! an *orphan*: a running job whose lane is lost. Its node asks the leader about each orphan, and stops the handler only
 //! if the leader knows that the loan is *void*: the job is done, is cancelled, or is at another worker.
+//!
+//! A *lane* is the stream over which one worker gets jobs from the leader. The host calls the jobs of replicated queues
+//! *fenced*: each has the fence of its leader, a number that rises with each new leader. A *stamp* identifies one loan
+//! of a job.
 
 use std::{sync::Arc, time::Duration};
 

@@ -3,6 +3,10 @@
 //! A *bundle* is the commands that travel in one request. A *session* numbers its bundles, and has only one of them in
 //! flight, so the founders recognise a repeat by its number (`state/sessions`). The commands that are submitted meanwhile
 //! wait for the next bundle, and share its commit.
+//!
+//! The founders forget sessions that are long unused. So each bundle also has `seen`, the number of log entries as of
+//! the session's last answer, or 0 before the first. If they have forgotten no session that was used after that entry,
+//! a bundle from an unknown session cannot be a repeat.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -27,7 +31,8 @@ use crate::{
 /// How often the sending task yields without getting a command, before it stops waiting for the callers of its last bundle.
 const MAX_IDLE_YIELDS: usize = 4;
 
-/// How long a command waits for a cancelled job that is in its way.
+/// How long a command waits for a cancelled job that is in its way. Such a job keeps its id, and keeps its queue from
+/// being deleted, until its worker has stopped it.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The range of the pause before a command is repeated that waits for a cancelled job. Each repeat costs a commit.
 const MIN_REPEAT_PAUSE: Duration = Duration::from_millis(50);
@@ -59,8 +64,8 @@ struct Waiting {
     commands: VecDeque<(Command, Caller)>,
     /// The id of the last bundle. It is `None` while the sending task runs, which has the id for that time.
     last_id: Option<BundleId>,
-    /// The format that the queues are known to have. Commands that need a later one get bundles of their own, because a
-    /// bundle is refused as a whole.
+    /// The format (version of the log) that the queues are known to have. Commands that need a later one get bundles of
+    /// their own, because a bundle is refused as a whole while any founder is too old for that format.
     format: Format,
 }
 

@@ -1,6 +1,10 @@
 //! Admission control for one entry: decides which pushes, ticks and schedules the founders have memory and disk space for.
 //!
 //! [`Capacity`] has the rule for each of the two resources.
+//!
+//! The *founders* are the nodes that each keep a copy of all queues. A *tick* adds the job of a schedule that is due. A
+//! *reason* is either the text that tells a client why it is refused (`Reasons`), or the error of a failed attempt,
+//! which stays with its job and so takes memory (`fit_reason`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +54,9 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Judges a push to the queue with this name and number. `is_held` tells whether a job is lent, but at no worker.
-    pub(super) fn push(
+    /// Decides on a push, and counts the memory of an accepted job against the later pushes of this entry. `queue` is
+    /// `None` if the queue does not exist yet. `is_held` tells whether a job is lent, but at no worker.
+    pub(super) fn admit_push(
         &mut self,
         name: &Namespace,
         queue: Option<QueueNumber>,
@@ -61,27 +66,29 @@ impl<'a> Admission<'a> {
     ) -> Decision {
         if self.admits(queue) {
             if let Some(memory) = &mut self.memory {
-                memory.take(queue, usage::of_push(job, options));
+                memory.add_usage(queue, usage::of_push(job, options));
             }
             self.pushed_to.insert(queue);
             return Decision::Accept;
         }
 
-        // A job that takes the place of another one does not make the queue grow. But full disks cannot even hold
-        // both for a moment.
-        let holder = queue
+        // A push with `replaces` removes the job that has its unique key, if that job is waiting, delayed or held. The
+        // queue then does not grow. A running or failed job would stay, and only lose the key. Full disks cannot even
+        // hold both jobs for a moment.
+        let key_holder = queue
             .zip(job.unique.as_deref())
             .and_then(|(queue, key)| self.state.jobs().by_key(queue, key));
         let is_replaceable =
-            holder.is_some_and(|(number, holder)| holder.is_replaceable(|| is_held(number)));
+            key_holder.is_some_and(|(number, holder)| holder.is_replaceable(|| is_held(number)));
         if options.replaces && is_replaceable && self.full.is_none() {
             self.pushed_to.insert(queue);
             return Decision::Accept;
         }
 
-        // A duplicate needs no space, and its client must learn that the job is there.
-        self.refuse(name);
-        if holder.is_some() || self.may_be_known(queue, job) {
+        // The push must add no job. But a duplicate needs no space, and its client must learn that the job is there, so
+        // a possible duplicate is still committed. Its client gets the reason only if it turns out to be a new job.
+        self.note_refusal(name);
+        if key_holder.is_some() || self.may_be_known(queue, job) {
             Decision::OnlyIfKnown
         } else {
             Decision::Refuse
@@ -99,7 +106,8 @@ impl<'a> Admission<'a> {
         // would cost each push, and few entries both accept and refuse jobs of one queue.
         let may_be_in_entry = self.pushed_to.contains(&queue);
 
-        // A job from the disk of a node may have arrived before, which its receipt shows.
+        // A job with an `arrival` comes from the local queue of a node, which may have sent it before. The state keeps
+        // a receipt for each such job, and applying the push looks for that.
         is_stored || may_be_in_entry || job.arrival.is_some()
     }
 
@@ -114,7 +122,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Notes why a queue is not admitted, for the answer to its client.
-    pub(super) fn refuse(&mut self, name: &Namespace) {
+    pub(super) fn note_refusal(&mut self, name: &Namespace) {
         if self.reasons.contains_key(name) {
             return;
         }
@@ -145,7 +153,7 @@ impl<'a> Admission<'a> {
         }
 
         if memory.admits_reason(job.queue) {
-            memory.take(Some(job.queue), usage::of_reason(reason));
+            memory.add_usage(Some(job.queue), usage::of_reason(reason));
         } else {
             *reason = REASON_NOT_STORED.into();
         }

@@ -1,4 +1,9 @@
 //! What the leader knows beyond the replicated state. It is forgotten when the term ends.
+//!
+//! - A *held* job is lent, and not handed out to a worker yet.
+//! - To *settle* a loan is to put its end into `outcomes`, from where the proposer takes it into an entry.
+//! - To *give back* a held job settles its loan without an attempt, so that the job waits again.
+//! - The *entry in flight* is the one entry that is proposed, and not applied yet.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -84,7 +89,10 @@ impl Agenda {
         agenda
     }
 
-    /// Brings the rates of a queue's groups up to date. Returns whether that is news for the proposer.
+    /// Brings the rates of a queue's groups up to date: marks the groups that must wait for their rate so that they get
+    /// no loans, unmarks those whose time has come, and lets their jobs be handed out again. If the rate itself has
+    /// changed, this gives back all held jobs that have a group. Returns whether the proposer must be woken to lend
+    /// more.
     pub(super) fn pace(
         &mut self,
         state: &mut PacedState<'_>,
@@ -178,7 +186,8 @@ impl Agenda {
         jobs.len()
     }
 
-    /// Applies the retry policy of a job to its failed attempt.
+    /// Settles the loan of a job whose attempt has failed. Its retry policy decides whether it is retried, or has
+    /// failed for good.
     pub(super) fn fail_attempt(
         &mut self,
         state: &State,
@@ -197,6 +206,7 @@ impl Agenda {
         let reason = truncated(failure.reason(), MAX_REASON_LEN);
         let policy = state.retry_policy(number, job);
         let back = match policy.decide(failure, attempt, fastrand::f64()) {
+            // The worker has snoozed the job or was interrupted, which uses no attempt.
             Retry::After(delay) if !policy.counts(failure, attempt) => {
                 Return::Snoozed { delay: millis(delay) }
             }

@@ -2,6 +2,8 @@
 //!
 //! A snapshot pins the old version of whatever the queues change meanwhile, which the state does not count. So the task
 //! also measures that, and ends the backup before it takes the leader beyond its limit on memory.
+//!
+//! A *snapshot* is a copy-on-write copy of the queues at one moment. A *frame* is its next records, of about 192 KiB.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -112,6 +112,7 @@ fn view(lending: &Lending, state: &State, number: JobNumber, now: Millis) -> Opt
 
     Some(JobView {
         job: describe(state, number, job, lending.state_of(number, job), now),
+        // `u32::MAX` attempts mean that the job never gives up.
         max_attempts: Some(state.retry_policy(number, job).attempts)
             .filter(|most| *most < u32::MAX),
         runtime: lending.loans.running_since(number).map(raft_time).map(since),

@@ -2,6 +2,9 @@
 //!
 //! From seven eighths of the capacity on, the *large* queues are refused: those that hold more than a sixteenth of it. The
 //! last eighth is the *reserve* of the small queues, so that a runaway producer stops only its own queue.
+//!
+//! The *capacity* of the memory is the queues' share of the smallest limit that any founder has announced (`Budget`).
+//! That of the disks is what the queues take already, plus what is still free.
 
 use std::cmp::Reverse;
 
@@ -96,7 +99,7 @@ impl<'a> Capacity<'a> {
     }
 
     /// Counts what the entry that is being built adds to a queue.
-    pub(super) fn take(&mut self, queue: Option<QueueNumber>, bytes: u64) {
+    pub(super) fn add_usage(&mut self, queue: Option<QueueNumber>, bytes: u64) {
         self.used += bytes;
         if self.is_short() && !self.is_large(queue) {
             self.used_by_small += bytes;

@@ -1,4 +1,7 @@
 //! Describes for the overview what decides the next jobs of a queue: its priorities, groups, limits and schedules.
+//!
+//! Jobs are *held back* while a limit keeps them from beginning. That is not the same as `loans.held()`, the jobs that
+//! are lent ahead and not handed out yet.
 
 use std::{
     collections::BTreeMap,
@@ -154,6 +157,7 @@ impl Lending {
         priority: Priority,
         now: Millis,
     ) -> Backlog {
+        // These are the lent jobs that wait for a slot, for the rate of their group, or for the commit of their return.
         let lent = [self.loans.held(), self.loans.early(), self.loans.returning()];
         let lent_count: usize = lent.iter().map(|jobs| jobs.count(priority)).sum();
         let jobs = state.jobs().ready().waiting(queue, priority) + lent_count;

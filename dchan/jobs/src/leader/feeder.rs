@@ -1,6 +1,15 @@
 //! Hands the lent jobs of one queue to workers, and puts their outcomes on the agenda.
 //!
-//! A *slot* is a worker's capacity for one more job. A job is handed out only for a free slot.
+//! - A *slot* is a worker's capacity for one more job. A job is handed out only for a free slot. The methods of
+//!   `QueueSender` call a slot *room* or a *place*.
+//! - A job is *lent* once a committed entry allows a worker to have it. A *waiting* job still needs that entry.
+//! - A *held* job is lent, but not handed out yet. To *give it back* is to end its loan, so that it waits again.
+//! - An *early* job is a held job that is set aside until the rate of its group lets it begin. It is then in
+//!   `loans.early()` instead of `loans.held()`.
+//! - `idle_slots` tells the proposer how many free slots have no job for lack of a loan. Jobs that must not be lent
+//!   ahead, such as last attempts, are lent only while it is above 0.
+//! - The sender's *router* picks the worker, and a job that was handed out may still wait there. To *recall* takes such
+//!   jobs back, each with the outcome `Returned` or `Unreadable`.
 //!
 //! The proposer wakes the feeder after a commit that concerns its queue, and the leader when it stops feeding or a test
 //! moves its clock. The feeder wakes the proposer when it has added an outcome, or needs more loans.
@@ -66,9 +75,10 @@ struct Feeder {
     wake_at: Option<Instant>,
 }
 
-/// A job that a worker has.
+/// A job that was handed out. A worker has it, or it is on its way to one.
 struct Sent {
     number: JobNumber,
+    /// The sender's handle for the job. While it exists, even a worker that was considered lost can complete the job.
     lent: LentJob,
     began: Instant,
 }
@@ -91,7 +101,8 @@ struct Delivery {
 struct Decision {
     /// The job to hand out, or what is lacking for that.
     next: Result<Delivery, Need>,
-    /// No job may begin, because the queue is paused or suspended, or the leader is stopping.
+    /// No job may begin: the queue is paused, the leader is stopping, or the queue is *suspended*, which means that an
+    /// entry is in flight that may remove its held jobs, or change whether they may begin.
     is_halted: bool,
     /// The Raft time at which the feeder has something to do even without news.
     due: Option<Duration>,
@@ -108,7 +119,7 @@ enum Need {
     Content,
     /// A new job, the end of a pause, or a limit that allows another job.
     News,
-    /// The renewal of the leader's lease.
+    /// The renewal of the leader's lease: a majority must answer again, so that no other leader can have been elected.
     LeaderLease,
     /// Nothing, because the queue is deleted.
     End,
@@ -163,6 +174,7 @@ pub(super) async fn run(
             read = feeder.read_ahead.finish() => if let Err(error) = read {
                 return error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
             },
+            // This waits for a free slot, and reserves it for as long as the value in `slot` lives.
             found = sender.keep_place(), if need == Need::Slot => match found {
                 Some(found) => slot = Some(found),
                 // The sender is closed.
@@ -211,6 +223,7 @@ impl Feeder {
                 return Need::LeaderLease;
             }
 
+            // A slot is reserved already, or one is free at this moment. Asking reserves nothing.
             let has_slot = slot.is_some() || self.sender.has_room_now();
             let now = self.leader.raft.now();
             let Decision { next, is_halted, due } =
@@ -233,6 +246,7 @@ impl Feeder {
             }
         }
 
+        // More jobs may be ready. The wait for a slot ends at once if one is free, but the outcomes are taken first.
         Need::Slot
     }
 
@@ -244,26 +258,29 @@ impl Feeder {
         has_slot: bool,
         now: Duration,
     ) -> Decision {
+        // This finds the groups that have waited long enough for their rate: they get loans again, and their early jobs
+        // rejoin the held ones.
         let has_more_to_lend = agenda.pace(state, self.queue, now);
         if has_more_to_lend {
             self.leader.has_news.notify_one();
         }
 
         self.give_back_outdated(agenda, state, now);
-        let is_paused =
+        let is_paused_or_stopping =
             agenda.is_stopping || state.queue(self.queue).is_none_or(|queue| queue.is_paused);
-        if is_paused {
+        if is_paused_or_stopping {
             self.give_back(agenda, state, |_| true);
         }
 
         // A suspension lasts for only one commit, so its jobs stay held.
-        let is_halted =
-            is_paused || agenda.queues.get(&self.queue).is_none_or(|lending| lending.is_suspended);
+        let is_halted = is_paused_or_stopping
+            || agenda.queues.get(&self.queue).is_none_or(|lending| lending.is_suspended);
         let next = self.take_next(agenda, state, has_slot && !is_halted, now);
         Decision { next, is_halted, due: self.next_due(agenda, now) }
     }
 
-    /// Gives back the held jobs that have expired or are outranked in their groups, and all of them if the limits have changed.
+    /// Gives back the held jobs that have expired or are outranked, and all of them if the limits have changed. A job
+    /// is *outranked* if it keeps a waiting job of its group with a higher priority from being lent.
     fn give_back_outdated(&self, agenda: &mut Agenda, state: &State, now: Duration) {
         let Some(lending) = agenda.queues.get_mut(&self.queue) else {
             return;
@@ -308,38 +325,45 @@ impl Feeder {
         expiry.into_iter().chain(lending.rate_due(now)).min()
     }
 
-    /// Takes the next job for a worker, or returns what is needed for that.
+    /// Takes the next job for a worker, or returns what is needed for that. `has_usable_slot` means that a worker has a
+    /// free slot, and that the queue is not halted.
     fn take_next(
         &mut self,
         agenda: &mut Agenda,
         state: &State,
-        has_slot: bool,
+        has_usable_slot: bool,
         now: Duration,
     ) -> Result<Delivery, Need> {
         let lending = agenda.queues.get_mut(&self.queue).ok_or(Need::End)?;
+        // Waiting jobs count only if the limit and the rate of their group allow a loan.
         let has_waiting = state.jobs().ready().best(self.queue).is_some();
         let has_held = !lending.loans.held().is_empty();
         let may_begin = lending.reached_limit(now).is_none() && (has_waiting || has_held);
 
+        // The contents that were read ahead are kept while early jobs remain, which need theirs soon.
         if !has_held && lending.loans.early().is_empty() {
             self.read_ahead.clear();
-        } else if !has_slot && !self.sent.is_empty() {
-            // The workers are busy, and will soon want the next jobs.
+        } else if !has_usable_slot && !self.sent.is_empty() {
+            // No job can go out now, but workers have jobs, and will soon want the next ones.
             self.read_ahead.request(state, lending.loans.held());
         }
 
-        if !has_slot || !may_begin {
+        // A loan would not let any job begin now, so no slot counts as idle.
+        if !has_usable_slot || !may_begin {
             lending.idle_slots = 0;
             return Err(if may_begin { Need::Slot } else { Need::News });
         }
 
-        let Some((number, job)) = lending.next_job(state, self.queue, now) else {
+        // There is no next job if none is held, if all held ones turn out to be early or over, or if a job with a
+        // higher priority must be lent first.
+        let Some((number, job)) = lending.advance_to_next_job(state, self.queue, now) else {
             if !has_waiting {
                 lending.idle_slots = 0;
                 return Err(Need::News);
             }
 
-            // A worker has a free slot and a job is waiting, so only the job's loan is lacking.
+            // A worker has a free slot and a job is waiting, so only the job's loan is lacking. This sets `idle_slots`,
+            // and lets the proposer lend more jobs ahead.
             lending.on_starved(self.sender.free_places());
             self.ask_for_loans(&mut agenda.needing_loans);
             return Err(Need::Loan);
@@ -349,6 +373,7 @@ impl Feeder {
             return Err(Need::Content);
         };
 
+        // From here on, the job is not held but counts as running, and has used its share of the rates.
         lending.hand_out(state.jobs().options(number).group_key(), now);
         if has_waiting && lending.may_run_low(state, number) {
             self.ask_for_loans(&mut agenda.needing_loans);
@@ -364,6 +389,8 @@ impl Feeder {
             pushed_at: job.pushed_at,
             group: state.jobs().options(number).group.clone(),
         };
+        // The fence lets a worker refuse the job once it has heard from a later leader. By the stamp, that leader asks
+        // for this very loan. `misses` counts the failovers after which no worker had the job.
         let loan = Loan {
             fence: self.leader.term.fence(),
             stamp: job.stamp(number),
@@ -401,7 +428,7 @@ impl Feeder {
             let reason = match content {
                 Some(content) if !content.is_empty() => "this version of dchan cannot read the job",
                 // A job without content is usually over, because a worker that was considered lost has completed it. The
-                // failure then has no effect.
+                // failure then has no effect. A restored job has empty content if that was lost before its backup.
                 _ => content::LOST,
             };
             return self.fail_unsent(number, &Failure::Refused(reason.into()));
@@ -454,8 +481,8 @@ impl Feeder {
             return;
         };
 
-        // Each outcome but `Lost` settles the handle of its job. If this handle is not settled, the outcome belongs to an
-        // earlier job with the same id, which was discarded.
+        // The sender marks the handle of a job as settled with each outcome but `Lost`. If this handle is not settled,
+        // the outcome belongs to an earlier job with the same id, which was discarded.
         if outcome != JobOutcome::Lost && !sent.lent.is_settled() {
             self.sent.insert(id, sent);
             return;
@@ -471,6 +498,8 @@ impl Feeder {
             lending.redeliveries.forget(&[id.0]);
         }
 
+        // `Agenda::settle` has an entry end the loan. Its last argument says why the job goes back into its queue, and
+        // is `None` for a job that is done.
         let failure = match outcome {
             JobOutcome::Done => return agenda.settle(self.queue, number, None),
             JobOutcome::Returned => {

@@ -2,6 +2,9 @@
 //!
 //! A group is lent as many jobs as it has tokens. It is then *paced*, which hides it from the choice of the next jobs, until
 //! its jobs are handed out and its next token is near. A timer tells when that is, so paced groups are never scanned.
+//!
+//! A *token* lets one job begin. A group's *bucket* gains tokens at the rate, and holds only a few. A *held* job is
+//! lent but not handed out. It is *early* while it waits for its token.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,7 +56,7 @@ impl GroupPacers {
         self.rate
     }
 
-    /// Returns how many jobs may be lent to a group that is not paced.
+    /// Returns how many jobs may be lent to a group that is not paced. That is `usize::MAX` if no rate applies.
     pub(super) fn allowance(&self, group: GroupKey, now: Duration) -> usize {
         let Some(rate) = self.rate.filter(|_| group != UNGROUPED) else {
             return usize::MAX;

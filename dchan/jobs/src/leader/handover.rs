@@ -6,6 +6,10 @@
 //!
 //! The proposer waits until this member has applied each entry, which needs its disk. If that is slow or hangs, the returns
 //! that matter go into an entry *out of turn*, which the other founders commit by themselves.
+//!
+//! A loan is *counted* if it uses an attempt even when no worker turns out to have the job. That holds for last
+//! attempts, and for jobs that were missing after two failovers. The *return* of a job is the operation that ends its
+//! loan.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,12 +42,13 @@ const MAX_RETURNS: usize = 1 << 16;
 
 /// Stops feeding, and commits the return of the jobs that no worker has. Each step has a time limit.
 pub(super) async fn prepare(leader: &Leader) {
+    // This also puts the returns of all jobs that are lent but not handed out on the agenda.
     leader.stop_feeding();
     let has_counted = leader.with(|agenda, state| has_counted_loans(agenda, state));
 
     let _some_are_missing = timeout(ARRIVAL_TIMEOUT, wait_for_arrivals(leader)).await;
 
-    // This request is answered once all outcomes before it are committed.
+    // This request has no content. It only waits until all outcomes and returns before it are committed.
     let returning = leader.commit(Request::Outcomes(Vec::new()));
     let is_committed =
         matches!(timeout(RETURN_TIMEOUT, returning).await, Ok(Some(Answer::Committed)));
@@ -145,6 +150,7 @@ async fn ask(
     node: NodeId,
     jobs: Vec<LoanId>,
 ) -> (NodeId, Vec<(JobId, u64, StateAtWorker)>) {
+    // The fence is this leader's own, so the question stops none of its jobs.
     let answer = QueueHost(&leader.node).fence_and_find(node, leader.term.fence(), &jobs).await;
     // A process that has not answered is asked again.
     let found = answer.unwrap_or_default();

@@ -107,6 +107,8 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: LeaseRequest) -> Optio
         }
     }
 
+    // Each action ends like a renewal: if the offer has the lease by now, that is extended, and its token is returned.
+    // After a release, or while another offer has the lease, there is no token.
     if !holds(leader, &request) {
         return Some(Answer::Lease(None));
     }
@@ -141,6 +143,7 @@ fn may_grant(leader: &Leader, singletons: &Singletons, name: &str) -> Result<boo
         return Ok(false);
     }
 
-    // A recovery may have lost the entry of a grant, whose holder must have stopped before the next grant.
+    // The epochs differ if the cluster was recovered since the last grant. A recovery may have lost the entry of a
+    // grant, whose holder must have stopped before the next grant.
     Ok(singletons.epoch == leader.epoch() || leader.began.elapsed() >= REVOKE_AFTER)
 }

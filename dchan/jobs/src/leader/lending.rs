@@ -6,6 +6,12 @@
 //!
 //! A *counted* loan is the exception: it uses an attempt even if the job is missing after a failover. Such a job is lent
 //! only for a free slot of a worker. [`Round`] decides which jobs are not lent ahead.
+//!
+//! - A *held* job is lent, and not handed out to a worker yet. A *waiting* job is not lent yet.
+//! - A *slot* is a worker's capacity for one more job.
+//! - A job is *missing* if it was lent when the leader changed, and no worker has it. `Job::misses` counts that.
+//! - Priorities sort from high to low, so `a < b` means that `a` goes first. The *best* priority is the highest, and
+//!   `held().ahead(priority)` counts the held jobs with that priority or a higher one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -48,7 +54,9 @@ pub(super) struct Lending {
     pub(super) loans: Loans,
     /// An entry that pauses the queue or discards jobs is in flight, so no job may begin.
     pub(super) is_suspended: bool,
-    /// The number of workers' slots for which the feeder has no job.
+    /// The number of workers' free slots for which the feeder lacks only a loan. It is reset to 0 with each hand-out,
+    /// and whenever the feeder finds that a loan would let no job begin. Jobs that must not be lent ahead are lent
+    /// only while it is above 0.
     pub(super) idle_slots: usize,
     /// Wakes the feeder, once the queue has one.
     pub(super) feeder: Option<Arc<Notify>>,
@@ -131,6 +139,7 @@ impl Lending {
     }
 
     /// Adds the next loans to `ops`, at most `most`. Returns the quota for the jobs that are pushed in the same entry.
+    /// The jobs become held only after the commit, when the proposer calls `Loans::hold`.
     pub(super) fn lend(
         &mut self,
         state: &State,
@@ -205,6 +214,7 @@ impl Lending {
 
         let most = self.limits.at_once.map_or(usize::MAX, |most| most as usize);
         let slots = self.idle_slots.min(most.saturating_sub(self.loans.running_count()));
+        // All held jobs, of any priority, take a slot before the new ones do.
         let held = self.loans.held().ahead(Priority::Low);
         slots.saturating_sub(held)
     }
@@ -284,8 +294,12 @@ impl Lending {
             .min()
     }
 
-    /// Returns the held job that a worker is to get next, unless one with a higher priority must be lent first.
-    pub(super) fn next_job<'a>(
+    /// Returns the held job that a worker is to get next, unless one with a higher priority must be lent first. That
+    /// job stays held until `hand_out`.
+    ///
+    /// On the way, this forgets the loans of held jobs that are over. It also sets aside, as *early*, those that the
+    /// rate of their group does not allow yet.
+    pub(super) fn advance_to_next_job<'a>(
         &mut self,
         state: &'a State,
         queue: QueueNumber,
@@ -303,7 +317,8 @@ impl Lending {
 
             let number = self.loans.held().peek()?;
             let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
-                // A worker that was considered lost has completed the job since it was lent. Its turn passes.
+                // A worker that was considered lost has completed the job since it was lent. Its turn passes. It is
+                // begun only because `end` leaves a held job alone.
                 self.loans.begin_next(now);
                 self.loans.end(number);
                 continue;
@@ -318,7 +333,8 @@ impl Lending {
         }
     }
 
-    /// Notes that a worker gets the [next job](Self::next_job).
+    /// Notes that a worker gets the job that `advance_to_next_job` has returned. The job then counts as running, and
+    /// has used a token of each rate.
     pub(super) fn hand_out(&mut self, group: GroupKey, now: Duration) {
         self.group_pacers.take(group, now);
         self.loans.begin_next(now);
@@ -357,12 +373,13 @@ impl Lending {
             })
     }
 
-    /// Notes that workers have so many free slots while jobs wait that are not lent.
+    /// Notes that workers have so many free slots while jobs wait that are not lent, and widens the window.
     pub(super) fn on_starved(&mut self, slots: usize) {
         // The window was too small. It doubles only once until the next job is handed out.
         if self.idle_slots == 0 {
             self.window.size = (self.window.size * 2).min(MAX_WINDOW);
         }
+        // The feeder calls this only when it has a slot, whatever count the sender has reported.
         self.idle_slots = slots.max(1);
     }
 

@@ -10,6 +10,9 @@
 //!
 //! A worker that was considered lost can complete a job at any time. So `settle` also takes a job that is held, or is not
 //! lent at all, to `Settling`.
+//!
+//! A loan is *settled* once the job's outcome is on the agenda, and *ends* when that is committed. To *give back* a
+//! held job puts its *return* on the agenda, after which the job waits for a new loan.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -25,7 +28,8 @@ use crate::{
     state::{GroupKey, Jobs, Options},
 };
 
-/// The id of a job and the stamp of its loan, by which workers know that loan.
+/// The id of a job and the *stamp* of its loan, by which workers know that loan. The stamp is a hash that differs for
+/// each loan of each job with this id.
 pub(super) type LoanId = (JobId, u64);
 
 /// The lent jobs of a queue. All fields but `unclaimed` are indexes of `states`.
@@ -42,7 +46,8 @@ pub(super) struct Loans {
     returning: RoundRobin,
     /// The number of jobs that count as running.
     running: usize,
-    /// The jobs whose loans have ended under a limit for each group, until that is committed.
+    /// The jobs that are settled or given back under a limit for each group. They count against that limit until the
+    /// commit.
     leaving_groups: BTreeSet<JobNumber>,
     /// The jobs of earlier leaders that no worker has said it has, until the end of their loans is committed.
     unclaimed: BTreeSet<JobNumber>,
@@ -180,6 +185,7 @@ impl Loans {
             self.early.remove(job);
             self.held.remove(job);
         }
+        // Both new states count as running, even for a job that was held, returning or not lent at all.
         if !before.is_some_and(LoanState::is_running) {
             self.running += 1;
         }
@@ -209,6 +215,7 @@ impl Loans {
         self.returning.remove(job)
     }
 
+    /// Returns the held jobs in the order of their hand-out, without the early ones.
     pub(super) fn held(&self) -> &RoundRobin {
         &self.held
     }

@@ -11,6 +11,8 @@
 //! | to *lend* a job, a *loan* | The log says that a worker may have the job. [`loans`] has the state of each lent job. |
 //! | a *held* job | The job is lent ahead, and no worker has got it yet. |
 //! | to *hand out* a job | The feeder sends a held job to a worker. |
+//! | to *give back* a job | The loan of a held job ends unused, and the job waits again. |
+//! | a *counted* loan | The loan uses an attempt even if no worker has the job after a failover. |
 //! | to *settle* a loan | The job's outcome goes on the agenda, and ends the loan once it is committed. |
 //! | a *bundle* | The commands that a client sends in one request. |
 //! | a *group* | The jobs of a queue that were pushed with the same group name, such as those of one tenant. |
@@ -190,6 +192,7 @@ impl Leader {
 
     /// Puts a request on the agenda, and waits for its entry. Returns `None` like [`answer`](Self::answer).
     async fn commit(&self, request: Request) -> Option<Answer> {
+        // Early in a term, a discard waits up to 3 s for the search, as it would miss the jobs that are still sought.
         search::wait_before_discarding(self, request.commands()).await;
         if !self.term.has_lease() {
             return None;
@@ -226,7 +229,8 @@ impl Leader {
         }
     }
 
-    /// Returns a refusal unless the queues have this format, or may begin it with their next entry.
+    /// Returns a refusal unless the queues have this format, or may begin it with their next entry. A format is a
+    /// version of the log. Founders of older releases cannot read a later one, so all are asked before it begins.
     async fn check_format(&self, format: Format) -> Option<Answer> {
         if format == Format::One || format <= self.raft.read(State::format) {
             return None;
@@ -296,6 +300,8 @@ impl Leader {
         step
     }
 
+    /// Settles the loans whose outcomes a process reports as it exits. The request that brings them then only waits for
+    /// their commit.
     fn on_last_outcomes(&self, outcomes: &[FencedOutcome]) {
         self.with(|agenda, state| search::on_last_outcomes(self, agenda, state, outcomes));
     }
@@ -305,7 +311,8 @@ impl Leader {
         self.with_mut(|agenda, state| work(agenda, state))
     }
 
-    /// Like [`with`](Self::with), for work that [paces](PacedState::set_paced) groups.
+    /// Like [`with`](Self::with), for work that marks the groups which must wait for their rate (`PacedState`). Nothing
+    /// else in the state can be changed through this.
     fn with_mut<R>(&self, work: impl FnOnce(&mut Agenda, &mut PacedState<'_>) -> R) -> R {
         let mut agenda = self.agenda.lock();
         self.raft.annotate(|state| work(&mut agenda, state))

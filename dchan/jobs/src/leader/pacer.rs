@@ -2,6 +2,8 @@
 //!
 //! The bucket holds about a twentieth of the limit, and refills so slowly that no period has more than the limit. So jobs
 //! are spaced evenly, and a new leader keeps the limit if it only waits for one interval.
+//!
+//! For example, a limit of 100 jobs a second has a bucket of 6 tokens, which gains 95 a second.
 
 use std::time::Duration;
 

@@ -6,6 +6,13 @@
 //!
 //! That knowledge must stay true until the entry is committed. A step that relies on it *suspends* its queue, whose feeder
 //! then hands out no job until the commit.
+//!
+//! - A *held* job is lent, and not handed out to a worker yet. An *idle* job is any job that is not running.
+//! - A *tick* adds the job of a schedule that is due.
+//! - A *payload* is the content of a job. It travels beside the entry, whose operations name it by its index.
+//! - The *outcome* of a job is the end of its loan. An `Outcome` is something else: the result of a client's command.
+//! - A *bulk change*, such as a retry of all failed jobs, can take several entries. Each answers with a `Cursor` for
+//!   the rest, which the client sends back with its next command.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -231,6 +238,8 @@ impl Builder<'_> {
         }
 
         self.tick_bytes += TICK_WEIGHT + tick.name.len();
+        // A tick without a payload moves the schedule on, but can add no job. It names the schedule's last job, or
+        // `NO_JOB` if there has been none.
         self.add_tick(Tick { id: last_job, payload: NO_PAYLOAD, ..tick }, None);
     }
 
@@ -240,6 +249,8 @@ impl Builder<'_> {
             let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
             let schedule = self.state.schedules().get(&key);
             let group = schedule.and_then(|schedule| schedule.recurring.group.as_deref());
+            // The tick's job is not lent in this entry. But a later push in it must know that the group has another
+            // job.
             self.enter_group(tick.queue, group);
 
             self.tick_bytes += TICK_WEIGHT + tick.name.len() + content.len();
@@ -322,7 +333,7 @@ impl Builder<'_> {
         while self.loans.len() < MAX_LOANS
             && let Some(queue) = self.agenda.needing_loans.pop_first()
         {
-            self.lend(queue);
+            self.decide_loans(queue);
         }
     }
 
@@ -345,6 +356,8 @@ impl Builder<'_> {
                 self.push(name, queue, job, options, retries, content)
             }
             (Action::Cancel(id), queue) => {
+                // A running job is only marked as cancelled, until its worker has stopped it. Any other is removed at
+                // once.
                 let running = queue.and_then(|queue| self.suspend_unless_running(queue, id));
                 Step::Cancel { queue: name, id, running }
             }
@@ -407,7 +420,8 @@ impl Builder<'_> {
         retries: Retries,
         content: Bytes,
     ) -> Step {
-        let decision = self.admission.push(&name, queue, &job, &options, |holder| {
+        // The closure tells whether the lent job that has the same unique key is only held, and so can be replaced.
+        let decision = self.admission.admit_push(&name, queue, &job, &options, |holder| {
             let lending = queue.and_then(|queue| self.agenda.queues.get(&queue));
             lending.is_some_and(|lending| !lending.loans.is_running(holder))
         });
@@ -447,6 +461,7 @@ impl Builder<'_> {
             return Step::Push { queue: name, job, payload, lend };
         }
 
+        // The state does not know which lent jobs are only held. So the step names the held job that it may replace.
         let held = match (queue, job.unique.as_deref()) {
             (Some(queue), Some(key)) if options.replaces => self.suspend_if_held(queue, key),
             _ => None,
@@ -472,8 +487,9 @@ impl Builder<'_> {
         }
     }
 
+    /// Returns the step for a command that the founders lack space for, and notes the reason for its client.
     fn refuse(&mut self, queue: &Namespace) -> Step {
-        self.admission.refuse(queue);
+        self.admission.note_refusal(queue);
         Step::Answer(Outcome::Full)
     }
 
@@ -493,7 +509,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Notes that a group gets a job. Returns whether its limit surely allows that job to be lent.
+    /// Notes that a group gets a job in this entry. Returns whether that job can surely be lent at once, without
+    /// exceeding the limit or the rate for each group.
     fn enter_group(&mut self, queue: QueueNumber, group: Option<&str>) -> bool {
         let group = group_key(group);
         if group == UNGROUPED {
@@ -552,6 +569,8 @@ impl Builder<'_> {
             return self.refuse(&queue);
         }
 
+        // A new cron expression must count from now. So a change of the timing may first need a tick: the one that is
+        // due under the old timing, or one without a job that passes over the times which the new timing has had.
         if let Some(key) = key {
             let now = raft_time(self.conditions.now);
             let payload = self.next_payload();
@@ -577,6 +596,7 @@ impl Builder<'_> {
 
     fn run_schedule(&mut self, queue: Namespace, key: ScheduleKey, id: JobId) -> Step {
         let Some(schedule) = self.state.schedules().get(&key) else {
+            // The client reads `OK`, which reports no changed job, as "there is no such schedule".
             return Step::Answer(Outcome::OK);
         };
 
@@ -630,7 +650,7 @@ impl Builder<'_> {
         }
 
         // The jobs that are waiting already come first, and the quota is what they leave.
-        self.lend(queue);
+        self.decide_loans(queue);
         let Some(lending) = self.agenda.queues.get_mut(&queue) else {
             return false;
         };
@@ -645,8 +665,9 @@ impl Builder<'_> {
         lending.take_quota(quota, options.priority, is_last_attempt)
     }
 
-    /// Decides on the loans of a queue, unless that is done.
-    fn lend(&mut self, queue: QueueNumber) {
+    /// Adds the loans of a queue's waiting jobs to `loans`, and notes in `quotas` how many new jobs can be lent
+    /// besides. Does nothing if that is done for this entry.
+    fn decide_loans(&mut self, queue: QueueNumber) {
         if self.quotas.contains_key(&queue) {
             return;
         }
@@ -746,7 +767,7 @@ impl Builder<'_> {
         Step::Retry(jobs, rest)
     }
 
-    /// Returns the cursor of a change that begins now.
+    /// Returns the cursor of a change that begins now. It covers all jobs that exist so far, whenever they have failed.
     fn first_cursor(&self) -> Cursor {
         Cursor { first: 0, end: self.state.jobs().end(), failed_until: Millis::MAX }
     }

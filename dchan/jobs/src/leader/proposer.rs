@@ -2,6 +2,10 @@
 //!
 //! Whoever adds to the agenda wakes the proposer through `has_news`. After a commit, the proposer wakes the feeders of
 //! the queues that have changed, the canceller and the clocks.
+//!
+//! A queue *runs low* when so few of its jobs are *held* (lent, but not handed out) that its feeder may soon lack one.
+//! A queue is *suspended* while an entry is in flight that may remove its held jobs, or change whether they may begin.
+//! A *verdict* is what applying a client's bundle of commands has found.
 
 use std::{sync::Arc, time::Duration};
 
@@ -81,7 +85,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
         };
 
         leader.with_mut(|agenda, state| {
-            account(agenda, state, &proposal, &applied);
+            update_agenda(agenda, state, &proposal, &applied);
 
             for key in &applied.schedules {
                 agenda.timetable.update(state, key, raft_time(conditions.now));
@@ -113,6 +117,7 @@ fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Cond
 
     // An entry only for loans is worth its fsync once a queue runs low.
     if !is_due && agenda.requests.is_empty() && !is_any_running_low(agenda, state) {
+        // A feeder wakes the proposer only if its queue is not in this set yet.
         agenda.needing_loans.clear();
         return Next::Wait(deadline);
     }
@@ -166,8 +171,9 @@ fn is_any_running_low(agenda: &Agenda, state: &State) -> bool {
     })
 }
 
-/// Updates the agenda after a commit.
-fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
+/// Updates the agenda after a commit: ends the loans that the entry has settled, holds the jobs that it has lent, and
+/// lifts its suspensions.
+fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
     agenda.proposed_at = None;
     agenda.proposed_counted_loans.clear();
 
@@ -219,6 +225,7 @@ fn on_changed(
     number: QueueNumber,
     feeders: &mut JoinSet<()>,
 ) {
+    // The change may affect which groups must wait for their rate.
     agenda.pace(state, number, leader.raft.now());
 
     let Some(queue) = state.queue(number) else {
@@ -247,6 +254,7 @@ fn on_changed(
 fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Applied) {
     // There is one verdict for each bundle, in the order of the waiters.
     let mut verdicts = applied.verdicts.into_iter();
+    // A client sends this count back with its next bundle, which shows that the bundle is newer than this entry.
     let seen = applied.entries;
 
     for (waiter, client) in proposal.waiters {

@@ -1,4 +1,7 @@
 //! Answers questions about queues and jobs, from the state and from what the leader knows of running jobs.
+//!
+//! `state` is the replicated state, which knows only the `Phase` of a job. `shown` is the `JobState` that users see: a
+//! job in the phase `Lent` is shown as running or as waiting, which only the leader can tell.
 
 use std::{
     sync::Arc,
@@ -138,6 +141,7 @@ async fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
         Err(error) => return Some(format!("it does not answer their leader ({error})")),
     }
 
+    // A node that announces no limit on its memory is taken to have enough.
     let budget = Budget::of(leader.node.view().borrow().nodes.get(&node)?)?;
     let used = leader.raft.read(State::total_usage).memory;
     if used <= budget.capacity() {
@@ -379,7 +383,8 @@ fn job_end(state: &State, queue: &Namespace, id: JobId, now: Millis) -> Option<J
     })
 }
 
-/// Returns why a worker should stop the job that it has got with this stamp, or `None` unless that is certain.
+/// Returns why a worker should stop a job, or `None` unless that is certain. `stamp` identifies the loan under which
+/// the worker has got the job, and changes whenever the job is lent again.
 fn why_void(
     agenda: &Agenda,
     state: &State,

@@ -1,6 +1,9 @@
 //! Gets the content of a queue's next jobs into memory, so that its feeder never waits for the disk.
 //!
 //! Raft has the latest jobs in memory anyway. Older ones are read on a thread that may block, many at a time.
+//!
+//! The next jobs are the *held* ones, which are lent but not handed out. Raft stores a job's content as one *blob* with
+//! the job's number, or a large one as several *parts*. It *releases* them when the job is over.
 
 use std::{collections::HashMap, future::pending, io};
 
@@ -40,7 +43,8 @@ impl ReadAhead {
         Self { raft, contents: HashMap::default(), reading: None }
     }
 
-    /// Takes the content of a job, if it is in memory.
+    /// Takes the content of a job. Returns `None` if that must be read first, and `Some(None)` if a read has found it
+    /// released.
     pub(super) fn take(&mut self, number: JobNumber, job: &Job) -> Option<Content> {
         if let Some(content) = self.contents.remove(&number) {
             return Some(content);

@@ -99,6 +99,7 @@ fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: 
     match *outcome {
         Outcome::Known { id, state: Some(_) } => match jobs.by_id(queue, id) {
             Some((number, _)) => jobs.options(number).is_cancelled,
+            // With the time 0, even an end that has expired is found, as long as the state still has it.
             None => !is_new && state.end_of(queue, id, 0) == Some(End::Cancelled),
         },
         Outcome::HasJobs => {

@@ -7,6 +7,10 @@
 //! for which the view shows no worker of the job's queue.
 //!
 //! The search wakes the proposer after each round and each answer, for the outcomes that it has added.
+//!
+//! A process is one run of a node's program. It has a job *in hand* while one of its workers has the job and no outcome
+//! for it. A loan is named by the id of its job and a *stamp*, which differs for each loan. A job is *absent* if no
+//! process has it in hand, and *missing* if besides no process has told what has become of it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -71,7 +75,8 @@ struct Process {
     is_asked: bool,
     /// The sought jobs that its workers had at its last answer.
     in_hand: BTreeSet<JobNumber>,
-    /// The channels for which the view has shown a receiver of the process, while the process was not known.
+    /// The channels for which the view has shown a receiver of the process, while the process was not known. The
+    /// workers of a queue are the receivers of the channel with its name.
     channels: BTreeSet<Namespace>,
 }
 
@@ -119,7 +124,7 @@ pub(super) async fn wait_before_discarding(leader: &Leader, commands: &[Command]
     }
 }
 
-/// Returns whether a command can discard waiting jobs, and its queue has unclaimed ones.
+/// Returns whether a command can discard waiting jobs, while its queue has sought jobs that no worker has said it has.
 fn is_premature(agenda: &Agenda, state: &State, command: &Command) -> bool {
     let Action::Change(QueueChange::Discard(Some(_)) | QueueChange::DiscardAll(_), _) =
         command.action
@@ -358,7 +363,8 @@ impl Process {
     }
 }
 
-/// Returns the failure of a job that no process has, and whose loan counts as an attempt.
+/// Returns the failure of a job that no process has, and whose loan counts as an attempt. If the job has another
+/// attempt, that follows without a delay.
 pub(super) fn missing() -> Failure {
     let reason =
         "it was handed out when the leader changed, and no worker has it: it may never have begun";

@@ -5,6 +5,8 @@
 //!
 //! An interval follows the Raft time. A cron expression follows the *wall* time, in milliseconds since 1970, which is the Raft
 //! time plus the *offset* on which the founders agree.
+//!
+//! A *tick* is the operation that adds the job of a schedule, and stores up to which time the schedule has run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -208,6 +210,8 @@ fn plan(
 ) -> Result<Next, String> {
     let last = schedule.last;
     if let Rule::Every(interval) = timing.0 {
+        // `elapsed` is the part of the interval that had passed at `last.time`. It is 0 except after a pause or a
+        // restore.
         let due = last.time.saturating_add(interval.max(1)).saturating_sub(schedule.elapsed);
         return Ok(Next { due, scheduled: due });
     }

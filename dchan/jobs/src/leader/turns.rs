@@ -2,6 +2,9 @@
 //!
 //! Each priority may fill a *window* of held jobs. A group that has no held job may go beyond that, up to a second
 //! window, so that it need not wait behind the jobs of a large group. The choice reads no clock and changes no job.
+//!
+//! A *held* job is lent, but not handed out to a worker yet. `held.ahead(priority)` counts those that begin before a
+//! further job of that priority. The jobs without a group take turns like one more group.
 
 use std::{collections::VecDeque, iter::Peekable, mem};
 
@@ -15,9 +18,11 @@ use crate::{
 /// What the choice for one queue depends on.
 #[derive(Clone, Copy)]
 pub(super) struct Turns<'a> {
+    /// The waiting jobs that the limits of their groups allow to be lent.
     pub(super) ready: &'a Ready,
     pub(super) queue: QueueNumber,
     pub(super) held: &'a RoundRobin,
+    /// The size of one window, in jobs.
     pub(super) window: usize,
     /// For each priority, the group of the last job that was lent.
     pub(super) last: [GroupKey; 3],

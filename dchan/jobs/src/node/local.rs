@@ -1,4 +1,7 @@
 //! What the replicated queues need of the local queues, which nodes may have under the same names.
+//!
+//! A *local queue* is stored on the disk of one node. A *cluster-wide pause* holds for all local queues of a name, even
+//! for those that are created later.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,6 +41,7 @@ pub async fn inherit_pause(
         return Ok(());
     }
 
+    // The founders keep a receipt under this origin, which a resume adds too. They ignore a pause that has one.
     let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
     client.adopt(name, Settings::default(), Some(pause)).await
 }

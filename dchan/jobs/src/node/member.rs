@@ -1,4 +1,7 @@
 //! This node's copy of the replicated queues: answers clients, and leads when it is elected.
+//!
+//! The *group* is the Raft group of all queues. A cluster has none until a request first needs one: it is *unborn*, and
+//! its founding is its *birth*. A *fault* is why this node cannot use its copy, such as a damaged file.
 
 use std::{
     sync::{
@@ -135,7 +138,8 @@ impl Member {
             return Answer::Refused(reason);
         }
 
-        // The first request that creates something founds the group (protocol rule 65).
+        // The first request that creates something founds the group. `found` first asks all founders and other nodes
+        // with a data directory, and creates a group only if none of them knows one (protocol rule 65).
         if request.needs_raft_group() && self.is_unborn() {
             match self.group.found().await {
                 // The birth may have waited long for a node, so the client may have no time left to ask again. The request

@@ -5,6 +5,17 @@
 //!
 //! The leader builds an entry from the state before that entry, so an earlier operation can remove what a later one
 //! names. Each operation therefore checks that its queue, job or schedule is still there.
+//!
+//! - An `Outcome` is the result of a client's command. `Outcome::OK` reports no changed job, so it also answers a
+//!   command whose job or schedule is not there. The *outcomes* in the state are something else: how jobs have ended
+//!   (`End`).
+//! - A job's *key* is its unique key. A *held* job is lent, but at no worker. Only the leader knows that, so the steps
+//!   name such jobs.
+//! - A *payload* is the content of a job as it comes with the entry. It is lost unless `blobs.keep` makes a *blob* of
+//!   it, which stays on the disk until it is released. The number of that blob is the number of the job.
+//! - A *receipt* records that a job or a pause has come over from the local queue of a node, so that it does so only
+//!   once.
+//! - A *mark* records how far the restore of a queue from a backup is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -288,8 +299,8 @@ impl Applier<'_> {
             return Outcome::NoQueue;
         };
 
-        // The end of a restore sets the pause to `was_paused`, which must not undo this command. Once jobs can run,
-        // the mark does not tell what the queue has.
+        // The end of a restore sets the pause to `was_paused`, which must not undo this command. After a resume, jobs
+        // can run and leave the queue, so a repeat of the restore cannot rely on the records that it has added.
         if let Some(mark) = self.state.restores.get_mut(&number) {
             mark.was_paused = is_paused;
             mark.is_changed |= !is_paused;
@@ -382,7 +393,7 @@ impl Applier<'_> {
             return Outcome::HasJobs;
         }
 
-        // A later queue of this name can inherit a pause again.
+        // The receipt of the pause expires at once, so that a later queue of this name can inherit a pause again.
         let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
         self.state.receipts.release(pause, self.state.now, 0);
 
@@ -543,6 +554,7 @@ impl Applier<'_> {
         let options = PushOptions { priority, group: group.clone(), ..PushOptions::default() };
         self.set_last_job(key, Some(id));
 
+        // A tick with `NO_PAYLOAD` ends here with `PartsMissing`, having only moved its schedule on.
         match self.add_job(key.queue, NewJob::new(id), options, payload, None) {
             Some(_) => Outcome::Added,
             None => Outcome::PartsMissing,
@@ -619,8 +631,8 @@ impl Applier<'_> {
         Outcome::Added
     }
 
-    /// Returns the outcome for a job that has arrived before, or that must not move yet. A job that has moved before
-    /// gets a receipt of its own, too.
+    /// Decides on a job from the local queue of a node. Returns its outcome if it has arrived before, or must wait for
+    /// its predecessor, and `None` if the push goes on. A job that has moved before gets a receipt of its own, too.
     fn check_arrival(&mut self, queue: QueueNumber, arrival: &Arrival) -> Option<Outcome> {
         let state = &mut *self.state;
         match *arrival {
@@ -637,6 +649,7 @@ impl Applier<'_> {
                 if !state.receipts.has_id_since(origin, state.now.saturating_sub(within)) {
                     return None;
                 }
+                // The id has arrived lately. If the pusher is retrying, that was its own earlier try.
                 if is_repeat {
                     return Some(Outcome::Moved);
                 }
@@ -1001,7 +1014,8 @@ impl Applier<'_> {
             *last_end = Some(end);
         }
 
-        // The outcome replaces that of any earlier job with this id, whichever table has it.
+        // The outcome replaces that of any earlier job with this id, whichever table has it. That of a dead job goes
+        // into `swept`, so that the cancellation of a large group does not evict the outcomes of all other jobs.
         let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
         let key = (job.queue, job.id);
         let until = state.now.saturating_add(keep);
@@ -1015,7 +1029,7 @@ impl Applier<'_> {
         }
 
         if let Some(details) = job.details.filter(|details| details.remember > 0) {
-            // `now` is rounded down.
+            // The push has asked to keep the id taken. `now` is rounded down, which the extra millisecond makes up for.
             let until = state.now.saturating_add(details.remember).saturating_add(1);
             state.remembered.insert(key, end, until);
         }
@@ -1023,7 +1037,8 @@ impl Applier<'_> {
         if job.phase == Phase::Lent {
             self.note_loan_ended(job.queue);
         }
-        // A dead job was noted when its group was cancelled. An expired one would expire in a new restore, too.
+        // If the queue is being restored, it lacks a job of its backup from here on. A dead job was noted when its
+        // group was cancelled. An expired one would expire in a new restore, too.
         if !is_dead && end != End::Expired {
             restore::on_removed(self, job.queue);
         }
@@ -1068,6 +1083,8 @@ impl Applier<'_> {
             self.state.uploads.abandon(upload, self.blobs);
         }
 
+        // Outcomes that are evicted before their time move on to `spared` if their queue has few. Remembered ids have
+        // no limit on their number.
         let forgotten = self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
         self.state.spared.spare(&forgotten, &self.state.outcomes, now);
         self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);

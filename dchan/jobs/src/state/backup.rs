@@ -2,6 +2,9 @@
 //!
 //! The records of the queues and their schedules come first, then the jobs in the order of their pushes, and then the
 //! remembered ids.
+//!
+//! A *frame* is the next records, which the client fetches with one request. The *weight* of a record is an upper bound
+//! for its encoded length. An id is *remembered* if it stays taken although its job is over.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -334,7 +337,8 @@ impl Tables {
         }
     }
 
-    /// Returns whether a job was cancelled while a worker had it, or is dead.
+    /// Returns whether a job was cancelled while a worker had it, or with its whole group, and is only waiting for its
+    /// removal.
     fn is_cancelled(&self, number: JobNumber, job: &Job) -> bool {
         let Some(options) = self.options.get(number) else {
             return false;

@@ -2,6 +2,10 @@
 //!
 //! The tables also hold [dead](super::tombstones) jobs until they are swept. Lookups by id, key, phase or group skip
 //! those, unless their names begin with `stored`. Lookups by number do not.
+//!
+//! A job's *number* is given in push order, and is unique among all queues. Its *id* is what users see, and can be used
+//! again once the job is over. Its *key* is the unique key of its push, whereas a *group key* is the hash of its
+//! group's name. Its content is not here, but in the *blobs* that Raft keeps on the disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -339,7 +343,8 @@ impl Jobs {
         Some((number, self.get(number)?))
     }
 
-    /// Iterates over the jobs of a queue that are in this phase, from the number `first` on.
+    /// Iterates over the jobs of a queue that are in this phase, from the number `first` on. With 0, those are all of
+    /// them.
     pub(crate) fn in_phase(
         &self,
         queue: QueueNumber,
@@ -362,6 +367,7 @@ impl Jobs {
         phase: Phase,
         first: JobNumber,
     ) -> impl Iterator<Item = JobNumber> {
+        // This is 0 unless the group was cancelled, and still has dead jobs.
         let first_alive = self.tombstones.end(queue, group, phase);
         self.stored_of_group(queue, group, phase, first.max(first_alive))
     }

@@ -5,6 +5,10 @@
 //!
 //! A *group* is a group of jobs within a queue, unless it is called the Raft group. Times are in milliseconds on the
 //! clock of the Raft group. Start with `apply`, which makes the changes, and `jobs`, which has the tables.
+//!
+//! The *format* is the version of entries and checkpoints, which all members must be able to read. A job is *lent*
+//! while a worker may have it. It is *dead* once its whole group is cancelled, until a later entry *sweeps* (removes)
+//! it.
 
 mod apply;
 mod backup;
@@ -89,14 +93,15 @@ pub(crate) struct State {
     names: BTreeMap<Namespace, QueueNumber>,
     next_queue: QueueNumber,
     jobs: Jobs,
-    /// How the last jobs have ended. Their number is limited.
+    /// How the last jobs have ended: done, cancelled or expired. Their number is limited.
     outcomes: History,
     /// How the jobs have ended whose ids stay taken. Like jobs, they are never evicted.
     remembered: History,
     remembered_sweep: RememberedSweep,
     /// The outcomes of quiet queues that were evicted from `outcomes`.
     spared: Spared,
-    /// The last jobs that were cancelled with their groups. They must not evict other outcomes.
+    /// The outcomes of the last jobs that were cancelled with their groups. They are kept apart, so that they evict no
+    /// others.
     swept: History,
     sessions: Sessions,
     uploads: Uploads,

@@ -5,6 +5,9 @@
 //!
 //! The *members* of a group are its jobs that are lent, wait, or are between two attempts. Its other jobs are *dormant*.
 //! A group with a job that may be lent has a *head*, by which the leader finds it.
+//!
+//! The *limit* is the number of jobs that one group may have lent at a time. The *best* priority is the highest, which
+//! sorts first. `Role::Lent` sorts first too, so the members from that role on are all members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +30,7 @@ pub(crate) const UNGROUPED: GroupKey = 0;
 pub(crate) struct Standing {
     pub(crate) phase: Phase,
     pub(crate) priority: Priority,
+    /// The job may have begun an attempt, and has not failed for good since.
     pub(crate) is_started: bool,
 }
 
@@ -94,7 +98,8 @@ pub(crate) struct Ready {
     /// How many jobs of one group may be lent at a time.
     limits: BTreeMap<QueueNumber, u32>,
     dormant: BTreeSet<Dormant>,
-    /// The groups that get no loans because they have dead jobs. Several groups can share a key, so they are counted.
+    /// The groups that get no loans because they were cancelled, and their old (*dead*) jobs are still being removed
+    /// (*swept*). Several groups can share a key, so they are counted.
     swept: BTreeMap<(QueueNumber, GroupKey), usize>,
     /// The groups that get no loans because of their rate. Only the leader sets these.
     paced: BTreeSet<(QueueNumber, GroupKey)>,
@@ -178,6 +183,7 @@ impl Ready {
             self.is_being_swept(queue, group) || self.paced.contains(&(queue, group));
         let limit = self.limits.get(&queue).map(|limit| *limit as usize);
 
+        // The candidates are at most `most` members, from the role `first_role` on.
         let (first_role, most) = match limit {
             _ if is_passed_over => (Role::FIRST_WAITING, 0),
             None => (Role::FIRST_WAITING, usize::MAX),

@@ -1,6 +1,9 @@
 //! Remembers the jobs that have come from the disks of nodes, so that none is added twice.
 //!
 //! Each such job has a *receipt* under its [`Origin`]. So does a pause that a queue has inherited.
+//!
+//! A node sends the jobs of its local queue when a replicated queue gets that name. It may send one again after the job
+//! is done and gone here, so the jobs in the queue would not show the repeat.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +40,8 @@ impl Receipts {
         self.with_id(job).any(|(_, receipt)| receipt.arrived >= since)
     }
 
-    /// Records that a job has arrived now. Its receipt stays for at least the time `keep`.
+    /// Records that a job has arrived now. Its receipt stays for at least the time `keep`, and for ever with
+    /// `Millis::MAX`.
     pub(super) fn add(&mut self, job: Origin, now: Millis, keep: Millis) {
         let kept_until = self.all.get(&job).map_or(0, |old| old.until);
         let until = now.saturating_add(keep).max(kept_until);

@@ -3,6 +3,9 @@
 //! The first record of a queue pauses and *marks* it. The mark counts the records, so each is applied once and in its
 //! order, however often the restore is repeated. The queue refuses pushes until it is whole. Its schedules do not tick
 //! until a resume removes the mark.
+//!
+//! A *record* is one item of a backup: the settings of a queue, a schedule, a job or a part of it, or a remembered id.
+//! A queue is *whole* once it has all its records.
 
 use dchan_core::Namespace;
 use serde::{Deserialize, Serialize};

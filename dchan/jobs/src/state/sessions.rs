@@ -58,8 +58,9 @@ impl Sessions {
             Some(last) if last.sequence == bundle.sequence => {
                 Some(Verdict::Applied(last.outcomes.clone()))
             }
-            // If the bundle had been applied, its session would have been used after the entry `seen`. No session that
-            // recent has been evicted, so the bundle is new.
+            // The client had learned of the entry `seen` before it first sent the bundle. So if the bundle had been
+            // applied, its session would have been used after that entry. No session that recent has been evicted, so
+            // the bundle is new.
             None if bundle.seen >= self.evicted_until => None,
             // The session has gone on to a later bundle, or may have been evicted.
             _ => Some(Verdict::Forgotten),

@@ -2,6 +2,9 @@
 //!
 //! Which outcomes the state evicts is part of format 1. So the *spared* outcomes are kept apart, and only queries read
 //! them. Checkpoints have them from format 3 on.
+//!
+//! An *outcome* says how a job has ended. All queues share one table of them, which evicts those that would expire
+//! first when it is full.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +81,7 @@ impl Spared {
         while self.len() > MAX_SPARED
             && let Some(largest) = self.0.values_mut().max_by_key(|history| history.len())
         {
-            // The queue loses an eighth of its outcomes.
+            // The queue loses an eighth of its outcomes. The expired ones are gone already.
             let kept = largest.len() * 7 / 8;
             largest.prune(now, 0, kept);
         }
