@@ -43,11 +43,12 @@ pub(crate) async fn start_call(
         .body(())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
 
-    // Nothing else drives the connection, so each wait on it goes through `run_until`.
+    // The connection has no task for its I/O, so each wait on it goes through `run_until`, which does that meanwhile.
     connection
         .run_until(poll_fn(|cx| requests.poll_ready(cx)))
         .await
         .map_err(broken)?;
+    // Here and in `send_response`, the flag says whether the headers also end this side's direction.
     let (response, outgoing) = requests.send_request(request, false).map_err(broken)?;
     // Once the request handle is dropped, the connection closes with its last stream.
     drop(requests);

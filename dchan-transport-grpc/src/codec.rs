@@ -248,6 +248,7 @@ fn decode_message(from: &mut impl Buf, frames: &mut FrameBatch) -> Result<(), Ma
                     return Err(malformed("too many frames in a message"));
                 }
 
+                // The frame may reach to the end of the message, so no bytes need to stay behind it.
                 let len = decode_len(from, 0)?;
                 frames.push(decode_frame(from, len)?);
             }
@@ -259,6 +260,7 @@ fn decode_message(from: &mut impl Buf, frames: &mut FrameBatch) -> Result<(), Ma
 
 /// Takes a `Frame` of `len` bytes, which `from` must have.
 fn decode_frame(from: &mut impl Buf, len: usize) -> Result<Frame, Malformed> {
+    // These are the values of the fields that protobuf omits.
     let mut frame = Frame::new(LaneId(0), Bytes::new());
 
     // `from` also holds what follows the frame. The frame ends when only those bytes remain.

@@ -1,4 +1,8 @@
 //! An HTTP/2 connection that is polled inline by the tasks that use it, without a driver task.
+//!
+//! To *poll* the connection is to let h2 do its I/O: write what is queued, and read what has arrived. Nothing is sent
+//! or received without that. The connection is *woken*, which is an *event*, when there is such work, for example
+//! because its socket has become readable. `Waiters` then chooses the task that polls it.
 
 use std::{
     future::poll_fn,
@@ -22,11 +26,13 @@ use crate::{
 /// The timeout for writing the remaining bytes after both sides have closed the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An HTTP/2 connection that its sink and its stream share. The socket closes once both are dropped.
+/// An HTTP/2 connection that its sending side, `GrpcSink`, and its receiving side, `GrpcStream`, share. The socket
+/// closes once both are dropped.
 ///
 /// The connection has no driver task, which would add a scheduler hop in each direction. Instead, the sending task and
 /// the receiving task both poll the connection, and so write to and read from the socket themselves.
 pub(crate) struct Http2Connection<C: Http2Future = H2Future> {
+    /// h2's connection, which any task may poll, one at a time. Its `scheduler()` is the `Waiters`.
     inline: Arc<InlinePolled<C, Waiters>>,
     /// Whether this side has ended its direction.
     send_closed: AtomicBool,

@@ -85,6 +85,7 @@ impl GrpcListener {
             return Err(TransportError::io("accept at", &self.local, error));
         };
 
+        // The warning comes only after many errors in a row. It is rate-limited, and counts the lines left out.
         if self.retry.is_stuck()
             && let Some(held) = self.log.pass("accept")
         {

@@ -1,4 +1,8 @@
 //! The sending side of a connection, which encodes batches of frames and hands them to HTTP/2.
+//!
+//! The connection has no task for its I/O, so the sink does that itself. `poll_after` writes to the socket what its
+//! closure has queued, and `poll_if_woken` does the reads and writes that have become possible. A stream's *capacity*
+//! is the number of bytes that h2 is ready to take for it.
 
 use std::{
     fmt,

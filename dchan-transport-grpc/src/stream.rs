@@ -1,4 +1,8 @@
 //! The receiving side of a connection, which decodes the data from HTTP/2 into batches of frames.
+//!
+//! The connection has no task for its I/O, so h2 gets new data only when the connection is polled. This side does that
+//! while it waits, through `poll_if_woken` and `run_until`. To *release* bytes is to tell h2 that they are consumed, so
+//! that it lets the peer send as many again.
 
 use std::{fmt, future::poll_fn, mem, sync::Arc, task::Poll};
 

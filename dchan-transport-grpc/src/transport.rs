@@ -58,6 +58,7 @@ impl Transport for GrpcTransport {
 
     async fn dial(&self, to: &Addr) -> Result<Connection, TransportError> {
         self.check_allowed("dial", to)?;
+        // A connection that breaks before it is established is reported as `Unreachable`.
         dial::dial(to, self.tls.as_ref()).await.map_err(TransportError::before_it_stood)
     }
 }

@@ -69,6 +69,7 @@ impl<C: Http2Future> Schedule<C> for Waiters {
             // The flag is cleared before the check, so that an event after the check gets a new fallback task.
             connection.scheduler().has_fallback.store(false, SeqCst);
             if connection.has_event() {
+                // There is nothing to queue first, so this only polls the connection.
                 connection.poll_after(|| ());
             }
         });
@@ -101,8 +102,8 @@ impl Waiter {
         self.state.load(SeqCst) != ABSENT
     }
 
-    /// Marks the task as waiting for `connection`, from its first [poll](Self::poll) until the returned guard is
-    /// dropped.
+    /// Returns the guard that ends a wait for `connection`. The task counts as waiting only from its first
+    /// [poll](Self::poll) on, and until that guard is dropped.
     pub(crate) fn begin<'a, C: Http2Future>(
         &'a self,
         connection: &'a Arc<InlinePolled<C, Waiters>>,

@@ -17,9 +17,11 @@ use crate::{
     socket::Socket,
 };
 
-/// A QUIC connection that its sink and its stream share. Once both are dropped, it is closed.
+/// A QUIC connection that its sending side, `QuicSink`, and its receiving side, `QuicStream`, share. Once both are
+/// dropped, it is closed.
 pub(crate) struct QuicConnection {
     pub(crate) quinn: quinn::Connection,
+    /// The future that does this connection's I/O. The sink polls it to transmit small batches at once.
     pub(crate) driver: Driver,
     pub(crate) peer: Addr,
     send_closed: AtomicBool,

@@ -32,6 +32,7 @@ pub(crate) async fn connect(
     security.check_allowed("dial", to)?;
     let config = security.client_config("dial", to)?;
 
+    // `reach` resolves the host, and calls this for one address after the other, without waiting long for each.
     to.reach(async |at| {
         // The probe is polled first, because it must be sent before the handshake's first packet.
         tokio::select! {

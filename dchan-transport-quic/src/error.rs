@@ -68,7 +68,8 @@ pub(crate) fn write_error(
     }
 }
 
-/// Checks the result of waiting for the acknowledgement of a finished stream.
+/// Checks the result of waiting for the acknowledgement of a finished stream. quinn yields `None` if the peer has
+/// received all of it, and an error code if the peer has stopped reading.
 pub(crate) fn check_acknowledged(
     operation: &'static str,
     peer: &Addr,

@@ -1,4 +1,5 @@
-//! The sending side of a connection, which maps each lane to its own QUIC stream.
+//! The sending side of a connection, which maps each lane to its own QUIC stream. A *lane* is a sequence of frames that
+//! must stay in order, such as the messages from this node to one receiver.
 //!
 //! The sink takes a frame as a whole, but QUIC's flow control may accept only a part of it. The stream then buffers the
 //! rest, and is *blocked* until QUIC has taken that too, which leaves it *drained*. Meanwhile the sink leaves further
@@ -6,6 +7,10 @@
 //!
 //! The control lane and the request lane have fixed streams with a higher priority. In this file, all other lanes are
 //! *data lanes*. Those for which the peer allows no further stream share the *overflow stream*.
+//!
+//! Besides frames, the control stream carries two *units* of this transport. `Ready` comes first, and tells the peer
+//! that this side has accepted the connection. `End` comes last, and tells it how many streams there were. To *finish*
+//! a stream is QUIC's word for ending it regularly.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -62,7 +67,8 @@ pub(crate) struct QuicSink {
     /// The blocked streams of data lanes, oldest first. A stream that drains stays listed until the next
     /// [`write_blocked`](Self::write_blocked), so it is listed twice if it blocks again before that.
     blocked: VecDeque<StreamId>,
-    /// The number of bytes that those streams buffer: the sum of their [`counted`](StreamWriter::counted).
+    /// The number of bytes that those streams buffer. Each stream remembers in `counted` how much it has added to this
+    /// sum, so that its share can be replaced after a write.
     blocked_bytes: usize,
     /// Streams that are finished, and not yet acknowledged.
     unacknowledged: FuturesUnordered<Acknowledgement>,
@@ -157,6 +163,7 @@ impl QuicSink {
         let lane = frame.lane;
         let is_last = frame.last;
 
+        // The stream is always found, because it is removed only after its lane has ended.
         let id = self.stream_for(lane);
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(());
@@ -228,7 +235,8 @@ impl QuicSink {
     }
 
     /// Writes what the stream of a data lane has buffered. Then adds the stream to `blocked` if some of it is left, or
-    /// moves it to `unacknowledged` if the stream is finished.
+    /// moves it to `unacknowledged` if the stream is finished. Does nothing for a stream that has been moved there
+    /// already.
     fn write_stream(&mut self, cx: &mut Context<'_>, id: StreamId) -> Result<(), WriteError> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(());
@@ -236,6 +244,7 @@ impl QuicSink {
         let written = stream.poll_write(cx);
 
         let buffered = stream.buffered();
+        // A stream that has bytes counted is in the list already.
         if stream.counted == 0 && buffered > 0 {
             self.blocked.push_back(id);
         }
@@ -330,7 +339,8 @@ impl FrameSink for QuicSink {
         }
 
         let sent = if batch.bytes() <= MAX_INLINE_BYTES {
-            // The handle is cloned because `poll_send` borrows the whole sink.
+            // `poll_after` polls quinn's driver, the future that does the connection's I/O, so the packets leave from
+            // this task. The handle is cloned because `poll_send` borrows the whole sink.
             let driver = self.connection.driver.clone();
             poll_fn(|cx| driver.poll_after(|| self.poll_send(cx, batch))).await
         } else {

@@ -3,6 +3,10 @@
 //! Each of the peer's streams alternates between two states. It waits for bytes among the pending reads, and then it is
 //! decoded until it has no complete frame left. The peer's direction ends when all of its streams have ended. The peer
 //! announces their number with [`Unit::End`].
+//!
+//! `QuicStream` is named after the trait `FrameStream`. Everywhere else in this file, a *stream* is one of the peer's
+//! unidirectional QUIC streams, and the peer's *direction* is all of them together. A stream consists of *units*:
+//! frames, and on the first stream also `Ready` and `End`.
 
 use std::{
     fmt,
@@ -46,7 +50,8 @@ pub(crate) struct QuicStream {
     /// The stream whose bytes are being decoded. If its frames do not fit into one batch, it comes first in the next.
     decoding: Option<StreamReader>,
     counts: StreamCounts,
-    /// The memory that the incomplete frames of all streams take, in bytes.
+    /// The memory that the incomplete frames of all streams take, in bytes. Each stream remembers in `counted` how much
+    /// it has added to this sum.
     partial_bytes: usize,
     /// The first error. It is returned after all frames that came before it.
     failure: Option<Failure>,
@@ -124,6 +129,7 @@ impl QuicStream {
 
         // The end takes precedence over a failure, because a peer that is done may already have closed the connection.
         if self.counts.is_complete() {
+            // Once the sink is closed too, dropping the connection tells the peer that it is done, and not aborted.
             self.connection.mark_receive_closed();
             return Poll::Ready(Ok(Received::End));
         }

@@ -78,6 +78,7 @@ impl Transport for QuicTransport {
     }
 
     async fn dial(&self, to: &Addr) -> Result<Connection, TransportError> {
+        // A connection that breaks before it is established is reported as `Unreachable`.
         dial::dial(to, &self.sockets, &self.security)
             .await
             .map_err(TransportError::before_it_stood)

@@ -1,7 +1,7 @@
 //! Length-prefixed framing for QUIC streams. A stream is a sequence of *units*.
 //!
 //! A unit consists of a kind (1 byte), the length of its payload (3 bytes, big-endian), a number (8 bytes, big-endian),
-//! and the payload.
+//! and the payload. The number is the lane of a frame, the count of streams in `End`, and 0 in `Ready`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use dchan_core::{Frame, LaneId};

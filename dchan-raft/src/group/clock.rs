@@ -74,8 +74,8 @@ impl Clock {
     pub(crate) fn follow(&self, time: u64) {
         let mut state = self.0.lock();
 
-        // A time from a leader never goes back, but an estimate is replaced even if it was later. Otherwise a wrong wall
-        // clock on one member would end all delays once that member leads.
+        // A time from a leader never goes back, but an estimate is replaced even if it was later. Otherwise a wall
+        // clock that is far ahead on one member would make all delayed jobs due once that member leads.
         let floor = if state.source == Source::Leader { state.floor } else { 0 };
         *state = State { floor, ..State::new(time, Source::Leader) };
     }
@@ -120,6 +120,7 @@ impl Reading {
 
     /// Returns the present time of the group, if the wall clock has not been set since this reading.
     pub(crate) fn extrapolate(self) -> u64 {
+        // The 0 is a dummy, as only the wall clock is needed here.
         let wall_now = Self::at(0).wall;
         let elapsed = wall_now.saturating_sub(self.wall);
         self.time.saturating_add(elapsed)

@@ -30,7 +30,8 @@ impl GroupConfig {
 /// The intervals and timeouts of the group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
-    /// The interval between heartbeats. A follower gets the next one only when the last has been answered or has failed.
+    /// The interval between heartbeats. A follower gets the next one only when the last has been answered or has
+    /// failed.
     pub(crate) heartbeat: Duration,
     pub(crate) election_min: Duration,
     /// The maximum election timeout, which is also the time for which a follower of a leader refuses to vote.
@@ -65,6 +66,7 @@ impl Timing {
             max_payload_entries: 4096,
             // openraft's policies count entries and not bytes, so the member takes checkpoints and purges by itself.
             snapshot_policy: openraft::SnapshotPolicy::Never,
+            // Keeping all entries switches off openraft's own purging.
             max_in_snapshot_log_to_keep: u64::MAX,
             api_channel_size: Some(1024),
             notification_channel_size: Some(4096),

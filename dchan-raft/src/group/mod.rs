@@ -1,4 +1,6 @@
-//! A second Raft group, whose voters follow the founders. It replicates a [`StateMachine`]: the queues of `dchan-jobs`.
+//! A second Raft group, which replicates a [`StateMachine`]: the queues of `dchan-jobs`. The first group keeps the
+//! cluster's membership, and its voters are the *founders*. The leader of the second group changes its voters until
+//! they are on those same nodes.
 //!
 //! A node's replica of the group is its *copy*, and takes part in Raft as a *member*. A [`Group`] is a node's handle to
 //! the group, and a [`Term`] is the handle through which the leader commits entries. Both only add the type of the
@@ -93,8 +95,8 @@ impl<S: StateMachine> Group<S> {
         read(applied.state.typed())
     }
 
-    /// Like [`read`](Self::read), but `change` may set this member's [marks](Annotate::Marks). It never gets a `&mut S`,
-    /// because only an entry may change what the members must agree on.
+    /// Like [`read`](Self::read), but `change` may set this member's [marks](Annotate::Marks). It never gets a
+    /// `&mut S`, because only an entry may change what the members must agree on.
     pub fn annotate<R>(&self, change: impl FnOnce(&mut S::Marks<'_>) -> R) -> R
     where
         S: Annotate,
@@ -207,9 +209,10 @@ impl<S: StateMachine> Term<S> {
         Ok(*output)
     }
 
-    /// Appends an entry of at most [`MAX_ENTRY`] bytes behind any that is on its way, and returns once both are committed.
-    /// That needs no write of this member if the other voters are a majority, so it serves a leader whose disk hangs. The
-    /// entry may not be applied here yet, and its output is dropped. After an error, it may or may not take effect.
+    /// Appends an entry of at most [`MAX_ENTRY`] bytes behind any that is on its way, and returns once both are
+    /// committed. That needs no write of this member if the other voters are a majority, so it serves a leader whose
+    /// disk hangs. The entry may not be applied here yet, and its output is dropped. After an error, it may or may not
+    /// take effect.
     pub async fn commit_out_of_turn(&self, command: Bytes) -> Result<(), Deposed> {
         commit_out_of_turn(&self.leadership, command).await
     }
@@ -232,8 +235,8 @@ impl<S: StateMachine> Term<S> {
         self.leadership.lack_of_space()
     }
 
-    /// Returns how many more bytes a majority of the disks can take before they [lack space](Self::lack_of_room), if the
-    /// system tells. It is cheap.
+    /// Returns how many more bytes a majority of the disks can take before they [lack space](Self::lack_of_room), if
+    /// the system tells. It is cheap.
     pub fn spare_space(&self) -> Option<u64> {
         self.leadership.spare_space()
     }

@@ -2,6 +2,10 @@
 //!
 //! A *salvage* makes a new copy of what can still be read of a sole voter's damaged copy. A *recovery* makes an intact
 //! copy the only voter, when the other founders are lost (protocol rule 69).
+//!
+//! The recovered copy is in a new *epoch*, a number that each recovery raises, and copies of earlier epochs never run
+//! again. A copy's *mark* is a small file that pairs the group's time with this machine's wall clock. To *set a copy
+//! aside* is to rename its directory.
 
 use std::{
     collections::BTreeMap,
@@ -292,6 +296,7 @@ impl GroupRecovery {
             return Ok(());
         };
 
+        // This locks the group's directory. `resume` then cuts off a torn end of the log, as a start would.
         self.home.prepare()?;
         let disk = self.home.disk();
         let mut stored = Stored::read(&disk, StateType::of::<Skipped>())?;
@@ -351,6 +356,7 @@ fn last_change(disk: &Disk, stored: &Stored) -> io::Result<Option<SystemTime>> {
             break;
         }
     }
+    // Without any batch, the header still has its initial time.
     if time == 0 {
         return Ok(None);
     }

@@ -1,6 +1,7 @@
 //! The index from blobs to their places in files, and sequential reading and writing of blobs.
 //!
-//! A blob is *alive* from the entry that keeps it until the entry that releases it.
+//! A *blob* is a payload that the state refers to by number. It is *alive* from the entry that keeps it until the entry
+//! that releases it.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -136,7 +137,8 @@ pub(crate) struct BlobReader {
     window: Window,
 }
 
-/// The part of a file that was read last. It begins at the offset `start`.
+/// The part of a file that was read last. It begins at the offset `start`. The default is in no file, as their numbers
+/// begin at 1.
 #[derive(Default)]
 struct Window {
     file: u32,

@@ -1,6 +1,9 @@
 //! The checkpoint: a file with a header, the state, and the places of the blobs, each in a section.
 //!
 //! A checkpoint is written under a temporary name. It is *in effect* once it has been renamed, which publishes it.
+//!
+//! A *blob* is a payload that the state refers to by number. The checkpoint does not contain its bytes, but only its
+//! *place*: where it is in the copy's other files. So those files must stay for as long as the checkpoint is used.
 
 use std::{
     io::{self, Read, Write},
@@ -32,7 +35,7 @@ pub(crate) const PLACE_LEN: usize = 24;
 pub(crate) struct Header {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    /// The latest time of an entry.
+    /// The latest time of an entry, in microseconds of the group's clock.
     pub(crate) time: u64,
     /// Whether an entry has recorded that every founder has had an entry of this group.
     pub(crate) is_established: bool,

@@ -1,6 +1,13 @@
 //! The directory of one copy while it is in use: its numbered files, its free space, and the tasks that work on it.
 //!
 //! Each of these tasks is a *blocking task*: a closure that runs on a thread that may block.
+//!
+//! Whoever has the `Disk` can stop the whole copy with `stop` or `fail`. The copy's tasks watch `stopped`, and the
+//! supervisor decides by the stored `Failure` whether the copy is opened again.
+//!
+//! As the disk fills up, two limits are reached. Below the `reserve`, the disk *lacks space*, and counts as unable to
+//! take new payloads. Below the much smaller `last_reserve`, no checkpoint or file of blobs is written either, and the
+//! rest is left to the log.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -42,10 +49,11 @@ pub(crate) struct Disk {
     pub(crate) writes: Latency,
     pub(crate) reads: Latency,
     table: Mutex<Table>,
-    /// The free bytes at the last measurement, less those that were written since.
+    /// The free bytes at the last measurement, less those that were written since. It starts from `u64::MAX` before the
+    /// first measurement, and if the system does not tell.
     free: AtomicU64,
     /// An estimate of the size of the next checkpoint, in bytes.
-    checkpoint_size: AtomicU64,
+    next_checkpoint_size: AtomicU64,
     failure: OnceLock<Failure>,
     /// Cancelled by a failure, and by [`close`](Self::close).
     pub(crate) stopped: CancellationToken,
@@ -91,7 +99,7 @@ impl Disk {
             reads: Latency::default(),
             table: Mutex::default(),
             free: AtomicU64::new(u64::MAX),
-            checkpoint_size: AtomicU64::new(0),
+            next_checkpoint_size: AtomicU64::new(0),
             failure: OnceLock::new(),
             stopped: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -289,8 +297,8 @@ impl Disk {
         let mut table = self.table.lock();
         let unused: Vec<_> = table.files.values().filter(|file| is_unused(file)).cloned().collect();
 
-        // After a failed write, it is unknown what the files on the disk refer to, so nothing may be deleted. A task that
-        // fails stops the copy before it drops its references, which is why this check comes after the search.
+        // After a failed write, it is unknown what the files on the disk refer to, so nothing may be deleted. A task
+        // that fails stops the copy before it drops its references, which is why this check comes after the search.
         self.check()?;
 
         for file in &unused {
@@ -313,10 +321,12 @@ impl Disk {
 
     /// Measures the free space. If the system does not tell, it counts as unlimited.
     pub(crate) fn measure_free_space(&self) {
+        // A simulated disk returns its total and its free space.
         let free = fs::simulated(|disk| disk.space().1).or_else(|| free_bytes(&self.path));
         self.free.store(free.unwrap_or(u64::MAX), Relaxed);
     }
 
+    /// Returns an estimate of the free bytes. It is near `u64::MAX` if the system does not tell.
     pub(crate) fn free(&self) -> u64 {
         self.free.load(Relaxed)
     }
@@ -339,18 +349,18 @@ impl Disk {
         Ok(())
     }
 
-    pub(crate) fn checkpoint_size(&self) -> u64 {
-        self.checkpoint_size.load(Relaxed)
+    pub(crate) fn next_checkpoint_size(&self) -> u64 {
+        self.next_checkpoint_size.load(Relaxed)
     }
 
-    pub(crate) fn set_checkpoint_size(&self, bytes: u64) {
-        self.checkpoint_size.store(bytes, Relaxed);
+    pub(crate) fn set_next_checkpoint_size(&self, bytes: u64) {
+        self.next_checkpoint_size.store(bytes, Relaxed);
     }
 
     /// Returns the space that new payloads must leave free: for two checkpoints, a compaction, and the entries that
     /// release blobs.
     pub(crate) fn reserve(&self) -> u64 {
-        2 * self.checkpoint_size() + 3 * self.segment_size
+        2 * self.next_checkpoint_size() + 3 * self.segment_size
     }
 
     /// Returns the space that only votes and the entries of a leader may use.

@@ -2,6 +2,10 @@
 //!
 //! A copy that cannot be used any more is *set aside*: it is renamed, so that an operator can still export its jobs.
 //! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65).
+//!
+//! A group is *established* once an entry records that each founder has had an entry of it. Before that, it has no
+//! jobs, and another birth may replace it. A *recovery* (`dchan recover`) moves a copy to the cluster's next *epoch*,
+//! as its only voter. A *salvage* (`dchan salvage`) makes a new copy of what can be read of a damaged one.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -41,7 +45,8 @@ const DIVERGED: &str = "diverged-";
 /// The number of damaged copies that are kept. A failing disk can produce any number of them.
 const MAX_DAMAGED: usize = 2;
 
-/// What a node knows of the group. It outlasts the node's copy.
+/// What a node knows of the group. It outlasts the node's copy. A node gets from `Promised` to `Founding` when it
+/// creates its copy during a birth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Knowledge {
     /// The node has promised to take part in no birth with a lower ballot. No copy has had the id `member` yet.
@@ -100,8 +105,9 @@ impl Home {
 
     /// Returns what the node knows, and whether it has a copy.
     ///
-    /// Damage never makes a group [known](Knowledge::Known): the group's birth may be impossible to finish, and the node
-    /// would then never help to found another. If no file names the group, it is an unnamed one of the epoch `epoch`.
+    /// Damage never makes a group [known](Knowledge::Known): the group's birth may be impossible to finish, and the
+    /// node would then never help to found another. If no file names the group, it is an unnamed one of the epoch
+    /// `epoch`.
     pub(crate) fn open(&self, epoch: u32) -> io::Result<Inventory> {
         if !fs::try_exists(&self.path)? {
             return Ok(Inventory::default());

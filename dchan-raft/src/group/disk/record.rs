@@ -104,7 +104,8 @@ pub(crate) fn parse(
     Ok(Some((record, (HEADER_LEN + body.len()) as u32)))
 }
 
-/// Returns how many bytes [`parse`] needs, as far as the first bytes of a record tell.
+/// Returns how many bytes [`parse`] needs, as far as the first bytes of a record tell. While `bytes` are too short for
+/// the length field, that is just the header.
 pub(crate) fn claimed_len(bytes: &[u8]) -> u64 {
     let body_len = bytes.first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
     HEADER_LEN as u64 + u64::from(body_len)

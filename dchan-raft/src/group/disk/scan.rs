@@ -1,4 +1,8 @@
 //! Reads the log of a copy from its first segment to its end, and changes nothing.
+//!
+//! A crash can tear the last records, which is harmless if they were never fsynced. The *mark*, a file of its own, says
+//! how far the log was fsynced. So a log that ends before the mark is *damaged*. An entry's *slot* says where its
+//! record is.
 
 use std::{collections::VecDeque, io, sync::Arc};
 
@@ -45,6 +49,7 @@ impl Scan {
             meta,
             slots: VecDeque::new(),
             segments: VecDeque::new(),
+            // This stays if the mark is damaged. It lies before every segment, so no log ends before it.
             mark: Mark { sequence: 0, end: Position::start_of(0), clocks: Reading::at(0) },
             damage: None,
         };

@@ -1,7 +1,8 @@
 //! A high-water mark that tells a torn end of the log from a lost one: the position up to which the log was fsynced.
 //!
 //! The mark is written after each fsync of the log, and is itself fsynced a little later. After a power failure it may
-//! be older, which detects less but never raises a false alarm. It also holds the latest reading of the clocks.
+//! be older, which detects less but never raises a false alarm. It also holds the latest reading of the *clocks*: the
+//! group's time together with this machine's wall clock, from which a restarted member works out the group's time.
 //!
 //! The file has two *slots*, which are written alternately, so that a torn write leaves the previous mark intact. The
 //! first half of a slot has the mark. The second half has the id of the last entry that the copy knows as committed,
@@ -111,7 +112,8 @@ impl Watermark {
         *self.committed.lock()
     }
 
-    /// Writes the mark, if a clock has been set or an entry has been committed since the last write.
+    /// Writes the mark if an entry has been committed since the last write, or if one of the clocks has jumped against
+    /// the other. While both just run, the stored reading stays good.
     pub(crate) fn update(&self, clocks: Reading) -> io::Result<()> {
         let written = *self.state.lock();
         let is_outdated =

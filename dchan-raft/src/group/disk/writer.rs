@@ -1,6 +1,9 @@
 //! Appends records to the log. After an error, the writer must not be used again.
 //!
 //! Records go to the last segment, the *tail*. To *roll* is to begin a new tail.
+//!
+//! Two small files go with the segments. `meta` says where the log begins, and is replaced by each purge. The *mark*
+//! says how far the log is fsynced, so that a later scan can tell lost records from a torn end.
 
 use std::{collections::VecDeque, io, sync::Arc};
 
@@ -76,7 +79,8 @@ impl LogWriter {
         let handle = File::open(&disk.path_of(&tail), false)?;
 
         // After a failed fsync, the cache of the system can show bytes that it will never write. So all records that
-        // the mark does not cover are written again.
+        // the mark does not cover are written again. If the mark is still in an earlier segment, that is the whole
+        // tail.
         let synced_end = if scan.mark.end.segment == tail.number {
             u64::from(scan.mark.end.offset)
         } else {
@@ -146,7 +150,7 @@ impl LogWriter {
         self.add(&Record::Truncate(from))
     }
 
-    /// Writes and fsyncs the records that were added.
+    /// Writes and fsyncs the records that were added. Then advances the mark, and stores `clocks` in it.
     pub(crate) fn flush(&mut self, clocks: Reading) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());

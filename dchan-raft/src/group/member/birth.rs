@@ -7,6 +7,13 @@
 //!
 //! Of two founders that try at once, each binds itself before it asks the other, so at most one gets to step 3. A
 //! founder that is killed before step 3 leaves only promises behind, which the next ballot replaces.
+//!
+//! A node's `Standing` in a survey is `Free` if it knows no group, although it may have made a promise. It is
+//! `Founding` if it has had a first voter's copy, and its birth is then *unfinished*. It is `Known` once the node has
+//! stored that the group exists, which the leader does before it takes any job. A copy is *blank* until it has had an
+//! entry of a leader.
+//!
+//! All of that holds for one *epoch*: a number in the cluster's view, which each `dchan recover` raises.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -85,7 +92,7 @@ impl Surveyed {
         self.is_founding() && matches!(self.report.copy, CopyState::Unusable | CopyState::Absent)
     }
 
-    /// The ballot that the node has promised, or 0.
+    /// The ballot that the node has promised, or 0 if it has no promise. Ballots begin at 1.
     fn ballot(&self) -> u64 {
         match self.report.standing {
             Standing::Free { ballot, .. } => ballot,
@@ -140,6 +147,7 @@ async fn keep_attempting(
 /// Goes through the steps of a birth once. Also succeeds if a group exists, or if an earlier birth is left to finish.
 async fn attempt(engine: &Engine, began: Instant) -> Result<(), AttemptError> {
     let epoch = engine.epoch();
+    // No birth is needed if this node knows a group, or if another node announces a copy with its tag.
     let is_known =
         matches!(engine.report().standing, Standing::Known(group) if group.epoch == epoch);
     if is_known || !engine.tagged_nodes().is_empty() {
@@ -168,6 +176,7 @@ async fn attempt(engine: &Engine, began: Instant) -> Result<(), AttemptError> {
     let group = GroupId { epoch, random: environment::unpredictable() };
     let voters = bind(engine, &surveyed, ballot, group).await?;
 
+    // This is step 3. The supervisor refuses it if this node has promised a later ballot meanwhile.
     let begin = Order::Begin { group, voters: voters.clone() };
     engine.order(begin).await.map_err(AttemptError::Retry)?;
 
@@ -328,6 +337,7 @@ fn must_keep_birth(surveyed: &[Surveyed]) -> bool {
             // A node whose copy is gone has nothing that a new birth could destroy. It prevents a new birth only if no
             // founder is free, so that a sole founder reports its loss.
             CopyState::Absent => !has_no_jobs && !has_free_founder,
+            // A copy that is not blank has had a leader. One that is not open is never reported as blank.
             CopyState::Running | CopyState::Unavailable => {
                 !is_blank || has_majority(surveyed, voters)
             }

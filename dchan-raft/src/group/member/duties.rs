@@ -1,8 +1,13 @@
 //! What the leader does besides replication: it opens its term for writes, and makes the members follow the founders.
 //!
-//! The leader works in *rounds*. In each, it finds out what copy each founder has, publishes that, and takes at most one
-//! step towards a configuration whose voters are exactly those copies (protocol rule 66). A copy is *in step* if it has
-//! all entries that were committed at the end of the previous round.
+//! The leader works in *rounds*. In each, it finds out what copy each founder has, publishes that, and takes at most
+//! one step towards a configuration whose voters are exactly those copies (protocol rule 66). A copy is *in step* if it
+//! has all entries that were committed at the end of the previous round.
+//!
+//! A round *invites* a founder without a usable copy, which makes that node create an empty one. It *dismisses* a node
+//! that has a copy but is no member any more, which makes that node give the copy up. A copy has *diverged* if it has
+//! entries that Raft would never drop and that the leader lacks. That happens if other founders were started from older
+//! files, such as a backup.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -115,8 +120,8 @@ fn without_space(follower: &Follower) -> ReplicaState {
     ReplicaState::Missing(follower.describe_lack("the node"))
 }
 
-/// Offers the term to the user, once the state has all earlier entries and the group is established. Returns `None` if
-/// the term cannot be opened.
+/// Offers the term to the user's `Group::lead`, once the state has all earlier entries and the group is *established*:
+/// an entry records that each founder has had an entry of this group. Returns `None` if the term cannot be opened.
 async fn open_term(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Option<()> {
     let mut metrics = running.raft.metrics();
     while !has_applied_own_entry(running, term) {
@@ -163,7 +168,8 @@ async fn has_each_founder_an_entry(engine: &Engine, running: &Running, term: &Le
     founders.iter().all(|founder| members_on(&members, founder.id).any(has_entry))
 }
 
-/// Returns the members on a node, voters first. A node has two while a new copy replaces a lost one.
+/// Returns the members on a node: voters first, and then learners, which openraft calls non-write voters. A node has
+/// two while a new copy replaces a lost one.
 fn members_on(members: &StoredMembership, node: NodeId) -> impl Iterator<Item = MemberId> {
     let all = members.voter_ids().chain(members.membership().non_write_voter_ids());
     all.filter(move |member| members.get_node(member).is_some_and(|host| host.id() == node))
@@ -212,11 +218,13 @@ impl Duties<'_> {
                 return NextRound::Later;
             }
         };
-        let mut findings = join_all(founders.iter().map(|founder| self.examine(founder))).await;
+        let mut findings =
+            join_all(founders.iter().map(|founder| self.examine_or_invite(founder))).await;
 
         let mut seats = Vec::new();
         for (founder, finding) in founders.iter().zip(&mut findings) {
             seats.push(finding.seat(founder));
+            // This turns a copy that is catching up into a missing one, if it has made no progress for long.
             self.stalls.observe(
                 founder,
                 finding.member,
@@ -274,6 +282,8 @@ impl Duties<'_> {
 
     /// Returns a voter that writes much faster than this leader, if the leader's writes are slow (protocol rule 80).
     fn faster_successor(&self) -> Option<MemberId> {
+        // `slow` is the usual time of a write, if all writes have been slow for some seconds. `worst` is the longest
+        // time that the last few requests with entries have taken, each with the follower's fsync.
         let own_time = self.running.store.disk.writes.slow()?;
         let followers = &self.running.followers;
         let is_faster = |voter: MemberId| {
@@ -296,14 +306,16 @@ impl Duties<'_> {
     /// Returns a voter that could take the payloads which this leader refuses for lack of space on its own disk.
     fn successor_with_space(&self) -> Option<MemberId> {
         let followers = &self.running.followers;
+        // The first call reports that the leader's own disk lacks space, or that no majority has space. The second one
+        // reports only the latter.
         let is_only_leader_full =
             self.term.lack_of_space().is_some() && followers.lack_of_space().is_none();
         if !is_only_leader_full {
             return None;
         }
 
-        // The successor must have one and a half times its reserve, so that the leadership does not go round while all
-        // disks fill up together.
+        // A member's reserve is the space that new payloads must leave free on its disk. The successor must have one
+        // and a half times its reserve, so that the leadership does not go round while all disks fill up together.
         self.term.successor(|voter| {
             let condition = followers.answering(voter).map(|follower| follower.condition);
             condition.is_some_and(|condition| condition.free / 3 >= condition.reserve / 2)
@@ -328,8 +340,9 @@ impl Duties<'_> {
         }
     }
 
-    /// Finds the member of a founder, and invites the founder if it has none.
-    async fn examine(&self, founder: &Founder) -> Finding {
+    /// Finds the member of a founder. Invites the founder if it has no usable copy, and stops its copy if that has
+    /// diverged.
+    async fn examine_or_invite(&self, founder: &Founder) -> Finding {
         // A member that answers the leader's replication needs no further request.
         let members = self.running.members();
         for member in members_on(&members, founder.id) {
@@ -417,8 +430,8 @@ impl Duties<'_> {
         self.ask_for_report(node, Request::Invite(self.running.store.group)).await
     }
 
-    /// Stops the copy that a node has reported, if it has entries which this leader lacks. The node then keeps its files
-    /// when it is invited or dismissed. An error means that the copy may have such entries.
+    /// Stops the copy that a node has reported, if it has entries which this leader lacks. The node then keeps its
+    /// files when it is invited or dismissed. An error means that the copy may have such entries.
     async fn stop_if_diverged(&self, node: NodeId, report: &Report) -> Result<(), AskError> {
         if !self.is_ours(report) {
             return Ok(());
@@ -586,7 +599,8 @@ impl Duties<'_> {
         }
     }
 
-    /// Tells one node that the configuration in the entry `since` does not need its copy.
+    /// Tells one node that the configuration in the entry `since` does not need its copy. Stops the copy instead if it
+    /// has diverged.
     async fn dismiss(&self, node: NodeId, since: LogId) -> Result<Report, AskError> {
         // If this leader was started from older files, the node may have been a founder after those, and may have jobs
         // that nobody else has. So its copy is compared first.

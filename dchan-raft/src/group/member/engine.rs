@@ -1,4 +1,9 @@
-//! The state that the tasks of a member and its handles share, and the orders with which they ask the supervisor to act.
+//! The state that the tasks of a member and its handles share, and the orders with which they ask the supervisor to
+//! act.
+//!
+//! The *supervisor* is the task that creates, opens and removes this node's *copy*, its replica of the group. The
+//! *birth* of a group is its founding, and its *first voters* are the founders of that moment. The *epoch* is a number
+//! in the cluster's view, which each `dchan recover` raises.
 
 use std::{
     collections::BTreeMap,
@@ -108,6 +113,7 @@ impl Engine {
         state_type: StateType,
     ) -> (Arc<Self>, mpsc::Receiver<(Order, Reply)>) {
         let (orders, received) = mpsc::channel(MAX_ORDERS);
+        // This stands in until the supervisor publishes its first report. The id 0 is that of no member.
         let report = Report {
             version: state_type.version,
             standing: Standing::Unread,
@@ -216,7 +222,8 @@ impl Engine {
         report
     }
 
-    /// Returns what this member tells its leader with each answer.
+    /// Returns what this member tells its leader with each answer. `is_leaving` asks the leader not to hand over to
+    /// this member.
     pub(super) fn condition(&self, disk: &Disk) -> Condition {
         let version = self.state_type.version;
         // A member whose reads hang is as unfit to lead as one that is about to shut down.

@@ -1,4 +1,10 @@
 //! One term in which this member leads: its writes, its lease, and its handover to a successor.
+//!
+//! - The *user* is the code that commits through the `Term`: the leader of the queues.
+//! - The *lease* is the time after an answer of a majority in which no other leader can be elected, because followers
+//!   refuse to vote for a while after they have heard from their leader.
+//! - The *monitor* is the task that creates this value when the member is elected. Once `ended` is cancelled, it has
+//!   openraft transfer the leadership to `successor`, if that is set.
 
 use std::{
     any::Any,
@@ -42,8 +48,8 @@ const MAX_LAG_OF_SUCCESSOR: u64 = 16;
 /// How long a handover waits for the user of the term. It covers two commits on disks that take seconds for each.
 const MAX_NOTICE: Duration = Duration::from_secs(6);
 
-/// The size in bytes above which an entry is a bug of the user. It exceeds [`MAX_ENTRY`], because the encoded lengths of
-/// the payloads count here too, and still fits into one message.
+/// The size in bytes above which an entry is a bug of the user. It exceeds [`MAX_ENTRY`], because the encoded lengths
+/// of the payloads count here too, and still fits into one message.
 const MAX_ENCODED_ENTRY: usize = MAX_ENTRY / 2 * 3;
 
 /// One term of this member. The user's `Term` is a handle to it.
@@ -70,7 +76,9 @@ pub(crate) struct Leadership {
 /// How well a voter is suited to lead next. The fields are compared in their order, and the greatest rank wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Whether it stores entries without having been slow for some seconds.
     is_fast: bool,
+    /// The index after the last entry that it has acknowledged.
     next_index: u64,
     voter: MemberId,
 }
@@ -106,8 +114,9 @@ impl Leadership {
         output.value.into_inner().ok_or(Deposed)
     }
 
-    /// Commits an entry without waiting for the one on its way, nor for this member to apply either. Applying needs the
-    /// own disk, but a majority of other voters commits without it.
+    /// Commits an entry without taking `write_lock`, so it does not wait for an entry that is on its way. Nor does it
+    /// wait for this member to apply either entry. Applying needs the own disk, but a majority of other voters commits
+    /// without it.
     pub(crate) async fn commit_out_of_turn(&self, command: Bytes) -> Result<(), Deposed> {
         let batch = Batch { time: self.clock.now(), command, payloads: Vec::new().into() };
         let writing = async {
@@ -133,12 +142,13 @@ impl Leadership {
         Ok(output)
     }
 
-    /// Proposes an entry until openraft appends it, and waits for its output. Returns `None` if openraft has stopped, or
-    /// has given the entry up.
+    /// Proposes an entry until openraft appends it, and waits for its output. Returns `None` if openraft has stopped,
+    /// or has given the entry up.
     async fn propose(&self, data: &Data) -> Option<Output> {
         let _writing = self.write_lock.lock().await;
         loop {
             // The request names this term, so that openraft does not append the entry in a later term of this member.
+            // `log_id` only serves to spell the term in openraft's type, and its index is not used.
             let leader = log_id(self.term(), 0).leader_id;
             let (responder, outcome) = ProgressResponder::complete_only();
             let request = self.raft.write(data.clone()).responder(responder);
@@ -172,6 +182,7 @@ impl Leadership {
         let has_lease = self.is_current(&metrics)
             && (is_fresh || metrics.membership_config.voter_ids().eq([self.me()]));
         if has_lease {
+            // Only a simulation listens to this.
             observe(|| Step::Leased { group: self.group.random, fence: self.fence() });
         }
         has_lease
@@ -244,7 +255,8 @@ impl Leadership {
         self.notice.send_replace(true);
         let _is_late = timeout(MAX_NOTICE, self.notice.closed()).await;
 
-        // An entry that is on its way gets a moment to be committed, so that its caller learns the outcome.
+        // An entry that is on its way gets a moment to be committed, so that its caller learns the outcome. Holding the
+        // lock then keeps a further entry from being proposed before the term has ended.
         let _writing = timeout(self.timing.heartbeat, self.write_lock.lock()).await;
         self.successor.get_or_init(|| to);
         self.ended.cancel();

@@ -1,5 +1,13 @@
 //! What each member does for its copy: it records commits, takes checkpoints, purges the log, deletes files, and
 //! verifies blobs.
+//!
+//! - A *checkpoint* is a file with the whole state after some entry. The entries up to there can then be *purged*.
+//! - The log is a chain of files, its *segments*. A purge *releases* the segments that have only purged entries.
+//! - A *blob* is a payload that the state still refers to, such as that of a waiting job. It stays where it has
+//!   arrived, so a released segment is deleted only when its blobs are dead, or a checkpoint has moved them to another
+//!   file. That move is a *compaction*, and is done for *sparse* files, of which much is dead.
+//! - The *watermark* is a small file that says how far the log is fsynced, and which entry is committed.
+//! - The disk *lacks space* if less than its reserve is free: two checkpoints and three segments.
 
 use std::{convert::Infallible, io, time::Duration};
 
@@ -55,8 +63,9 @@ pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
 
 /// Writes each commit that no entry follows to the watermark, and announces it if this member leads.
 ///
-/// Only a member that knows an entry as committed notices that others have lost it (protocol rule 81). While entries
-/// follow each other, each one brings the commit before it to the followers, and its fsync writes the watermark.
+/// If other founders are started from older files, only a member that knows an entry as committed notices that they
+/// have lost it (protocol rule 81). While entries follow each other, each one brings the commit before it to the
+/// followers, and its fsync writes the watermark.
 async fn record_commits(running: &Running, timers: &Timers) -> io::Result<Infallible> {
     let Running { raft, store, .. } = running;
     loop {
@@ -113,7 +122,9 @@ async fn report_disk(disk: &Disk, timers: &Timers) -> Infallible {
 }
 
 /// Verifies all blobs after each start and once a day, so that a damaged copy is replaced while the others are intact.
+/// A wrong checksum is returned as an error, which stops the copy.
 async fn scrub(running: &Running, timers: &Timers) -> io::Result<Infallible> {
+    // The number of the blob with which the next step begins.
     let mut first = 0;
     loop {
         let store = running.store.clone();
@@ -274,6 +285,8 @@ impl Compactor<'_> {
         } else {
             snapshot_size.clamp(2 * segment_size, 8 * segment_size)
         };
+        // Entries are kept from the first one that a member lacks, but only within the last `max_kept_bytes` of the
+        // log. A member that is further behind gets a snapshot.
         followers.needed_from().max(store.log.index_of_last_bytes(max_kept_bytes))
     }
 
@@ -306,6 +319,8 @@ impl Compactor<'_> {
         let releases_segment = first_released.is_some() && first_released != last_segment;
         if releases_segment && before > store.log.purged().next_index() {
             raft.trigger().purge_log(before - 1).await.map_err(io::Error::other)?;
+            // This ends the replication to followers that still need those entries, for which openraft would put the
+            // purge off.
             followers.set_purged_before(before);
         }
         Ok(())

@@ -1,4 +1,10 @@
 //! The task of a running copy: it follows openraft's state, and leads whenever this member is elected.
+//!
+//! In openraft, a *vote* is a term together with a candidate, and it is *committed* once that candidate has won. A
+//! member leads while its vote is committed and for itself.
+//!
+//! Any task can stop the copy through `Disk::stop` or `Disk::fail`, which store the reason and cancel `disk.stopped`.
+//! `run` then closes the copy, and returns that reason to the supervisor.
 
 use std::{
     convert::Infallible,
@@ -130,12 +136,15 @@ fn other_owner<'a>(
     if is_sole_voter { None } else { Some(owner) }
 }
 
-/// Lets the member stand for election, once any lease that it has granted before its restart has run out.
+/// Lets the member stand for election at `quiet_until`. Before its restart, it may have promised a leader not to vote
+/// for a while, on which that leader's lease rests.
 async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
     engine.timers.sleep_until(running.quiet_until).await;
     running.allow_elections(!engine.is_leaving());
 
     let store = &running.store;
+    // If this member has led before its restart, it asks for pre-votes more often for a while, which shortens the
+    // election after all voters have restarted.
     reelection::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
     std::future::pending().await
 }
@@ -186,6 +195,7 @@ async fn lead_each_term(
 }
 
 fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership> {
+    // From here on, this member's clock is the time of the group, and the followers take it over.
     engine.clock.lead();
     let term = Arc::new(Leadership {
         raft: running.raft.clone(),

@@ -72,7 +72,8 @@ impl SnapshotReceiver {
         let disk = self.store.disk.clone();
         let slot = self.transfer.clone();
         let task = move || {
-            // The files of an earlier transfer are deleted first, so that their space counts as free.
+            // The files of an earlier transfer are deleted first, so that their space counts as free. The snapshot must
+            // leave free twice the `last_reserve`, the space that only the log may use.
             let mut slot = slot.lock();
             *slot = None;
             disk.delete_unused_files()?;
@@ -107,7 +108,8 @@ impl SnapshotReceiver {
         self.store.disk.run(task).await
     }
 
-    /// Checks a snapshot that has this number of parts, and returns it with the vote of its sender.
+    /// Ends the transfer, if so many parts have arrived. Fsyncs the snapshot, checks that it can be loaded, and returns
+    /// it with the vote of its sender. It is not installed yet.
     pub(super) async fn finish(&self, id: u64, parts: u64) -> io::Result<(Vote, Box<Received>)> {
         let slot = self.transfer.clone();
         let state_type = self.store.state_type;

@@ -1,4 +1,7 @@
 //! A copy together with its instance of openraft.
+//!
+//! A follower *grants a lease* with each answer to its leader: it promises to vote for nobody during the next
+//! `election_max`. The promise is not stored, so a copy that is opened again must assume that it has made one.
 
 use std::{
     io,
@@ -36,7 +39,7 @@ pub(crate) struct Running {
     pub(super) quiet_until: Instant,
     /// When the last request of a leader has arrived.
     pub(super) leader_heard_at: Mutex<Instant>,
-    /// The voters in the first entry, if the copy had that entry when it was opened.
+    /// The voters in the first entry, if the copy had that entry when it was opened. Otherwise it is empty.
     pub(super) first_voters: Vec<MemberId>,
     /// The term in which this member leads.
     pub(super) term: Mutex<Option<Arc<Leadership>>>,
@@ -61,6 +64,7 @@ impl Running {
             Network { node, store: store.clone(), timing, clock, followers: followers.clone() };
         let config = Arc::new(timing.for_openraft().map_err(io::Error::other)?);
 
+        // A read returns its first entry even with a limit of 0 bytes.
         let first_entry = store.log.read(0..1, 0).await?.pop();
         let first_voters = match first_entry.map(|entry| entry.payload) {
             Some(EntryPayload::Membership(members)) => members.voter_ids().collect(),
@@ -73,11 +77,13 @@ impl Running {
         let mut quiet_until = silent_since;
         if may_have_followed {
             quiet_until += timing.election_max;
-            // With a confirmed vote, openraft would wait for a whole lease from now, however long the copy took to load.
+            // If the vote said that its candidate has won, openraft would wait for a whole lease from now, however long
+            // the copy took to load.
             store.log.unconfirm_vote();
         }
 
         let storage = RaftStorage(store.clone());
+        // While this flag is set, the storage gives openraft the entries without their batches, which saves memory.
         store.is_starting.store(true, Relaxed);
         let raft = Raft::new(me, config, network, storage.clone(), storage).await;
         store.is_starting.store(false, Relaxed);

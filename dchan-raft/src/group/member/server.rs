@@ -59,7 +59,7 @@ pub(super) async fn answer(engine: &Engine, request: Request) -> Answer {
     let order = match request {
         Request::Survey => return Ok(Response::Report(engine.report())),
         Request::Member { group, member, rpc } => {
-            let running = find_copy(engine, group, member).await?;
+            let running = find_or_create_copy(engine, group, member).await?;
             validate(&running, &rpc)?;
             return engine.scope(answer_rpc(engine, &running, rpc)).await;
         }
@@ -71,7 +71,7 @@ pub(super) async fn answer(engine: &Engine, request: Request) -> Answer {
 }
 
 /// Returns the copy that a request is for.
-async fn find_copy(
+async fn find_or_create_copy(
     engine: &Engine,
     group: GroupId,
     member: MemberId,
@@ -89,7 +89,8 @@ async fn find_copy(
     }
 }
 
-/// Refuses a request that openraft must not get. Also stops the copy if the request shows that it has diverged.
+/// Refuses a request that openraft must not get. Also stops the copy if it has *diverged*: a current leader contradicts
+/// an entry that is committed here, because its majority was started from older files.
 fn validate(running: &Running, rpc: &Rpc) -> Result<(), String> {
     let Err(violation) = running.local_state().check(rpc) else {
         return Ok(());
@@ -118,6 +119,8 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
         {
             Err("it has only just started".into())
         }
+        // The hold lasts while openraft waits for a write, such as that of a vote, and for a moment after it. On a slow
+        // disk, the next election would otherwise begin before the last one is decided.
         Rpc::PreVote(_) if store.log.election_hold.is_active(engine.timing.election_min) => {
             Err("it has only just voted".into())
         }
@@ -140,6 +143,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             let response = raft.handle_transfer_leader(request).await.map_err(refusal)?;
             Ok(Response::Transferred(response))
         }
+        // The leader has found that this log lacks entries which it has acknowledged. The copy stops as damaged.
         Rpc::Reverted => {
             let error = damaged("the log lacks entries that it has had, as an older copy would");
             store.disk.fail(&error);
@@ -151,7 +155,8 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             Ok(Response::Done)
         }
         Rpc::Offer { transfer, vote, header, size } => {
-            // A deposed leader learns of the later vote before it sends any part.
+            // A deposed leader learns of the later vote before it sends any part. `Installed` with a later vote than
+            // the leader's is a rejection.
             if let Some(stored) = store.log.vote()
                 && stored > vote
             {
@@ -177,7 +182,8 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
         return Ok(Response::Full(engine.condition(disk)));
     }
 
-    // Only founders that were started from older files can elect a second leader for one term.
+    // A second leader of the same term is rejected with a vote of the next term, which makes it step down. Only
+    // founders that were started from older files can elect one.
     let Append { time, needed_from, request, .. } = append;
     let stored = running.store.log.vote();
     if let Some(higher) =
@@ -219,9 +225,9 @@ fn has_space_for(running: &Running, append: &Append) -> bool {
     let size = entries.iter().map(size_of_entry).sum::<usize>() as u64;
     let has_payloads = entries.iter().filter_map(batch_of).any(|batch| !batch.payloads.is_empty());
     let must_stay_free = if append.may_refuse && has_payloads {
-        // The others can commit these entries alone. So the payloads must leave space for a checkpoint and a compaction,
-        // without which this member could never free any space.
-        disk.checkpoint_size() + disk.segment_size
+        // The others can commit these entries alone. So the payloads must leave space for a checkpoint and a
+        // compaction, without which this member could never free any space.
+        disk.next_checkpoint_size() + disk.segment_size
     } else {
         // Any other entries only have to leave space for votes.
         disk.last_reserve() / 2

@@ -1,5 +1,8 @@
 //! Finds the *stalled* founders: those that run, but whose copies are neither in step nor getting closer to that, for
 //! whatever reason.
+//!
+//! A copy is *in step* if it has all entries that were committed a moment ago. It makes *progress* whenever it takes
+//! entries or a part of a snapshot.
 
 use std::{collections::BTreeMap, time::Duration};
 

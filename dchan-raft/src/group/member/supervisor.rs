@@ -1,7 +1,18 @@
 //! The task that owns a node's directory: it stores what the node knows, and creates, opens and removes its copy.
 //!
-//! A copy runs only in the epoch of the view. A damaged copy stays where it is until a leader invites the node, which
-//! proves that the group goes on without it. After any other error, everything is read from the disk again.
+//! - The *copy* is this node's replica of the group: a vote, a log and a state. A copy is *blank* until it has had an
+//!   entry of a leader. To *set it aside* is to rename its directory, so that an operator can still export its jobs.
+//! - The *epoch* is a number in the cluster's view, which each `dchan recover` raises. A copy runs only in the epoch of
+//!   the view.
+//! - The *birth* of a group is its founding (see `birth`). Its *first voters* are the founders of that moment.
+//! - The node's `Knowledge` is stored beside the copy, and outlasts it. It is `Promised` once the node has agreed to a
+//!   birth, `Founding` once it has a first voter's copy, and `Known` once no other birth may replace the group.
+//! - A leader *invites* a founder to have it create an empty copy, and *dismisses* a former member to have it give its
+//!   copy up.
+//! - A *fault* is the text that tells the operator why this node takes no part in the group.
+//!
+//! A damaged copy stays where it is until a leader invites the node, which proves that the group goes on without it.
+//! After any other error, everything is read from the disk again.
 
 use std::{collections::BTreeMap, future::pending, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -126,13 +137,14 @@ struct Supervisor {
     state: State,
     /// What the directory says of the group.
     knowledge: Option<Knowledge>,
-    /// The id of the next copy.
+    /// The Raft id of the next copy. It is chosen in advance, because a node names it in its promise, and the first
+    /// entry of the group lists the voters by those ids.
     next_member: MemberId,
     /// The error because of which the directory is read again.
     error: Option<String>,
     failures: Failures,
     diverged: Option<DivergedCopy>,
-    /// The last view in which tags were looked for.
+    /// The last view in which `learn_from_tags` has looked for another node's `MEMBER_TAG`.
     searched_view: Option<Arc<View>>,
     /// The value that this node has given its [`MEMBER_TAG`].
     tag: Option<String>,
@@ -199,10 +211,11 @@ impl Supervisor {
                 Event::Other => {}
             }
         }
-        self.stop().await;
+        self.stop_copy().await;
     }
 
-    /// Brings the directory and the copy into line with the view.
+    /// Does all that is due without an order: reads the directory, sets aside a copy of an earlier epoch, opens a copy
+    /// of the present one, and learns of a group from the tags of other nodes.
     async fn reconcile(&mut self) -> io::Result<()> {
         let epoch = self.engine.epoch();
         match self.state {
@@ -327,7 +340,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stores that a group exists if another node has its tag, so that this node never helps to found a second one.
+    /// Stores that a group exists if another node announces a copy of it with `MEMBER_TAG` in the view, so that this
+    /// node never helps to found a second group.
     async fn learn_from_tags(&mut self) -> io::Result<()> {
         let is_unread = matches!(self.state, State::Unread { .. });
         if is_unread || matches!(self.knowledge, Some(Knowledge::Known(_))) {
@@ -373,7 +387,7 @@ impl Supervisor {
             Order::Bind(bind) => self.bind(bind).await?,
             Order::Begin { group, voters } => self.begin(group, voters).await?,
             Order::Adopt { group, member } => self.adopt(group, member).await?,
-            Order::Invite(group) => self.join(group).await?,
+            Order::Invite(group) => self.accept_invitation(group).await?,
             Order::Dismiss { group, since } => self.dismiss(group, since).await?,
             Order::Learn(group) => self.learn(group).await?,
         }
@@ -413,10 +427,10 @@ impl Supervisor {
             Some(_) => return Err(OrderError::Refused("it knows another group")),
         };
 
-        // The promise is stored before the old copy goes. After a crash in between, the node finds that copy and is back
-        // in the old birth. That is safe, because it has not answered yet.
+        // The promise is stored before the old copy goes. After a crash in between, the node finds that copy and is
+        // back in the old birth. That is safe, because it has not answered yet.
         let promise = Knowledge::Promised { ballot, group, member: self.next_member };
-        self.store(promise).await?;
+        self.store_knowledge(promise).await?;
         if replaces_birth {
             let disposal = if is_damaged {
                 Disposal::SetAside(Aside::Damaged)
@@ -450,8 +464,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Creates the empty copy of a first voter, if `member` is the id that this node has promised. Only a group that has
-    /// begun addresses its members, so this overrides a promise to another birth.
+    /// Creates the empty copy of a first voter, if `member` is the id that this node has promised. Only a group that
+    /// has begun addresses its members, so this overrides a promise to another birth.
     async fn adopt(&mut self, group: GroupId, member: MemberId) -> io::Result<()> {
         let has_promised = matches!(self.knowledge, Some(Knowledge::Promised { .. }));
         if has_promised && member == self.next_member {
@@ -461,7 +475,7 @@ impl Supervisor {
     }
 
     /// Follows the invitation of a leader: replaces any copy that is of no use to the group with an empty one.
-    async fn join(&mut self, group: GroupId) -> Result<(), OrderError> {
+    async fn accept_invitation(&mut self, group: GroupId) -> Result<(), OrderError> {
         let disposal = match self.state {
             State::Running(..) if self.group() == Some(group) => return Ok(()),
             State::Running(..) => {
@@ -478,7 +492,7 @@ impl Supervisor {
             State::Diverged => Disposal::SetAside(Aside::Diverged),
             State::Foreign { .. } => Disposal::SetAside(Aside::Foreign),
             // The view has reached the epoch of the copy only just now.
-            State::Closed if !self.is_ahead() => {
+            State::Closed if !self.is_ahead_of_view() => {
                 return Err(OrderError::Refused("it is opening its copy"));
             }
             // The copy stems from a recovery that was not finished, or there is none to give up.
@@ -486,7 +500,7 @@ impl Supervisor {
         };
         self.give_up_copy(disposal).await?;
 
-        self.store(Knowledge::Known(group)).await?;
+        self.store_knowledge(Knowledge::Known(group)).await?;
         info!(target: TARGET, %group, "this node gets a copy of the replicated queues");
         self.create_copy(Knowledge::Known(group), None).await?;
         Ok(())
@@ -519,7 +533,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stores that a group exists, unless the node has a copy of another one.
+    /// Stores that a group exists, unless the node has a copy of another one. A first voter that has only promised so
+    /// far also creates and starts its copy.
     async fn learn(&mut self, group: GroupId) -> io::Result<()> {
         let has_copy = !matches!(self.state, State::Absent { .. });
         match self.knowledge {
@@ -529,7 +544,7 @@ impl Supervisor {
             Some(Knowledge::Promised { .. }) if !has_copy => {
                 self.create_copy(Knowledge::Known(group), None).await
             }
-            _ => self.store(Knowledge::Known(group)).await,
+            _ => self.store_knowledge(Knowledge::Known(group)).await,
         }
     }
 
@@ -539,6 +554,7 @@ impl Supervisor {
         let member = std::mem::replace(&mut self.next_member, environment::unpredictable());
         let create = move |home: &Home| {
             home.create_copy(|disk| {
+                // The group's clock starts at 0 in a new copy. The first message of a leader sets it.
                 let mut log = LogWriter::create(disk, knowledge.group(), member, Reading::at(0))?;
                 if let Some(entry) = &first {
                     log.append(entry)?;
@@ -549,7 +565,7 @@ impl Supervisor {
         self.with_home(create).await?;
 
         // This replaces a promise with the id before the copy starts, so only the copy has its id by then.
-        self.store(knowledge).await?;
+        self.store_knowledge(knowledge).await?;
         self.state = State::Closed;
         self.open_copy().await
     }
@@ -560,7 +576,7 @@ impl Supervisor {
             return Ok(());
         }
 
-        self.stop().await;
+        self.stop_copy().await;
         match disposal {
             Disposal::Delete => self.with_home(Home::remove_copy).await?,
             Disposal::SetAside(aside) => self.set_aside(aside).await?,
@@ -590,15 +606,14 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stops the running copy if it is *blank*: it has never had an entry of a leader. Returns whether the copy has
-    /// stopped and is blank.
+    /// Stops the running copy if it is blank. Returns whether the copy has stopped and is blank.
     async fn stop_if_blank(&mut self) -> bool {
         let State::Running(running, _) = &self.state else {
             return false;
         };
         let store = running.store.clone();
         if store.is_blank() {
-            self.stop().await;
+            self.stop_copy().await;
         }
 
         // An entry may have arrived while the copy was stopping.
@@ -606,7 +621,7 @@ impl Supervisor {
     }
 
     /// Stops the copy if it runs. It is opened again unless the caller changes the state.
-    async fn stop(&mut self) {
+    async fn stop_copy(&mut self) {
         let State::Running(running, _) = &self.state else {
             return;
         };
@@ -637,7 +652,7 @@ impl Supervisor {
 
     /// Handles an error of the supervisor's own work on the directory, whose content is unknown afterwards.
     async fn on_error(&mut self, error: &io::Error) {
-        self.stop().await;
+        self.stop_copy().await;
         match Failure::from(error) {
             Failure::Unsupported(reason) => self.state = State::Unsupported { reason },
             _ => self.retry_later(error.to_string()),
@@ -680,7 +695,7 @@ impl Supervisor {
     }
 
     /// Writes what the node knows of the group to its directory, unless that is unchanged.
-    async fn store(&mut self, knowledge: Knowledge) -> io::Result<()> {
+    async fn store_knowledge(&mut self, knowledge: Knowledge) -> io::Result<()> {
         if self.knowledge != Some(knowledge) {
             self.with_home(move |home| home.store(knowledge)).await?;
             self.knowledge = Some(knowledge);
@@ -768,7 +783,7 @@ impl Supervisor {
             State::Running(..) => CopyState::Running,
             State::Absent { .. } => CopyState::Absent,
             State::Damaged { .. } | State::Diverged | State::Foreign { .. } => CopyState::Unusable,
-            State::Closed if self.is_ahead() => CopyState::Unusable,
+            State::Closed if self.is_ahead_of_view() => CopyState::Unusable,
             State::Closed | State::Unread { .. } | State::Unsupported { .. } => {
                 CopyState::Unavailable
             }
@@ -781,7 +796,7 @@ impl Supervisor {
     }
 
     /// Returns whether the copy is of a later epoch than the view: it was recovered, and the membership was not.
-    fn is_ahead(&self) -> bool {
+    fn is_ahead_of_view(&self) -> bool {
         self.group().is_some_and(|group| group.epoch > self.engine.epoch())
     }
 
@@ -810,7 +825,7 @@ impl Supervisor {
                 "this version of dchan cannot use the copy of the replicated queues in {path} ({reason}): start \
                  the version that the other founders run, or a later one"
             ),
-            State::Closed if self.is_ahead() => format!(
+            State::Closed if self.is_ahead_of_view() => format!(
                 "the copy of the replicated queues in {path} belongs to a recovery that was not finished: stop the \
                  node, and repeat `dchan recover`"
             ),
@@ -889,10 +904,10 @@ async fn load_copy(engine: &Engine, disk: &Arc<Disk>) -> io::Result<Arc<Running>
     // The copy answers no leader while it loads, so a lease that it has granted runs out meanwhile.
     let silent_since = Instant::now();
 
-    let job_disk = disk.clone();
+    let task_disk = disk.clone();
     let state_type = engine.state_type;
     let clock = engine.clock.clone();
-    let store = disk.run(move || Store::open(&job_disk, state_type, clock)).await?;
+    let store = disk.run(move || Store::open(&task_disk, state_type, clock)).await?;
 
     Running::start(engine.node.clone(), engine.timing, engine.clock.clone(), store, silent_since)
         .await

@@ -44,6 +44,7 @@ pub(super) fn next_step(
         };
     }
 
+    // openraft calls learners non-write voters. A learner is surplus if it is not the present copy of any founder.
     let surplus_learners: BTreeSet<_> = members
         .non_write_voter_ids()
         .filter(|learner| seats.iter().all(|seat| seat.member != Some(*learner)))

@@ -1,7 +1,9 @@
 //! What a leader has heard from its followers, beyond what openraft keeps.
 //!
-//! A disk *has space* while its reserve is free. A follower is *full* if it has refused entries or a snapshot for lack
-//! of space, and has taken nothing since.
+//! A disk's *reserve* is the space that new payloads must leave free, so that its member can still write checkpoints
+//! and finish jobs. A disk *has space* while its reserve is free, and what is free beyond that is *spare*. A follower
+//! is *full* if it has refused entries or a snapshot for lack of space, and has taken nothing since. It is *answering*
+//! if its last answer is younger than `Followers::timeout`.
 
 use std::{
     collections::BTreeMap,
@@ -37,9 +39,12 @@ pub(crate) struct Followers {
     /// The time after which a follower that has not answered counts as missing.
     timeout: Duration,
     state: Mutex<State>,
-    /// The first index that some member still needs. The leader computes it, and sends it to its followers.
+    /// The first index that some member still needs. The leader computes it, and sends it to its followers. Each member
+    /// tries to keep its log from there on. It is 0 until it is known, and `u64::MAX` if no entries are kept for
+    /// anybody.
     needed_from: AtomicU64,
-    /// The entries before this index are to be purged.
+    /// The entries before this index are to be purged. `Peer::append` sends none of them, so that a follower that needs
+    /// them does not hold the purge up, and gets a snapshot.
     purged_before: AtomicU64,
 }
 
@@ -122,7 +127,8 @@ impl Followers {
             return;
         };
 
-        // The answer to a heartbeat usually acknowledges nothing new. It is no progress, and no sign of free space.
+        // The answer to a heartbeat usually acknowledges nothing new. It is no progress, and no sign of free space. The
+        // pairs compare by the leader's term first, so the first acknowledgement in a later term is always new.
         let matched = last.map(|last| (term, last));
         if matched <= follower.matched {
             return;
@@ -191,7 +197,8 @@ impl Followers {
         self.state.lock().matched(member, term)
     }
 
-    /// Returns whether a majority has an entry of this term without `member`. The leader counts as having it.
+    /// Returns whether a majority has acknowledged `entry` to the leader of `term`, even if `member` is not counted.
+    /// The leader counts as having it.
     pub(crate) fn has_majority_without(
         &self,
         member: MemberId,
@@ -259,8 +266,8 @@ impl Followers {
         Some(follower.describe_lack(addr))
     }
 
-    /// Returns how many bytes a majority of the voters has free beyond its reserve, or all that answer if they are fewer.
-    /// Returns `None` if the system does not tell.
+    /// Returns the most spare bytes that each of a majority of the voters has. If fewer than a majority answer, returns
+    /// the least among those. Returns `None` if the system does not tell the free space.
     pub(crate) fn spare_space(&self) -> Option<u64> {
         let state = self.state.lock();
         let mut spare = Vec::new();
@@ -274,11 +281,14 @@ impl Followers {
             }
         }
 
-        // With the largest first, the value in the middle is the most that a majority has.
+        // With the largest first, the value in the middle is the most that a majority has. Of 9, 5 and 1 GB, two voters
+        // have 5.
         spare.sort_unstable_by(|a, b| b.cmp(a));
         let of_majority = *spare.get(voters / 2).or(spare.last())?;
 
-        // A disk whose free space is unknown counts down from the largest number.
+        // A system that does not tell the free space, such as Windows, reports `u64::MAX` in its place. The reserve and
+        // the bytes written since have been subtracted from that, so the value is merely near `u64::MAX`. No real disk
+        // has half as much, so all of the upper half means "unknown".
         let is_known = of_majority < u64::MAX / 2;
         is_known.then_some(of_majority)
     }

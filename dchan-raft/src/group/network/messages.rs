@@ -2,6 +2,9 @@
 //!
 //! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65). Its *first voters* are those
 //! of its first configuration.
+//!
+//! A member's *copy* is its replica of the group. A node *compares logs* if it has the tag `LINEAGE_TAG`, which
+//! releases up to 0.5 lack: it can tell whether two logs with the same entry ids have the same contents.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -69,7 +72,8 @@ pub(crate) struct Bind {
 /// A request to one member.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Rpc {
-    /// Tells a first voter that the group has begun, so that it creates its copy. Any other request has that effect too.
+    /// Tells a first voter that the group has begun, so that it creates its copy. Any other request has that effect
+    /// too.
     Begin,
     Append(Append),
     Vote(VoteRequest<TypeConfig>),
@@ -106,9 +110,10 @@ pub(crate) enum Rpc {
 /// Entries or a heartbeat.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Append {
-    /// The time of the group.
+    /// The time of the group, in microseconds. The follower sets its clock to it.
     pub(crate) time: u64,
-    /// The first index that some member still needs.
+    /// The first index that some member still needs, or `u64::MAX` for none. The follower tries to keep its log from
+    /// there on.
     pub(crate) needed_from: u64,
     /// Whether a majority has space, so that a follower without space may refuse payloads.
     pub(crate) may_refuse: bool,
@@ -136,7 +141,7 @@ pub(crate) enum Response {
 pub(crate) struct Condition {
     /// The highest version of the state that the follower understands.
     pub(crate) version: u32,
-    /// The free bytes on its disk.
+    /// The free bytes on its disk. A value near `u64::MAX` means that its system does not tell.
     pub(crate) free: u64,
     /// The bytes that it needs to keep free.
     pub(crate) reserve: u64,
@@ -223,7 +228,7 @@ fn encode_into(message: &impl Serialize, mut buffer: Vec<u8>) -> Result<Bytes, p
     postcard::to_io(message, buffer).map(Bytes::from)
 }
 
-/// Decodes untrusted bytes. Returns `None` for another format or another group's number.
+/// Decodes untrusted bytes. Returns `None` if they are too long, begin with another `PREFIX`, or are not valid.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     if bytes.len() > MAX_MESSAGE {
         return None;

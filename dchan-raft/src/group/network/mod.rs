@@ -54,8 +54,9 @@ pub(crate) async fn ask(
     }
 }
 
-/// Returns the process that runs a node, if that has announced that it compares the contents of logs. Processes of
-/// release 0.5 or earlier do not, and must not be sent summary requests or lineages.
+/// Returns the id of the process that runs the node `of`, which changes with each restart, if that process compares the
+/// contents of logs. Returns `None` for release 0.5 or earlier, which must be sent neither `Rpc::Summary` nor
+/// `Part::Lineage`. Fails if the node is not in the view.
 pub(crate) fn comparing_process(node: &Node, of: NodeId) -> Result<Option<Boot>, AskError> {
     let view = node.view().borrow().clone();
     let entry = view.nodes.get(&of).ok_or(AskError::NoService)?;

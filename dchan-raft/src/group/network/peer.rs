@@ -1,7 +1,14 @@
 //! The interface through which openraft sends requests to other members.
 //!
-//! openraft trusts its peers, so each response is checked here before openraft gets it. A log *covers* another if it
-//! has all entries that Raft would let the other member keep (protocol rule 81).
+//! openraft trusts its peers, so each response is checked here before openraft gets it.
+//!
+//! Founders that are started from older files, such as a backup, elect the same terms again. Two logs can then have
+//! different entries with the same ids, which Raft does not notice. So members compare *summaries* of their logs. A
+//! summary has the log's *lineage*: the checksums of the first entries of each recent term. A log *covers* another if
+//! their lineages agree, and it has all entries that Raft would let the other member keep (protocol rule 81).
+//!
+//! In openraft, a *vote* is a term together with a candidate. Each of its requests carries the sender's vote, and a
+//! member rejects a leader by answering with a higher one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -87,7 +94,8 @@ pub(crate) struct Peer {
 /// Which request of a stream is sent next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// Any request, even one that only announces a commit. The member then applies a long command while the leader does.
+    /// Any request, even one that only announces a commit. The member then applies a long command while the leader
+    /// does.
     Any,
     /// The next request with entries. Announcements are skipped, as the entries would wait behind them. The member
     /// still learns the commit index, from that request or from a heartbeat.
@@ -125,7 +133,8 @@ impl Peer {
     async fn compare_logs(&self, own: &Vote) -> Result<Option<Vote>, AskError> {
         let term = own.leader_id.term;
 
-        // The process is looked up again after each comparison, as the member may have been restarted meanwhile.
+        // The process is looked up again after each comparison, as the member may have been restarted meanwhile. The
+        // lookup gives `None` for a member of release 0.5 or earlier, which passes without a comparison.
         while let Some(process) = comparing_process(&self.network.node, self.node)?
             && *self.compared.lock() != Some((term, process))
         {
@@ -181,7 +190,8 @@ impl Peer {
             request,
         };
         let answer = if has_entries {
-            // The answer to entries waits for the member's fsync.
+            // The answer to entries waits for the member's fsync. The measurement ends when it is dropped, and tells
+            // the leader which members are fast enough to hand over to.
             let _measurement = followers.appends(self.member).begin();
             self.call(Rpc::Append(append), DISK_TIMEOUT).await
         } else {
@@ -232,6 +242,7 @@ impl Peer {
         let term = request.vote.leader_id.term;
         let last = last_of(&request);
         let size: usize = request.entries.iter().map(size_of_entry).sum();
+        // The size is 0 for a request without entries, after which there is no linger either.
         let is_small = (1..=MAX_LINGER_BYTES).contains(&size);
         let has_long_command = request
             .entries
@@ -280,7 +291,8 @@ impl Peer {
         local.check_term(answered).map_err(AskError::Invalid)
     }
 
-    /// Checks the vote for which the member has rejected this leader, and returns the vote to adopt.
+    /// Checks the vote for which the member has rejected this leader, and returns the vote for openraft to adopt. That
+    /// always has a later term than `own`, even if `answered` has not, so that this leader steps down.
     fn check_rejection(&self, own: &Vote, answered: Vote) -> Result<Vote, AskError> {
         self.check_vote(own, &answered)?;
         Ok(answered_vote::of_rejection(own, answered, self.member))
@@ -304,12 +316,14 @@ impl Peer {
 
         self.check_vote(&own, &response.vote)?;
         check_log_id(response.last_log_id, &response.vote).map_err(AskError::Invalid)?;
+        // A vote for this member in a later term stems from an election that it has forgotten. It is turned into a vote
+        // for the answering member, or openraft would lead a term that it has not won.
         response.vote = answered_vote::of_voter(&own, response.vote, self.member);
         Ok(response)
     }
 
-    /// Asks for a pre-vote, which counts only if this log covers the member's. Otherwise a single member with later terms
-    /// could depose a majority that has gone on without it, and has confirmed other entries.
+    /// Asks for a pre-vote, which counts only if this log covers the member's. Otherwise a single member with later
+    /// terms could depose a majority that has gone on without it, and has confirmed other entries.
     async fn request_pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
@@ -375,6 +389,7 @@ impl Peer {
         let disk = checkpoint.disk.clone();
         let mut number = 0;
 
+        // The snapshot replaces the member's log, so the member needs the lineage of the entries in it.
         if comparing_process(&self.network.node, self.node)?.is_some() {
             let mut lineage = self.network.store.log.lineage();
             lineage.truncate(checkpoint.header.applied);

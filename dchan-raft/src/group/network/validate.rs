@@ -1,5 +1,8 @@
 //! Validates the Raft messages of other members. openraft assumes that its peers follow the protocol, and panics on
 //! impossible messages.
+//!
+//! In openraft, a *vote* is a term together with a candidate, and it is *committed* once that candidate has won. Each
+//! of its requests carries the vote of the sender.
 
 use openraft::{EntryPayload, LogIdOptionExt, raft::AppendEntriesRequest};
 
@@ -22,7 +25,8 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 24;
 const MAX_MEMBERS: usize = 256;
 
 /// The violation in the requests of a leader whose majority has lost committed entries. Only a leader of release 0.5 or
-/// earlier sends such a request, as later releases compare the logs first.
+/// earlier sends such a request, as later releases compare the logs first. Unlike any other violation, it makes the
+/// receiver stop its copy, so that those entries are kept.
 pub(crate) const CONTRADICTION: &str = "an entry that contradicts a committed one";
 
 /// The result of a check. The error describes the violation.

@@ -1,4 +1,7 @@
 //! The result of the applied entries, in memory.
+//!
+//! The state can keep a payload of an entry as a *blob*, to which it refers by number. The bytes stay in the log's
+//! file, and the `BlobIndex` has their *place* there. An entry's *slot* says where its record is in the log.
 
 use std::{
     any::Any,

@@ -1,6 +1,8 @@
 //! Chooses the files whose live blobs the next checkpoint moves, so that the files can be deleted.
 //!
-//! A file is chosen if it is *sparse*, which means that much of it is not alive, or if it is one of many small files.
+//! A *blob* is a payload in one of the copy's files. It is *alive* until the state releases it, for example because its
+//! job is done. A single live blob keeps its whole file from being deleted. A file is chosen if it is *sparse*, which
+//! means that much of it is not alive, or if it is one of many small files.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -51,7 +53,10 @@ impl Compaction {
         let merges_small_files = small_files >= MAX_SMALL_FILES;
 
         // The old files are only deleted afterwards, so the moved blobs need space beside them and the new checkpoint.
-        let space = disk.free().saturating_sub(disk.checkpoint_size() + 2 * disk.last_reserve());
+        // Twice the `last_reserve`, which only the log may use, stays free too.
+        let space = disk
+            .free()
+            .saturating_sub(disk.next_checkpoint_size() + 2 * disk.last_reserve());
         let max_moved_bytes = (4 * disk.segment_size).max(2 * checkpoint.size);
         let mut bytes_left = space.min(max_moved_bytes);
         let lacks_space = disk.lacks_space();

@@ -1,7 +1,15 @@
 //! A copy: its log, the state after the applied entries, and the checkpoint from which it would start again.
 //!
-//! The locks are taken in this order: `writing`, `applied`, `blobs`, `recent`, `checkpoint`. Each file that holds a live
-//! blob is referred to by the log or by the checkpoint, so a file that is looked up under the lock `blobs` exists.
+//! - A *blob* is a payload that the state refers to by number. It is *live* until the state releases it. The
+//!   `BlobIndex` has its *place*: a file, an offset, a length and a checksum.
+//! - A *checkpoint* is a file with the state after some entry, and with the places of its blobs. While one is written,
+//!   the live blobs of mostly dead files can be moved to new files, which is a *compaction*.
+//! - To *hold* a file is to have an `Arc<DataFile>` of it. A file that nobody holds is deleted soon.
+//! - The *lineage* of the log has the checksums of the first entries of each recent term. It tells apart logs that have
+//!   the same ids but other contents.
+//!
+//! The locks are taken in this order: `writing`, `applied`, `blobs`, `recent`, `checkpoint`. Each file with a live blob
+//! is held by the log or by the checkpoint, so a file that is looked up under the lock `blobs` exists.
 
 use std::{
     collections::BTreeSet,
@@ -149,8 +157,10 @@ impl Store {
             Some(file) => Some(Arc::new(Checkpoint::new(disk, file, header.clone(), &blobs)?)),
             None => None,
         };
-        disk.set_checkpoint_size(checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.size));
+        disk.set_next_checkpoint_size(checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.size));
 
+        // The group's time goes on from the last stored reading, plus the time that the wall clock has counted since.
+        // It is never behind that of an applied entry.
         clock.resume(scan.mark.clocks);
         clock.raise(header.time);
 
@@ -197,7 +207,8 @@ impl Store {
         LogSummary { lineage, committed, term }
     }
 
-    /// Returns whether the copy has never had an entry of a leader.
+    /// Returns whether the copy has never had an entry of a leader. The entry at index 0 does not count, because it is
+    /// written when the group is founded.
     pub(crate) fn is_blank(&self) -> bool {
         self.log.last().next_index() <= 1 && self.checkpoint().is_none()
     }
@@ -217,8 +228,9 @@ impl Store {
         // The copy stops while the state is still locked, so that no checkpoint gets half of an entry.
         let output = result.inspect_err(|error| self.disk.fail(error))?;
 
+        // The disk's reserve depends on this estimate, so it grows with the state.
         let growth = applied.backlog.growth - growth_before;
-        self.disk.set_checkpoint_size(self.disk.checkpoint_size() + growth);
+        self.disk.set_next_checkpoint_size(self.disk.next_checkpoint_size() + growth);
         self.clock.raise(applied.header.time);
         self.log.note_committed(entry.log_id);
         Ok(Output { value: Mutex::new(output) })
@@ -309,8 +321,8 @@ impl Store {
         Ok(read)
     }
 
-    /// Verifies some blobs from the number `first` on. Returns the number with which to go on, or `None` if there was no
-    /// blob left. Blocks.
+    /// Verifies some blobs from the number `first` on. Returns the number with which to go on, or `None` if there was
+    /// no blob left. Blocks.
     pub(crate) fn verify_blobs(&self, first: u64) -> io::Result<Option<u64>> {
         let blobs = self.blobs.lock();
         let mut chosen = Places::new();
@@ -336,9 +348,9 @@ impl Store {
         Ok(chosen.last().map(|(blob, _)| blob + 1))
     }
 
-    /// Replaces the checkpoint by one of the present state, and moves the live blobs out of the files `sparse`. Unless
-    /// it has stopped the copy, an error changes nothing. Blocks.
-    pub(crate) fn write_checkpoint(&self, sparse: &BTreeSet<u32>) -> io::Result<Arc<Checkpoint>> {
+    /// Replaces the checkpoint by one of the present state, and moves the live blobs out of the files with the numbers
+    /// `to_empty`. Unless it has stopped the copy, an error changes nothing. Blocks.
+    pub(crate) fn write_checkpoint(&self, to_empty: &BTreeSet<u32>) -> io::Result<Arc<Checkpoint>> {
         let _writing = self.writing.lock();
 
         // The state and the index are copied under one lock, so that they match. The check comes under that lock too,
@@ -351,14 +363,14 @@ impl Store {
         let blobs = self.blobs.lock().clone();
         drop(applied);
 
-        let (checkpoint, moved) = self.replace_checkpoint(header, frozen, blobs, sparse)?;
+        let (checkpoint, moved) = self.replace_checkpoint(header, frozen, blobs, to_empty)?;
         self.update_places(&moved);
 
         // The entries that were applied meanwhile stay in the backlog.
         let mut applied = self.applied.lock();
         applied.backlog.log -= backlog.log;
         applied.backlog.growth -= backlog.growth;
-        self.disk.set_checkpoint_size(checkpoint.size + applied.backlog.growth);
+        self.disk.set_next_checkpoint_size(checkpoint.size + applied.backlog.growth);
         drop(applied);
 
         // The previous checkpoint holds the emptied files, so it goes only now that the index has the new places.
@@ -385,10 +397,11 @@ impl Store {
         header: Header,
         frozen: Frozen,
         mut blobs: BlobIndex,
-        sparse: &BTreeSet<u32>,
+        to_empty: &BTreeSet<u32>,
     ) -> io::Result<(Arc<Checkpoint>, Places)> {
         let disk = &self.disk;
         let mut writer = CheckpointWriter::new(disk, &header)?;
+        // A new writer always has this section. `frozen` encodes the state as it was when it was copied.
         if let Some(section) = writer.state() {
             // The error loses its kind here, as an error of the state machine must not pass for damage.
             frozen(section).map_err(io::Error::other)?;
@@ -399,7 +412,7 @@ impl Store {
         let mut moved = Vec::new();
         for (blob, place) in blobs.places().iter() {
             let mut place = *place;
-            if sparse.contains(&place.file) {
+            if to_empty.contains(&place.file) {
                 let bytes = old_files.read(place)?;
                 place = new_files.write(bytes, place.checksum)?;
                 moved.push((blob, place));
@@ -444,7 +457,7 @@ impl Store {
 
         self.clock.raise(header.time);
         let mut applied = self.applied.lock();
-        self.disk.set_checkpoint_size(checkpoint.size);
+        self.disk.set_next_checkpoint_size(checkpoint.size);
         let previous_applied = std::mem::replace(&mut *applied, Applied::new(header, state));
         let mut index = self.blobs.lock();
         let previous_index = std::mem::replace(&mut *index, blobs);

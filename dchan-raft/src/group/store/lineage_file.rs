@@ -1,4 +1,5 @@
-//! Keeps the lineage of a copy's log across checkpoints and snapshots.
+//! Keeps the lineage of a copy's log across checkpoints and snapshots. The *lineage* has the checksums of the first
+//! entries of each recent term, and tells apart logs that have the same ids but other contents.
 //!
 //! The file is replaced before each checkpoint, and has the lineage up to the checkpoint's last entry. The rest follows
 //! from the log. Releases up to 0.5 ignore the file, so it can be missing or behind. The lineage then covers fewer

@@ -1,6 +1,14 @@
 //! The log, with group commit: changes queue up, and one blocking task at a time writes all that have gathered.
 //!
-//! An entry can be read before that task has written it, as the [`LogIndex`] has it from the moment that it is appended.
+//! An entry can be read before that task has written it, as the [`LogIndex`] has it from the moment that it is
+//! appended.
+//!
+//! - The log is a chain of files, its *segments*. Records go to the last one, the *tail*, and to *roll* is to begin a
+//!   new tail.
+//! - An entry's *slot* says where its record is: a segment, an offset and a length. It gets one once it is fsynced.
+//! - To *purge* is to drop the oldest entries. That *releases* the segments which have no other entries.
+//! - The *watermark* is a small file that says how far the log is fsynced, which entry is committed, and what time it
+//!   is. Each `LogWriter::flush` writes it too, and takes a reading of the clocks for that.
 
 use std::{io, ops::Range, sync::Arc};
 
@@ -34,6 +42,8 @@ pub(crate) struct Log {
     queue: Mutex<Option<Vec<Change>>>,
     writer: Mutex<LogWriter>,
     mark: Arc<Watermark>,
+    /// Keeps this member out of pre-votes while openraft waits for a write, and for a moment after it. On a slow disk,
+    /// the next election would otherwise begin before the last one is decided.
     pub(crate) election_hold: ElectionHold,
     /// Notified when entries have been fsynced, and the index has their slots.
     flushed: Notify,
@@ -49,7 +59,9 @@ enum Change {
     Vote(Vote),
     /// A vote that [only confirms](only_confirms) the stored one. It is fsynced together with the next record.
     ConfirmedVote(Vote),
+    /// Removes the entries from this index on.
     Truncate(u64),
+    /// Removes the entries up to and including this one.
     Purge(LogId),
     /// Continues in a new segment, so that the present one can be released.
     Roll,
@@ -145,8 +157,8 @@ impl Log {
         before.cloned().collect()
     }
 
-    /// Returns the first index of the last `bytes` bytes of the log, rounded down to the beginning of a segment. Returns
-    /// 0 if the log is shorter.
+    /// Returns the index of the first entry in the newest segments that have at least `bytes` bytes together. Returns
+    /// 0, which stands for the whole log, if that is shorter.
     pub(crate) fn index_of_last_bytes(&self, bytes: u64) -> u64 {
         let index = self.index.lock();
         let mut bytes_from_here = 0;
@@ -173,8 +185,8 @@ impl Log {
         Ok(entries)
     }
 
-    /// Reads entries in parts, and decodes them in the calling future. If the threads that read were to hold all entries,
-    /// the heap of each such thread would keep that memory for good.
+    /// Reads entries in parts, and decodes them in the calling future. If the threads that read were to hold all
+    /// entries, the heap of each such thread would keep that memory for good.
     async fn read_slots(&self, slots: &[Slot]) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::with_capacity(slots.len());
         for part in slots.chunk_by(is_in_same_part) {
@@ -362,8 +374,8 @@ impl Log {
         change: Change,
         unflushed: &mut Unflushed,
     ) -> io::Result<()> {
-        // Only consecutive appends share an fsync. Any other change finds the entries before it durable, and their slots
-        // in the index.
+        // Only consecutive appends share an fsync. Any other change finds the entries before it durable, and their
+        // slots in the index.
         if !matches!(change, Change::Append(..)) {
             self.flush(writer, unflushed)?;
         }

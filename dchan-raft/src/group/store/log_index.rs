@@ -1,7 +1,8 @@
 //! What is known of the log without reading it: where its entries are, and the latest entries themselves.
 //!
-//! An entry is in `recent` from the moment that it is appended, and gets its slot once it is fsynced. So the two lists
-//! overlap: the oldest entries have only a slot, and the newest ones are only in memory.
+//! An entry is in `recent` from the moment that it is appended. Once it is fsynced, it gets its *slot*, which says
+//! where its record is in the log's files, the *segments*. So the two lists overlap: the oldest entries have only a
+//! slot, and the newest ones are only in memory.
 
 use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
@@ -36,7 +37,8 @@ pub(super) struct LogIndex {
     /// The entries that are fsynced, after those that are purged on the disk. Only the writer changes these.
     pub(super) slots: VecDeque<Slot>,
     pub(super) segments: Vec<Arc<DataFile>>,
-    /// The lineage of the whole log, including the purged entries and those that are not fsynced yet.
+    /// The checksums of the first entries of each recent term. They include the purged entries, and those that are not
+    /// fsynced yet.
     pub(super) lineage: Lineage,
     /// The last entries, including all that are not fsynced yet.
     recent: VecDeque<Entry>,
@@ -121,6 +123,7 @@ impl LogIndex {
     /// most `max_bytes`, but the first entry is returned whatever its size.
     pub(super) fn select(&self, range: Range<u64>, max_bytes: usize) -> (Vec<Slot>, Vec<Entry>) {
         let start = range.start.max(self.purged.next_index());
+        // Only the entries before this index are read from the disk. If none is in memory, that is all of them.
         let first_recent = self.recent.front().map_or(u64::MAX, |entry| entry.log_id.index);
         let mut bytes = 0usize;
 

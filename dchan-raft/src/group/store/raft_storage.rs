@@ -1,4 +1,8 @@
 //! The storage traits of openraft, on a [`Store`].
+//!
+//! What openraft calls a *snapshot* is a *checkpoint* here: a file with the state after some entry. The payloads that
+//! this state refers to are in other files, and are sent along with it. A *batch* is the content of an ordinary entry:
+//! a command and its payloads.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,9 @@
 //! A snapshot as a sequence of parts: the state of a checkpoint, and then its blobs. Both ends block, and hold one part
 //! in memory.
+//!
+//! A checkpoint file has the encoded state, and then the *place* of each *blob*: where a payload that the state refers
+//! to lies in the member's other files. Places differ between members, so the sender sends the blobs' bytes, and the
+//! receiver writes new files and a checkpoint with its own places.
 
 use std::{
     io::{self, Read},
@@ -32,7 +36,8 @@ pub(crate) enum Part {
     State(Bytes),
     /// Blobs in ascending order, each with its number and its checksum.
     Blobs(Vec<(u64, u32, Bytes)>),
-    /// The lineage up to the snapshot's last entry. Only a node that has announced the feature gets it.
+    /// The checksums of the first entries of each recent term, up to the snapshot's last entry. Only a node with the
+    /// tag `LINEAGE_TAG` gets them.
     Lineage(Lineage),
 }
 
