@@ -1,4 +1,12 @@
 //! The bootstrap decision, as a pure function of this node's settings and the results of probing the founders.
+//!
+//! A *probe* asks the node at a founder's address who it is, and which cluster it is in. `founders`, or *the list*, is
+//! the sorted list of founders in this node's settings. An *initial cluster* is what the founders of a new cluster
+//! agree on: its id, and the node id at each of their addresses.
+//!
+//! A cluster is *established* if a majority of the list has had a vote in it, or if it keeps no record of that. It is
+//! *doubtful* if its record lacks such a majority. Either the list names founders that are yet to be added, or it is a
+//! *second cluster*, which one founder has formed alone after it lost its directory.
 
 use std::collections::{BTreeMap, HashMap};
 

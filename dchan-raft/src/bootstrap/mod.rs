@@ -55,7 +55,8 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
                 tracing::info!(target: targets::BOOTSTRAP, %cluster, "joins a cluster");
                 let stored = shared.store.record_cluster(cluster).await.map_err(storage_error)?;
 
-                // No founder could count as a source of the view while this node had no cluster.
+                // A node that runs no Raft needs a founder of its own cluster to fetch the view from. The probes could
+                // not note one while this node had no cluster.
                 for (addr, probe) in &probes {
                     if let Ok(founder) = probe {
                         note_source(shared, addr, founder);
@@ -131,6 +132,7 @@ async fn propose(
 /// been held yet. If this node fails between the two steps, the others start an election after their timeouts.
 pub(crate) async fn elect_first_leader(shared: Arc<Shared>, initial: InitialCluster) {
     let raft = shared.raft.wait().await;
+    // The first election begins term 1.
     let is_new = raft.with_raft_state(|state| state.vote_ref().leader_id.term == 0).await;
     // The founders are sorted by address, and the one with the lowest proposes.
     let is_proposer = initial.founders.keys().next() == Some(&shared.me.addr);

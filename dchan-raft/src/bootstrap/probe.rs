@@ -1,6 +1,8 @@
 //! Probes the founders to find out which cluster they belong to.
 //!
-//! *The list* is the list of founders in this node's settings. The voters of a cluster may differ from it.
+//! *The list* is the list of founders in this node's settings. The voters of a cluster may differ from it. The *initial
+//! founders* of a cluster are those that have formed it. A node that runs no Raft gets the view from a *source*: a
+//! founder of its cluster that *serves views*, as all do from release 0.3 on.
 
 use std::{fmt, time::Duration};
 
@@ -174,7 +176,7 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
             () = tokio::time::sleep(NEXT_FOUNDER_DELAY), if has_more => {}
         }
 
-        // A node that knows its cluster needs only a source of the view.
+        // A node that knows its cluster needs only a source of the view, and `probe` notes the first one that it finds.
         if shared.state.watching.first_source().is_some() || is_conclusive(shared, &results) {
             break;
         }
@@ -251,6 +253,7 @@ async fn standing(
         return Ok(Standing::Established);
     }
 
+    // The profile has the cluster's present and past voters. A node of release 0.3 or earlier sends none.
     let Some(profile) = shared.peers.profile_of(founder.id, addr, probe_timeout(shared)).await?
     else {
         return Ok(Standing::Unknown);

@@ -22,6 +22,8 @@ pub(crate) async fn runs_raft(
     shared: &Shared,
     stored: &StoredCluster,
 ) -> Result<bool, MembershipError> {
+    // `initial` is set on a node that has formed the cluster. A node is promoted once a leader has asked it to run
+    // Raft, in order to make it a voter.
     if shared.is_founder() || stored.initial.is_some() || shared.store.is_promoted() {
         return Ok(true);
     }
@@ -31,6 +33,7 @@ pub(crate) async fn runs_raft(
 
     let mut backoff = shared.backoff(shared.config.times.backoff_max.min(MAX_PAUSE));
     let mut wait_log = LogBackoff::new(Duration::ZERO);
+    // The first source is the first founder of this cluster that a probe has found to serve the view.
     while shared.state.watching.first_source().is_none() {
         let probes = probe_founders(shared).await;
         if answered(&probes).any(|founder| founder.is_in(stored.id)) {

@@ -21,7 +21,8 @@ pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus
         .call(id, &addr, Request::ForwardLease, shared.config.times.request)
         .await;
     match response.ok()? {
-        // Only a leader of this node's epoch counts (protocol rule 57).
+        // A leader of another epoch is on the other side of a recovery of the cluster, and does not count (protocol
+        // rule 57).
         Response::Lease(status) if Epoch::of(status.version.0) == shared.peers.epoch() => {
             Some(status)
         }

@@ -21,6 +21,8 @@ use crate::{
 /// may have been handled.
 pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Response, CallError> {
     let reported = shared.leader();
+    // The hint prefers what the last response has shown to the reported leader, and skips a node that has just failed.
+    // `take` consumes it, so the outcome must be recorded below.
     let known = shared.state.leader_hint.lock().take(reported);
     let (id, addr) = match known {
         Some(known) => known,
@@ -59,8 +61,9 @@ async fn call_node(
     Ok(check_epoch(shared, id, addr, response).await)
 }
 
-/// Compares the epoch of a leader's response with that of this node. A leader of an earlier epoch does not count, and
-/// is told of the recovery.
+/// Compares the epoch of a leader's response with that of this node. Each recovery of the cluster begins a new epoch,
+/// which is the upper half of the view's version. A leader of an earlier epoch is told of the recovery, and its
+/// response is replaced by `NotLeader`.
 async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Response) -> Response {
     let (Response::Committed(version) | Response::Lease(LeaseStatus { version, .. })) = &response
     else {

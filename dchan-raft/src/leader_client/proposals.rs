@@ -1,4 +1,6 @@
 //! Proposes this node's changes to the view, and batches pending proposals into one log entry.
+//!
+//! A *proposal* is the changes of one caller. A *command* is a batch of proposals, and becomes one log entry.
 
 use std::sync::Arc;
 
@@ -59,7 +61,8 @@ pub(crate) async fn apply(
             let reached = view.wait_for(|view| view.version >= version).await;
             let seen = reached.map_err(|_| MembershipError::Stopped)?.version;
 
-            // A recovery raises the version too, but may have lost the changes. They are proposed again in that case.
+            // A recovery of the cluster raises the version too, into a new epoch, but may have lost the changes. They
+            // are proposed again in that case.
             if Epoch::of(seen.0) == Epoch::of(version.0) {
                 return Ok(version);
             }
@@ -79,6 +82,7 @@ pub(crate) async fn apply(
 /// deduplicate a retry.
 pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receiver<Proposal>) {
     let max = shared.config.limits.entry - MAX_ENTRY_OVERHEAD;
+    // The incarnation rises at each start of the node, so it orders the commands of its successive processes.
     let first_incarnation = shared.instance().incarnation.0;
     let mut sequence = 0;
     // A proposal that was taken from the queue, and did not fit into the last batch.
@@ -112,7 +116,7 @@ pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receive
 
         let committed = commit(&shared, command).await;
         if let Ok(version) = &committed {
-            // A watcher then fetches this version at once, instead of waiting until its source pushes it.
+            // A node that runs no Raft then fetches this version at once, instead of waiting until it is pushed.
             raise_version(&shared.state.watching.own_version, *version);
         }
 

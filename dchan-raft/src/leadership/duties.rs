@@ -29,6 +29,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut quorum_loss = QuorumLossReporter::default();
     loop {
         shared.timers.sleep(interval).await;
+        // A fenced node has a log from before the cluster's last recovery, and must not act as a leader.
         if !raft.is_leader() || shared.peers.is_fenced() {
             quorum_loss.reset();
             continue;

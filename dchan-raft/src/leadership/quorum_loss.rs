@@ -60,7 +60,9 @@ async fn diagnose(shared: &Shared) -> QuorumLoss {
 
     let voters = shared.voters();
     let mut answering = 0;
+    // The founders' addresses at which another cluster answers.
     let mut foreign = Vec::new();
+    // The founders' addresses at which a node answers that is no voter.
     let mut lost = Vec::new();
     let mut refusals = Vec::new();
     for (addr, occupant) in founders.iter().zip(occupants) {

@@ -2,6 +2,8 @@
 //!
 //! A node is *silent* if it does not renew its lease. It is *replaced* if, in addition, a new node answers at its
 //! address. A replaced node is removed before its lease expires.
+//!
+//! `times.lease` is the interval between two renewals of a lease, and `times.removal_after` is how long a lease lasts.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +34,7 @@ pub(super) async fn remove_silent_nodes(shared: &Shared, raft: &Raft, metrics: &
         let mut leases = shared.state.leases.lock();
         // The leader never removes itself.
         leases.renew(shared.me.id, now);
+        // This returns the expired leases. It also gives new nodes a lease, and forgets all nodes but `known`.
         leases.check(metrics.current_term, known, now)
     };
 
@@ -103,6 +106,7 @@ pub(super) async fn commit_removal(
     let id = CommandId {
         node: shared.me.id,
         boot: shared.me.boot,
+        // This field only serves to recognise a retry, so it is not read for this command.
         first_incarnation: 0,
         sequence: CommandId::NOT_RETRIED,
     };
@@ -137,14 +141,15 @@ async fn replaced_nodes(
             continue;
         }
 
-        // Several running nodes can share an address, as behind a load balancer. So exactly one node must still renew
-        // its lease.
+        // Several running nodes can share an address, as behind a load balancer. So a node counts as the successor only
+        // if it is the only one there that still renews its lease.
         let (mut late, live): (Vec<NodeId>, Vec<NodeId>) =
             ids.into_iter().partition(|id| is_renewal_late(shared, *id, now));
         let [successor] = live[..] else {
             continue;
         };
 
+        // A node that has renewed its lease since the successor got its own has run beside it, and was not replaced.
         late.retain(|id| {
             !voters.contains(id) && shared.state.leases.lock().may_be_replaced(*id, successor)
         });

@@ -18,7 +18,8 @@ use crate::{
     types::Command,
 };
 
-/// Handles a request for the leader. Responds with [`Response::NotLeader`] if this node is not the leader.
+/// Handles a request for the leader. Responds with [`Response::NotLeader`] if this node is not the leader, or if its
+/// log is from before the cluster's last recovery.
 pub(crate) async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Response {
     let Some(raft) = shared.current_raft().filter(|raft| raft.is_leader()) else {
         return Response::NotLeader(shared.leader());
@@ -51,7 +52,7 @@ async fn propose(shared: &Shared, raft: &Raft, from: NodeId, command: Command) -
         return Response::Refused(reason.into());
     }
 
-    // A watcher sends no `Join`, so its first command is where the leader logs that it joins.
+    // A watcher, which runs no Raft, sends no `Join`. So its first command is where the leader logs that it joins.
     let is_new = !shared.view().nodes.contains_key(&from) && replication_addr(raft, from).is_none();
 
     let written = timeout(shared.config.times.request, raft.client_write(command)).await;

@@ -1,7 +1,10 @@
 //! Moves a founder's vote to the new node at its address, with Raft's joint consensus.
 //!
 //! A founder that has lost its data directory comes back with a new id. That new node is the *successor* of the old
-//! voter. It becomes a learner first, and gets the vote in a later round, once it has caught up with the log.
+//! voter. It becomes a learner first, and gets the vote in a later round, once it has caught up with the log. A *round*
+//! is one call of `move_vote`, which the leader makes periodically. A *watcher* is a node of the view that gets no log.
+//!
+//! `times.lease` is the interval between two renewals of a lease, and `times.removal_after` is how long a lease lasts.
 
 use std::collections::BTreeSet;
 
@@ -101,7 +104,7 @@ fn find_learner_successor(shared: &Shared, metrics: &Metrics) -> Option<(VoteMov
         };
 
         let next = VoteMove { from: voter, to: learner };
-        if has_ended(shared, &next) {
+        if has_voter_exited(shared, &next) {
             let addr: Addr = node.addr.parse().ok()?;
             return Some((next, addr));
         }
@@ -143,7 +146,7 @@ fn find_watcher_successor(shared: &Shared, metrics: &Metrics) -> Option<(NodeId,
 
         for (voter_id, voter) in &voters {
             let next = VoteMove { from: *voter_id, to: id.0 };
-            if voter.addr == node.addr.as_str() && has_ended(shared, &next) {
+            if voter.addr == node.addr.as_str() && has_voter_exited(shared, &next) {
                 return Some((*id, node.addr.clone()));
             }
         }
@@ -154,7 +157,7 @@ fn find_watcher_successor(shared: &Shared, metrics: &Metrics) -> Option<(NodeId,
 /// Returns whether the old voter's process seems to have exited. That is the case if its lease has expired, or if it
 /// has not been renewed for two intervals nor since the new node joined. Without this check, a program started with a
 /// founder's settings would take the vote of the running founder.
-fn has_ended(shared: &Shared, next: &VoteMove) -> bool {
+fn has_voter_exited(shared: &Shared, next: &VoteMove) -> bool {
     let old = NodeId(next.from);
     let new = NodeId(next.to);
     let times = &shared.config.times;

@@ -64,6 +64,9 @@ struct Plan {
 }
 
 /// Plans a change, checks that it is safe, and commits it. Succeeds at once if an earlier attempt has made it.
+///
+/// A change adds the node at one address, removes the voter at one address, or does both, which is a *replacement*.
+/// `forced` skips only the check for nodes of old releases.
 async fn try_change(
     shared: &Shared,
     raft: &Raft,
@@ -228,6 +231,7 @@ async fn refuse_if_old_nodes(shared: &Shared, raft: &Raft) -> Result<(), Obstacl
     let listed = learners.filter_map(|id| Some((id, shared.peers.addr_of(id)?)));
     let asked = listed.map(|(id, addr)| async move {
         let status = shared.peers.status_of(id, &addr, answer_timeout(shared)).await;
+        // Serving the view to other nodes came with release 0.3.
         let is_old = status.is_ok_and(|peer| !peer.serves_views);
         if is_old { Some(addr.to_string()) } else { None }
     });
@@ -277,7 +281,8 @@ async fn prepare_voter(
         )));
     }
 
-    // A node of release 0.3 or earlier has no profile, and passes this check.
+    // A node without a data directory may become a voter only if this leader has none either, or if `rule` allows it. A
+    // node of release 0.3 or earlier has no profile that would tell, and passes this check.
     let profile = shared
         .peers
         .profile_of(id, addr, within)
@@ -357,7 +362,7 @@ fn has_majority(voters: &Voters, answering: &Voters) -> bool {
     voters.intersection(answering).count() > voters.len() / 2
 }
 
-/// Whether a node answers, and runs Raft with a log of the current epoch.
+/// Whether a node answers, and runs Raft with a log that is not from before the cluster's last recovery.
 async fn can_vote(shared: &Shared, raft: &Raft, id: u64) -> bool {
     let Some(addr) = addr_of(shared, raft, id) else {
         return false;

@@ -23,7 +23,7 @@ use crate::{
     types::{LogId, Vote},
 };
 
-/// The beginning of the fault.
+/// The first sentence of the fault that `give_up_log` reports to the operator.
 const DIVERGED: &str = "this node's log of the membership has changes that the other founders have lost, because they \
                         were started from older files";
 
@@ -59,7 +59,7 @@ pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
 
     let is_contradicting_leader = *shared.state.contradicting_leader.lock() == Some(vote);
     if is_contradicting_leader {
-        if has_majority(vote.leader_id.term, committed) {
+        if has_committed_own_entry(vote.leader_id.term, committed) {
             let _was_set = shared.state.diverged.set(());
         }
         // All of its requests are dropped, even heartbeats that contradict nothing. If it contradicts a majority of the
@@ -89,9 +89,10 @@ fn leader_log(shared: &Shared, request: &Request) -> Option<LeaderLog> {
     }
 }
 
-/// Returns whether a leader has committed an entry of its own. A majority without this node then has its log, so
-/// nobody relies on what this node has acknowledged.
-fn has_majority(term: u64, committed: Option<LogId>) -> bool {
+/// Returns whether the leader of `term` has committed an entry of that term, which proves that a majority follows it.
+/// If its log contradicts this node's, that majority does not include this node, so nobody relies on what this node has
+/// acknowledged.
+fn has_committed_own_entry(term: u64, committed: Option<LogId>) -> bool {
     committed.is_some_and(|last| last.leader_id.term == term)
 }
 
@@ -103,7 +104,7 @@ pub(super) fn summary(shared: &Shared) -> io::Result<Summary> {
     let leads = shared.current_raft().is_some_and(|raft| {
         let vote = raft.metrics().borrow_watched().vote;
         let is_elected = vote == Vote::new_committed(log.term, shared.me.id.0);
-        is_elected && has_quorum(shared, raft) && has_majority(log.term, log.committed)
+        is_elected && has_quorum(shared, raft) && has_committed_own_entry(log.term, log.committed)
     });
     Ok(Summary { log, leads })
 }
@@ -118,8 +119,11 @@ pub(super) async fn keep_comparing(shared: Arc<Shared>) {
     }
 }
 
-/// Compares this node's log with the leader's, and returns whether it has diverged: the leader's log does not cover it.
-/// In that case this also sets `diverged`, so that the log is erased.
+/// Compares this node's log with the leader's, and returns whether it has diverged. In that case this also sets
+/// `diverged`, so that the log is erased.
+///
+/// The log has diverged unless the leader's *covers* it: the leader has this node's last committed entry and every
+/// entry of the leader's own term, and the two logs do not differ under equal ids.
 pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
     let Some((leader, addr)) = shared.leader() else {
         return false;

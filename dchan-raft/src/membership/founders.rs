@@ -104,8 +104,9 @@ fn ensure_is_founder(shared: &Shared, removed: &Addr) -> Result<(), MembershipEr
     Err(MembershipError::FoundersNotChanged(reason))
 }
 
-/// Asks the known leader for its release, and logs a warning if that is old. Fails if the leader does not answer. If
-/// no leader is known, the release counts as current. `known` caches the result for the last leader that has answered.
+/// Asks the known leader for its release, and logs a warning if that is old. Fails if the leader does not answer. If no
+/// leader is known, or this node leads, the release counts as current. `known` caches the result for the last leader
+/// that has answered.
 async fn leader_release(
     shared: &Shared,
     known: &mut Option<(NodeId, Release)>,
@@ -119,6 +120,7 @@ async fn leader_release(
         return Ok(release);
     }
 
+    // Releases up to 0.3 answer the request for a profile without one.
     let profile = shared.peers.profile_of(id, &addr, shared.config.times.request).await?;
     let release = if profile.is_some() {
         Release::Current
@@ -136,6 +138,7 @@ async fn leader_release(
 /// Waits until this node's [`list`] reflects a change that the leader has committed.
 async fn wait_until_known(shared: &Shared, change: &VoterChange) {
     let Some(raft) = shared.raft.get() else {
+        // A watcher has no log that would bring the change, so it asks the leader for the voters.
         return views::fetch_voters(shared).await;
     };
 

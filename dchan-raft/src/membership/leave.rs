@@ -111,7 +111,8 @@ async fn wait_for_followers(shared: &Shared, raft: &Raft) {
             changed = metrics.changed() => if changed.is_err() {
                 return;
             },
-            // The progress of watchers does not show in the metrics, so it has to be polled.
+            // Watchers run no Raft, and are sent the view instead. Their progress does not show in the metrics, so it
+            // has to be polled.
             () = sleep(POLL_INTERVAL) => {}
         }
     }
@@ -133,6 +134,7 @@ fn followers_know(
     };
 
     for id in view.nodes.keys() {
+        // Learners count too. Watchers are in the view, but not in the Raft membership.
         let is_follower = *id != shared.me.id && members.get_node(&id.0).is_some();
         if !is_follower || shared.is_link_down(*id) {
             continue;

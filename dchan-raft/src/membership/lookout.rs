@@ -1,5 +1,12 @@
 //! Looks for the parts of a cluster that have lost track of each other: new founders that this node does not know,
 //! former founders that have missed a recovery, and another cluster at the addresses of founders.
+//!
+//! A *second cluster* has the same name as this one, but another id. It arises when founders are started with empty
+//! data directories. To *claim* an address is to tell the node there that one of this cluster's voters belongs at it.
+//! If that node has founded its cluster alone, it then reports a fault and accepts no more nodes.
+//!
+//! A *recovery* makes one surviving founder the only voter, and begins a new *epoch*, which is the upper half of log
+//! indexes, terms and view versions. The *former founders* are the voters from before it.
 
 use std::{mem, ops::Bound, sync::Arc, time::Duration};
 
@@ -88,7 +95,8 @@ async fn claim_address(shared: &Shared, addr: Addr) {
     }
 }
 
-/// Checks whether another cluster has taken the place of the founders, as when all of them were started empty.
+/// Checks whether another cluster has taken the place of a majority of the founders, as when all of them were started
+/// empty. The result goes to `other_cluster_at`, which the membership reports as a fault while it is set.
 async fn look_for_other_cluster(shared: &Shared) {
     let known = shared.known_founders();
     let within = shared.config.times.request;
@@ -171,6 +179,7 @@ async fn ask_neighbours(shared: &Shared) {
     let chosen = shared.state.rng.lock().choice(named);
     if let Some((id, addr)) = chosen {
         tracing::debug!(target: targets::LEASE, %addr, "another node names a leader that this node did not know");
+        // From here on, the search for the leader tries this address in turn with the known founders.
         *shared.peers.referral.lock() = Some((id, addr));
     }
 }

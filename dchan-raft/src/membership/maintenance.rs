@@ -39,7 +39,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
             return report_failure(&shared, &latest);
         }
 
-        // The leader that openraft reports on a fenced node may be from before the recovery.
+        // A node is fenced while its log is from before the cluster's last recovery. The leader that openraft reports
+        // may then be from before the recovery too.
         let is_fenced = shared.peers.is_fenced();
         let leader = if is_fenced {
             None
@@ -75,6 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
         tokio::select! {
             biased;
+            // The leader's log has turned out to contradict this node's, which must be erased.
             _ = shared.state.diverged.wait() => return divergence::give_up_log(&shared, raft).await,
             changed = metrics.changed() => if changed.is_err() {
                 // The final metrics contain the reason why openraft stopped.

@@ -13,6 +13,10 @@
 //! | `crate::leader_client` | sends this node's changes to the leader |
 //! | `crate::leadership` | does the leader's periodic work, while this node leads |
 //! | `crate::views` | pushes the view to watchers, or receives it on a watcher |
+//!
+//! The *view* lists the cluster's nodes and their receivers. The *founders* are the Raft voters that replicate it. A
+//! *watcher* runs no Raft, and is sent the view. A *fault* is a text for the operator that says what is wrong with this
+//! node.
 
 mod divergence;
 mod error;
@@ -240,6 +244,9 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(lookout::run(shared.clone())));
         shared.spawn(Box::pin(past_voters::record(shared.clone())));
 
+        // The task `registration` puts this node into the view. The start fails if so many founders refuse this node's
+        // settings that the others are no majority. A monitoring tool may go on unregistered, with the view of any
+        // founder.
         tokio::select! {
             biased;
             registered = start::wait_until_registered(&shared) => registered?,
@@ -247,7 +254,8 @@ impl Membership for RaftMembership {
             () = start::wait_for_view_without_quorum(&shared) => {}
         }
 
-        // Check for a diverged log before the start succeeds. Afterwards, only a restart can give the node another log.
+        // The log has diverged if the leader lacks entries that this node must keep, because founders were started from
+        // older files. Check that before the start succeeds. Afterwards, only a restart can give the node another log.
         let has_diverged = divergence::compare_with_leader(&shared).await;
         if has_diverged {
             // The maintenance task erases the log, and then sets the fault.
@@ -270,6 +278,7 @@ impl Membership for RaftMembership {
         }
 
         let shared = self.shared().ok_or(MembershipError::Stopped)?;
+        // If the leader ever removes this node, it must register again with its latest tags.
         shared.note_tags(&changes);
         leader_client::apply(&shared, changes).await
     }

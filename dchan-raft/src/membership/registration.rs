@@ -2,7 +2,14 @@
 //! leader removed it.
 //!
 //! A node *registers* to get its entry in the view. A node that runs Raft also *joins*, so that the leader replicates
-//! the log to it. The response to each renewal of the lease shows whether either is needed.
+//! the log to it. A *watcher* runs no Raft, and only registers. The response to each renewal of the lease shows what is
+//! needed.
+//!
+//! An entry in the view names one process of a node, by a `ProcessInstance`: the *boot* id is new at each start, and
+//! the *incarnation* is a counter in the data directory, which rises at each start and whenever a removed node
+//! registers again.
+//!
+//! `times.lease` is the interval between two renewals of a lease, and `times.removal_after` is how long a lease lasts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -66,7 +73,8 @@ async fn keep_registered(shared: &Shared) {
     let new_backoff = || shared.backoff(shared.config.times.backoff_max);
     let mut backoff = new_backoff();
     let mut quorum_loss = QuorumLossReporter::default();
-    let mut was_registered = false;
+    // Whether this process has ever been in the view. It stays set if the leader removes the node.
+    let mut has_registered = false;
     let mut no_vote_warnings = LogBackoff::new(NO_VOTE_WARNING_DELAY);
     loop {
         let action = renew_lease(shared).await;
@@ -74,6 +82,8 @@ async fn keep_registered(shared: &Shared) {
             // Any action means that a leader with a quorum has responded, even if this node cannot carry it out.
             Ok(_) => {
                 quorum_loss.reset();
+                // This takes back a `NoQuorum` that the reporter may have published. Once the node has started, it has
+                // no effect.
                 shared.start_status.set(StartStatus::Registering);
             }
             Err(error) => {
@@ -82,20 +92,22 @@ async fn keep_registered(shared: &Shared) {
             }
         }
 
-        let is_registered = matches!(action, Ok(Action::Wait));
+        // Only `Wait` confirms that nothing is left to do. The effect of any other action shows in the response to the
+        // next renewal.
+        let is_confirmed = matches!(action, Ok(Action::Wait));
         let has_succeeded = match action {
             Ok(Action::Wait) => {
-                was_registered = true;
+                has_registered = true;
                 true
             }
             Ok(Action::Join) => join(shared).await,
             Ok(Action::StopReplication) => stop_replication(shared).await,
             Ok(Action::Register) => {
-                let is_done = register(shared, was_registered).await;
-                was_registered |= is_done;
+                let is_done = register(shared, has_registered).await;
+                has_registered |= is_done;
                 is_done
             }
-            Ok(Action::GiveUp) => return give_up(shared, was_registered).await,
+            Ok(Action::GiveUp) => return give_up(shared, has_registered).await,
             Ok(Action::Retry) | Err(_) => false,
         };
         if has_succeeded {
@@ -103,7 +115,7 @@ async fn keep_registered(shared: &Shared) {
         }
 
         // Until the leader has confirmed the registration, this node asks again after a short pause.
-        if is_registered {
+        if is_confirmed {
             if shared.is_founder() && !shared.votes() {
                 warn_of_missing_vote(shared, &mut no_vote_warnings);
             }
@@ -139,7 +151,9 @@ async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     let status = match request_renewal(shared, instance).await {
         Ok(status) => status,
         Err(error) => {
-            // Only responses show that this node's view is ahead, so a time without a leader must not lead to a fault.
+            // A view that stays ahead of the leader's for the duration of a lease is a fault (see below). Without a
+            // response there is nothing to compare, so that time starts again: otherwise one old response followed by
+            // an outage would raise the fault.
             shared.set_ahead(false);
             return Err(error);
         }
@@ -157,6 +171,8 @@ async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     // This node's cluster has a leader, so no other cluster has taken the place of its founders.
     shared.telemetry().record_leader_response();
     *shared.state.other_cluster_at.lock() = None;
+
+    // A watcher whose view does not reach this version soon looks for another node to get the view from.
     raise_version(&shared.state.watching.leader_version, status.version);
 
     let addr = if shared.watches() {
@@ -264,13 +280,13 @@ async fn stop_replication(shared: &Shared) -> bool {
 /// Registers this process in the view, unless openraft has failed. Returns whether a leader confirmed the registration
 /// in time; if not, it may still be committed. If the process was registered before, the leader has removed it, so its
 /// incarnation is incremented first.
-async fn register(shared: &Shared, was_registered: bool) -> bool {
+async fn register(shared: &Shared, has_registered: bool) -> bool {
     // Without openraft, this node's view is stale, so it must not return once it has been removed.
     if shared.state.raft_fault.get().is_some() {
         return false;
     }
 
-    if was_registered {
+    if has_registered {
         let is_raised = raise_incarnation(shared);
         if !is_raised {
             return false;
@@ -316,10 +332,10 @@ fn raise_incarnation(shared: &Shared) -> bool {
 
 /// Stops openraft on this node permanently, because another process has its identity and two voters must not share one
 /// vote.
-async fn give_up(shared: &Shared, was_registered: bool) {
+async fn give_up(shared: &Shared, has_registered: bool) {
     // If this process was registered, the other one has displaced it, and so runs beside it. Otherwise the other
     // process was there first, and may have ended long ago.
-    let causes = if was_registered {
+    let causes = if has_registered {
         ":"
     } else {
         ". If that process has ended, this node was started from older files: repeat its start until it is accepted. \
@@ -343,8 +359,8 @@ async fn give_up(shared: &Shared, was_registered: bool) {
     }
 }
 
-/// Keeps dialling the founders after this process has given up. They refuse it in favour of the other process, and so
-/// can report that it still runs.
+/// Keeps dialling the founders after this process has given up. They refuse it in favour of the other process, and list
+/// each refused process in their status reports. That is how the operator learns that this one still runs.
 async fn keep_dialling(shared: &Shared) {
     let times = &shared.config.times;
     loop {

@@ -1,4 +1,7 @@
 //! Handles requests from other nodes concurrently, within a limit that is weighted by their size.
+//!
+//! A `Question` is a request as the node delivers it: still encoded, and with a channel for the response. It decodes to
+//! an `Envelope`, which has the request and the id of the sender's cluster.
 
 use std::sync::Arc;
 
@@ -43,7 +46,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
     let for_others = Arc::new(Semaphore::new(half));
 
     while let Some(Question { from, body, reply }) = questions.recv().await {
-        // A claim is no request: the node passes it on from a handshake of another cluster.
+        // This reserved sender id marks no request, but an address claim: a voter of another cluster has dialled this
+        // node to say that one of its own founders belongs at this address.
         if from == ADDRESS_CLAIM {
             on_address_claim(&shared, &body);
             continue;
@@ -53,7 +57,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
             continue;
         };
 
-        // No pre-vote counts without the summary of the voter's log, so a request for that is treated as one of Raft.
+        // A candidate asks each voter for a summary of its log, and counts no pre-vote without it. So that request is
+        // treated as one of Raft.
         let is_summary = matches!(request, Request::Status) && cluster == Some(Envelope::SUMMARY);
         let limit = if request.is_raft_rpc() || is_summary {
             &for_raft
@@ -108,8 +113,8 @@ async fn poll_then_spawn(shared: &Shared, mut response: BoxFuture<'static, ()>) 
     }
 }
 
-/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then. `cluster` is
-/// that of the envelope, with which the sender chooses the response to [`Request::Status`].
+/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then. `cluster` is the
+/// id in the envelope. For `Request::Status`, it says instead which kind of response the sender wants: see `status`.
 async fn respond(
     shared: Arc<Shared>,
     from: NodeId,
@@ -124,6 +129,8 @@ async fn respond(
         // The sender has missed a recovery, so openraft must not see its log (protocol rule 57).
         Response::Recovered(shared.recovery_notice())
     } else {
+        // A leader whose log contradicts this node's committed entries gets no response. If a majority follows that
+        // leader, this call also makes the node erase its own log.
         let is_admitted = divergence::admit(&shared, from, &request);
         if !is_admitted {
             return;
@@ -256,10 +263,10 @@ fn cluster_status(shared: &Shared) -> ClusterStatus {
     }
 }
 
-/// Stores an initial cluster that another founder proposes, unless this node already has a cluster, and gives openraft
-/// time to start. Responds with the stored cluster, or with a refusal if the founders do not match this node's settings
-/// and id. Returns `None` if the cluster cannot be stored, or if this node has joined a cluster without storing its
-/// founders.
+/// Stores an initial cluster (the id and the first voters of a new cluster) that another founder proposes, unless this
+/// node already has a cluster, and gives openraft time to start. Responds with the stored cluster, or with a refusal if
+/// the founders do not match this node's settings and id. Returns `None` if the cluster cannot be stored, or if this
+/// node has joined a cluster without storing its founders.
 async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Option<Response> {
     let has_same_founders = shared.config.founders.iter().eq(initial.founders.keys());
     let names_this_node = initial.founders.get(&shared.me.addr) == Some(&shared.me.id);
@@ -278,6 +285,7 @@ async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Opt
             return None;
         }
     };
+    // This wakes the node's start, which finds the stored cluster and goes on to start openraft.
     shared.state.initial_cluster_accepted.notify_one();
 
     // The proposer stands for election next, and openraft must have started here to grant its vote.
@@ -301,6 +309,7 @@ async fn run_raft(shared: &Shared, from: NodeId) -> Response {
     }
 
     if shared.watches() {
+        // This wakes `start::start_raft_if_needed`.
         shared.state.watching.needs_raft.notify_one();
     }
     match timeout(shared.config.times.request / 2, shared.raft.wait()).await {

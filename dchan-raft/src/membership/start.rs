@@ -1,4 +1,5 @@
-//! Starts this node as a Raft member or as a watcher, once its cluster is known.
+//! Starts this node, once its cluster is known: as a Raft member, or as a *watcher*, which runs no Raft and is sent the
+//! view. A watcher starts Raft later if it is to become a voter, or if no voter can send it the view.
 
 use std::{sync::Arc, time::Duration};
 
@@ -58,7 +59,7 @@ pub(super) async fn start_raft(
         .await
         .map_err(storage_error)?;
 
-    // `Shared::spawn` would end this task just when its work begins.
+    // `Shared::spawn` ends its tasks when the membership stops, which is when the work of this one begins.
     let shutdown = shut_down_when_stopped(shared.clone(), raft.clone(), stopped);
     tracker.spawn(environment::task(shared.scope(shutdown)));
 

@@ -1,4 +1,7 @@
 //! The sending side of requests between nodes. It validates each response before the caller gets it.
+//!
+//! `Request::Status` asks three different things. The sender chooses by putting a constant of `Envelope` in the place
+//! of its cluster id. A release that does not know the constant answers with a plain `Response::Status`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -101,7 +104,8 @@ impl PeerClient {
     }
 
     /// Asks a node for the summary of its log. Returns `None` if it answers, but there is nothing to compare: it is of
-    /// release 0.5 or earlier, or its log is empty or of another epoch, which the fence keeps apart.
+    /// release 0.5 or earlier, its log is empty, or one of the two logs is from before a recovery of the cluster. Logs
+    /// of different epochs never meet in Raft (see `fence`).
     pub(crate) async fn summary_of(
         &self,
         to: NodeId,
@@ -134,6 +138,7 @@ impl PeerClient {
         request: Request,
         timeout: Duration,
     ) -> Result<Response, CallError> {
+        // A node whose log is from before the cluster's last recovery takes no part in Raft.
         if request.is_raft_rpc() && self.is_fenced() {
             return Err(CallError::Fenced);
         }

@@ -4,6 +4,9 @@
 //! term, and overwrite the recovered history. Their messages are therefore answered with a [`RecoveryNotice`]. A node
 //! whose log is older than the epoch that it knows takes no part in Raft until the new leader has replaced that log
 //! with a snapshot.
+//!
+//! A *recovery* makes one surviving founder the only voter, and begins a new *epoch*, which is the upper half of log
+//! indexes, terms and view versions.
 
 use dchan_core::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;

@@ -130,7 +130,8 @@ pub(crate) enum Response {
     Committed(Version),
     /// To `RenewLease`.
     Lease(LeaseStatus),
-    /// To `Join` and `Leave`.
+    /// To `Join`, `Leave`, `RunRaft` and a change of the voters: it is done. To `ViewChanged`: the sender is not the
+    /// node's source, and must end the subscription.
     Done,
     /// This node does not lead, or has lost its quorum. It may know the leader.
     NotLeader(Option<(NodeId, Addr)>),

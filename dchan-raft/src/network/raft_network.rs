@@ -100,6 +100,8 @@ impl RaftPeer {
             return Err(rpc_error(CallError::Unexpected));
         };
 
+        // After founders were started from older files, the vote in a rejection may be one that Raft holds to be
+        // impossible, such as that of a second leader in this term. openraft gets one that makes it step down.
         if let AppendEntriesResponse::HigherVote(higher) = &mut response {
             *higher = answered_vote::of_rejection(&own_vote, *higher, self.id.0);
         }
@@ -122,7 +124,7 @@ impl RaftPeer {
 
     /// Returns whether this node's log lacks something that the other node must keep. It lacks nothing of a node that
     /// answers without a log to compare.
-    async fn lacks_its_entries(&self, timeout: Duration) -> Result<bool, CallError> {
+    async fn lacks_entries_of_peer(&self, timeout: Duration) -> Result<bool, CallError> {
         let peers = &self.network.peers;
         let addr = self.addr().ok_or(CallError::UnknownAddr)?;
 
@@ -155,6 +157,8 @@ impl RaftPeer {
             match self.call(Request::Snapshot(chunk), self.network.data_timeout).await? {
                 Response::NextChunk if !unsent.is_empty() => {}
                 Response::SnapshotInstalled(response) => {
+                    // The node may name a later vote for this node, from an election that this node has forgotten.
+                    // openraft must not adopt that.
                     let answered = answered_vote::of_voter(&vote, response.vote, self.id.0);
                     return Ok(SnapshotResponse::new(answered));
                 }
@@ -220,14 +224,16 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        // No election may begin while this node fsyncs a vote, or just after: the last one may be undecided.
         if self.network.peers.store.election_hold().is_active(self.network.election_min) {
             return Err(rpc_error(CallError::Refused("this node has only just voted".into())));
         }
 
-        // A single node with later terms must not depose a majority that has gone on without it. So a pre-vote counts
-        // only if this node's log covers the voter's (protocol rule 81).
+        // After founders were started from older files, a single node with later terms must not depose a majority that
+        // has gone on without it. So a pre-vote counts only if this node's log has all that the voter must keep, which
+        // takes a second request (protocol rule 81).
         let voting = self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl());
-        let comparing = self.lacks_its_entries(option.soft_ttl());
+        let comparing = self.lacks_entries_of_peer(option.soft_ttl());
         let (voted, compared) = join(voting, comparing).await;
 
         // A refusal is passed on even if the comparison has failed, because it may tell of a later term.

@@ -61,6 +61,7 @@ pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
     match response {
         Response::Append(AppendEntriesResponse::HigherVote(found)) => check_term(found, term_limit),
         Response::Append(AppendEntriesResponse::PartialSuccess(last)) => {
+            // This response has no term to compare with, so the limit stands for any term.
             check_log_id(last.as_ref(), TERM_AND_INDEX_LIMIT)
         }
         Response::Vote(rpc) => {
@@ -128,8 +129,9 @@ fn check_snapshot(from: NodeId, chunk: &SnapshotChunk, term_limit: u64) -> Valid
     check_membership(&meta.last_membership)
 }
 
-/// Checks that a vote belongs to its sender `from`, and fits the sender's role. A leader's vote must be committed, and
-/// a candidate's must not.
+/// Checks that a vote belongs to its sender `from`, and fits the sender's role. In openraft, a vote is a term and a
+/// candidate, and is *committed* once that candidate has won. So a leader's vote must be committed, and a candidate's
+/// must not.
 fn check_vote(vote: &Vote, from: NodeId, role: Role, term_limit: u64) -> Validity {
     check_term(vote, term_limit)?;
     if from.0 != vote.leader_id.voted_for {

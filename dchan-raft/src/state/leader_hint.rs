@@ -8,7 +8,7 @@ use dchan_core::{Addr, NodeId};
 pub(crate) struct LeaderHint {
     /// The leader that openraft reported when the other fields were set.
     reported: Option<NodeId>,
-    /// The node that answered as the leader, or that another node named as the leader.
+    /// The *hint*: the node that answered as the leader, or that another node named as the leader.
     leader: Option<(NodeId, Addr)>,
     /// The last node that did not respond, or responded that it is not the leader.
     unresponsive: Option<NodeId>,

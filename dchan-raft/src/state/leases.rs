@@ -101,7 +101,8 @@ impl Leases {
     }
 
     /// Renews all leases if more than half of the lease duration has passed since the previous renewal or check, which
-    /// means that this process was suspended. The threshold is not lower because openraft can delay the next check.
+    /// means that this process was suspended. It could not take renewals meanwhile, so the nodes' silence proves
+    /// nothing. The threshold is not lower because openraft can delay the next check.
     fn renew_all_after_pause(&mut self, now: Instant) {
         if now.duration_since(self.last_activity) > self.duration / 2 {
             self.renew_all(now);

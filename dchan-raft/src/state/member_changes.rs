@@ -1,5 +1,8 @@
 //! Batches changes to the Raft membership. openraft accepts one membership change at a time, so all pending changes are
 //! committed together.
+//!
+//! The *Raft membership* lists the nodes that get the log: the voters, and the learners without a vote. The batched
+//! changes add or remove learners, or change addresses. Only `replace_voters` changes who votes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,14 @@
 //! [`Shared`], and what it tells the tasks of a membership about this node's role, its leader and its faults.
 //!
 //! The *view* lists all nodes of the cluster. The *Raft membership* is openraft's configuration, and lists only the
-//! nodes that get the log: *voters*, and *learners* without a vote. A *watcher* runs no Raft, and is sent the view. A
-//! node is *fenced* while its log is from before the cluster's last recovery (see `network/fence`).
+//! nodes that get the log: *voters*, and *learners* without a vote. A *watcher* runs no Raft, and is sent the view. The
+//! *founders* in the settings are the addresses that are meant to vote, and the actual voters may differ from them.
+//!
+//! A *recovery* makes one surviving founder the only voter, and begins a new *epoch*, which is the upper half of log
+//! indexes, terms and view versions. A node is *fenced* while its log is of an earlier epoch than it knows of: it must
+//! then neither vote nor lead.
+//!
+//! A *fault* is a text for the operator that says what is wrong with this node.
 
 use std::{
     sync::{
@@ -347,7 +353,8 @@ impl Shared {
 
     /// The leader and its address, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<(NodeId, Addr)> {
-        // The leader that openraft reports on a fenced node may be from before the recovery.
+        // The leader that openraft reports on a fenced node may be from before the recovery, so only a leader that
+        // another node has named counts.
         if self.peers.is_fenced() {
             return self.peers.referral.lock().clone();
         }
@@ -399,7 +406,8 @@ impl Shared {
         }
     }
 
-    /// The addresses that have had a vote. `None` if this node has to ask the leader for them.
+    /// The addresses that have had a vote. `Unrecorded` means that the cluster keeps no such record, and `None` that
+    /// this node has to ask the leader for it.
     pub(crate) fn past_voters(&self) -> Option<PastVoters> {
         if self.peers.epoch().is_recovered() {
             return Some(PastVoters::Unrecorded);
@@ -408,8 +416,8 @@ impl Shared {
             return Some(recorded);
         }
 
-        // A founder begins the record when it accepts the initial cluster. If it has none, release 0.3 or earlier has
-        // founded the cluster. A leader without a record has nobody to ask.
+        // A founder begins the record when it accepts the initial cluster. If such a founder has no record, release 0.3
+        // or earlier has founded the cluster. A leader without a record has nobody to ask.
         let is_initial_founder = self.store.cluster().initial.is_some();
         if is_initial_founder || self.leader().is_some_and(|(id, _)| id == self.me.id) {
             return Some(PastVoters::Unrecorded);
@@ -417,7 +425,8 @@ impl Shared {
         None
     }
 
-    /// Whether this node has no vote, although its settings name it among more founders than the cluster has.
+    /// Whether this node has no vote although its settings name it as a founder, and the cluster has fewer voters than
+    /// the settings name founders. An example is the second node of a list of three, in a cluster with one voter.
     pub(crate) fn lacks_vote(&self) -> bool {
         // The count is 0 until this node knows the voters.
         let voter_count = self.voters().len();
@@ -510,13 +519,13 @@ impl Shared {
         tokio::select! {
             biased;
             _ = view.wait_for(|view| view.leader.is_some() && view.leader != before) => true,
-            () = self.next_term() => true,
+            () = self.wait_for_new_term() => true,
             () = tokio::time::sleep(pause) => false,
         }
     }
 
     /// Waits until openraft reports a leader's new term. The view does not show that if the same node leads again.
-    async fn next_term(&self) {
+    async fn wait_for_new_term(&self) {
         let mut metrics = self.raft.wait().await.server_metrics();
         let before = metrics.borrow_watched().vote;
 
@@ -577,7 +586,8 @@ impl Shared {
         self.tasks.tracker.spawn(environment::task(caller.instrument(span)));
     }
 
-    /// Runs a future that calls openraft, with the timers and random numbers of this node that openraft relies on.
+    /// Runs a future that calls openraft. It provides the timers and random numbers without which openraft must not be
+    /// called, and keeps openraft's log lines out of the application's log.
     pub(crate) fn scope<F: Future>(
         &self,
         calls_raft: F,

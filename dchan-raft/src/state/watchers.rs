@@ -1,4 +1,7 @@
 //! The subscriptions that this node serves: what each watcher knows, and whether an update is on its way to it.
+//!
+//! A *watcher* is a node that runs no Raft. It subscribes to a node that does, which then pushes the changes of the
+//! view to it. A *notification* is one such push.
 
 use std::{
     collections::BTreeMap,
@@ -38,10 +41,12 @@ pub(crate) struct Notification {
     number: u64,
 }
 
-/// The state that a watcher has: the version of its view, and a fingerprint of the leader and the voters.
+/// What a watcher knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WatcherProgress {
+    /// The version of its view.
     pub(crate) version: Version,
+    /// A hash of the leader and the voters that it was told. These change without a new version of the view.
     pub(crate) leadership: u64,
 }
 

@@ -1,4 +1,7 @@
 //! The data directory: its lock, the version of its format, and the node's identity in it.
+//!
+//! The *identity* is the node's id and its *incarnation*, a counter that rises at each start and whenever a removed
+//! node registers again. The *watermark* is a file with the number of the database's last acknowledged transaction.
 
 use std::{
     io,

@@ -2,6 +2,9 @@
 //!
 //! The database verifies its pages, and each record also has its own checksum. A crash may lose the whole last
 //! transaction if it was not acknowledged yet, which does not count as damage.
+//!
+//! The *watermark* is a small file beside the database, with the number of the last transaction that was
+//! *acknowledged*: fsynced, and reported as done. Transactions are numbered from 1, so 0 means none.
 
 use std::{fs::OpenOptions, io, path::Path};
 

@@ -67,6 +67,9 @@ impl RaftLogStorage<TypeConfig> for Store {
         let stored = self.inner.contents.lock().vote;
 
         let writer = &self.inner.writer;
+        // A vote that only adds that its candidate has won may be lost in a crash. Any other must be fsynced, and the
+        // hold keeps this node from asking for or granting pre-votes meanwhile, so that a slow disk does not cause one
+        // election after another.
         if only_confirms(vote, stored) {
             writer.queue(WriteOp::PutUnsynced(VOTE, encoded)).await?;
         } else {

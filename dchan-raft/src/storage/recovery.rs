@@ -1,4 +1,8 @@
 //! Disaster recovery: rewrites the data directory of a survivor so that it is the only voter of its cluster.
+//!
+//! A recovery begins a new *epoch*: it raises the upper half of the log index, the term and the view's version, so that
+//! all three exceed whatever the lost founders have used. The *group* is the second Raft group, which replicates the
+//! queues, and is recovered too.
 
 use std::{
     collections::BTreeMap,

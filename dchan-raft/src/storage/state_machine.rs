@@ -64,8 +64,8 @@ impl StateMachine {
         }
     }
 
-    /// Publishes the view if it is newer than the published one, which can be ahead on a former watcher. Keeps the
-    /// published leader, which is not part of the replicated state.
+    /// Publishes the view if it is newer than the published one. That can be ahead on a former watcher, which was sent
+    /// the view before it ran Raft. Keeps the published leader, which is not part of the replicated state.
     fn publish_view(&self) {
         let view = &self.state.view;
         self.published_view.send_if_modified(|published| {

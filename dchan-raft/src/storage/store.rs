@@ -208,8 +208,9 @@ impl Store {
             return false;
         }
 
-        // Ids are ordered by term, and then by index. Within one log, later entries never have earlier terms, so two ids
-        // of the same log compare as their indexes do.
+        // Ids are ordered by term, and then by index. Within one log, later entries never have earlier terms, so two
+        // ids of the same log compare as their indexes do. For example, index 7 in term 3 contradicts a committed index
+        // 9 in term 2.
         ids.into_iter().any(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
     }
 
@@ -218,13 +219,15 @@ impl Store {
     pub(crate) async fn erase_log(&self) -> io::Result<()> {
         let mut values = vec![
             (COMMITTED, encode_value(&None::<LogId>)?),
-            // With the first entry alone, a node that has founded the cluster by itself would elect itself.
+            // The next start would write the first log entry again from the initial cluster. With that entry alone, a
+            // node that has founded the cluster by itself would elect itself.
             (INITIAL_CLUSTER, encode_value(&None::<InitialCluster>)?),
             // The others still count on this node's vote, so the next process must run Raft without a log that says so.
             (PROMOTED, encode_value(&true)?),
         ];
         let vote = self.inner.contents.lock().vote;
         if let Some(vote) = vote {
+            // The vote keeps its term and its candidate, but does not say that this candidate has won.
             values.push((VOTE, encode_value(&Vote { committed: false, ..vote })?));
         }
 

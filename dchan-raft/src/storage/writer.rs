@@ -1,4 +1,7 @@
 //! Group commit for the database: writes that arrive during a commit share the next transaction and its fsync.
+//!
+//! Each fsynced transaction gets the next number, which is stored in it and then in the *watermark*, a small file
+//! beside the database. If the next start finds the database behind the watermark, an acknowledged write was lost.
 
 use std::{
     fmt, io,
@@ -45,7 +48,8 @@ pub(super) enum WriteOp {
     Append(Vec<(u64, Vec<u8>)>),
     /// Removes this log entry and all later ones.
     Truncate(u64),
-    /// Removes this log entry and all earlier ones, and records the id of the entry.
+    /// Removes the log entry with this index and all earlier ones. The bytes are the encoded id of that entry, which is
+    /// stored as `PURGED`.
     Purge(u64, Vec<u8>),
     /// Removes the whole log and the id of the last purged entry, and puts these values.
     Erase(Vec<(&'static str, Vec<u8>)>),

@@ -4,6 +4,8 @@
 //! openraft adopted it, openraft would lead a term that it has not won, or would ask the same follower for ever. So it
 //! gets a vote for the answering member instead. The only effect of that vote is that this member's next election is
 //! for a later term.
+//!
+//! In openraft, a *vote* is a term and the member that was voted for in it. It is *committed* once that member has won.
 
 use super::Vote;
 

@@ -33,7 +33,8 @@ impl Epoch {
     /// Returns the epoch of a recovery by this survivor. If two survivors are recovered by mistake, the one with the
     /// lower epoch yields. The choice depends on the random id alone, because their logs may differ in everything else.
     pub(crate) fn next(self, survivor: NodeId) -> Self {
-        // Each recovery has a range of epochs to itself, so it exceeds every choice that the recovery before it had.
+        // The nth recovery chooses among the `CHOICES` epochs from `n * CHOICES` on, so it exceeds every choice that
+        // the recovery before it had.
         let recoveries = self.0 / Self::CHOICES + 1;
         let choice = survivor.0 as u32 % Self::CHOICES;
         Self(recoveries * Self::CHOICES + choice)

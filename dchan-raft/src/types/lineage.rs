@@ -4,6 +4,8 @@
 //! equal ids then prove nothing. One leader writes all entries of a term, which is why the checksums of its first
 //! entries identify all of them. These checksums, for each recent term, are the *lineage* of a log. A lineage is small
 //! enough to keep long after the entries are purged.
+//!
+//! A log id is an index and a `leader_id`, which is only the term here.
 
 use std::io;
 
@@ -158,8 +160,9 @@ impl Beginning {
 }
 
 impl LogSummary {
-    /// Returns whether the log of this leader or candidate has all that Raft would let the other member keep. `other`
-    /// must have been taken first, as logs grow.
+    /// Returns whether the log of this leader or candidate has all that Raft would let the other member keep. The
+    /// summary `other` must have been taken before this one. Otherwise it could have entries that this log has got
+    /// since.
     ///
     /// Unless founders were started from older files, each leader whose term is not over covers all other members.
     pub(crate) fn covers(&self, other: &Self) -> bool {

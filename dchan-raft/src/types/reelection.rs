@@ -1,8 +1,8 @@
 //! Shortens the election after all voters have restarted.
 //!
-//! A restarted follower grants no vote for the time of a lease, and openraft's next round may come long after that. So
-//! the last leader asks for pre-votes more often, for a while. Pre-votes do not disturb a leader that was elected
-//! meanwhile.
+//! A restarted follower grants no vote for the longest election timeout, because it may have promised that time to a
+//! leader as its *lease*. openraft's next round may come long after that. So the last leader asks for pre-votes more
+//! often, for a while. Pre-votes do not disturb a leader that was elected meanwhile.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Answers a watcher's request for the view.
+//!
+//! A *watcher* runs no Raft. It names the version of its view (`since`), and gets the later changes from the *history*,
+//! which has those of the most recent versions. If that does not reach back far enough, or the watcher names no
+//! version, it gets the *whole* view, in parts, with one request for each.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -12,8 +16,9 @@ use crate::{
 /// The maximum size of the changes in one message, in bytes.
 pub(super) const MAX_CHANGE_BYTES: usize = 1 << 20;
 
-/// Responds to a watcher with the changes since its version, or with a chunk of the complete view. The response is
-/// [`Response::NotLeader`] if this node has no current log, and [`Response::Retry`] if its view is too old.
+/// Responds to a watcher with the changes since its version, or with a part of the whole view. Also subscribes it to
+/// later changes if it asks for that. The response is [`Response::NotLeader`] if this node runs no Raft or its log is
+/// from before the last recovery, and [`Response::Retry`] if its view is too old.
 pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Response {
     if shared.current_raft().is_none() {
         return Response::NotLeader(shared.leader());
@@ -36,6 +41,7 @@ pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Res
         update.changes = changes;
     } else {
         // The watcher is amid a transfer of the whole view, asks for one, or is further behind than the history goes.
+        // All parts must be of one version, so the history caches the encoded view, which may be older than `view`.
         let pinned = request.part.map(|(version, _)| version);
         let Ok((version, encoded)) = history.whole(&view, pinned) else {
             return Response::Retry;

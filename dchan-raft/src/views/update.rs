@@ -28,7 +28,8 @@ pub(crate) struct DecodedUpdate {
 /// assembled from its chunks. Returns whether the view has reached the update's version. If not, earlier changes are
 /// missing, or the update is invalid or of an earlier epoch. The view never moves backwards.
 pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) -> bool {
-    // The sender has missed a recovery (protocol rule 57).
+    // The epoch is the upper half of the version, and rises with each recovery of the cluster. The sender has missed
+    // one (protocol rule 57).
     if Epoch::of(update.version().0) < shared.peers.epoch() {
         return false;
     }
@@ -46,6 +47,7 @@ pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) 
 
     // Publish the view last, because tasks that wait for a version, such as the node's start, resume immediately.
     shared.peers.view.send_if_modified(|view| {
+        // A watcher that has lost its source trusts no changes until a whole view has replaced its own.
         if decoded.replaces(view) {
             shared.state.watching.needs_whole_view.store(false, Relaxed);
         }

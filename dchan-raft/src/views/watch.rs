@@ -1,7 +1,12 @@
 //! The watcher's side of view distribution: choosing a source, subscribing to it, and catching up.
 //!
-//! The *source* is the node that pushes changes to this one. A fetch asks a node for what this node's view lacks, and
-//! can make that node the source.
+//! A *watcher* runs no Raft. Its *source* is the node that pushes the changes of the view to it. A *fetch* asks a node
+//! for what this node's view lacks, and can make that node the source. It gets either the changes since this node's
+//! version, or the *whole* view.
+//!
+//! Two versions drive the fetches. `own_version` has this node's last committed change, and is fetched at once.
+//! `leader_version` comes with each renewal of the lease: if the view does not reach it soon, the source counts as
+//! failed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,8 +54,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     // While the membership runs, only `wait_until_log_caught_up` returns. That ends the other three.
     tokio::select! {
         biased;
-        () = catch_up(&shared) => {}
-        () = follow(&shared) => {}
+        () = fetch_own_changes(&shared) => {}
+        () = stay_subscribed(&shared) => {}
         () = wait_until_log_caught_up(&shared) => {}
         () = record_voters(&shared) => {}
     }
@@ -65,8 +70,9 @@ pub(crate) fn on_changed(shared: &Shared, from: NodeId, changed: &ViewUpdate) ->
         return Response::Done;
     }
 
-    // The source may have come back from older files, and its changes then do not fit this node's view. Once the source
-    // has caught up with that view, a fetch gets a whole view that replaces it.
+    // `needs_whole_view` is set after the source was lost. It may have come back from older files, and its changes then
+    // do not fit this node's view. Once the source has caught up with that view, `missed_changes` makes
+    // `stay_subscribed` fetch a whole view that replaces it.
     let version = shared.view().version;
     if watching.needs_whole_view.load(Relaxed) && changed.version() >= version {
         watching.missed_changes.notify_one();
@@ -85,6 +91,7 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
     let Some(leader) = shared.state.leader_hint.lock().leader() else {
         return;
     };
+    // Every update of the view names the voters, and applying it stores them.
     if let Err(error) = fetch(shared, &leader, EMPTY_VIEW, FetchMode::Once).await {
         tracing::debug!(target: targets::VIEWS, peer = %leader.0, %error, "no voters from the leader");
     }
@@ -107,12 +114,13 @@ pub(crate) async fn fetch_view(shared: &Shared) {
 /// Fetches the view from whichever node is at an address. Fails if the view of that node is empty.
 async fn fetch_view_at(shared: &Shared, addr: Addr) -> Result<(), CallError> {
     let found = shared.peers.requests.identify(&addr, shared.config.times.request).await?;
+    // Version 1 is the first that is not empty.
     fetch(shared, &(found.id, addr), Version(1), FetchMode::Once).await
 }
 
 /// Fetches this node's own changes from the leader as soon as they are committed, because the caller is waiting for
 /// them.
-async fn catch_up(shared: &Shared) {
+async fn fetch_own_changes(shared: &Shared) {
     let watching = &shared.state.watching;
     let mut own_version = watching.own_version.subscribe();
     let mut backoff = shared.backoff(shared.config.times.election_min);
@@ -163,11 +171,11 @@ async fn catch_up(shared: &Shared) {
 }
 
 /// Keeps this node subscribed to a node that has the log, preferably a follower.
-async fn follow(shared: &Shared) {
+async fn stay_subscribed(shared: &Shared) {
     let watching = &shared.state.watching;
     let mut leader_version = watching.leader_version.subscribe();
 
-    // The first view comes from `catch_up` or `fetch_view`. An error means that the membership has ended.
+    // The first view comes from `fetch_own_changes` or `fetch_view`. An error means that the membership has ended.
     let mut view = shared.peers.view.subscribe();
     let _ = view.wait_for(|view| view.version > EMPTY_VIEW).await;
 
@@ -176,6 +184,7 @@ async fn follow(shared: &Shared) {
     let mut voters_without_views = BTreeSet::new();
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
+        // Each of these events leads to a new subscription, which also fetches what the view lacks.
         let has_source_failed = tokio::select! {
             biased;
             () = shared.timers.sleep(pause) => false,
@@ -187,8 +196,9 @@ async fn follow(shared: &Shared) {
             }
         };
 
-        // A subscription counts as only one failure of its source. If every further lag counted too, a source that has
-        // restarted would keep ranking behind a dead voter, which fails just as often.
+        // `choose_source` prefers the node with the fewest failures, and a subscription adds only one for its source.
+        // If every further lag counted too, a source that has restarted would keep ranking behind a dead voter, which
+        // fails just as often.
         if has_source_failed
             && failures.is_empty()
             && let Some(source) = *watching.source.lock()

@@ -1,4 +1,8 @@
 //! Applies the actions of `dchan top` and the web page to queues, jobs, groups and schedules.
+//!
+//! A *replicated* queue is stored by the founders together, and changed through their leader by `Client`. A *local*
+//! queue lies on the disk of one node, and is changed there. One name can stand for a replicated queue and for local
+//! queues on several nodes.
 
 use super::{ActError, Action, Overview};
 
@@ -44,6 +48,7 @@ mod queues {
 
         // The other actions apply to local queues, too. The queue must exist, because a pause would create it.
         let change = queue_change(action)?;
+        // This tells whether the cluster has ever had any replicated queue. Unlike `status`, it needs no leader.
         let is_in_use = client.is_in_use().await;
         let is_replicated =
             is_in_use == Ok(true) && client.status(&queue).await.map_err(no_answer)?.is_some();
@@ -190,6 +195,8 @@ mod queues {
         id.map_err(|_| ActError::NotFound("the job id is invalid".into()))
     }
 
+    /// Translates an action for the queues. A retry or a discard names either one job, or a reason together with
+    /// `newest`, the last failed job that the user has seen. Jobs that have failed after that one are not affected.
     fn queue_change(action: &Action) -> Result<QueueChange, ActError> {
         let id = optional_job_id(action.id.as_deref())?;
         let newest = optional_job_id(action.newest.as_deref())?;

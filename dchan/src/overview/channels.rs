@@ -1,4 +1,8 @@
 //! Builds the rows of the table of channels and queues.
+//!
+//! A row adds up the *parts* of a channel: what each node reports about its senders, receivers, workers and queues with
+//! that name. `places` is a worker's number of slots, and 0 marks a plain receiver. `past` is a history with one value
+//! for each minute.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +16,7 @@ use super::{
 };
 
 pub(super) fn rows(parts: &Parts<'_>) -> Vec<ChannelRow> {
+    // Until the leader of the replicated queues has answered once, any name may have jobs that are not counted.
     let incomplete = parts.replicated.is_some_and(Replicated::is_unreported);
     parts
         .channels
@@ -24,7 +29,8 @@ fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
     let workers = workers(parts);
     let running: u64 = workers.iter().map(|worker| worker.running).sum();
 
-    // A job that a worker is running is still open at its sender, but is not waiting.
+    // A sender counts a message as open until it knows the outcome. So a job that a worker is running is still open,
+    // but is not waiting.
     let senders = &parts.senders;
     let open: u64 = senders.iter().map(|report| report.open).sum();
     let waiting = open.saturating_sub(running);
@@ -60,6 +66,7 @@ fn workers(parts: &ChannelParts<'_>) -> Vec<WorkerRow> {
     for (node, receiver) in &parts.receivers {
         rows.push(receiver_row(node, receiver.taken));
     }
+    // These nodes have sent no report. The view shows that they have a receiver, but not whether it is a worker.
     for node in &parts.listed {
         rows.push(receiver_row(node, 0.0));
     }

@@ -1,4 +1,8 @@
 //! Collects the reports of all nodes (scatter-gather), and remembers nodes that have stopped responding.
+//!
+//! For each snapshot, the observing node sends one *question* to the overview service of every node in the view. A node
+//! is *silent* if it has not answered the last one. It is *lost* if it fell silent without a graceful shutdown, and was
+//! then removed from the view.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,8 +102,9 @@ impl Known {
         self.mark_failed(node, view);
     }
 
-    /// Forgets the removed nodes that another node reports as lost, so that they are shown as to a new observer. A
-    /// founder stays, because the cluster still needs it.
+    /// Forgets the removed nodes that another node reports as lost. They then appear as the problem `lost` instead of
+    /// as a silent row, just as for an observer that has started after the loss. A founder stays, because the cluster
+    /// still needs it.
     pub(super) fn forget_lost(&mut self, view: &View, founders: &[Founder]) {
         let answering = self.nodes.values().filter(|known| !known.is_silent);
         let losses = answering.flat_map(|known| &known.report).flat_map(|report| &report.losses);
@@ -121,8 +126,8 @@ impl Known {
         }
     }
 
-    /// Finds the nodes that run but do not have the service: those of earlier versions, and those that have restarted
-    /// and wait for a leader. Unlike a node that is gone, they have a connection.
+    /// Marks nodes as answering, without a report, if they run but do not have the service: those of earlier versions,
+    /// and those that have restarted and wait for a leader. Unlike a node that is gone, they have a connection.
     fn mark_running(&mut self, node: &Node, without_service: &[NodeId]) {
         if without_service.is_empty() {
             return;

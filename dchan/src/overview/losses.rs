@@ -38,6 +38,7 @@ struct Loss {
 impl Losses {
     /// Follows the view for as long as the node has one.
     pub(super) async fn watch(&self, node: &Node) {
+        // A view without a leader counts too, because a custom membership may never have one.
         let leads = |view: &View| view.leader.is_none_or(|leader| leader == node.id());
         let mut views = node.view();
         loop {

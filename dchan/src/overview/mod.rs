@@ -47,9 +47,12 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// [`Node::overview`](crate::Node::overview).
 pub struct Overview {
     node: Node,
+    /// The nodes with their last reports, including those that have stopped answering.
     known: Known,
+    /// What the leader of the replicated queues has last reported.
     replicated: Replicated,
-    /// The last answer of the nodes that remember stranded jobs.
+    /// The jobs that are *stranded* on the disks of nodes that have left the cluster, as last reported by the nodes
+    /// that remember them.
     #[cfg(feature = "queue")]
     stranded: Vec<dchan_local_queue::StrandedJobs>,
     #[cfg(feature = "queue")]
@@ -104,6 +107,7 @@ impl Overview {
             self.next_query = Instant::now() + REFRESH_INTERVAL;
 
             let view = self.view_without_monitors();
+            // This updates `self.known` with the nodes' reports. The result is only a problem that may have arisen.
             let stranded_unknown = self.gather(&view).await;
             // A custom membership without voters has no founders, and returns an error.
             let founders = self.node.founders().await.unwrap_or_default();
@@ -131,15 +135,18 @@ impl Overview {
             #[cfg(feature = "queue")]
             let found = troubles::with_stranded(found, &self.stranded);
 
-            // The warm-up waits for the replicated queues to elect a leader. Once they have one, the debouncer must not
-            // keep the election on display as a problem.
+            // The debouncer shows a problem only once it has lasted for some seconds, and keeps it for a moment after
+            // its end. In the first snapshots, the warm-up, it shows problems at once. The warm-up waits for the
+            // replicated queues to elect a leader, and that election must not stay on display as a problem afterwards.
             if self.debouncer.is_warming_up() {
                 self.debouncer.forget(troubles::QUEUES_NO_LEADER);
             }
             snapshot.troubles = self.debouncer.filter(Instant::now(), found);
 
+            // A node is undecided if it has not answered, but has not been silent for long enough to be reported.
             let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);
-            self.debouncer.warm_up_while(is_undecided || self.replicated.lacks_leader());
+            self.debouncer
+                .end_warm_up_unless(is_undecided || self.replicated.lacks_leader());
             snapshot
         })
     }

@@ -1,4 +1,8 @@
 //! Builds the rows of the node table.
+//!
+//! The *observer* is the node that takes the snapshot. A node is *silent* if it does not answer the observer. A *link*
+//! is another node's report about its own connection to that node, and a *cut* is a connection that has ended in a
+//! fault.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +51,8 @@ fn row(
     let links: Vec<_> = all_links.filter(|(_, link)| is_current(link, node)).collect();
 
     let silent = if node.is_silent {
-        // The node may have fallen silent before the observer began to ask. The other nodes know since when.
+        // The node may have fallen silent before the observer began to ask. The shortest silence on the other nodes'
+        // connections tells when any of them has last heard it.
         let silences = links.iter().map(|(_, link)| link.silent.unwrap_or(0.0));
         let silent_for_all = silences.reduce(f64::min).unwrap_or(0.0);
         silent_for_all.max(node.silence())
@@ -83,9 +88,10 @@ fn is_current(link: &LinkReport, to: &KnownNode) -> bool {
         return true;
     }
 
+    // A node without a report is taken to have run for ever, so that only the silence decides.
     let uptime = to.report.as_ref().map_or(f64::INFINITY, |report| report.uptime);
-    // Release 0.3 does not tell whether it needs the connection. If its silence is longer than the node's uptime, it
-    // has last heard an earlier process.
+    // A connection is awaited if the reporting node is trying to reach the other. Release 0.3 does not tell that. If
+    // its silence is longer than the other node's uptime, it has last heard an earlier process.
     let is_awaited = link.is_awaited.unwrap_or(silent < uptime);
     // A short silence is a late heartbeat, and a node that has just restarted has had no time to connect.
     is_awaited && silent.min(uptime) >= BROKEN_LINK_SECONDS

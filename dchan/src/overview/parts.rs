@@ -91,8 +91,8 @@ impl<'a> Parts<'a> {
             self.links_to.entry(link.node).or_default().push((node, link));
         }
 
-        // A leader without a majority reports only the names of its queues. They get a row, but their senders do not
-        // count, because the messages that these hold are jobs that are safe on disk.
+        // A leader of the replicated queues that has no majority reports only their names. They get a row, but the
+        // leader's senders for them do not count, because the messages that these hold are jobs that are safe on disk.
         let unreported: BTreeSet<_> =
             report.replica.iter().flat_map(|replica| &replica.unreported_queues).collect();
         for name in &unreported {

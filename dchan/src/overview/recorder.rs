@@ -1,4 +1,8 @@
 //! Records a node's own rates and an hour of history. The node keeps them, so that all viewers see the same numbers.
+//!
+//! A *sample* is one reading of the node's counters (`Seen`). One is taken at fixed intervals, and one for each report.
+//! A `Counter` keeps the samples of the last minute, and gives rates. An `Hour` keeps one value for each of the last 60
+//! minutes. A *series* is the counters and hours of one thing, and is dropped with that thing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +24,9 @@ use super::{
 /// What a node sees of itself at one moment.
 pub(super) struct Seen {
     pub(super) metrics: Metrics,
+    /// The peers from which nothing arrives.
     pub(super) outages: BTreeMap<NodeId, Outage>,
+    /// The peers that are reached through a relay, because the direct connection has broken.
     pub(super) detours: BTreeSet<NodeId>,
     pub(super) activity: Vec<ReceiverActivity>,
     pub(super) queues: Vec<SeenQueue>,
@@ -57,7 +63,9 @@ struct QueueKey {
 struct SendersSeries {
     accepted: Counter,
     taken: Counter,
+    /// The backlog: messages without an outcome, and sends that wait for credit.
     open: Hour,
+    /// The running total of the messages that were given up.
     failed: Hour,
 }
 
@@ -162,7 +170,7 @@ impl Recorder {
                 is_up: peer.up && !peer.suspect,
                 silent: outage.and(peer.silent).map(|silent| silent.as_secs_f64()),
                 round_trip: peer.round_trips.smoothed.map(|time| time.as_secs_f64() * 1000.0),
-                cuts: cuts.grown_to(total_cuts),
+                cuts: cuts.growth_within_hour(total_cuts),
                 is_awaited: outage.map(|outage| outage.is_awaited),
                 is_detoured: detours.contains(id),
                 has_jitter: jitter.is_high(peer.round_trips.min),
@@ -211,7 +219,7 @@ impl Recorder {
             taken: series.taken.per_second(),
             open,
             past: series.open.values(),
-            failed: series.failed.grown_to(ledger.dropped.failed),
+            failed: series.failed.growth_within_hour(ledger.dropped.failed),
         }
     }
 
@@ -324,6 +332,7 @@ impl ReceiverSeries {
 impl CallSeries {
     fn end_minute(&mut self, calls: &CallCounts) {
         let times = calls_since(&self.at_minute_end, calls);
+        // A minute without calls is recorded as 0.
         self.p99.end_minute(percentile(&times, 0.99).unwrap_or(0));
 
         std::mem::swap(&mut self.at_minute_start, &mut self.at_minute_end);
@@ -380,7 +389,8 @@ pub(super) fn percentile(times: &[(u64, u64)], share: f64) -> Option<u64> {
     None
 }
 
-/// Whether connections that end for that reason are a fault. See `docs/internals/attacks.md`.
+/// Whether connections that end for that reason are a fault. All are, except those that were closed gracefully or
+/// superseded by a newer connection. `docs/internals/attacks.md` lists the reasons.
 fn is_fault(reason: &str) -> bool {
     !matches!(reason, "closed" | "superseded")
 }

@@ -1,4 +1,7 @@
 //! Follows the leader of the replicated queues from one snapshot to the next.
+//!
+//! Their *members* are the nodes that have a *copy*, which is a replica of all these queues. Their leader need not be
+//! that of the membership. Only the leader reports the jobs.
 
 use dchan_core::View;
 use dchan_report::internal::{LeaderReport, QueueReport};

@@ -102,8 +102,9 @@ impl Hour {
         }
     }
 
-    /// Returns how much a counter has grown within the last hour. The recorded values must be its earlier totals.
-    pub(super) fn grown_to(&self, total: u64) -> u64 {
+    /// Returns how much a counter that now stands at `total` has grown within the last hour. The recorded values must
+    /// be its earlier totals.
+    pub(super) fn growth_within_hour(&self, total: u64) -> u64 {
         // A counter with less than an hour of history was 0 an hour ago.
         let before = if self.0.len() == HISTORY_MINUTES { self.0[0] } else { 0 };
         total.saturating_sub(before)
@@ -141,9 +142,9 @@ mod tests {
         let mut hour = Hour::default();
         (0..10).for_each(|_| hour.end_minute(0));
         assert!(hour.values().is_empty());
-        assert_eq!(hour.grown_to(7), 7);
+        assert_eq!(hour.growth_within_hour(7), 7);
         (1..=100).for_each(|value| hour.end_minute(value));
         assert_eq!(hour.values(), (41..=100).collect::<Vec<_>>());
-        assert_eq!(hour.grown_to(101), 60);
+        assert_eq!(hour.growth_within_hour(101), 60);
     }
 }

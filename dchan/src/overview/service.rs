@@ -24,7 +24,7 @@ pub(super) const OVERVIEW: u8 = 17;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_PER_MINUTE: u32 = 6;
 
-/// How long a report waits for the excerpts of jobs.
+/// How long a report waits for the *excerpts* of jobs: the starts of their payloads, which are read from the disk.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The request for a node's report. Later versions may add fields.
@@ -100,6 +100,7 @@ impl Reporter {
         }
     }
 
+    /// Reports the receivers that hold up this node's broadcasts, because they take no messages.
     fn stalls(&self) -> Vec<StallReport> {
         let mut reports = Vec::new();
         for (channel, _receiver, node, time) in self.node.stalled_broadcasts() {
@@ -112,6 +113,7 @@ impl Reporter {
         reports
     }
 
+    /// Reports the nodes that have passed this node's broadcasts on too slowly, as the channel and the relay's address.
     fn slow_relays(&self) -> Vec<(String, String)> {
         slow_relays(&self.node)
             .into_iter()
@@ -127,7 +129,8 @@ impl Reporter {
             .map_or_else(|| node.to_string(), |entry| entry.addr.to_string())
     }
 
-    /// Reports the processes that this node has refused, because they have the id of a node in the view.
+    /// Reports the processes that this node has refused, because they have the id of a node in the view. They run on
+    /// copies of that node's data directory, and have nothing to do with the copies of the replicated queues.
     fn copies(&self) -> Vec<CopyReport> {
         let view = self.node.view().borrow().clone();
         let reports = refused_copies(&self.node).into_iter().filter_map(|(id, addr)| {
@@ -141,6 +144,7 @@ impl Reporter {
     /// Reports the message types whose fields this node has matched by position instead of by name.
     fn positional(&self) -> Vec<PositionalReport> {
         let reports = self.node.positional_matches().into_iter().map(|found| {
+            // An empty name stands for a private channel.
             let channel = found.channel.as_ref().map_or("", Namespace::as_str);
             let service = channel.strip_prefix(Namespace::SERVICE);
             PositionalReport {

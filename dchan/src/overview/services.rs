@@ -24,6 +24,7 @@ fn row(name: &str, parts: &ServiceParts<'_>) -> ServiceRow {
     let past: Vec<f64> = past_micros.into_iter().map(|micros| micros / 1000.0).collect();
 
     let servers = parts.servers.iter().map(|(node, server)| server_row(node, server));
+    // These nodes have sent no report, so only the view shows that they have a server.
     let listed = parts
         .listed
         .iter()

@@ -15,6 +15,7 @@ pub(in crate::overview) fn is_undecided(node: &NodeRow) -> bool {
 /// Reports the nodes that fell silent and were removed, unless they still have a row or are founders.
 pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let losses = parts.nodes.iter().flat_map(|(_, report)| &report.losses);
+    // For each address, the seconds since its node was removed.
     let mut ages: BTreeMap<&str, f64> = losses.map(|loss| (&*loss.addr, loss.age)).collect();
     ages.retain(|addr, _| {
         snapshot.nodes.iter().all(|node| node.name != *addr)

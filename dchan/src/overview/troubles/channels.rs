@@ -1,4 +1,8 @@
 //! Detects problems of channels and queues.
+//!
+//! `row` has the totals of a channel, and `parts` the reports of the single nodes. `arrived` and `done` of a channel
+//! are per second, but `done` of a worker is per minute. `places` is a worker's number of slots, and 0 marks a plain
+//! receiver. Only a replicated queue has a `dispatch`, with its limits and schedules.
 
 use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, quoted};
 use crate::overview::{
@@ -35,6 +39,7 @@ pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Tr
     troubles
 }
 
+/// Reports the first node whose queue accepts no jobs, such as for a full disk.
 fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let mut queues = parts?.queues.iter();
     let (node, refusal) =
@@ -78,6 +83,7 @@ fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
     )
 }
 
+/// Reports the jobs that no worker could decode at their last attempt.
 fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let parts = parts?;
     let jobs: usize = parts.queues.iter().map(|(_, queue)| queue.unreadable).sum();
@@ -178,6 +184,7 @@ fn behind(row: &ChannelRow) -> Option<Trouble> {
         format!("{name} has a backlog of {waiting}, which will take {needed} to clear")
     };
 
+    // This names the limit that keeps the waiting jobs from beginning, such as `rate`. It is empty if none does.
     let limit = &row.dispatch.held_back_by;
     let todo = if !limit.is_empty() {
         format!("Raise the limit `{limit}` of the queue. More workers do not help.")

@@ -1,4 +1,8 @@
 //! Detects problems of nodes, of the quorum, and of connections.
+//!
+//! A node's `silent` is the seconds for which it has not answered the observer, and 0 if it answers. Of the `of` other
+//! nodes that are connected to it or try to be, `hears` have a working connection. `parts.nodes` has only the nodes
+//! that have sent a report. `snapshot.nodes` has a *row* for silent nodes too, and for a while after their removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

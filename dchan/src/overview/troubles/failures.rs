@@ -1,6 +1,8 @@
 //! Detects failing jobs, and decides whether a worker or the jobs are to blame.
 //!
-//! A worker's *streak* is its failed attempts since the last job that it completed.
+//! A worker's *streak* is its failed attempts since the last job that it completed, and `fails_in_row` is its length.
+//! `fails` and `done` count the last minute. A worker is *failing* if it has a streak of `MANY_FAILURES` and has failed
+//! within that minute, and *healthy* if it has completed a job in it. It can be both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +12,8 @@ use dchan_report::internal::{FailureReport, are_reasons_alike, group_reasons};
 use super::{CRITICAL, Trouble, WARNING, count, quoted};
 use crate::overview::{ChannelRow, WorkerRow, parts::ChannelParts, units::short};
 
-/// A worker is examined after this many consecutive failures. A failure rate would not do, because the circuit breaker
-/// gives such a worker few jobs.
+/// A worker is examined after this many consecutive failures. A failure rate would not do, because senders have a
+/// circuit breaker, which gives such a worker few jobs.
 const MANY_FAILURES: u64 = 5;
 /// Failures are a problem of a worker, or of all jobs, only if this many different jobs have them.
 const MANY_JOBS: usize = 5;
@@ -66,8 +68,9 @@ fn workers<'a>(row: &'a ChannelRow, parts: Option<&ChannelParts<'a>>) -> Vec<Wor
         .collect()
 }
 
-/// If many jobs fail and no worker succeeds, the cause is something that all jobs need. If others succeed, a worker is
-/// to blame for the jobs that do not fail there, too.
+/// Returns the critical problems, if any. If many jobs fail and no worker succeeds, the cause is something that all
+/// jobs need. If other workers succeed, a failing worker is to blame once it has failed at many jobs that do not fail
+/// there.
 fn blame(row: &ChannelRow, failing: &[Worker<'_>], others: &[Worker<'_>]) -> Vec<Trouble> {
     let all = || failing.iter().chain(others).copied();
     if !all().any(Worker::succeeds) {
@@ -138,7 +141,9 @@ impl<'a> Worker<'a> {
         self.failures.iter().filter(|failure| failure.reason.is_some())
     }
 
-    /// Whether a failure is this worker's fault: it is not deliberate, and no healthy worker fails in the same way.
+    /// Whether a failure is this worker's fault. It is not if the worker has refused or postponed the job on purpose,
+    /// or if a healthy worker has failed at the same job. Nor is it if a healthy worker has just failed for a like
+    /// reason, unless this worker's streak is long.
     fn is_to_blame(self, failure: &FailureReport, healthy: &[Worker<'_>]) -> bool {
         if failure.is_deliberate {
             return false;
@@ -178,6 +183,7 @@ fn worker_fails(row: &ChannelRow, node: &str, workers: &[Worker<'_>]) -> Trouble
 
 /// Reports repeated failures for which no worker is to blame, as long as there are jobs to retry.
 fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
+    // `later` counts the delayed jobs, including those that wait for a retry.
     let has_jobs = row.waiting > 0 || row.later > Some(0) || row.running > Some(0);
     if failing.is_empty() || !has_jobs {
         return None;
@@ -201,6 +207,8 @@ fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
 fn describe_streaks(workers: &[Worker<'_>]) -> String {
     let mut reasons = Vec::new();
     for worker in workers {
+        // `group_reasons` merges reasons that differ only in names and numbers. It takes each reason with its number of
+        // failures, and with a value to keep, which is not needed here.
         reasons.extend(
             worker.streak().filter_map(|failure| Some((failure.reason.as_deref()?, 1, ()))),
         );

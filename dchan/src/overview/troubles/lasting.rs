@@ -66,7 +66,7 @@ impl Debouncer {
     }
 
     /// Ends the warm-up, unless the last snapshot was incomplete and is one of the first.
-    pub(in crate::overview) fn warm_up_while(&mut self, is_incomplete: bool) {
+    pub(in crate::overview) fn end_warm_up_unless(&mut self, is_incomplete: bool) {
         let is_late = self.first_snapshot.is_some_and(|first| first.elapsed() >= MAX_WARM_UP);
         if !is_incomplete || is_late {
             self.is_warm = true;
@@ -89,7 +89,7 @@ mod tests {
         let mut shown = |seconds, found: &[&str]| -> Vec<String> {
             let found = found.iter().map(|kind| trouble(kind)).collect();
             let shown = lasting.filter(start + Duration::from_secs(seconds), found);
-            lasting.warm_up_while(false);
+            lasting.end_warm_up_unless(false);
             shown.into_iter().map(|trouble| trouble.kind).collect()
         };
         assert_eq!(shown(0, &["a"]), ["a"], "the first look");

@@ -1,4 +1,7 @@
 //! Detects problems in a snapshot. The terminal, the web page and the JSON output share the descriptions and advice.
+//!
+//! A `Trouble` is built in steps. `new` says what is wrong, `why` gives the evidence, and `todo` the advice. `on` names
+//! the affected rows of the display, and `cells` the columns to highlight in them.
 
 mod absent;
 mod channels;

@@ -1,4 +1,9 @@
 //! Detects problems of the replicated queues and their copies, and queues that could be replicated.
+//!
+//! A *copy* is one node's replica of all replicated queues. Their leader lists the copies. A copy has `founder` set if
+//! it is the present copy of a founder, and `votes` if it counts towards a majority. It is *missing* if its node does
+//! not respond or cannot keep it, and *stalled* if its node runs but it has long been neither up to date nor catching
+//! up.
 
 use dchan_report::internal::{LeaderReport, Report, ShortageReport};
 
@@ -112,7 +117,8 @@ pub(in crate::overview) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
 
 /// Reports the queues whose restore is unfinished or, if there are none, those that wait to be resumed after it.
 fn restore(snapshot: &Snapshot) -> Option<Trouble> {
-    // `false` is less than `true`, so one unfinished queue decides.
+    // `restored` is `None` outside of a restore, `false` while the queue lacks jobs of its backup, and `true` from then
+    // until it is resumed. `false` is less than `true`, so one unfinished queue decides.
     let is_whole = snapshot.channels.iter().filter_map(|row| row.dispatch.restored).min()?;
     let rows = snapshot.channels.iter().filter(|row| row.dispatch.restored == Some(is_whole));
     let names: Vec<&str> = rows.map(|row| &*row.name).collect();
@@ -131,6 +137,7 @@ fn restore(snapshot: &Snapshot) -> Option<Trouble> {
     Some(trouble.on_each("channel", &names))
 }
 
+/// Whether the channel has a local queue that is in use, and whose jobs no other node stores as well.
 fn has_jobs_on_one_disk(channel: &ChannelParts<'_>) -> bool {
     channel.queues.iter().any(|(_, queue)| {
         let counts =
@@ -219,6 +226,7 @@ fn slow_disk(node: &str, reason: &str) -> Trouble {
         .todo("Check that disk, and what else uses it.")
 }
 
+/// Reports a copy that its node has set aside at `path`, because it has changes that the other founders have lost.
 fn diverged(node: &str, path: &str) -> Trouble {
     let what = format!("the replicated queues have lost changes that {node} had confirmed");
     let why = format!(
@@ -265,6 +273,7 @@ fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
         .todo(&report.remedy)
 }
 
+/// Reports that the leader refuses pushes for `reason`. `all` is all copies.
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {
     // Workers can finish jobs only while a majority of the copies works.
     let or_work = if spare_votes(all).is_some() {

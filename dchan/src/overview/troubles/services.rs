@@ -12,6 +12,7 @@ pub(super) fn find(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Vec<Tr
 }
 
 fn no_servers(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trouble> {
+    // A call is open until its outcome is known. Without a server, all open calls are waiting.
     let waiting: u64 = parts?.clients.iter().map(|client| client.open).sum();
     if waiting == 0 || !row.servers.is_empty() {
         return None;
