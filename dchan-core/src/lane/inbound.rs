@@ -1,4 +1,11 @@
 //! The receiving side of a lane: sequence checks and reassembly.
+//!
+//! A lane outlives its connections. Each has a higher *epoch* than the one before, and 0 stands for none. The lane is
+//! *attached* to one at a time, and ignores the frames of all others.
+//!
+//! Frames and messages are numbered separately (`frame_no` and `seq`): a frame has several small messages, or one
+//! *chunk* of a large one. A message is *skipped* if the receiver could not decode it. Each acknowledgement lists the
+//! skipped messages, until the sending node *confirms* that it knows them to be settled.
 
 use bytes::Bytes;
 
@@ -18,7 +25,8 @@ pub(crate) struct Inbound {
     next_frame: u64,
     /// The number of the first message that has not arrived.
     next_seq: u64,
-    /// Messages below this number are settled.
+    /// Messages below this number are settled. At a worker that reports its jobs by number, they have only arrived, and
+    /// their outcomes follow in `Reports`.
     settled: u64,
     /// The undecodable messages, kept until the sending node acknowledges them.
     skipped: Skipped,
@@ -294,7 +302,7 @@ impl Inbound {
         self.skipped.forget_below(settled);
     }
 
-    /// Settles the next `count` messages.
+    /// Settles the next `count` messages, whether the application has taken them or they were skipped.
     pub(crate) fn take(&mut self, count: u64) {
         self.settled += count;
         debug_assert!(self.settled <= self.next_seq);

@@ -125,6 +125,7 @@ impl Returned {
         let failure = match why {
             NackReason::Returned => None,
             NackReason::Undecodable => Some(Failure::Unreadable),
+            // The second field is the delay that the worker asks for before the next attempt.
             NackReason::Failed(reason) => Some(Failure::Failed(reason, None)),
             NackReason::Later(reason, millis) => {
                 Some(Failure::Failed(reason, Some(Duration::from_millis(millis))))

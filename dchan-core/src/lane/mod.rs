@@ -8,6 +8,10 @@
 //! *records*, or one *chunk* of a *large* message, which is a message of more than [`CHUNK`] bytes. A message is
 //! *taken* when the receiving application has it, and *settled* when its outcome is final. *Credit* is the receiver's
 //! permission to send more. It has two units, messages and bytes, and a lane needs both.
+//!
+//! A *worker* is a receiver whose messages are *jobs*, which it settles one by one and in any order. Any other receiver
+//! is *plain*, and settles in order. A *permit* is credit for one message, which the application has reserved for a
+//! later send.
 
 mod by_number;
 mod copied;

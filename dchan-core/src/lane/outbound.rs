@@ -7,6 +7,16 @@
 //! 3. [`transmit`] hands the frame to a connection, and retains it.
 //! 4. [`feedback`] settles the message when the receiver acknowledges it, or [`jobs`] when a worker reports it.
 //! 5. If the lane ends before that, [`close`] returns the message to the router or settles it as unknown.
+//!
+//! # Words
+//!
+//! - An *epoch* is the number of a connection, and 0 stands for none. On each connection, the lane sends `Attach` and
+//!   waits for the answer. It sends a `Want` to request or return credit, and `Fin` as its last frame.
+//! - A `Volume` is a number of messages and of bytes. `accepted` and `sent` are totals since the lane began, so their
+//!   difference is what waits to be sent. The number of a message is also called `seq`.
+//! - The *front* is the oldest unsent frame. A *large* message has several frames, one for each chunk.
+//! - A worker acknowledges a job when it arrives, and reports the outcome later. In a lane to a worker, the field
+//!   `settled` therefore only counts arrivals, and the method `settled` gives the jobs with outcomes.
 
 mod close;
 mod credit;
@@ -104,7 +114,8 @@ pub(crate) struct Outbound {
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 struct PendingSignals {
-    /// The lane wants credit.
+    /// The lane wants credit. The receiver keeps granting some until a `Want` says otherwise, so this may stay set
+    /// while the lane has enough.
     wanting: bool,
     /// A `Want` must be sent.
     want_due: bool,
@@ -119,9 +130,11 @@ struct PendingSignals {
     active: bool,
     /// The receiver has reclaimed credit that permits held. It is returned when the last permit is gone.
     credit_return_due: bool,
-    /// The message at the front has no credit, or waits for its carrier.
+    /// The message at the front has no credit, or is a broadcast whose bytes are still on their way to the receiving
+    /// node through relays (see `Carrier`).
     blocked: bool,
-    /// A task waits until all messages below this number are settled, so the receiver must report them at once.
+    /// A task waits until all messages below this number are settled, so the receiver must report them at once. 0 if no
+    /// task has ever waited.
     flush_below: u64,
 }
 
@@ -182,6 +195,7 @@ impl Outbound {
 
     /// Returns the kind of receiver, or `None` until it has responded.
     pub(crate) fn kind(&self) -> Option<ReceiverKind> {
+        // The answer to `Attach` brings the size limit.
         let has_answered = self.largest().is_some();
         if !has_answered {
             return None;

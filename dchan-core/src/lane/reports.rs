@@ -2,6 +2,9 @@
 //!
 //! A job is either *done*, or *nacked*: returned unfinished. Reports are numbered, and the sending node acknowledges
 //! them in order. An outcome *counts* if the sending node still had the lane when the report arrived.
+//!
+//! Two numberings meet here: that of the jobs in their lane, and that of the reports, which begins at 1, so that 0
+//! means none. A *run* is a range of consecutive job numbers. *Acknowledged* and *confirmed* mean the same.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -55,7 +58,7 @@ impl Reports {
         self.current_run.end += 1;
 
         // A full report is completed at once, and not split when it is sent, so that each job is in the report that
-        // `next_number` has named for it. `next_report` fills in the lane.
+        // `next_number` has named for it. `LaneId::CONTROL` is a placeholder, which `next_report` replaces.
         if self.done.len() >= MAX_RUNS {
             let report = self.report_done(LaneId::CONTROL);
             self.full.push_back(report);

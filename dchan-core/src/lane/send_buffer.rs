@@ -4,6 +4,11 @@
 //! messages changes, or when a connection asks for it, and then waits as an [`UnsentFrame`]. Each frame begins with
 //! space for its header, which is written when the frame becomes a [`SentFrame`]. A large message has frames of its
 //! own, one for each chunk.
+//!
+//! In a frame, each small message is a *record*: a short header with its length and flags, and then its bytes. The
+//! *arena* is the memory from which frames are cut. A frame is *shared* if it has broadcasts that were encoded once for
+//! all lanes, and then holds only a slice of those bytes. A `type_frame` is an encoded frame that announces a message
+//! type or extends its schema, and is sent right before the frame that it belongs to.
 
 mod arena;
 mod record_writer;
@@ -158,8 +163,8 @@ pub(super) struct SentFrame {
 }
 
 impl SentFrame {
-    /// Whether the frame has only messages below the number `seq`, so that settling those settles the whole frame.
-    pub(super) fn is_settled_by(&self, seq: u64) -> bool {
+    /// Whether the frame has only messages below the number `seq`, so that acknowledging those covers the whole frame.
+    pub(super) fn ends_before(&self, seq: u64) -> bool {
         match self.chunk {
             Some(_) => self.first_seq < seq,
             None => self.first_seq + u64::from(self.count) <= seq,

@@ -181,7 +181,7 @@ fn what_was_stamped_can_go_back_and_be_stamped_again() {
     let frame = buffer.pop_front().unwrap();
     let sent_frame =
         frame.into_sent(&DataHeader { frame_no: 9, first_seq: 4, count: 2, settled: 3 });
-    assert!(!sent_frame.is_settled_by(5) && sent_frame.is_settled_by(6));
+    assert!(!sent_frame.ends_before(5) && sent_frame.ends_before(6));
     // A connection may still hold the frame.
     let held = sent_frame.payload.clone();
     buffer.push_front(sent_frame.into_unsent());

@@ -9,6 +9,19 @@
 //! Each lane has an [`Account`]. The methods in this file record events in the accounts, and queue the lanes that are
 //! short of credit. Only [`Window::balance`] grants and reclaims credit: by the rules in [`share`] for a plain
 //! receiver, and by those in [`worker`] for a worker.
+//!
+//! # Words
+//!
+//! - A *plain* receiver is one that is not a worker. A worker's credit in messages is its *slots*.
+//! - The *queue* is `credit_waiters`. It holds lanes, not messages.
+//! - To *reclaim* credit is only to ask for it. It is free once the sender *returns* it, in a `Want` frame or, in this
+//!   process, by `return_credit`. *Spare* credit is unused, and above the share of a lane that still wants credit.
+//! - A *permit* is credit for one message that a sender has reserved for later. It is not returned while the permit
+//!   exists.
+//! - A message is *stored* from its arrival until the application *takes* it. A worker takes a job in two steps: its
+//!   bytes when the job begins, and its slot when the job is settled.
+//! - A *large* message arrives in chunks, and needs the credit for all of them in advance. It is *oversize* if that is
+//!   more than is free.
 
 mod account;
 mod share;
@@ -307,6 +320,7 @@ impl Window {
     /// message below its share, because a sender may hold all its credit in permits and wait for more. At a worker,
     /// only lanes with few unused slots or too few bytes are queued.
     pub(crate) fn enqueue_all_short(&mut self) {
+        // As if the whole capacity had just been returned.
         self.enqueue_for_returned(self.capacity);
     }
 
@@ -326,7 +340,7 @@ impl Window {
     }
 
     /// Whether a local sender has sent a message ahead of its lane's credit, and no grant has covered it yet. A worker
-    /// has at most one such lane.
+    /// has at most one such lane. All its lanes count as overdrawn while it has that job.
     pub(crate) fn is_overdrawn(&self, id: AccountId) -> bool {
         if self.is_worker {
             return self.excess() > 0;
@@ -347,7 +361,8 @@ impl Window {
         self.accounts.get(&id).map_or_else(Volume::default, |account| account.received)
     }
 
-    /// Returns the number of jobs that a worker holds in excess of its slots. These jobs must wait.
+    /// Returns the number of jobs that a worker holds in excess of its slots. These jobs must wait. A sender in this
+    /// process causes that, when it sends a job ahead of its credit.
     pub(crate) fn excess(&self) -> u64 {
         self.used.messages.saturating_sub(self.capacity.messages)
     }

@@ -16,6 +16,16 @@
 //! starve, because the line is always faster. So it enters the lane without credit, and is sent with the next grant. A
 //! second message for the same receiver waits until then and, if there is a line, until the first in line has had a
 //! turn.
+//!
+//! # Words
+//!
+//! - A sender waits *beside the line* if only some receivers may get its message. It is counted in `Demand`, so that
+//!   others leave credit for it, but it waits for `Router::changes` and not for a turn.
+//! - An `Ahead` remembers when a message last went ahead of the credit. Each lane has one, and the router has another
+//!   for its broadcasts.
+//! - The gate is *full* while the backlog has used up the memory for jobs. The line serves nobody then.
+//! - *Slots* are the credit of a worker: one for each job that it can run at a time. The worker lends them to lanes,
+//!   and reclaims unused ones when another lane needs them.
 
 mod demand;
 mod restricted;
@@ -60,7 +70,8 @@ impl Line {
     /// Whether the next message may go ahead of the credit: no sender waits in line, or the line has served a sender
     /// since the previous message of `ahead` went.
     pub(super) fn lets_go_ahead(&self, ahead: &Ahead, gate: &Gate) -> bool {
-        // While the gate is full, the line waits for the backlog, which therefore must not wait for the line.
+        // The permit is taken while some sender is the first in line. While the gate is full, the line waits for the
+        // backlog, which therefore must not wait for the line.
         let has_line = self.first.available_permits() == 0 && !gate.is_full();
         !has_line || ahead.line_served.load(Ordering::SeqCst) != self.served.load(Ordering::SeqCst)
     }
@@ -166,8 +177,8 @@ impl Router {
             }
             match route {
                 Route::Remote(lane) => lane.update(|out| {
-                    // A replicated queue keeps its request for slots until the worker reclaims some. Otherwise its next
-                    // burst would pass over a worker that was once full.
+                    // A replicated queue (`is_fenced`) keeps its request for slots until the worker reclaims some
+                    // (`owes_slots`). Otherwise its next burst would pass over a worker that was once full.
                     if !self.choice.is_fenced() || out.lane.owes_slots() {
                         out.lane.return_unneeded_slots();
                     }
@@ -226,6 +237,7 @@ pub(super) fn may_claim_or_ask(out: &mut OutLaneState, claim: Claim) -> bool {
         Claim::FirstInLine | Claim::OneAhead => 0,
         Claim::Beyond(others) => others,
     };
+    // The lane caches its last count of credit, which is enough for most messages.
     out.has_counted_credit(others) || may_claim_after_recount(out, claim)
 }
 

@@ -8,6 +8,10 @@
 //! | [`unkeyed`] | credit of any receiver that may have it |
 //! | [`keyed`] | credit of the receiver of its key, or the end of the previous job with that key |
 //! | delayed | the time of its next attempt, or a receiver that can decode it |
+//!
+//! Messages leave by being *offered*: the dispatcher passes a closure that tries to put one message into a lane, and
+//! says in `Offered` what became of it. A message is *unreadable* if no present receiver can decode it. A *dead letter*
+//! is a message that another channel has given up; only the backlog of a dead-letter channel has them.
 
 mod keyed;
 #[cfg(test)]
@@ -64,7 +68,7 @@ enum Role {
     Ordinary,
     /// A dead letter, which counts towards [`MAX_LETTERS`].
     Letter,
-    /// Later jobs with the same key wait until this one is settled.
+    /// A keyed job whose turn has come. Later jobs with the same key wait until this one is settled.
     BlocksKey,
     /// As `BlocksKey`, for a job that has left a lane again. It goes before the jobs that have not been in one.
     ReturnedJob,
@@ -122,7 +126,7 @@ impl Backlog {
         self.keyed.push_returned(keyed);
     }
 
-    /// Adds a dead letter. Returns the oldest letters if there are [too many](MAX_LETTERS).
+    /// Adds a dead letter. If there are [too many](MAX_LETTERS), removes and returns the oldest letters.
     pub(super) fn push_letter(&mut self, letter: Message) -> Vec<Message> {
         let dropped = self.unkeyed.remove_excess_letters();
         self.held += letter.held();
@@ -137,7 +141,8 @@ impl Backlog {
         self.delayed.insert((until, self.delays), delayed);
     }
 
-    /// Ends the delays that are over. Returns the messages for which no receiver has appeared that can decode them.
+    /// Ends the delays that are over: failed messages become ready for their next attempt. Removes and returns the
+    /// unreadable messages whose wait for a new receiver is over.
     pub(super) fn advance(&mut self, now: Instant) -> Vec<Message> {
         self.unkeyed.advance(now);
 
@@ -204,7 +209,7 @@ impl Backlog {
     }
 
     /// Offers the keyed messages of a receiver in order, until one finds no credit. A worker gets only one job of each
-    /// key at a time. Returns the messages that were unreadable.
+    /// key at a time. Removes and returns the messages that were unreadable.
     pub(super) fn offer_keyed(
         &mut self,
         receiver: ReceiverId,
@@ -215,8 +220,8 @@ impl Backlog {
         self.release(unreadable)
     }
 
-    /// Offers the messages without a key, oldest first, until one that may go anywhere finds no credit. Returns the
-    /// messages that were unreadable.
+    /// Offers the messages without a key, oldest first, until one that may go anywhere finds no credit. Removes and
+    /// returns the messages that were unreadable.
     pub(super) fn offer_unkeyed(&mut self, offer: impl FnMut(Waiting) -> Offered) -> Vec<Message> {
         let unreadable = self.unkeyed.offer(accounted(&mut self.held, offer));
         self.release(unreadable)

@@ -6,6 +6,12 @@
 //!
 //! A receiver is *healthy* if it is connected and its breaker is closed. Senders *skip* a paused receiver only while a
 //! healthy one exists. Without one, the least bad receiver gets the messages, so a pause never delays a message.
+//!
+//! Failures and successes only change a receiver's `Record`. The dispatcher *reviews* the records after each change of
+//! the router, and only that tells senders whether there are pauses and healthy receivers.
+//!
+//! A server's successes are reported call by call. A worker's are inferred from `done`, the number of jobs that its
+//! lane counts as finished: if that has grown, a job has succeeded.
 
 use std::{
     borrow::Cow,
@@ -260,6 +266,7 @@ impl Breaker {
 pub(super) fn count_failures(returned: &[Returned]) -> u32 {
     let failed = returned
         .iter()
+        // The second field is the delay that the worker has asked for.
         .filter(|job| matches!(job.failure, Some(Failure::Failed(_, None))));
     failed.count().try_into().unwrap_or(u32::MAX)
 }
@@ -283,8 +290,9 @@ impl Router {
         }
     }
 
-    /// Forgets the failures of a worker that has finished a job since.
-    pub(super) fn on_jobs_done(&self, worker: &Route) {
+    /// Forgets the failures of a worker if it has finished a job since the last of them. Called at each change of any
+    /// lane.
+    pub(super) fn forget_failures_if_recovered(&self, worker: &Route) {
         if self.breaker.has_failures() && !self.namespace.is_service() {
             self.breaker.on_success(worker.receiver(), Some(worker.ledger().taken));
         }
@@ -302,9 +310,9 @@ impl Router {
         }
     }
 
-    /// Records that a receiver has got a message, which may be its trial.
+    /// Records that a receiver has got a message. If its breaker is open, that message is its trial.
     #[inline]
-    pub(super) fn on_used(&self, receiver: ReceiverId) {
+    pub(super) fn begin_trial_if_due(&self, receiver: ReceiverId) {
         if self.breaker.has_pauses() {
             self.begin_trial(receiver);
         }
@@ -324,6 +332,6 @@ impl Router {
         if let Some(receipt) = &message.meta.receipt {
             receipt.on_moved(self.target(to));
         }
-        self.on_used(to.receiver());
+        self.begin_trial_if_due(to.receiver());
     }
 }

@@ -6,6 +6,17 @@
 //!
 //! The last broadcast can be *retained* for receivers that are opened later. Slow receivers that *may miss* broadcasts
 //! catch up afterwards, and senders do not wait for their copies.
+//!
+//! # Words
+//!
+//! - A *mark* (`CopyMark`) tells the receiver the number of a broadcast, so that it can detect gaps. The *stream* in it
+//!   is a random id for this router's sequence of broadcasts.
+//! - `route.ahead()` has two fields for broadcasts. `next_copy` is the number that follows the last broadcast in the
+//!   lane, or 0 if it has had none. `has_missed` makes the next change of the lane call `Router::catch_up`.
+//! - Credit *covers* a copy once the receiver has granted enough for it and for all messages before it.
+//! - A receiver has *answered* once it has responded to the opening of its lane. Its `kind` is `None` before that.
+//! - The *line* is the FIFO queue of senders that wait for credit. While there is one, broadcasts alternate with it.
+//! - A function named `…_or_ask` requests what a lane lacks if it refuses, so that the lane wakes the broadcast later.
 
 mod shared;
 mod stalls;
@@ -138,22 +149,25 @@ impl Router {
         let shared = &self.peers.shared;
         let current = shared.view.borrow().version;
         let awaited = shared.view_sync.awaited(current);
-        let mut first_new = shared.peek_lane();
+        // Lane ids only grow, so all lanes that are opened from here on have at least this id.
+        let mut first_new_lane = shared.peek_lane();
 
         let _turn = self.broadcast_turn.next.acquire().await.map_err(|_| Unassigned::Closed)?;
         if let Some(awaited) = awaited {
             // This node knows of a newer view than its routers have, and the receivers of that view count too.
             in_runtime(&shared.runtime, Box::pin(self.wait_for_view(awaited))).await;
-            first_new = shared.peek_lane();
+            first_new_lane = shared.peek_lane();
         }
 
         let mut copies = None;
         let mut clones = Vec::new();
+        // As a waiting sender, the broadcast makes other senders leave credit for it, and lanes ask for more.
         let _waiting = WaitingSender::begin(self);
         self.changes
             .wait_until(|| {
                 if self.may_broadcast() {
-                    copies = self.put_copies(message, bytes, &mut clones, keeps_last, first_new);
+                    copies =
+                        self.put_copies(message, bytes, &mut clones, keeps_last, first_new_lane);
                 }
                 copies.is_some() || self.is_closed()
             })
@@ -196,14 +210,14 @@ impl Router {
     /// [fault](Outgoing::fault).
     ///
     /// `clones` keeps the clones for receivers in this process from one call to the next. Lanes with an id from
-    /// `first_new` on are left out until their receivers have answered.
+    /// `first_new_lane` on are left out until their receivers have answered.
     fn put_copies<T: Serialize + Clone + Send + 'static>(
         &self,
         message: &mut Outgoing<Option<T>>,
         bytes: u32,
         clones: &mut Vec<T>,
         keeps_last: bool,
-        first_new: LaneId,
+        first_new_lane: LaneId,
     ) -> Option<usize> {
         // The user's `Clone` may send messages, and so must not run with the state locked. The clones are made first,
         // and more are made if receivers have been added before the lock is taken.
@@ -220,7 +234,7 @@ impl Router {
 
         let time = keeps_last.then(|| state.broadcasts.next_retained_time());
         let mark = state.broadcasts.next_mark(time);
-        let copies = self.put_all(&mut state, message, bytes, mark, clones, first_new);
+        let copies = self.put_all(&mut state, message, bytes, mark, clones, first_new_lane);
 
         let mut replaced = None;
         if copies.is_some() && message.fault.is_none() {
@@ -246,9 +260,9 @@ impl Router {
         bytes: u32,
         mark: CopyMark,
         clones: &mut Vec<T>,
-        first_new: LaneId,
+        first_new_lane: LaneId,
     ) -> Option<usize> {
-        let mut lanes = state.admit_copies_or_ask(first_new)?;
+        let mut lanes = state.admit_copies_or_ask(first_new_lane)?;
 
         let len = u64::from(bytes);
         if let Some(max) = lanes.iter().filter_map(Route::max_message).min()
@@ -258,11 +272,13 @@ impl Router {
             return Some(0);
         }
 
-        // A receiver without schemas cannot get a type that needs names. That must show before any lane has a copy.
+        // A receiver of an old release, which knows no schemas, cannot get a type that must be written with field
+        // names. Only encoding shows that, so its lane goes first: the broadcast then fails before any lane has a copy.
         if let Some(strictest) = lanes.iter().position(Route::lacks_schemas) {
             lanes.swap(0, strictest);
         }
 
+        // One encoding for all lanes to other processes, where that pays.
         let shared = self.share(state, &lanes, message, bytes, mark);
         let mut copies = 0;
         for route in &lanes {
@@ -326,7 +342,8 @@ impl Router {
         }
     }
 
-    /// The source of the shared broadcasts. `None` until a broadcast has gone to several lanes.
+    /// The `Source` that decides whether the broadcasts that were encoded once travel directly or through relays.
+    /// `None` until a broadcast has gone to several lanes.
     pub(crate) fn source(&self) -> Option<Arc<Source>> {
         self.state
             .lock()
@@ -399,6 +416,7 @@ impl Router {
                 };
                 let is_put = self.put_retained(&route, copy, &mut spent);
                 if is_put {
+                    // A lane does not count a message that it adopts as accepted.
                     state.retired.accepted += 1;
                     route.on_copied(retained.mark());
                 }
@@ -477,6 +495,7 @@ impl Router {
     /// that a shutdown need not wait for them. Copies that have arrived are still delivered. Returns how many messages
     /// the ledgers of these lanes count as unknown.
     pub(crate) fn abandon_missable(&self) -> u64 {
+        // A tap observes another channel, whose messages it gets as copies on this one.
         let is_tap = self.namespace.tapped().is_some();
         let mut lanes = Vec::new();
         for route in self.state.lock().all_lanes() {
@@ -503,9 +522,12 @@ impl Router {
 impl State {
     /// Returns the lanes that get a copy of the next broadcast, or `None` if it must wait for any lane. Each lane
     /// requests the credit that it lacks, and the lanes that hold up the broadcast are recorded.
-    fn admit_copies_or_ask(&mut self, first_new: LaneId) -> Option<Vec<Route>> {
-        let admissions: Vec<_> =
-            self.lanes.values().map(|route| route.admit_copy_or_ask(first_new)).collect();
+    fn admit_copies_or_ask(&mut self, first_new_lane: LaneId) -> Option<Vec<Route>> {
+        let admissions: Vec<_> = self
+            .lanes
+            .values()
+            .map(|route| route.admit_copy_or_ask(first_new_lane))
+            .collect();
         let lanes_with = |wanted: CopyAdmission| {
             let lanes = self.lanes.values().zip(&admissions);
             lanes
@@ -566,7 +588,8 @@ impl Route {
         self.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
         self.ahead().has_missed.store(false, Ordering::Release);
 
-        // Later broadcasts wait for this lane, unless its process can be detected as lost (protocol rule 3).
+        // Later broadcasts wait for this lane until its process is known to be lost. A refused connection proves that
+        // only if this node has reached the port before, which `watch_port` tries (protocol rule 3).
         if is_first
             && let Self::Remote(lane) = self
             && let Some(peer) = lane.peer()
@@ -576,8 +599,8 @@ impl Route {
     }
 
     /// Whether the lane may accept a copy (protocol rule 39). If it lacks credit for that, requests some. Lanes with an
-    /// id from `first_new` on are left out until their receivers have answered.
-    fn admit_copy_or_ask(&self, first_new: LaneId) -> CopyAdmission {
+    /// id from `first_new_lane` on are left out until their receivers have answered.
+    fn admit_copy_or_ask(&self, first_new_lane: LaneId) -> CopyAdmission {
         let kind = self.kind();
         if !self.is_open() {
             return CopyAdmission::LeftOut;
@@ -596,11 +619,12 @@ impl Route {
             return CopyAdmission::LeftOut;
         }
 
-        // The receiver is full or has not answered yet. The broadcast waits for it, with three exceptions.
+        // The receiver is full or has not answered yet. The broadcast waits for it, with three exceptions: it has never
+        // answered and is new or unreachable, its process has ended, or its lane can hold the copy.
         let Self::Remote(lane) = self else {
             return CopyAdmission::Wait;
         };
-        if kind.is_none() && (lane.id >= first_new || lane.is_unreachable()) {
+        if kind.is_none() && (lane.id >= first_new_lane || lane.is_unreachable()) {
             CopyAdmission::LeftOut
         } else if lane.is_lost() {
             lane.ahead.has_missed.store(true, Ordering::Release);
@@ -625,6 +649,7 @@ impl Route {
     /// holds the lock of the router's state.
     pub(super) fn admit_missable_or_ask(&self) -> bool {
         // The flag is set before the lane is checked, so that credit which comes right after a refusal finds it set.
+        // The lane's event then calls `catch_up`.
         let had_missed = self.ahead().has_missed.swap(true, Ordering::AcqRel);
         let is_admitted = match self {
             Self::Remote(lane) => lane.update(OutLaneState::admit_missable_or_ask),

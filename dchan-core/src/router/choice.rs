@@ -1,4 +1,8 @@
 //! A sender's routing options: the load balancing strategy, and filters on receivers.
+//!
+//! The options also say whether the sender is a queue, which stores its jobs until they are done. A *lender* is a queue
+//! that gets back each job that a worker does not finish. It is *fenced* if the queue is replicated: its jobs carry a
+//! number of the leader's term, by which workers refuse the jobs of earlier leaders.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +94,7 @@ impl Choice {
         matches!(self.sender, SenderKind::FencedLender(_))
     }
 
-    /// Leaves out receivers on nodes without this tag.
+    /// Leaves out receivers on nodes without this tag. Several calls add up: a node must have all the tags.
     pub(crate) fn only(&mut self, key: &str, value: &str) {
         self.only.insert((key.into(), value.into()));
     }

@@ -1,4 +1,7 @@
 //! Turns messages that are given up into dead letters, and sends these on the dead-letter channel.
+//!
+//! A dead letter is the failed message, wrapped with the reason, its attempts and its origin. The wrapping works on the
+//! encoded bytes, because the type of the message is not known here.
 
 use std::sync::{Arc, atomic::Ordering};
 

@@ -10,6 +10,10 @@
 //! A caller therefore only states what has happened. Lanes do so through [`events`](super::events).
 //!
 //! A message is *given up* when it leaves the router without entering another lane, for any [`Reason`].
+//!
+//! A keyed job *blocks* its key until it is settled, and later messages with that key wait *behind* it. The *line* is
+//! the FIFO queue of senders that wait for credit. `state.retired` is the ledger for all that happens to messages
+//! outside a lane.
 
 mod placement;
 
@@ -91,9 +95,9 @@ impl Router {
         let result = change(&mut dispatch);
 
         loop {
-            let has_given_up = dispatch.finish();
+            let has_given_up_messages = dispatch.finish();
             // A job that is given up unblocks its key, so the next job with that key can go. It may be given up too.
-            if !has_given_up || !self.keys.have_work() {
+            if !has_given_up_messages || !self.keys.have_work() {
                 return result;
             }
             dispatch = self.begin_dispatch();
@@ -101,7 +105,7 @@ impl Router {
     }
 
     /// Dispatches after an event outside the state, such as new credit. Takes no lock if nothing depends on such
-    /// events.
+    /// events. These do: messages in the backlog, keys to unblock, paused receivers, and senders that wait for memory.
     #[inline]
     pub(super) fn dispatch_if_needed(&self) {
         if self.demand.has_unkeyed()
@@ -109,6 +113,7 @@ impl Router {
             || self.breaker.has_pauses()
             || self.gate.is_full()
         {
+            // An empty change still runs the steps that end each change.
             self.change(|_| ());
         }
     }
@@ -191,9 +196,12 @@ impl Dispatch<'_> {
 
         let mut ready = Vec::new();
         for mut returned in returned {
+            // A flush that waits for the lane must wait for this message wherever it goes.
             self.state.flushes.on_left(&mut returned.message, from);
 
-            // A queue learns that the worker of its job is lost, whatever happens to the job next.
+            // A queue learns that the worker of its job is lost, whatever happens to the job next. That is not so if
+            // the job was finished meanwhile, or if the router has given up its lanes itself because its leader has
+            // resigned.
             let meta = &returned.message.meta;
             let is_lost = returned.failure == Some(Failure::Lost) && !circumstances.has_resigned();
             if is_lost
@@ -265,7 +273,7 @@ impl Dispatch<'_> {
         self.state.backlog.0.push_returned(ready);
     }
 
-    /// Returns the receipts of all messages in the backlog, for a flush.
+    /// Returns the receipts of all messages in the backlog, for a flush. A message without a receipt gets one.
     pub(super) fn follow_backlog(&mut self) -> Vec<Weak<ReceiptCell>> {
         self.state.backlog.0.iter_mut().map(follow).collect()
     }
@@ -319,7 +327,8 @@ impl Dispatch<'_> {
         Some(RemovedLane::Draining)
     }
 
-    /// Records that the lanes or their order have changed, or that a receiver has turned out to be unreachable.
+    /// Records that the lanes or their order have changed, or that a receiver has turned out to be unreachable. The end
+    /// of the change then publishes the lanes, and looks up the receivers of all keys again.
     pub(super) fn on_lanes_changed(&mut self) {
         self.effects.have_lanes_changed = true;
     }
@@ -366,10 +375,10 @@ impl Dispatch<'_> {
         }
 
         let needs_credit = self.state.backlog.unkeyed().len() > 0;
-        let has_given_up = !self.effects.given_up.is_empty();
+        let has_given_up_messages = !self.effects.given_up.is_empty();
         drop(self.state);
         self.effects.run(router, needs_credit);
-        has_given_up
+        has_given_up_messages
     }
 
     /// Updates the list of lanes that senders read.
@@ -467,6 +476,7 @@ impl Dispatch<'_> {
             // Jobs may wait for long, and other messages must not wait for that memory.
             memory.0.move_to(&router.peers.shared.job_budget);
         }
+        // Together, these set the reservation to what the backlog holds, even if that exceeds the budget.
         memory.0.cover(backlog.held());
         memory.0.shrink_to(backlog.held());
 
@@ -476,7 +486,7 @@ impl Dispatch<'_> {
     }
 
     /// Blocks new messages while the job budget is exhausted and the backlog exceeds what any lane may always hold.
-    /// Returns when the budget must be checked again.
+    /// Returns when the budget must be checked again. The job budget is the node's memory for unsettled jobs.
     fn update_gate(&mut self) -> Option<Instant> {
         let is_large = self.state.backlog.held() > Allowance::MINIMUM;
         if is_large && self.router.peers.shared.job_budget.is_used_up() {

@@ -1,4 +1,8 @@
 //! Tracks the outcomes of a namespace's messages, and drains the router until all are settled.
+//!
+//! A message is *in flight* from when it is accepted until its outcome is known, in a lane or in the backlog. A
+//! receiver in this process takes a whole *batch* of messages out of its inbox at once. What it has taken of that batch
+//! still counts as in flight until `Router::settle_taken_locally` asks.
 
 use super::{Route, Router, fate::Reason};
 use crate::lane::Ledger;
@@ -6,7 +10,7 @@ use crate::lane::Ledger;
 impl Router {
     /// Returns the outcomes of the messages that this router has accepted.
     pub(crate) fn ledger(&self) -> Ledger {
-        self.sync_local();
+        self.settle_taken_locally();
 
         let state = self.state.lock();
         let mut ledger = state.retired;
@@ -20,7 +24,7 @@ impl Router {
     /// Waits until nothing that was accepted here is in flight.
     pub(crate) async fn drain(&self) {
         while self.ledger().in_flight > 0 {
-            self.settle_early();
+            self.request_prompt_ack();
             self.wait_for_settling(|| self.ledger().in_flight == 0).await;
         }
     }
@@ -38,7 +42,7 @@ impl Router {
             if self.ledger().in_flight == 0 {
                 return;
             }
-            self.settle_early();
+            self.request_prompt_ack();
             self.wait_for_settling(|| self.ledger().in_flight == 0).await;
         }
     }
@@ -54,15 +58,15 @@ impl Router {
     }
 
     /// Waits until `is_done` returns `true`, but for at most a heartbeat. A receiver in this process settles the
-    /// messages of its current batch only [when it is asked](Self::sync_local), so the caller must check again in a
-    /// loop.
+    /// messages of its current batch only [when it is asked](Self::settle_taken_locally), so the caller must check
+    /// again in a loop.
     pub(super) async fn wait_for_settling(&self, is_done: impl Fn() -> bool) {
         let heartbeat = self.peers.shared.config.times.heartbeat;
         let _timed_out = tokio::time::timeout(heartbeat, self.changes.wait_until(is_done)).await;
     }
 
     /// Makes receivers of this process settle what they have taken of their current batch.
-    pub(super) fn sync_local(&self) {
+    pub(super) fn settle_taken_locally(&self) {
         let mut lanes = Vec::new();
         for route in self.state.lock().all_lanes() {
             if let Route::Local(lane) = route {
@@ -77,9 +81,9 @@ impl Router {
     }
 
     /// Asks all receivers in other processes to report taken messages at once, as a task waits for that.
-    fn settle_early(&self) {
+    fn request_prompt_ack(&self) {
         for route in self.state.lock().all_lanes() {
-            route.settle_early();
+            route.request_prompt_ack();
         }
     }
 }

@@ -1,8 +1,18 @@
 //! Encodes the user's values into a locked lane, and detects reentrant sends from `Serialize`.
 //!
 //! Each call of a user's `Serialize` marks its thread with a [`Purpose`]. A `Serialize` gets no argument from dchan, so
-//! the senders inside a value also use thread-local variables to report themselves. ARCHITECTURE.md defines *schema*,
-//! *shape*, *names* and *trace*, under "Types".
+//! the senders inside a value also use thread-local variables to report themselves.
+//!
+//! # Words
+//!
+//! - A *schema* describes the sender's type. It is learned from the values that are sent, and kept as a *log* of bytes
+//!   that only grows, so a receiver needs only some first part of it (`log_len_for`).
+//! - A *shape* is a fingerprint of the serde calls of one value. Only a value with a new shape can extend the schema.
+//! - A type that postcard cannot represent is written *with names*, which is a self-describing encoding.
+//! - A *described* message begins with its own schema.
+//! - A *trace* lists the serde calls of one value, for receivers that are too old for schemas.
+//! - A *passed* object is the `Sender` of a private channel inside a value. This process keeps that channel open while
+//!   the sender is on its way, and so must learn the outcome of the message.
 
 use std::{
     any::TypeId,
@@ -263,7 +273,7 @@ impl dyn Encodable + '_ {
         described.unwrap_or_default()
     }
 
-    /// Describes the type of the value for a receiver that knows no schemas.
+    /// Describes the type of the value for a receiver that knows no schemas. Empty if the value's `Serialize` panics.
     pub(crate) fn trace(&self) -> Vec<u8> {
         catch_unwind(AssertUnwindSafe(|| trace(self))).unwrap_or_default()
     }

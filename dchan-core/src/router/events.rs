@@ -2,6 +2,10 @@
 //!
 //! A lane to another process reports through the trait [`LaneOwner`]. A lane within this process calls the router's
 //! methods directly.
+//!
+//! The *line* is the FIFO queue of senders that wait for credit. A lane is *given up* when a node ends it without the
+//! receiver's consent: its sent messages are then redelivered, or end as unknown. A process is *presumed gone* if it is
+//! silent and its host refuses connections, and *lost* if this node had reached that port before.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +26,7 @@ impl Router {
     /// Handles a lane that may have settled messages or gained credit. The backlog gets the credit first, and then the
     /// senders in line. The caller holds no lock.
     pub(super) fn on_lane_changed(&self, route: &Route) {
-        self.on_jobs_done(route);
+        self.forget_failures_if_recovered(route);
         self.dispatch_if_needed();
         if self.admits_demand_or_asks(route) {
             self.line.wake_first();
@@ -57,6 +61,7 @@ impl Router {
     /// change of such a lane.
     fn on_lane_to_worker(&self, out: &mut OutLaneState) {
         self.has_workers.store(true, Ordering::Relaxed);
+        // Jobs may stay for long, so their memory comes from a budget of its own.
         out.hold_as_jobs(&self.peers.shared.job_budget);
 
         // A replicated queue asks for slots in advance, because a burst reaches only the workers that have lent some
@@ -110,6 +115,8 @@ impl LaneOwner for Router {
         self.on_lane_changed(&route);
     }
 
+    /// Reroutes, retries or gives up the messages that `take` removes from the lane. With `ended`, also removes the
+    /// lane.
     fn take_back(&self, lane: &Arc<OutLane>, take: TakeBack<'_>, ended: bool) {
         let removed = self.change(|dispatch| {
             // The messages move under both locks, so that they are always counted either in the lane or in the backlog.
@@ -146,7 +153,8 @@ impl LaneOwner for Router {
         }
     }
 
-    /// Gives up the lane for a fast failover, where protocol rule 30 allows that.
+    /// Gives up the lane at once, instead of after a timeout, if it has requests or its messages can be redelivered
+    /// (protocol rule 30).
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
         let is_lost = lane.is_lost();
         // A private channel keeps its lane, because its only receiver would mistake this for the end of the channel.
@@ -168,8 +176,9 @@ impl LaneOwner for Router {
         self.state.lock().broadcasts.has_sent()
     }
 
-    /// Jobs that are still in the backlog are not redelivered. A job that another worker already has stays in flight
-    /// until it is settled there too (protocol rule 26).
+    /// Settles jobs that a worker has finished after its lane was given up, and returns for each whether that is its
+    /// first outcome. Jobs that are still in the backlog are not redelivered. A job that another worker already has
+    /// stays in flight until it is settled there too (protocol rule 26).
     fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool> {
         let done: BTreeSet<_> = receipts.iter().map(Arc::as_ptr).collect();
         let is_done = |message: &Message| {

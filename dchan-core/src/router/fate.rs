@@ -1,6 +1,18 @@
 //! Decides what happens to a message that has left a lane without an outcome: it is rerouted, retried or given up.
 //!
 //! The decision has no side effects beyond the message itself. [`dispatch`](super::dispatch) carries it out.
+//!
+//! The `Failure` of a returned message says what its receiver did with it:
+//!
+//! - none: the receiver has not begun the message.
+//! - `Unreadable`: the receiver could not decode it.
+//! - `Failed`: an attempt has failed, and another one may succeed.
+//! - `Refused`: the worker says that no attempt can succeed.
+//! - `Lost`: the lane was aborted after the message was sent, so the receiver may have begun it.
+//!
+//! To *give up* a message only means that it leaves this router. A job of a queue then returns to that queue, which may
+//! send it again. The router of any queue returns failed jobs. If the queue *takes back* its jobs, it also gets those
+//! that were lost or not begun.
 
 use std::time::Duration;
 
@@ -84,6 +96,7 @@ impl Circumstances<'_> {
             None => Fate::Reroute(message),
             // A receiver with another version of the type may decode it. This uses no attempt.
             Some(Failure::Unreadable) => {
+                // `None` cannot happen: a message for only one receiver was given up above.
                 let others = message.meta.destination.unreadable_by(self.from);
                 message.meta.destination = others.unwrap_or_default();
                 Fate::Reroute(message)
@@ -189,7 +202,7 @@ impl Circumstances<'_> {
             // The message may have had effects already, and must not be delivered twice.
             _ if !flags.has(Flags::AT_LEAST_ONCE) => 1,
             Some(limit) => limit.into(),
-            // The end of a plain receiver's process does not mean that the message was its cause.
+            // The end of a plain receiver's process does not mean that the message was its cause, so there is no limit.
             None if *failure == Failure::Lost && !was_at_worker => u32::MAX,
             None => RetryPolicy::MAX_ATTEMPTS,
         };
@@ -231,6 +244,7 @@ impl Reason {
             Self::NoReceiver | Self::Left => receipt.settle(message.outcome_if_dropped()),
             Self::Failed(failure) => receipt.fail(failure.clone()),
             Self::Unreadable | Self::Unsendable => receipt.settle(Outcome::Undecodable),
+            // The queue reads this outcome as `JobOutcome::Returned`.
             Self::Recalled => receipt.settle(Outcome::NoReceiver),
             // The late report of the worker settles the receipt.
             Self::Done | Self::WorkerLost => {}

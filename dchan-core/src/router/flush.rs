@@ -1,7 +1,8 @@
 //! Implements `flush`, which waits until all messages accepted before the call are settled.
 //!
 //! Meanwhile other senders may continue, and messages may be rerouted. A flush therefore records a watermark for each
-//! lane, below which all messages must be settled, and follows the messages that leave those lanes by their receipts.
+//! lane, below which all messages must be settled, and follows the messages that leave those lanes by their receipts. A
+//! receipt is the shared cell that gets the outcome of a message, in whichever lane that happens.
 
 use std::sync::{Arc, Weak};
 
@@ -51,7 +52,7 @@ impl Router {
         self.change(|dispatch| {
             let mut watermarks = Vec::new();
             for route in dispatch.state.all_lanes() {
-                route.settle_early();
+                route.request_prompt_ack();
                 watermarks.push(Watermark { route: route.clone(), end: route.flush_target() });
             }
             let moved = dispatch.follow_backlog();
@@ -66,7 +67,7 @@ impl Router {
 impl FlushGuard<'_> {
     /// Whether all messages that the flush waits for are settled.
     fn is_done(&self) -> bool {
-        self.router.sync_local();
+        self.router.settle_taken_locally();
 
         let state = self.router.state.lock();
         let mut flush = self.flush.lock();

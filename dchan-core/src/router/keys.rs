@@ -16,6 +16,15 @@
 //! A slot may leave a lane only when its messages there are settled. Senders add messages without the lock of the
 //! router's state, so the lane's own lock guards both steps: a sender checks under it that the slot is still in the
 //! lane, and the router releases the slot under it.
+//!
+//! # Words
+//!
+//! - A *plain* receiver is one that is not a worker. Which of the two it is shows when it first *answers* its lane.
+//! - A job *blocks* its key until it is settled. Later messages with that key wait *behind* it in the backlog.
+//! - The *owner* of a slot is the receiver with the highest hash. The slot's lane still leads to the previous owner
+//!   while messages of the slot are unsettled there.
+//! - A slot is *known* if senders can find its lane without the lock. Each change of the lanes ends that for all slots,
+//!   by raising `Keys::lanes_version`.
 
 use std::{
     collections::BTreeMap,
@@ -52,7 +61,7 @@ const NO_VERSION: u64 = 0;
 
 /// A cache of the lanes of the hash slots, which senders read without locking the router's state.
 pub(super) struct Keys {
-    /// Counts the changes of the lanes, from 1 on.
+    /// Counts the changes of the lanes, from 1 on. What a slot has cached is valid only for the version that it names.
     lanes_version: AtomicU64,
     /// Created by the first message with a key.
     slots: OnceLock<Box<[HashSlot]>>,
@@ -131,6 +140,7 @@ impl Router {
             return FastPath::NotTried;
         };
 
+        // The sender leaves enough credit for the messages that wait already.
         let claim = Claim::Beyond(self.demand.total());
         self.routes.with_snapshot(|routes| {
             // If the snapshot has another lane at this position, that lane finds that the slot is not in it.
@@ -154,6 +164,8 @@ impl Router {
     ) -> Result<(), Unassigned> {
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
 
+        // There are three results: the sender must wait (`Full`), the message is in the backlog (`None`), or a lane
+        // must be tried once the lock is released.
         let lane_to_try = self.change(|dispatch| {
             let lane = dispatch.lane_for(key).ok_or(Unassigned::Full)?;
             let keyed = dispatch.state.backlog.keyed();
@@ -181,6 +193,7 @@ impl Router {
         let claim = Claim::Beyond(self.demand.total());
         let put = self.put_in_slot(&lane, message, claim, Some(key_slot));
         if put.is_none() {
+            // With `Refused`, the second call tries no lane, so the recursion ends there.
             return self.assign_under_lock(key, message, FastPath::Refused);
         }
         message.result(put)
@@ -290,6 +303,7 @@ impl Keys {
             .as_ref()
             .is_some_and(|lane| owner.is_none_or(|owner| !owner.is(lane)));
         if must_move && !slot_lane.try_leave(published) {
+            // The old lane gets the message if it still accepts any. Otherwise the message must wait for the move.
             return slot_lane.lane.clone().filter(Route::is_open);
         }
 
@@ -314,7 +328,8 @@ struct HashSlot {
     known: AtomicU64,
     /// The [address](Route::address) of the lane that accepts messages of the slot, or [`NO_LANE`].
     lane: AtomicUsize,
-    /// The number that follows the last message of the slot in that lane.
+    /// The number that follows the last message of the slot in that lane, or 0 if it has had none there. The slot may
+    /// leave the lane once all messages below this number are settled.
     end: AtomicU64,
 }
 
@@ -434,7 +449,7 @@ impl SlotLane {
         if !self.is_leaving {
             self.is_leaving = true;
             // Otherwise the receiver may report the last messages a heartbeat later.
-            lane.settle_early();
+            lane.request_prompt_ack();
         }
 
         match lane {

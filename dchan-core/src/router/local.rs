@@ -8,6 +8,18 @@
 //! The inbox is locked before the tally. When the inbox changes, it notifies its lanes, and these call their routers.
 //! A method that runs under the lock of the router's state therefore *defers* these notifications, and its caller sends
 //! them with [`LocalLane::run_deferred_effects`] once that lock is released.
+//!
+//! # Words
+//!
+//! - `core` is the state of the inbox, under its lock. `inbox.with` sends the notifications after its closure, and
+//!   `inbox.with_deferred_effects` leaves them to the next `with`.
+//! - A *permit* holds one message of credit for a later send. The inbox still counts that credit as the lane's, so the
+//!   lane subtracts `reserved` from it.
+//! - A `Claim` says which credit a sender may use: any, only what exceeds the needs of waiting messages, or even none,
+//!   if its message may *overdraw* the lane by one.
+//! - A *plain* receiver is one that is not a worker. A worker's credit in messages is its *slots*.
+//! - A *batch* is a run of one lane's messages in the inbox, which the receiver takes out as a whole.
+//! - A *copy* is what one receiver gets of a broadcast.
 
 mod handle;
 mod tally;
@@ -61,6 +73,7 @@ pub(crate) struct LocalLane {
     appended: AtomicU64,
     /// How many calls in the lane are not answered.
     pub(super) open_calls: AtomicUsize,
+    /// Whose turn it is among the messages that may overdraw the lane, and which broadcast the lane had last.
     pub(super) ahead: Ahead,
     /// Where the last copies of broadcasts are in the lane. Changed under the lock of the inbox.
     copied: Mutex<Copied>,
@@ -114,7 +127,8 @@ impl LocalLane {
         opened.is_some().then_some(lane)
     }
 
-    /// Sends the notifications that the inbox has deferred while the router's state was locked.
+    /// Sends the notifications that the inbox has deferred while the router's state was locked. An empty `with` does
+    /// just that.
     pub(super) fn run_deferred_effects(&self) {
         self.inbox.with(|_| ());
     }
@@ -271,6 +285,8 @@ impl LocalLane {
 
                 if let Some(key_slot) = key_slot {
                     let mut tally = self.tally();
+                    // The key is needed if the message is returned. The hash slot stays here until the message is
+                    // settled.
                     tally.hold_key(key_slot.key());
                     key_slot.on_accepted(tally.next);
                 }
@@ -292,9 +308,12 @@ impl LocalLane {
         } else {
             let mut tally = self.tally();
             tally.ledger.accepted += 1;
+            // `NoReceiver` is the outcome in case this receiver never takes the message.
             tally.add(self.leads_to_worker(), Outcome::NoReceiver, receipt);
         }
 
+        // The value joins the `last` batch if that has this lane's values of the same type. Otherwise it begins a new
+        // batch, in the `spare` queue if possible. A value has no type to announce.
         core.put_local(
             self.id,
             item.bytes.into(),
@@ -427,7 +446,8 @@ impl LocalLane {
         Progress { settled, unsettled: tally.ledger.in_flight }
     }
 
-    /// The number of messages that the receiver holds at most.
+    /// The number of messages that the receiver holds at most. For a worker, these are all its slots, not only those of
+    /// this lane.
     pub(super) fn slots(&self) -> u64 {
         self.inbox.read(|core| core.slots())
     }

@@ -17,6 +17,7 @@ impl Router {
             senders: state.holders.count,
             waiting: self.demand.waiting_senders(),
             credit: self.routes.load().iter().map(Route::credit).sum(),
+            // The messages that wait for a lane, and not for the end of a delay.
             homeless: state.backlog.len() - state.backlog.delayed_len(),
             receivers: self.listed_receivers.load(Ordering::Relaxed),
             ..NamespaceMetrics::default()

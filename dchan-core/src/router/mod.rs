@@ -40,7 +40,11 @@
 //!
 //! # Words
 //!
+//! - *Credit* is a receiver's permission for a lane to send more. A message is *settled* once its outcome is final.
+//! - A *worker* is a receiver that reports the outcome of each message, a *job*, by itself. The server of a call is a
+//!   worker too, and its requests are jobs.
 //! - A *plain* receiver is one that is not a worker. It settles its messages in order.
+//! - A receiver has *answered* once it has responded to the opening of its lane. Only then is its kind known.
 //! - A *slot* is one unit of a worker's concurrency: one message of its credit. A *hash slot* is a group of keys.
 //! - A function named `…_or_ask` checks whether a lane may accept a message, and requests what the lane lacks if not.
 //!   The lane reports to [`events`] when the request is met.
@@ -144,6 +148,7 @@ pub(crate) struct Router {
     // ---- set once ----
     /// The receiver of a private channel, which is not in the membership view, and its node.
     only_receiver: OnceLock<(ReceiverId, NodeId)>,
+    /// The retry settings and the dead-letter channel. While it is not set, the defaults apply.
     pub(crate) policy: OnceLock<Policy>,
     /// A lane has led to a worker, to which unneeded slots must be returned.
     has_workers: AtomicBool,
@@ -156,7 +161,8 @@ pub(crate) struct Router {
 
     // ---- waiting ----
     line: Line,
-    /// Lets broadcasts go one at a time, and alternate with the senders in `line`.
+    /// Lets broadcasts go one at a time, and alternate with the senders in `line`. Only the fields `next` and
+    /// `line_served` of this `Ahead` are used.
     broadcast_turn: Ahead,
     /// Notified after each change that a task may wait for, except credit for the senders in line.
     changes: Changes,
@@ -184,7 +190,8 @@ struct State {
     random: fastrand::Rng,
     flushes: Flushes,
     broadcasts: Broadcasts,
-    /// The sum of the ledgers of lanes that have ended, and of messages that were accepted or given up in the backlog.
+    /// The counts of messages that no present lane has in its ledger: the last ledgers of ended lanes, and the messages
+    /// that were accepted or given up outside a lane.
     retired: Ledger,
     /// All lanes were told to end, and no more are opened.
     ended: bool,
@@ -296,7 +303,8 @@ impl Router {
         self.gate.is_closed()
     }
 
-    /// Whether this node or a peer has given up any lane of the router.
+    /// Whether this node or a peer has ever given up a lane of the router: has ended it although its receiver may still
+    /// exist.
     pub(crate) fn has_given_up(&self) -> bool {
         self.has_given_up.load(Ordering::Acquire)
     }

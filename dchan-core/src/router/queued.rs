@@ -3,6 +3,9 @@
 //! The router of a queue differs from other routers in two ways. It sends only to workers, and a failed job returns to
 //! its queue, which schedules the next attempt. A job that a worker has returned or lost also returns to the queue if
 //! the queue [takes its jobs back](super::Choice::takes_back); otherwise another worker gets it at once.
+//!
+//! Such a router opens a lane to each receiver (`state.lanes`), but only the receiver's answer shows whether it is a
+//! worker. Only then does the lane join the `routes`, from which messages choose.
 
 use bytes::Bytes;
 
@@ -69,6 +72,7 @@ impl Router {
         let is_added =
             || self.routes.with_snapshot(|routes| routes.iter().any(|added| added.is(route)));
         if !is_added() {
+            // This publishes the routes again, with each lane that the queue may use by now.
             self.reorder();
         }
         is_added()

@@ -2,6 +2,9 @@
 //!
 //! The view lists a receiver before a lane to it is usable: its node must be dialled, and the receiver must respond. A
 //! sender can wait for that, or it would send a whole burst to the first receiver that responded.
+//!
+//! A receiver has *answered* once it has responded to the opening of its lane. A lane that is *stopped* accepts no more
+//! messages, and is *draining* until its sent messages are settled.
 
 mod routes;
 
@@ -46,8 +49,8 @@ impl Router {
         });
     }
 
-    /// Makes the lanes to these receivers tell them that they end because the receivers have left the view. Does
-    /// nothing if the router is closed, because its senders have no more messages anyway.
+    /// Marks the lanes to these receivers, so that each tells its receiver why it ends: the receiver has left the view.
+    /// Does nothing if the router is closed, because its senders have no more messages anyway.
     fn mark_unlisted(&self, removed: &[ReceiverId]) {
         if self.is_closed() {
             return;
@@ -92,7 +95,8 @@ impl Router {
         }
 
         self.open_lane(receiver, |_| Some(node));
-        // No change of the view will end this lane if its receiver is gone already.
+        // No change of the view will end this lane if its receiver is gone already. So it is given up if it gets no
+        // connection within `times.lane`.
         if let Some(Route::Remote(lane)) = self.routes.load().first() {
             lane.give_up_without_connection();
         }

@@ -107,7 +107,8 @@ impl Route {
 
     // ---- credit and messages ----
 
-    /// How many messages the lane may accept now.
+    /// How many messages the lane may accept now. This is also 0 if the lane has credit, but lacks memory or capacity
+    /// in its connection.
     pub(super) fn credit(&self) -> u64 {
         match self {
             Self::Remote(lane) => lane.read(|out| out.admission().unwrap_or(0)),
@@ -147,9 +148,9 @@ impl Route {
         }
     }
 
-    /// Asks a receiver of another process to report at once what it takes of the messages that the lane has accepted so
-    /// far.
-    pub(super) fn settle_early(&self) {
+    /// Asks a receiver of another process to acknowledge the messages accepted so far as soon as it takes them, instead
+    /// of with a later heartbeat. Does nothing in a lane within this process.
+    pub(super) fn request_prompt_ack(&self) {
         if let Self::Remote(lane) = self {
             lane.update(|out| out.lane.request_flush());
         }

@@ -3,6 +3,13 @@
 //! A sender first tries without waiting, and then calls the variant `_in_line`, which waits for credit. The
 //! [`balancer`] decides the order in which lanes are tried, [`admission`](super::admission) decides whether a lane may
 //! accept the message, and [`outgoing`] puts it there.
+//!
+//! The *line* is the FIFO queue of senders that wait for credit. A `Claim` says which credit a sender may use: the
+//! first in line may use any, and a sender that does not wait must leave enough for those that do (`Beyond`). A
+//! *request* is the message of a call, and may be restricted to some servers by its `Destination`.
+//!
+//! `put` and the `visit` closures return `Some` to end the search for a lane. That includes a message which no lane can
+//! accept, so each entry point ends with `message.result`, which turns that case into `Faulty`.
 
 mod balancer;
 mod open_call;
@@ -210,7 +217,7 @@ impl Router {
     // ---- the credit of all lanes, for queues ----
 
     /// Asks each worker for slots, and waits until all have lent some. Does not wait if there are fewer than two
-    /// workers, and so nothing to balance.
+    /// workers, and so nothing to balance. A slot is a worker's credit for one job.
     pub(crate) async fn wait_for_slots(&self) {
         self.changes.wait_until(|| self.have_all_lent_or_ask()).await;
     }
@@ -224,6 +231,7 @@ impl Router {
         // The loop does not end early, so that all workers are asked at once.
         let mut have_all_lent = true;
         for route in routes.iter() {
+            // A lane has a load only if it has credit.
             have_all_lent &= route.load_or_ask(false).is_some();
         }
         have_all_lent

@@ -97,6 +97,7 @@ impl Router {
     #[cold]
     fn copy_to_all(&self, TapCopy { pieces, headers }: &TapCopy) {
         let mut state = self.state.lock();
+        // Each copy uses up a number, so that a tap can tell how many it has missed. `None`: it is not retained.
         let mark = state.broadcasts.next_mark(None);
         state.broadcasts.on_sent();
 

@@ -2,6 +2,9 @@
 //!
 //! The generic functions here are compiled for each message type, so they use loops and patterns instead of the
 //! adapters of iterators and `Option`.
+//!
+//! The router and the inbox do not know the type of a message. They hold it *erased*, behind a trait object: a
+//! `Payload` while it is being sent, an `ErasedQueue` in an inbox, and an `ErasedValue` in the backlog.
 
 #![expect(clippy::question_mark, reason = "each `?` is two more functions for each message type")]
 

@@ -1,4 +1,9 @@
 //! The content of a message without its type: encoded bytes, or a value that has never left the process.
+//!
+//! The receiver checks or converts an encoded message by a description of the sender's type. That is a *schema* or, for
+//! receivers of old releases, a *trace*: the serde calls of one message. A lane announces it once for many messages, so
+//! a message that leaves its lane carries what is known of its type in an `Encoding`. A type that postcard cannot
+//! represent is written *with names*, and can be read only with the schema in front of it.
 
 use std::any::{Any, TypeId};
 
@@ -63,7 +68,8 @@ pub(crate) trait ErasedValue: Send {
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError>;
     /// How many bytes of the type's schema a receiver must know to read the value, whose shape is `shape`.
     fn log_len_for(&self, shape: u64) -> Result<usize, EncodeError>;
-    /// Encodes the value with names, preceded by its schema. Returns the [objects](Encoded::passed) in it.
+    /// Encodes the value behind its schema, and with names if its type needs them. Returns the
+    /// [objects](Encoded::passed) in it.
     fn encode_described(
         &self,
         writer: &mut RecordWriter<'_>,

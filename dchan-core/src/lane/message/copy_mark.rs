@@ -11,7 +11,7 @@ pub(crate) struct CopyMark {
     pub(crate) number: u64,
     /// The time of the broadcast in microseconds since the Unix epoch, if it is a retained message.
     pub(crate) time: Option<u64>,
-    /// The receiver was opened after the broadcast.
+    /// The copy is a retained message that is sent after its broadcast, to a receiver that is new or has missed it.
     pub(crate) is_late: bool,
 }
 

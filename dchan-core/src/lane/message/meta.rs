@@ -1,4 +1,7 @@
 //! The metadata of a message, and its encoding in the [block](HeaderBlock) that precedes the message on the wire.
+//!
+//! The block has the application's headers, followed by *node entries*: the values `dchan.…` that the sending node adds
+//! for jobs and for copies of broadcasts.
 
 use std::{
     fmt::{self, Write},
@@ -32,7 +35,8 @@ pub(crate) struct Meta {
     /// The id of a job, if it comes from a queue or has had an attempt. Otherwise the id is derived from its lane.
     pub(crate) job: Option<JobId>,
     pub(crate) queued: Queued,
-    /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one.
+    /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one. Each later
+    /// leader has a higher fence, and a worker begins no job whose fence is below the highest that it has seen.
     pub(crate) fence: Option<NonZeroU64>,
     /// The attempt at a job of a replicated queue. A leader of release 0.4 sends only the fence.
     pub(crate) attempt: Option<Box<Attempt>>,
@@ -231,7 +235,8 @@ impl Meta {
         self.receipt.get_or_insert_with(|| ReceiptCell::with_delayed_ack().into())
     }
 
-    /// Returns the flags with which the message enters a lane.
+    /// Returns the flags with which the message enters a lane. They include `TRACKED` if its receipt needs an immediate
+    /// acknowledgement.
     #[inline]
     pub(crate) fn flags(&self, flags: Flags) -> Flags {
         self.receipt.as_ref().map_or(flags, |receipt| receipt.flags(flags))

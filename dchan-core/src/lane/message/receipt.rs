@@ -1,4 +1,8 @@
 //! The shared state behind a receipt: the outcome of one message, and the parties that wait for it.
+//!
+//! A receipt goes with its message from lane to lane. Besides the receipts that the application asks for, dchan creates
+//! them for its own needs: to cancel a request, to unblock the key of a job, to tell a queue the outcome of a job, and
+//! to follow a message during a flush.
 
 use std::{
     fmt,

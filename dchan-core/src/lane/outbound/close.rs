@@ -3,6 +3,10 @@
 //! A lane ends in order when it is [stopped](Outbound::stop) and its receiver reports it as
 //! [closed](Outbound::on_closed). Otherwise it is [aborted](Outbound::abort). Either way, each unsettled message is
 //! returned to the router, or ends as unknown. A message counts as *begun* if its receiver may have taken it.
+//!
+//! An *at-least-once* message may be delivered twice, so it is returned even if it was begun. The `drain_…` functions
+//! collect messages as pairs of their number (`seq`) and the message, oldest first: those that have arrived at a
+//! worker, then the *retained* ones, which are sent and not acknowledged, and then the unsent ones.
 
 use std::time::Duration;
 
@@ -57,7 +61,8 @@ impl Outbound {
 
     /// Ends the lane after its receiver has closed it. Returns the messages that the receiver did not take, and jobs
     /// without a reported outcome if they may be sent twice. Other such jobs end as unknown. After an error the lane
-    /// has not ended.
+    /// has not ended. The receiver has settled the messages below the number `settled`, and could not decode those in
+    /// `skipped`.
     pub(crate) fn on_closed(
         &mut self,
         settled: u64,

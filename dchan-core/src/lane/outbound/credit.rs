@@ -1,6 +1,10 @@
 //! The sender's half of credit-based flow control: how much a lane may accept, and how much its permits have reserved.
 //!
 //! A [permit](crate::Permit) holds the credit for one message that the application has not sent yet.
+//!
+//! Credit is not a balance that goes down, but a limit on the lane's total since its beginning. With a limit of 100
+//! messages and 90 accepted, 10 more may be accepted. The receiver may *reclaim* unused credit for other lanes: the
+//! lane then *returns* it in a `Want` frame, which lowers the limit.
 
 use super::{Outbound, Phase};
 use crate::lane::{Epoch, Volume};

@@ -1,4 +1,8 @@
 //! Handles the receiver's feedback on a lane: the resume position, acknowledgements and new credit.
+//!
+//! `epoch` is the number of the connection on which the feedback has come. Limits of credit count from the lane's
+//! beginning. Sent frames are *retained* until they are acknowledged, so that they can be sent again. *Skipped*
+//! messages are those that the receiver could not decode.
 
 use super::{Limits, Outbound, Phase};
 use crate::{
@@ -120,9 +124,9 @@ impl Outbound {
         Ok(())
     }
 
-    /// Returns unused credit with the next `Want`, as the receiver has asked for it. Credit that permits hold follows
-    /// after the last permit. Returns `false`, and changes nothing, if the lane is not in connection `epoch` or has
-    /// sent `Fin`.
+    /// Handles `Reclaim`, by which the receiver asks for unused credit: gives that up at once, and tells the receiver
+    /// with the next `Want`. Credit that permits hold follows after the last permit. Returns `false`, and changes
+    /// nothing, if the lane is not in connection `epoch` or has sent `Fin`.
     pub(crate) fn on_reclaim(&mut self, epoch: Epoch) -> bool {
         // After `Fin` all unused credit of the lane is free at the receiver anyway.
         if !self.is_attached_to(epoch) || self.signals.fin_sent {
@@ -179,12 +183,13 @@ impl Outbound {
         }
         self.settled = settled;
 
-        while self.retained.front().is_some_and(|oldest| oldest.is_settled_by(settled)) {
+        while self.retained.front().is_some_and(|oldest| oldest.ends_before(settled)) {
             let Some(oldest) = self.retained.pop_front() else {
                 break;
             };
             self.held = self.held.saturating_sub(oldest.volume());
         }
+        // The dropped frames may have been the last ones in their buffers, which can then be reused.
         self.unsent.reclaim_buffers();
         Ok(())
     }

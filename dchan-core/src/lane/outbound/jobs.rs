@@ -3,6 +3,13 @@
 //! Like any receiver, the worker first acknowledges the arrival of messages, in order. The lane still keeps each
 //! message until the worker [reports](crate::wire::Report) its outcome: the job is *done*, or it is *nacked*, which
 //! means that the worker returns it unfinished. A worker's credit in messages is its *slots* (protocol rule 27).
+//!
+//! Two things are called *settled* here. `Outbound::settled`, the field, is the number below which jobs have *arrived*
+//! at the worker. `Jobs` knows which of those have been reported, and only these are really settled.
+//!
+//! The worker *lends* slots to lanes in which a message waits, and *reclaims* unused ones for other lanes. A job is
+//! *done elsewhere* if an earlier worker, which was considered lost, has reported it first. Only the first report
+//! *counts*, and the worker is told whether its own did.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -225,7 +232,7 @@ impl Outbound {
         jobs.unsettled += end - self.settled;
         self.settled = end;
 
-        while self.retained.front().is_some_and(|oldest| oldest.is_settled_by(end)) {
+        while self.retained.front().is_some_and(|oldest| oldest.ends_before(end)) {
             let frame_no = self.next_frame - self.retained.len() as u64;
             if let Some(oldest) = self.retained.pop_front() {
                 jobs.keep(frame_no, oldest);

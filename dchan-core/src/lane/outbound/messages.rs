@@ -2,6 +2,16 @@
 //!
 //! The receiver's part of its [`Meta`] is encoded in front of the message. The lane keeps the rest beside its frames,
 //! until the message is settled or leaves.
+//!
+//! # Words
+//!
+//! - A lane *accepts* a new message, and *adopts* one from the router's backlog, which was counted as accepted before.
+//! - The *block* is the encoding of the receiver's part of `Meta`. A *restricted* message may not go to every receiver,
+//!   or is on its last attempt.
+//! - A *shape* is a fingerprint of the serde calls of a value. For a new shape, `log_len_for` returns how many bytes of
+//!   the type's schema the receiver must know.
+//! - A *shared* message is a broadcast that was encoded once for all lanes.
+//! - *Passed* objects are the senders of private channels inside a message, which must learn its outcome.
 
 use std::{any::TypeId, ops::Range, sync::Arc};
 
@@ -104,7 +114,8 @@ impl Outbound {
         Ok(())
     }
 
-    /// The lowest offset in the channel's stream that waits to be sent.
+    /// The lowest offset of an unsent broadcast in the channel's stream, the bytes that travel through relays. `None`
+    /// if no unsent message is in that stream.
     pub(crate) fn first_in_stream(&self) -> Option<u64> {
         self.unsent.first_in_stream()
     }
@@ -182,7 +193,8 @@ impl Outbound {
         self.meta.ensure_receipt(last).hold_passed(objects);
     }
 
-    /// Keeps the key of the message that was accepted last.
+    /// Keeps the key of the message that was accepted last. No frame has the key, and the router needs it if the
+    /// message is returned.
     #[inline]
     pub(crate) fn hold_key(&mut self, key: Key) {
         self.meta.keep_key(self.accepted.messages.saturating_sub(1), key);

@@ -2,6 +2,11 @@
 //!
 //! The writer of the connection polls the lane. On each connection, the lane sends `Attach`, and waits for the answer.
 //! Then it sends its messages as far as its credit goes, a `Want` to request or return credit, and `Fin` when it stops.
+//!
+//! `epoch` is the number of the connection; any above `newest` is new to the lane. The *front* is the oldest unsent
+//! frame. A *large* message has one frame for each *chunk*. A *shared* frame has broadcasts that were encoded once for
+//! all lanes. Their bytes may reach the receiving node through relays, so the `Carrier` decides whether the frame has
+//! the bytes, only refers to them, or must wait for them to arrive.
 
 use super::{Limits, Outbound, PendingSignals, Phase};
 use crate::{
@@ -152,8 +157,9 @@ impl Outbound {
 
     /// The `Want` that tells the receiver what the lane needs and returns.
     fn want(&mut self) -> Want {
-        // `need_bytes` is also set between the chunks of a large message: the receiver has granted credit beyond its
-        // capacity for that message, and must know where the message ends.
+        // `need_bytes` is the limit in bytes at which the large message at the front ends, or 0 if there is none. It is
+        // also set between the chunks of that message: the receiver has granted credit beyond its capacity for it, and
+        // must know where it ends.
         let need_bytes = self.large_bytes_at_front().map_or(0, |left| self.sent.bytes + left);
         Want {
             returned_messages: self.limits.returned.messages,
@@ -178,7 +184,7 @@ impl Outbound {
     fn send_frame(&mut self, out: &mut FrameBatch, carrier: &mut dyn Carrier) -> bool {
         let credit = self.limits.total().saturating_sub(self.sent);
         if credit.messages == 0 {
-            self.note_missing_credit();
+            self.request_missing_credit();
             return false;
         }
         let Some(allowed) = self.fit_front_into(credit) else {
@@ -247,9 +253,10 @@ impl Outbound {
 
         let Some(head) = self.unsent.split_front(allowed) else {
             // Permits reserve messages but no bytes, so the bytes may not suffice for the messages of all permits.
-            self.note_missing_credit();
+            self.request_missing_credit();
             return None;
         };
+        // The messages that fit become a frame of their own, in front of the rest.
         self.unsent.push_front(head);
         Some(allowed)
     }
@@ -265,7 +272,7 @@ impl Outbound {
     }
 
     /// Requests credit for the message at the front, unless the lane has done so.
-    fn note_missing_credit(&mut self) {
+    fn request_missing_credit(&mut self) {
         if !self.signals.wanting {
             self.signals.wanting = true;
             self.signals.want_due = true;

@@ -13,6 +13,11 @@
 //! The *shape* of a message is a fingerprint of the serde calls that encode it. Only a message with a new shape can
 //! need more of the schema. The entries of the schema that the receiver lacks for it are a *schema update*. A
 //! *described* message is one that begins with its own schema.
+//!
+//! The *last type* is that of the newest message; a message of the same type needs no announcement. An announcement
+//! takes two steps, because encoding may fail in between: `begin_type` queues it, and `on_type_begun` records it once
+//! the message is accepted. A lane also remembers the type of each unsettled message, in *runs*, so that a message
+//! which leaves can be described to its next receiver.
 
 use std::{any::TypeId, collections::VecDeque};
 
@@ -50,9 +55,11 @@ pub(super) struct SentTypes {
     /// The types of the unsettled messages, run-length encoded: the number of the first message of each run, and its
     /// type.
     runs: VecDeque<(u64, TypeId)>,
-    /// A cache of the shapes of the last type for which the receiver knows enough of the schema.
+    /// A cache of the shapes of the last type for which the receiver knows enough of the schema. 0, which is no shape,
+    /// marks an empty entry.
     known_shapes: [u64; CACHED_SHAPES],
-    /// How many bytes of the schema of the last type the receiver must know after the next announcement.
+    /// How many bytes of the schema of the last type the receiver must know after the next announcement. `usize::MAX`
+    /// stands for all of it.
     needed_schema_len: usize,
 }
 
@@ -69,6 +76,7 @@ struct AnnouncedType {
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct LastShape {
+    /// 0, which is no shape, until a message of the last type has been encoded.
     shape: u64,
     /// The schema may have to be extended before that message.
     has_schema_update: bool,
@@ -200,7 +208,7 @@ impl Outbound {
         let position = self.types.position(type_id);
         let number = position.unwrap_or(self.types.announced.len()) as u8 + 1;
         let frame = if type_id == Self::described_type() {
-            // The number 0 says that each message begins with its schema.
+            // In a `TypeSchema` frame, the number 0 says that each message begins with its schema.
             LaneFrame::TypeSchema(TypeSchema { number: 0, update: Bytes::new() })
         } else if number > MessageType::MAX_TYPES {
             unchecked_type_frame()
@@ -406,7 +414,8 @@ impl Outbound {
     }
 }
 
-/// The announcement that turns off the receiver's type check for the messages that follow.
+/// The announcement that turns off the receiver's type check for the messages that follow. In a `MessageType` frame,
+/// that is what the number 0 means.
 fn unchecked_type_frame() -> LaneFrame {
     LaneFrame::MessageType(MessageType { number: 0, trace: Bytes::new() })
 }

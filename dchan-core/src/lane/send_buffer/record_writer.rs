@@ -2,6 +2,10 @@
 //!
 //! The size of a message is not known in advance, so each message begins as a record in the open frame. If it grows
 //! beyond a chunk, it is large, and *spills*: its bytes move to frames of their own, one for each chunk.
+//!
+//! A record is a short header, with the length and the flags, and then the bytes of the message. The open frame is the
+//! one that is being filled, at the start of the *arena*, the lane's current buffer. A *chunk* is `CHUNK` bytes, a
+//! little over 64 KiB.
 
 use super::{Arena, ChunkHeader, SendBuffer, UnsentFrame};
 use crate::{

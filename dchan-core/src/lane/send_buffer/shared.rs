@@ -1,4 +1,9 @@
 //! The frames of a lane whose bodies are [shared](crate::lane::shared) with other lanes.
+//!
+//! A broadcast is encoded once, into a *piece* of memory that may hold several, and each lane's frame has only a
+//! `Slice` of that piece. The pieces may also travel to the receiving nodes through relays, as the channel's *stream*.
+//! The `Carrier` knows what a node has got that way, and decides whether a frame has the bytes, only a reference to
+//! them, or must wait.
 
 use bytes::{Bytes, BytesMut};
 

@@ -3,6 +3,13 @@
 //! The counters of a lane advance in this order: credit is *granted*, a message is *received* with it, the application
 //! *takes* the message, and the receiver *acknowledges* that. Credit that no message has used may be *returned*
 //! instead.
+//!
+//! An example, in messages: 10 granted, 2 returned, 5 received and 3 taken. The `limit` is 8, of which 3 are `unused`,
+//! and `used` is 5: the 3 unused ones and the 2 that wait to be taken. So *used* is all that the lane keeps from other
+//! lanes, and includes the *unused* credit.
+//!
+//! A *large* message arrives in chunks, and needs the credit for all of them in advance. A *slot* is one message of a
+//! worker's credit.
 
 use crate::{
     lane::{ACK_BATCH, LaneFault, Volume},
@@ -29,9 +36,11 @@ pub(super) struct Account {
     pub(super) is_queued: bool,
     /// The sending node was asked to return credit, and has not answered.
     pub(super) reclaiming: bool,
-    /// The limit in bytes that the lane needs for a large message. 0 if it has none.
+    /// The limit in bytes that the lane needs for a large message: the total at which that message ends. 0 if it has
+    /// none.
     pub(super) need_bytes: u64,
-    /// The tick of the window at which the lane was last active.
+    /// The tick of the window at which the lane last received something, or began or ceased to want credit. The window
+    /// ticks once for each waiting lane that it serves.
     pub(super) last_active: u64,
     /// The taken messages that have been acknowledged to the sending node.
     pub(super) acked: Volume,

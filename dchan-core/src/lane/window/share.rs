@@ -3,6 +3,16 @@
 //! A lane that is short of credit joins a queue. [`Window::balance`] *tops up* the lanes in that queue to their
 //! *share*, which is the capacity divided by the number of lanes that want credit. If too little is free, it *reclaims*
 //! credit: it asks other lanes to return what they have not used.
+//!
+//! # Words
+//!
+//! - A lane's `used` credit is all that it keeps from other lanes: its `unused` credit, and its *stored* messages,
+//!   which have arrived and are not taken.
+//! - Credit has two *units*, messages and bytes, and a lane needs both to send.
+//! - A *large* message needs the credit for all its bytes before it is sent. If that is more than is free, the message
+//!   is *oversize*. It is then granted beyond the capacity, but only while nothing is stored, and to one lane at a
+//!   time.
+//! - A *tick* passes whenever a waiting lane is served. Idleness is measured in ticks, as the window has no clock.
 
 use super::{Account, AccountId, Grants, Window};
 use crate::lane::Volume;
@@ -263,6 +273,7 @@ impl Window {
         // The more lanes take turns, the more ticks pass between two messages of a busy lane.
         let idle_ticks = MIN_IDLE_TICKS + 2 * self.wanting;
         let is_silent = account.last_active + idle_ticks < self.tick;
+        // `used` is the unused credit plus the stored messages.
         let has_nothing_stored = account.used() == account.unused();
         // A lane that is queued is short of credit, and one that was asked must not be asked twice.
         let is_idle = account.may_join_queue() && is_silent && has_nothing_stored;

@@ -4,6 +4,10 @@
 //! A plain receiver grants credit in advance. A worker lends its slots only to lanes in which a message is waiting, in
 //! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
 //! returns it unless a message is about to use it.
+//!
+//! A lane's *unused* slots are lent to it, and have no job yet. A job also needs credit in bytes, which is lent
+//! together with the slots. It is *oversize* if it needs more bytes than are free. The *queue* is that of the lanes
+//! which wait for credit, and a lane's *share* is `fair_slots`.
 
 use super::{AccountId, Grants, Window};
 use crate::{lane::Volume, wire::CHUNK};
@@ -77,7 +81,7 @@ impl Window {
         };
 
         // A lane is short when it is down to half of its share. A lane whose jobs are all settled is short at three
-        // quarters, because its unused slots may be promised to jobs that wait for a commit.
+        // quarters, because a queue may have promised its unused slots to jobs that it sends only after a commit.
         let unused = account.unused();
         let quarters = if account.is_drained() { 3 } else { 2 };
         let is_short = unused.messages * 4 <= self.fair_slots() * quarters || unused.bytes == 0;
@@ -176,10 +180,10 @@ impl Window {
     fn reclaim_slots(&mut self, grants: &mut Grants) {
         for (&id, account) in self.accounts.iter_mut() {
             // The second heartbeat shows that a slot has been unused for a whole interval.
-            let may_give = account.idle_heartbeats > 1 || !account.has_one_slot;
+            let may_reclaim = account.idle_heartbeats > 1 || !account.has_one_slot;
             let is_idle =
                 account.is_attached && !account.is_queued && account.unused().messages > 0;
-            if is_idle && may_give && !account.reclaiming && !account.keeps_slots {
+            if is_idle && may_reclaim && !account.reclaiming && !account.keeps_slots {
                 account.reclaiming = true;
                 grants.reclaim.push(id);
             }

@@ -2,6 +2,10 @@
 //!
 //! Senders read the counts to leave enough credit for these messages. Lanes read them to decide whether to request more
 //! credit, or to return the slots of a worker.
+//!
+//! The *total* has the messages of waiting senders, and the unkeyed messages of the backlog. The demand *at* one
+//! receiver is that total, minus the messages that must not go there, plus the keyed messages that wait for this
+//! receiver.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

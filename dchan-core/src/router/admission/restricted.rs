@@ -1,9 +1,12 @@
 //! Counts the waiting messages that may not go to every receiver: requests to one server or to all but one, and jobs
 //! that avoid the worker where they failed.
 //!
-//! A worker lends a slot only to a lane in which a message is waiting (protocol rule 27). A lane must therefore not
-//! keep a slot for a message that will go elsewhere, or the worker would be idle while other nodes have messages for
-//! it.
+//! A worker lends a slot, the credit for one job, only to a lane in which a message is waiting (protocol rule 27). A
+//! lane must therefore not keep a slot for a message that will go elsewhere, or the worker would be idle while other
+//! nodes have messages for it.
+//!
+//! A restricted request waits *beside the line*: outside the FIFO queue of blocked senders, where it would hold up
+//! those that may use any receiver.
 
 use std::{
     collections::BTreeMap,

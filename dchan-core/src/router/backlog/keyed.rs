@@ -2,6 +2,10 @@
 //!
 //! A job *blocks* its key from the moment when it is first offered to a worker until it is settled. Later messages with
 //! that key wait *behind* it, and the first of them inherits the block (protocol rule 43).
+//!
+//! A *slot* is a hash slot here: one of the 4,096 groups into which keys are hashed. All keys of a slot have the same
+//! receiver, but a job blocks only its own key. A *returned* message was in a lane, and has come back without an
+//! outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
 
@@ -63,7 +67,8 @@ impl Keyed {
         self.slots.get(&key.slot()).map(|slot| slot.receiver)
     }
 
-    /// Whether messages wait that the next one with this key must not overtake on its way to `receiver`.
+    /// Whether messages wait that the next one with this key must not overtake on its way to `receiver`. These are the
+    /// messages of its hash slot, and all others that wait for the credit of that receiver.
     pub(in crate::router) fn must_precede(&self, key: Key, receiver: ReceiverId) -> bool {
         self.receiver_of(key).is_some()
             || self.by_receiver.contains_key(&receiver)
@@ -102,7 +107,7 @@ impl Keyed {
         }
     }
 
-    /// See [`Backlog::assign_keys`](super::Backlog::assign_keys).
+    /// Moves each unassigned message for whose key `find` has a receiver to the queue of that receiver.
     pub(super) fn assign(&mut self, mut find: impl FnMut(Key) -> Option<ReceiverId>) {
         // A hash slot may get a receiver at any moment of this pass. Once a message of the slot has found none, the
         // later ones are passed over too, or they would overtake it.
@@ -137,7 +142,8 @@ impl Keyed {
         }
     }
 
-    /// See [`Backlog::offer_keyed`](super::Backlog::offer_keyed).
+    /// Offers the queue of a receiver in order, until a message finds no credit. A message whose key is blocked moves
+    /// behind its job instead. Removes and returns the messages that the receiver cannot decode.
     pub(super) fn offer(
         &mut self,
         receiver: ReceiverId,

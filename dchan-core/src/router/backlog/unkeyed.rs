@@ -1,4 +1,7 @@
 //! The part of the backlog that any receiver may get, in FIFO order.
+//!
+//! A message *excludes* the receivers that its destination rules out and, for a while, the one that it *avoids* because
+//! its last attempt has failed there. A message that may not go to every receiver is *restricted*.
 
 use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
@@ -68,12 +71,14 @@ impl Unkeyed {
         self.next_deadline
     }
 
-    /// See [`Backlog::offer_unkeyed`](super::Backlog::offer_unkeyed).
+    /// Passes the messages to `offer`, which tries to put each into a lane, until one that may go anywhere finds no
+    /// credit. Removes and returns the messages that no receiver can decode.
     pub(super) fn offer(&mut self, mut offer: impl FnMut(Waiting) -> Offered) -> Vec<Waiting> {
         let mut skipped = Vec::new();
         let mut unreadable = Vec::new();
-        // The types that a skipped message will describe to its receiver. The receiver can then check later messages of
-        // these types, so they do not count as unreadable yet.
+        // A message that was encoded for another lane may lack the description of its type, and can go only to a
+        // receiver that knows the type already. These are the types that a skipped message will describe once it is
+        // sent, so later messages of these types do not count as unreadable yet.
         let mut soon_described = Vec::new();
         self.has_changed = false;
 

@@ -2,6 +2,10 @@
 //!
 //! Each lane then holds only a slice of the shared bytes. The router's [`Source`] decides whether those travel directly
 //! or through a tree of relays (protocol rules 70 to 75).
+//!
+//! A value's *shape* is a fingerprint of the serde calls that encode it. A lane uses it to find out whether its
+//! receiver needs more of the type's schema. A type that postcard cannot represent is *named*: written with field
+//! names. Its messages are *described*, which means that each begins with its own schema and needs no shape.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +37,7 @@ pub(super) struct Sharing {
     encoder: SharedEncoder,
     /// The lanes that the source knows.
     lanes: LaneSet,
-    /// The lanes are few, and each leads to another node.
+    /// There are at most `MAX_CHEAP_NODES` lanes to other processes, and no two of them lead to the same node.
     has_few_nodes: bool,
     /// The bytes that were encoded since the yield budget was charged.
     uncharged: u64,
@@ -56,8 +60,9 @@ pub(super) struct SharedCopy {
 }
 
 impl Router {
-    /// Encodes a message for all of `lanes` that lead to other nodes. `None` if that does not pay, or if each lane
-    /// must encode the message itself: it has a private sender, or fails to encode, which that lane then reports.
+    /// Encodes a message for all of `lanes` that lead to other nodes. `None` if that does not pay, or if each lane must
+    /// encode the message itself: it has a private sender, or fails to encode, which that lane then reports. A private
+    /// sender is the `Sender` of a private channel inside the value.
     pub(super) fn share(
         &self,
         state: &mut State,
@@ -80,6 +85,7 @@ impl Router {
 
         let sharing = self.sharing(state);
         let is_cheap = sharing.has_few_nodes && bytes < CHEAP_COPY_BYTES;
+        // Even a cheap broadcast is shared if the source sends it through relays. Asking may start that stream.
         if is_cheap && !sharing.source.needs_stream(bytes.into(), count) {
             return None;
         }
@@ -99,7 +105,8 @@ impl Router {
         // A value with a private sender has no shape here.
         let shape = shape?;
 
-        // These bytes fill no frame of a lane, which is what charges the yield budget for other messages.
+        // A sending task must yield now and then, which is counted by the frames that it fills. These bytes fill no
+        // frame of a lane, so each chunk of them is counted as one.
         sharing.uncharged += u64::from(bytes);
         if sharing.uncharged >= CHUNK as u64 {
             sharing.uncharged = 0;
@@ -160,6 +167,7 @@ impl SharedCopy {
         let is_new = !out.lane.is_of_last_type(sent_type);
         if is_new {
             if self.shape.is_none() {
+                // Described messages have no trace of their type to announce.
                 out.lane.begin_type(sent_type, Vec::new);
             } else if !try_begin_type(out, value) {
                 return false;

@@ -1,6 +1,10 @@
 //! Moves messages from the backlog into the lanes that accept them.
 //!
 //! The backlog decides the order of its messages, and *offers* them one by one. This module finds a lane for each.
+//!
+//! A lane *adopts* a message from the backlog: it accepts the message without counting it as new. The *line* is the
+//! FIFO queue of senders that wait for credit. Keyed messages may enter their lane ahead of its credit, and alternate
+//! with the line so that neither starves.
 
 use std::{collections::BTreeMap, slice};
 
@@ -22,7 +26,8 @@ pub(super) struct Placement<'a> {
     is_flushing: bool,
     /// Any message has entered a lane.
     pub(super) has_placed: bool,
-    /// Messages whose bytes are in a lane to another process.
+    /// Messages whose bytes are in a lane to another process. The caller drops them after it has released the lock,
+    /// because the `Drop` of a user's value may send.
     pub(super) spent: Vec<Message>,
     /// Messages that cannot be encoded, or are too large for the receivers with credit.
     pub(super) unsendable: Vec<Message>,
@@ -107,9 +112,10 @@ impl<'a> Placement<'a> {
         if !is_worker {
             if blocks_key {
                 // A plain receiver may delay its acknowledgement, for which the next message with this key waits.
-                route.settle_early();
+                route.request_prompt_ack();
             }
             if let Some(key) = key {
+                // The key's hash slot must stay in this lane until the message is settled.
                 router.keys.on_placed(key, route);
             }
         }
@@ -136,7 +142,9 @@ impl<'a> Placement<'a> {
         self.offer(waiting, &usable, CreditRule::Covered)
     }
 
-    /// Puts a message into the first of these lanes that may have it and accepts it.
+    /// Puts a message into the first of these lanes that may have it and accepts it. If none does, the message is given
+    /// up if a lane has found it too large or cannot encode it, is unreadable if no receiver could decode it even with
+    /// credit, and otherwise lacks credit.
     fn offer(&mut self, mut waiting: Waiting, routes: &[Route], rule: CreditRule) -> Offered {
         let must_check_type = may_be_unreadable(&waiting.message, routes);
         let mut is_readable = false;
@@ -283,6 +291,7 @@ impl Route {
     /// The share of the worker's slots that jobs of this lane occupy. `None` if the worker has lent no free slot.
     fn occupancy(&self) -> Option<f64> {
         let (busy, slots) = match self {
+            // The load is the number of unsettled jobs, or `None` without credit.
             Self::Remote(lane) => (lane.load()?, lane.slots()),
             Self::Local(lane) if lane.credit() > 0 => (lane.progress().unsettled, lane.slots()),
             Self::Local(_) => return None,

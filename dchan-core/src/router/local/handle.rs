@@ -1,4 +1,7 @@
 //! The callbacks from an inbox to the in-process lanes that lead to it.
+//!
+//! The inbox calls them after it has released its lock. A *permit* holds one message of a lane's credit for a later
+//! send.
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
@@ -82,6 +85,8 @@ impl LocalSender for Handle {
     }
 
     /// Settles a job that is done or has failed for good. A job that its worker has returned may get another lane.
+    /// `nack` is why the worker has not finished the job, or `None` if it is done. `value` is the job itself, if the
+    /// worker can still give it back.
     fn job_settled(&self, number: u64, nack: Option<NackReason>, value: Option<Body>) {
         let Some(lane) = self.0.upgrade() else {
             return;

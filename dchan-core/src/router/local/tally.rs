@@ -1,8 +1,9 @@
 //! Outcome accounting for in-process lanes.
 //!
-//! The messages of a lane are numbered from 0. A plain receiver settles them in that order, so the tally needs
-//! entries only for the few messages that are *tracked*. A worker settles its jobs in any order, so each job has an
-//! entry.
+//! The messages of a lane are numbered from 0. A plain receiver settles them in that order, so the tally needs entries
+//! only for the few messages that are *tracked*. A worker settles its jobs in any order, so each job has an entry. A
+//! message is tracked if it has a receipt to settle, or if it was redelivered, so that its outcome would be unknown if
+//! it were dropped here.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,7 +22,8 @@ pub(super) struct Tally {
     pub(super) tracked: VecDeque<TrackedMessage>,
     /// The number of the next message.
     pub(super) next: u64,
-    /// How many of the messages that the lane has accepted without this tally are [counted](Self::catch_up).
+    /// The value of `LocalLane::appended` at the last [catch-up](Self::catch_up). Most messages only raise that
+    /// counter, which spares them the lock of this tally.
     appended: u64,
     /// Messages at a worker, by number.
     pub(super) jobs: BTreeMap<u64, OpenJob>,

@@ -1,5 +1,9 @@
 //! Type checks for messages that were encoded for another process and then rerouted to a local receiver. The receiver
 //! compares their types with its own, as a remote one would.
+//!
+//! A message *describes* its type either by a schema in front of its bytes, or by a *trace*: the serde calls that
+//! encoded it. Only the first message of a type in its old lane has the trace, so this lane remembers the type for the
+//! others.
 
 use std::{any::TypeId, collections::VecDeque, sync::Arc};
 

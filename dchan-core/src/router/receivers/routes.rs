@@ -26,7 +26,8 @@ pub(in crate::router) struct Routes {
     has_only_first: AtomicBool,
     /// Whether the only lane stays within this process.
     has_only_local: AtomicBool,
-    /// The first lane to another process that was ever the only lane. It stays here after it has ended.
+    /// The first lane to another process that was ever the only lane. It can be read without a lock because it is never
+    /// replaced: it stays here after it has ended, and a later only lane is found through `snapshots`.
     first: OnceLock<Route>,
     /// Counts the changes.
     version: AtomicU64,

@@ -1,6 +1,7 @@
 //! The load balancing strategies: round robin, least busy, random, nearest, and the power of two choices for calls.
 //!
-//! A strategy only decides the order in which lanes are offered a message. The first lane with credit gets it.
+//! A strategy only decides the order in which lanes are offered a message. The first lane with credit gets it. The
+//! *load* of a lane is its number of unsettled messages or, for requests, of unanswered calls.
 
 use std::sync::{
     Arc,
@@ -74,6 +75,7 @@ impl Balancer {
             // The router keeps the lanes sorted by their round-trip times.
             Pick::Nearest => return routes.iter().find_map(visit),
             Pick::RoundRobin => None,
+            // With `usize::MAX` lanes, the turn is just a counter, which `scatter` makes look random.
             Pick::Random => Some(&routes[scatter(self.take_turn(usize::MAX)) % routes.len()]),
             Pick::LeastBusy => self.least_busy(routes),
         };

@@ -6,6 +6,13 @@
 //! The functions named `put…` return `None` if the lane has not taken the message, so that another lane may be tried.
 //! `Some` ends the search: either the lane has accepted the message, or no lane can, and the message has a
 //! [fault](Outgoing::fault). [`Outgoing::result`] tells these cases apart.
+//!
+//! A `Claim` says which credit the sender may use. A *hash slot* is a group of keys that have the same receiver.
+//!
+//! A lane to another process announces the *schema* of a type once, under a number, and extends it when a value has a
+//! new *shape*, which is a fingerprint of its serde calls. A *described* message begins with its own schema instead.
+//! That is so if the lane has used up its numbers, or if postcard cannot represent the type, which is then written
+//! *with names*.
 
 use std::{any::TypeId, sync::Arc};
 
@@ -65,7 +72,7 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     }
 
     /// Returns an error if this thread is in a user's `Serialize`, which must not send: the thread holds the lock of a
-    /// lane.
+    /// lane. The message has a fault then.
     #[inline]
     pub(in crate::router) fn check_not_encoding(&mut self) -> Result<(), Unassigned> {
         if is_encoding() {
@@ -133,8 +140,8 @@ impl Router {
         }
     }
 
-    /// As [`put`](Self::put), for the only lane. Also returns `None` if there are others, or if the lane of the key is
-    /// not known yet.
+    /// As [`put`](Self::put), for the only lane. Also returns `None` if there are others, or if a keyed message needs
+    /// the lock of the router's state: its lane is not known yet, leads to a worker, or other messages must go first.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn put_in_only_lane(&self, message: &mut Outgoing) -> Option<()> {
         let key_slot = match message.key {
@@ -204,7 +211,7 @@ impl Router {
         };
 
         lane.put(message, bytes, CreditSource::Lane(claim), key_slot)?;
-        self.on_used(lane.receiver());
+        self.begin_trial_if_due(lane.receiver());
         Some(())
     }
 
@@ -227,6 +234,8 @@ impl Router {
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
+        // The closure runs under the lock of the lane. It returns `None` if another lane may be tried, and
+        // `Some(false)` if the message has a fault.
         let is_accepted = lane.send_with_credit(
             #[cfg_attr(not(debug_assertions), inline(always))]
             |out| {
@@ -234,6 +243,7 @@ impl Router {
                 let is_here =
                     key_slot.is_none_or(|key_slot| key_slot.is_in(Arc::as_ptr(lane).addr()));
                 let has_credit = is_here && may_claim_or_ask(out, claim);
+                // This keeps the lane's cached load, which the balancer reads, up to date.
                 lane.on_offered(has_credit);
                 if !has_credit {
                     return None;
@@ -250,6 +260,8 @@ impl Router {
 
                 out.on_credit_used();
                 if let Some(key_slot) = key_slot {
+                    // The key is needed if the message is returned. The hash slot stays here until the message is
+                    // settled.
                     out.lane.hold_key(key_slot.key());
                     key_slot.on_accepted(out.lane.accepted().messages);
                 }
@@ -258,7 +270,7 @@ impl Router {
         )?;
 
         if is_accepted {
-            self.on_used(lane.receiver);
+            self.begin_trial_if_due(lane.receiver);
         }
         Some(())
     }
@@ -359,8 +371,10 @@ fn on_accepted(out: &mut OutLaneState, passed: Option<Box<PassedObjects>>) {
         out.lane.announce_schema_update();
     }
 
+    // Reserves the message's memory in the node's budget.
     out.grow_allowance();
     if out.lane.has_filled_frame() {
+        // After a few frames, the sending task must yield.
         on_filled_frame();
     }
 }

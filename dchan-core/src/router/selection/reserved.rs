@@ -1,4 +1,7 @@
 //! Permits: credit that is reserved for a later message.
+//!
+//! Credit belongs to one connection, which its `Epoch` numbers. A worker's credit is its *slots*, one for each job that
+//! it can run at a time. A permit reserves none of them: see `Reserved::Nothing`.
 
 use std::sync::Arc;
 
@@ -49,6 +52,7 @@ impl Router {
     /// if the router is closed.
     pub(crate) async fn keep_slot(&self) -> Option<impl Send + '_> {
         self.first_lane_in_line(|route, claim| {
+            // At a worker this reserves nothing, and only checks for a free slot.
             self.reserve_on(route, claim)?;
             // As long as a sender counts as waiting, the router returns no slots to workers.
             Some(WaitingSender::begin(self))
