@@ -123,8 +123,8 @@ impl Sleep {
     }
 }
 
-/// Polls a future within `runtime` if the calling thread is in none, for example that of another executor. The future may
-/// then spawn tasks and use timers wherever it is polled.
+/// Polls a future within `runtime` if the calling thread is in none, for example that of another executor. The future
+/// may then spawn tasks and use timers wherever it is polled.
 pub(crate) fn in_runtime<F: Future + Unpin>(
     runtime: &Handle,
     mut future: F,

@@ -1,9 +1,10 @@
 //! The node-wide memory budget for accepted but unsettled messages. It applies backpressure to senders when it is
 //! exhausted.
 //!
-//! These messages stay in the memory of the sending process. Each lane may always use [`Allowance::MINIMUM`] bytes, and
-//! reserves more from the budget in blocks, so that most messages cost a single comparison. When the budget is
-//! exhausted, lanes wait in a FIFO queue and get one block at a time, so a busy lane cannot starve the others.
+//! These messages stay in the memory of the sending process until they are *settled*: until their outcome is final.
+//! Each lane may always use [`Allowance::MINIMUM`] bytes, and reserves more from the budget in blocks, so that most
+//! messages cost a single comparison. When the budget is exhausted, lanes wait in a FIFO queue and get one block at a
+//! time, so a busy lane cannot starve the others.
 
 mod allowance;
 
@@ -200,6 +201,7 @@ impl MemoryReservation {
         if self.budget.is_contended() {
             return;
         }
+        // Unlike a waiting lane, this one takes a remainder of any size.
         if let Some(block) = self.budget.reserve_block(0) {
             self.bytes += block;
         }

@@ -60,7 +60,8 @@ pub(crate) async fn exchange_hello(
 ) -> Result<(Hello, Connection), HandshakeError> {
     send_control(&mut *connection.sink, &Control::Hello(mine.clone())).await?;
 
-    // Even if this check fails, the answer is read, because it may say that the listener is in another cluster.
+    // This check fails if the listener's certificate is for any host of another cluster, and not for the dialled host.
+    // Even then the answer is read, because it may say that the listener is in another cluster.
     let listener_check = mine.check_listener(connection.identity.as_ref(), &connection.peer);
 
     match recv_control(&mut *connection.stream, &connection.peer).await? {
@@ -77,6 +78,7 @@ pub(crate) async fn exchange_hello(
             Ok((theirs, connection))
         }
         Control::Refuse(refusal, theirs) => Err(match listener_check {
+            // `mirrored` swaps `ours` and `theirs` in the refusal, so that it reads from this node's side.
             Ok(()) => HandshakeError::Refused(refusal.mirrored(), Some(theirs)),
             // The listener's certificate is for another cluster, so this is the only refusal that is believed. Its
             // hello is left out, as it could pass for that of a member.

@@ -1,10 +1,14 @@
 //! The send queue of one connection. It holds control messages, credit, requests, and the lanes that have frames to
-//! send, behind one lock. The writer task takes batches from it, in the order of protocol rule 5.
+//! send, behind one lock. The writer task takes batches from it, in this order: control messages and credit, then
+//! requests, then the lanes in turn (protocol rule 5).
 //!
 //! - A *ready* lane has frames to send, and waits for its turn.
 //! - A *deferred* lane has been filled by a sender that may add more. It becomes ready when the sender's task yields.
 //! - A *blocked* lane accepts no messages until the connection has fewer unsent bytes: see [`Backpressure`].
 //! - To *drive* the writer is to poll it on the calling thread, which is faster than waking its task.
+//! - A *lone* message is one whose lane has little else in flight, such as a request. It is not deferred, if possible.
+//! - *Credit* tells the peer how much an incoming lane may send. The *window* limits the bytes in flight of all
+//!   outgoing lanes together, and *unsent* bytes are those that still wait in them.
 
 mod backpressure;
 mod control_queue;
@@ -87,12 +91,13 @@ pub(crate) struct Polled {
 pub(crate) struct ConnectionLoad {
     /// The bytes that queue for the connection, here and on its path.
     pub(crate) queued: u64,
-    /// The measured rate of the connection, in bytes per second.
+    /// The measured rate of the connection, in bytes per second. 0 if nothing was measured yet.
     pub(crate) rate: u64,
 }
 
 /// The send queue of one connection. Any task can add to it, and the writer task drains it.
 pub(crate) struct Outbox {
+    /// The number of the connection among those to this peer.
     pub(crate) epoch: Epoch,
     /// The start of the connection, from which flow control counts its times.
     began: Instant,
@@ -112,7 +117,7 @@ pub(crate) struct Outbox {
     /// The peer's features, once its first heartbeat has arrived. They hold for this connection only, as the peer may
     /// come back as an older version.
     features: OnceLock<Features>,
-    /// The version of the peer's membership view, as of its last heartbeat.
+    /// The version of the peer's membership view, as of its last heartbeat. 0 before the first.
     peer_view: AtomicU64,
 }
 

@@ -1,4 +1,10 @@
 //! The tasks of a connection: a reader, a writer, and a monitor that sends heartbeats and detects a failed peer.
+//!
+//! The reader hands frames to the *endpoint*, which is the peer. The writer takes its batches from the *outbox*, the
+//! connection's send queue. The *epoch* is the number of the connection among those to this peer.
+//!
+//! Two kinds of flow control meet here. `Received` acknowledges the bytes of the whole connection, and moves the peer's
+//! send window. *Credit* belongs to one lane, and says how much its receiver allows it to send.
 
 use std::{
     collections::VecDeque,
@@ -194,8 +200,8 @@ impl Session {
     }
 
     /// Sends heartbeats and monitors the peer. Returns when the peer has been silent for too long, does not read, or
-    /// misses the deadline of a request. This is a separate task, so that the reader and the writer need not check the
-    /// clock for each message.
+    /// has not returned credit or ended a lane in time when asked to. This is a separate task, so that the reader and
+    /// the writer need not check the clock for each message.
     pub(crate) async fn monitor(self, side: Side) -> DisconnectReason {
         let Times { heartbeat: period, suspect, silence, .. } = self.times;
         let mut schedule = HeartbeatSchedule::new(period, side, self.timers.clone());
@@ -288,6 +294,7 @@ impl Session {
 
         let mut batches_in_a_row = 0;
         loop {
+            // `fill` puts the data into the batch, but the control messages into `control_queue`.
             let messages = self.outbox.fill(&mut control_queue, &mut batch);
             self.counters.sent.add_messages(messages);
             self.put_in_front(&mut control_queue, &mut batch);
@@ -364,7 +371,8 @@ impl Session {
             return;
         }
 
-        // The credit is read only now, so that updates cannot overtake each other (protocol rule 13).
+        // `credit_due` only names lanes. Their credit is read now, so that an older value cannot be sent after a newer
+        // one (protocol rule 13).
         control_queue.credit_due.sort_unstable();
         control_queue.credit_due.dedup();
         self.endpoint

@@ -117,6 +117,7 @@ impl Peers {
             Ok(theirs) => theirs,
             Err(error) => {
                 if let HandshakeError::Refused(refusal, _) = &error {
+                    // An answer repeats the attempt number of the peer's hello. This hello was unreadable, so it is 0.
                     self.send_refusal(connection, refusal, self.shared.hello(0)).await;
                 }
                 return Err(error);
@@ -177,6 +178,7 @@ impl Peers {
             Refusal::Cluster { .. } if theirs.wanted == Some(ADDRESS_CLAIM) => {
                 self.on_address_claim(&theirs.addr);
             }
+            // A second process has the id of a connected peer.
             Refusal::Outdated { .. } | Refusal::Duplicate { .. } => {
                 self.on_copy_refused(theirs.node, &theirs.addr);
             }
@@ -188,7 +190,7 @@ impl Peers {
             return Err(HandshakeError::Refused(refusal, Some(Box::new(theirs))));
         }
 
-        // A probe is meant to be refused, and is no failed handshake.
+        // A probe only tests whether this process listens. It is meant to be refused, and is no failed handshake.
         if theirs.attempt != PROBE_ATTEMPT {
             self.shared.counters.handshakes_failed.count(refusal.word());
         }
@@ -208,13 +210,15 @@ impl Peers {
         let listed = self.shared.listed_at(theirs.node);
         mine.check(theirs, connection.identity.as_ref(), listed.as_ref())?;
 
+        // This fails if the peer is not in the view, and too many such peers are in use already.
         let peer = self.admit(theirs.node).ok_or(Refusal::Busy)?;
         let rank = Rank { attempt: theirs.attempt, dialler: theirs.node };
         let established = peer.establish_on(path, theirs, rank)?;
         Ok((peer, established))
     }
 
-    /// Tells the membership that the node at `from`, of another cluster, [claims](ADDRESS_CLAIM) this node's address.
+    /// Tells the membership that the node at `from`, of another cluster, [claims](ADDRESS_CLAIM) this node's address:
+    /// it expects one of its own cluster's voters here.
     fn on_address_claim(&self, from: &Addr) {
         // A claim has no reply.
         let (reply, _) = oneshot::channel();

@@ -2,6 +2,9 @@
 //!
 //! Such a peer may still be able to dial this node. A third node that is connected to both forwards a request to do so.
 //! If that fails too, the third node [relays](super::relay) the connection.
+//!
+//! A *founder* is a node with a vote in the cluster's membership. `up` is the number of the current connection to the
+//! peer, or 0 without one.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -165,6 +168,7 @@ impl Peer {
         let connected =
             timeout(self.shared.config.times.handshake, up.wait_for(|up| *up != 0)).await;
         if connected.is_ok() {
+            // The dial follows at a later heartbeat, when `probe_if_needed` sees this mark.
             self.state.lock().detector.mark_port_doubtful();
         } else if let Some(held) = self.may_log("call back") {
             let suppressed = held.lines();

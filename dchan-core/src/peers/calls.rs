@@ -69,8 +69,9 @@ impl Peers {
         };
         let _gone = reply.send(Err(error));
 
-        // One late dial to each address is finished, and the next request finds its connection. Otherwise, nodes that
-        // start together would keep a slow founder busy with handshakes that they all abandon.
+        // One dial to each address is finished although its caller has stopped waiting, and the next request finds its
+        // connection. Otherwise, nodes that start together would keep a slow founder busy with handshakes that they all
+        // abandon.
         let is_only_late_dial = self.late_dials.lock().insert(at.clone());
         if is_only_late_dial {
             let _found = stopping.run_until_cancelled(identifying).await;

@@ -1,4 +1,10 @@
 //! Dials a peer with exponential backoff and jitter, until it is connected or no connection is needed any more.
+//!
+//! - Each dial has an *attempt* number, above all that the two nodes are known to have used. Of two connections between
+//!   the same processes, the one with the higher number stays: it has the higher *rank*.
+//! - A *probe* is a dial that only finds out whether the peer's process still listens.
+//! - `up` is the *epoch* of the current connection, which is its number, or 0 without one. To wait for `*up != 0` is to
+//!   wait for a connection.
 
 use std::sync::Arc;
 
@@ -108,8 +114,9 @@ impl Peer {
     }
 
     /// Whether this node needs a connection to the peer: for lanes to it, for requests that wait, because the peer has
-    /// asked to be dialled or is needed as a relay or a parent, because a worker waits for its verdict, or because a
-    /// receiver here must know whether the peer's process has ended.
+    /// asked to be dialled or is needed as a relay or as the node that passes broadcasts on to this one, because a
+    /// worker here waits to hear whether a finished job counts, or because a receiver here must know whether the peer's
+    /// process has ended.
     pub(super) fn is_wanted(&self) -> bool {
         let state = self.state.lock();
         let is_wanted =
@@ -210,11 +217,13 @@ impl Peer {
                 dialled = self.dial_once(&addr) => dialled,
                 () = self.addr_changed(&addr) => continue,
             };
+            // The failure detector learns what was found. After a closed port, it may presume the peer gone.
             self.on_dialled(dialled.as_ref().err());
             match dialled {
                 Ok(()) => return self.warn_if_unreachable(),
                 Err(failed) => {
                     self.on_dial_failed(&addr, &failed);
+                    // Requests do not wait for the next dial: they fail.
                     self.requests.lock().on_unreachable(failed.kind, &failed.reason);
                 }
             }
@@ -302,6 +311,7 @@ impl Peer {
         };
 
         match probed {
+            // A refusal by the peer shows the failure detector that the process runs, a closed port that it may not.
             Err(failed) => self.on_dialled(Some(&failed)),
             // The peer has accepted the probe, so it does not know the existing connection.
             Ok(_) => self.disconnect(epoch),

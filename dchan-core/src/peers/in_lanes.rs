@@ -2,6 +2,10 @@
 //!
 //! A *tombstone* is what remains of a closed lane: the `Closed` message, which is sent again in each connection until
 //! the peer confirms it (protocol rule 20).
+//!
+//! An *epoch* is the number of a connection to the peer, counted from 1 across all of its processes. An *account* is
+//! the key under which an inbox keeps a lane. *Skipped* messages are those that the receiver could not decode, which
+//! `Closed` lists. A *request* asks the sending node to return credit or to close the lane.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -35,7 +39,8 @@ const MAX_REMOVED_LANES: usize = 256;
 /// not affect the current process's lane with the same number, so each one is fenced by the epoch of its connection.
 #[derive(Default)]
 pub(super) struct InLanes {
-    /// The last connection to an earlier process of the peer. What belongs to it or to older ones is ignored.
+    /// The last connection to an earlier process of the peer. What belongs to it or to older ones is ignored. 0 if no
+    /// process has ended.
     retired_epoch: Epoch,
     entries: BTreeMap<LaneId, InEntry>,
     /// The number of open lanes to each receiver.
@@ -230,6 +235,7 @@ impl InLanes {
             return;
         };
         match (frame, asked.request) {
+            // `Want` is the frame that both requests and returns credit.
             (LaneFrame::Want(_), PendingRequest::Credit) => {
                 self.asked.remove(&id);
             }

@@ -1,5 +1,14 @@
 //! Connects a peer's incoming lanes with the inboxes of this node's receivers. The frames of a lane go to its inbox,
 //! and the inbox answers the sending node through [`Upstream`].
+//!
+//! - An *epoch* is the number of a connection to the peer. Calls name it, so that what comes late from an old
+//!   connection does not affect the current one.
+//! - An *account* is the key under which an inbox keeps a lane, and `core` is the inbox's state under its lock.
+//! - *Credit* is how much the receiver allows the lane to send.
+//! - A *tombstone* is the `Closed` message of an ended lane, kept until the peer confirms it. `LostSender::MayAsk`
+//!   leaves one, and `LostSender::NeverAsks` does not.
+//! - A job is *late* if a worker here has finished it after its lane was given up. It is reported until the peer says
+//!   whether it still counts.
 
 use std::sync::{Arc, Weak};
 
@@ -27,7 +36,7 @@ use crate::{
 impl Peer {
     /// Checks that the peer has answered requests to return credit or to close a lane in time: other lanes wait for
     /// that credit.
-    pub(super) fn check_reclaims(&self, epoch: Epoch) -> Result<(), ProtocolError> {
+    pub(super) fn check_answers_in_time(&self, epoch: Epoch) -> Result<(), ProtocolError> {
         self.incoming.lock().check_answers(epoch, self.shared.config.times.lane)
     }
 
@@ -67,7 +76,8 @@ impl Peer {
         let (reference, payload) = Reference::split(payload)?;
         let mut frame = LaneFrame::decode(payload)?;
         if let Some(reference) = reference {
-            // The body of the frame has come in a stream of broadcasts (protocol rule 70).
+            // The frame only names a range of a stream of broadcasts, which this node has got before. Those bytes are
+            // put back as its body (protocol rule 70). There are none if the connection has ended.
             let is_chunk = matches!(frame, LaneFrame::Chunk(..));
             let Some(body) = self.resolve(epoch, &reference, is_chunk)? else {
                 return Ok(0);
@@ -107,6 +117,7 @@ impl Peer {
         };
         drop(incoming);
 
+        // `Want` requests or returns credit.
         if let LaneFrame::Want(_) = frame {
             // The sending node may be waiting for the acknowledgement of messages that the receiver has already taken
             // from its current batch.
@@ -208,6 +219,7 @@ impl Peer {
     fn on_attach(self: &Arc<Self>, epoch: Epoch, id: LaneId, attach: &Attach) {
         let entry = self.incoming.lock().get(epoch, id).cloned();
         match entry {
+            // This `Attach` resumes nothing: it says that the peer has given the lane up.
             Some(InEntry::Open(inbox, account)) if attach.settled == Attach::GIVEN_UP => {
                 inbox.with(|core| core.sender_lost(account, LostSender::MayAsk));
                 self.repeat_late(epoch, id);
@@ -216,6 +228,7 @@ impl Peer {
                 inbox.with(|core| core.attach(account, epoch, attach));
             }
             Some(InEntry::Tombstone(closed)) => self.control_in(epoch, Control::Closed(closed)),
+            // A fresh lane has never sent a message, so nothing is lost if this node does not know it.
             None if attach.fresh => {
                 let limit = self.shared.config.limits.lanes;
                 let checked = self.incoming.lock().check_limits(attach.receiver, limit);
@@ -248,6 +261,7 @@ impl Peer {
         let is_watched = inbox.tracks_senders();
         let upstream: Arc<dyn Upstream> = self.clone();
         let source = Source::Remote { node: self.id, lane: id, upstream };
+        // Both nodes derive the ids of the lane's jobs from this, so the ids need not be sent.
         let origin = self.boot().map(|sender| JobOrigin::new(sender, &[id.0])).unwrap_or_default();
 
         let is_open = inbox.with(|core| {
@@ -279,8 +293,11 @@ impl Peer {
             return self.send_never_opened(epoch, id);
         }
 
+        // An idle connection returns to frequent heartbeats.
         self.on_used();
         if is_watched {
+            // The receiver must learn when the peer's process ends. A closed port shows that only if it was open to
+            // this node before, so the peer may be dialled once.
             self.watch_port();
         }
     }
@@ -305,6 +322,8 @@ impl Peer {
     pub(super) fn on_features(&self, epoch: Epoch) {
         self.repeat_all_late(epoch);
 
+        // A peer that cannot settle each job by its number gets only one job's worth of a worker's credit (protocol
+        // rule 31).
         let Some(by_number) = self.settles_by_number(epoch) else {
             return;
         };
@@ -319,7 +338,7 @@ impl Peer {
 
     /// Collects the updates for those `lanes` that are attached to this connection: acknowledgements, credit and job
     /// outcomes. All of them count as reported from now on.
-    pub(super) fn credit_of(
+    pub(super) fn take_all_updates(
         &self,
         epoch: Epoch,
         lanes: &[LaneId],
@@ -439,7 +458,7 @@ impl Upstream for Peer {
     }
 
     fn counts_late(self: Arc<Self>, lane: LaneId, job: u64) -> BoxFuture<'static, bool> {
-        Box::pin(self.late_counts(lane, job))
+        Box::pin(self.ask_if_counts(lane, job))
     }
 
     fn flush_at_heartbeat(&self, inbox: &Weak<Inbox>) -> bool {

@@ -181,12 +181,12 @@ async fn a_lane_that_two_connections_bring_at_one_time_is_one() {
     for epoch in [1, 2] {
         peer.open_incoming(epoch, LANE, &attach_to(&receiver));
     }
-    let credit: Vec<_> = peer.credit_of(2, &[LANE]).collect();
+    let credit: Vec<_> = peer.take_all_updates(2, &[LANE]).collect();
     assert!(
         matches!(&credit[..], [Control::Credit(credit)] if credit.limit_messages == 4),
         "{credit:?}"
     );
-    assert_eq!(peer.credit_of(1, &[LANE]).next(), None);
+    assert_eq!(peer.take_all_updates(1, &[LANE]).next(), None);
     drop(receiver);
 }
 
@@ -227,7 +227,7 @@ async fn a_sender_that_has_said_its_last_word_owes_no_answer() {
     let upstream: &dyn Upstream = &*peer;
     upstream.reclaim(1, LANE);
     tokio::time::advance(2 * node.inner().shared.config.times.lane).await;
-    peer.check_reclaims(1).unwrap();
+    peer.check_answers_in_time(1).unwrap();
     assert_eq!(receiver.recv().await, Ok(Some(1)));
     assert_eq!(receiver.recv().await, Ok(None));
     drop(receiver);
@@ -260,7 +260,11 @@ fn written(peer: &Peer, due: &[LaneId]) -> Vec<Control> {
     queue.credit_due.extend(due);
     queue.credit_due.sort_unstable();
     queue.credit_due.dedup();
-    queue.controls.into_iter().chain(peer.credit_of(1, &queue.credit_due)).collect()
+    queue
+        .controls
+        .into_iter()
+        .chain(peer.take_all_updates(1, &queue.credit_due))
+        .collect()
 }
 
 /// The writer runs on another thread, between a change of the inbox and its notifications.
@@ -302,7 +306,7 @@ async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     let reclaim = sent.iter().position(|control| *control == Control::Reclaim(LANE));
     assert!(matches!(sent[reclaim.unwrap() - 1], Control::Credit(_)), "{sent:?}");
     tokio::time::advance(2 * peer.shared.config.times.lane).await;
-    assert_eq!(peer.check_reclaims(1).unwrap_err().kind, Breach::Unanswered);
+    assert_eq!(peer.check_answers_in_time(1).unwrap_err().kind, Breach::Unanswered);
 }
 
 /// Over QUIC, a lane may be attached before the first heartbeat has arrived.

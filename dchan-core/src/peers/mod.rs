@@ -2,6 +2,9 @@
 //!
 //! Start with `peer`, which follows one peer through its life. `registry` holds all peers, and `shared` the state of
 //! the node that they need.
+//!
+//! A *lane* is the ordered stream of one channel's messages from one node to one receiver. It outlives connections. The
+//! *view* is this node's copy of the cluster's list of nodes and receivers, which the *membership* keeps.
 
 mod accept;
 mod call_back;

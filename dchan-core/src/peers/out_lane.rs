@@ -1,6 +1,13 @@
 //! The sending side of a lane to another process, with its lock and its ties to the router, the memory budget and the
 //! connection.
 //!
+//! - The lane's *owner* is the router of its channel, which chooses a lane for each message.
+//! - *Credit* is how much the receiver allows the lane to accept. A *permit* has reserved the credit for one message.
+//! - An accepted message is *held* in memory until it is *settled*, which means that its outcome is final.
+//! - The *outbox* is the send queue of a connection. A lane with frames to send is *queued* there, and the connection's
+//!   writer then fetches the frames.
+//! - The *epoch* in the lane's attachment is the number of its connection, or 0 without one.
+//!
 //! Messages are encoded under the lane's lock, so the user's `Serialize` implementation runs under it too. If that
 //! implementation sends another message, the send fails instead of risking a deadlock on the same lock.
 
@@ -52,8 +59,9 @@ pub(crate) trait LaneOwner: Send + Sync {
     fn lost(&self, lane: &OutLane);
     /// Called on the first failed dial of the receiver's node since the last connection.
     fn unreachable(&self, lane: &OutLane);
-    /// Called when the receiver's process is presumed gone (protocol rule 3). The presumption may be wrong, so the
-    /// owner gives the lane up only under the conditions of rule 30.
+    /// Called when the receiver's process is presumed gone: it is silent, and its port is closed (protocol rule 3). The
+    /// presumption may be wrong, so the owner gives the lane up only if it has requests, or messages that may be
+    /// delivered twice (rule 30).
     fn presumed_gone(&self, lane: &Arc<OutLane>);
     /// Whether the owner has sent broadcasts. The next one may then have to wait for any of its lanes.
     fn has_broadcast(&self) -> bool {
@@ -80,15 +88,18 @@ pub(crate) struct OutLane {
     owner: Weak<dyn LaneOwner>,
     /// The number of unanswered calls in the lane.
     pub(crate) open_calls: AtomicUsize,
+    /// The router's state for messages that only this receiver may get, and that may exceed the credit.
     pub(crate) ahead: Ahead,
     known_load: KnownLoad,
-    /// Gives the version of the view that the lane announces before its next message (protocol rule 39).
+    /// Gives the version of the view that has this node's newest receiver. The lane announces it before its next
+    /// message, so that the peer's broadcasts do not miss that receiver (protocol rule 39).
     view_sync: Arc<ViewSync>,
 }
 
 /// The part of a lane that its lock guards.
 #[repr(C)]
 pub(crate) struct OutLaneState {
+    /// A cache of how much the lane may still accept.
     counted: CountedCredit,
     attachment: Attachment,
     /// The lane itself, as a state machine without I/O.
@@ -98,9 +109,11 @@ pub(crate) struct OutLaneState {
     me: Weak<OutLane>,
     /// Where the last copies of broadcasts are among the lane's messages.
     copied: Copied,
-    /// The limit that the receiver had granted when the last connection ended.
-    lapsed_limit: Volume,
-    /// The source of the shared broadcasts in the lane, once it has had one.
+    /// The total, since the lane began, that the receiver's credit had allowed when the last connection ended. Until
+    /// the next one, copies of broadcasts are accepted up to it.
+    limit_at_disconnect: Volume,
+    /// Set once the lane has had a broadcast whose encoded bytes it shares with other lanes. It decides whether the
+    /// lane sends those bytes, or only a reference to them.
     pub(crate) source: Option<Arc<Source>>,
     /// The lane is in the peer's list of idle lanes, whose memory is released at the next heartbeat.
     pub(super) is_in_idle_list: bool,
@@ -123,7 +136,7 @@ impl OutLaneState {
     pub(crate) fn grow_allowance(&mut self) {
         let held = self.lane.held();
         // Below this bound the allowance is known to suffice. It is not read then, as it is in another cache line.
-        if held >= self.counted.below {
+        if held >= self.counted.valid_below {
             self.allowance.grow_for(held);
         }
     }
@@ -153,7 +166,7 @@ impl OutLaneState {
     /// Takes the lane out of its connection, and gives it a new `attachment`.
     fn move_to(&mut self, attachment: Attachment) {
         if self.lane.is_attached() {
-            self.lapsed_limit = self.lane.limit();
+            self.limit_at_disconnect = self.lane.limit();
         }
         self.lane.detach();
         self.attachment = attachment;
@@ -189,7 +202,7 @@ impl OutLane {
                 allowance: Allowance::new(shared.budget.clone(), me.clone()),
                 me: me.clone(),
                 copied: Copied::default(),
-                lapsed_limit: Volume::default(),
+                limit_at_disconnect: Volume::default(),
                 source: None,
                 is_in_idle_list: false,
                 is_unlisted: false,
@@ -207,7 +220,8 @@ impl OutLane {
         self.peer().is_some_and(|peer| peer.has_failed())
     }
 
-    /// Whether the receiver's process has ended (protocol rule 3).
+    /// Whether the receiver's process has ended: it is silent, and its port, which this node could dial before, is
+    /// closed (protocol rule 3).
     pub(crate) fn is_lost(&self) -> bool {
         self.peer().is_some_and(|peer| peer.is_lost())
     }
@@ -365,7 +379,8 @@ impl OutLane {
         let timeout = peer.shared.config.times.lane;
         peer.shared.spawn_until_stopped(async move {
             sleep(timeout).await;
-            // A lane that was announced has had a connection, whose end gives it up like any other lane.
+            // A lane that was announced (has sent `Attach`) has had a connection, whose end gives it up like any other
+            // lane.
             if let Some(lane) = lane.upgrade()
                 && let Some(peer) = lane.peer.upgrade()
                 && !lane.read(|out| out.lane.was_announced())

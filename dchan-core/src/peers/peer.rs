@@ -4,6 +4,9 @@
 //! old connection may still run beside the next one, so most calls name their epoch, and what comes too late is
 //! dropped.
 //!
+//! A peer also outlives the node's processes. A *boot* id names one process, and the *incarnation* is a counter that
+//! tells the later of two. A node is *listed* while the membership view has it.
+//!
 //! # Who calls what
 //!
 //! 1. The registry creates the peer when the membership, a router or an incoming connection first names the node.
@@ -127,7 +130,7 @@ pub(crate) struct Peer {
     idle_lanes: Mutex<Vec<Weak<OutLane>>>,
     /// Lanes that the peer did not know or has rejected. Their routers may replace them at the next heartbeat.
     lanes_to_replace: Mutex<Vec<Arc<OutLane>>>,
-    /// Notified when the peer's verdict on [late](InLanes::late) jobs arrives.
+    /// Notified when the peer says whether [late](InLanes::late) jobs count.
     late_answered: Changes,
 
     pub(super) counters: Arc<PeerCounters>,
@@ -324,8 +327,9 @@ impl Peer {
         Some(disconnected_at)
     }
 
-    /// Whether this peer must be kept. That is the case while it has a connection, lanes, requests or tombstones that a
-    /// process may still ask for, and while it may return to settle late jobs.
+    /// Whether this peer must be kept. That is the case while it has a connection, lanes, requests, or tombstones (the
+    /// unconfirmed ends of incoming lanes), and while it may return to settle jobs that were finished after their lane
+    /// had been given up.
     pub(super) fn is_in_use(&self) -> bool {
         let state = self.state.lock();
         let is_needed =

@@ -1,7 +1,8 @@
 //! The registry of a node's peers, and what it knows about the end of their processes.
 //!
 //! A *stranger* is a peer that is not in the membership view. A *copy* is a second process with the id of a connected
-//! node.
+//! node. A process, named by its `Boot`, is *presumed gone* if it is silent and its port is closed, and *lost* if this
+//! node could also dial it before. A *founder* is a node with a vote in the membership.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -95,7 +96,8 @@ impl Peers {
     }
 
     /// Returns the peer with this id, for a connection that it has established. A new stranger beyond the limit takes
-    /// the place of one that is unused, which loses only the tombstones of its lanes. Returns `None` if none is unused.
+    /// the place of one that is unused, which loses only the record of how its lanes have ended. Returns `None` if none
+    /// is unused.
     pub(crate) fn admit(&self, id: NodeId) -> Option<Arc<Peer>> {
         let view = self.shared.view.borrow().clone();
         let mut map = self.map.lock();
@@ -168,7 +170,8 @@ impl Peers {
         .await;
     }
 
-    /// Waits until a process no longer [may live](Self::may_live).
+    /// Waits until a process no longer [may live](Self::may_live). Despite the name, this also returns for a process
+    /// that was replaced, and at once for one that was never connected.
     pub(crate) async fn wait_until_presumed_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| !self.may_live(node, process)).await;
     }

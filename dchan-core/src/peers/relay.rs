@@ -136,7 +136,8 @@ impl Peer {
     }
 
     /// Whether this peer may relay frames of other nodes. A relay can read the frames and asserts who sent them. With
-    /// certificates, only founders are trusted with that, since each can become the leader and change the view anyway.
+    /// certificates, only founders, the nodes with a vote, are trusted with that, since each can become the leader and
+    /// change the view anyway.
     fn may_relay(&self) -> bool {
         !self.shared.has_certificates.load(Relaxed) || self.shared.founders().contains(&self.id)
     }
@@ -163,6 +164,7 @@ impl Peer {
 
         let attempt = self.state.lock().link.ranks.next_attempt();
         let mine = Hello { wanted: Some(self.id), ..self.shared.hello(attempt) };
+        // A relayed connection has no certificate to compare with the peer's address in the view.
         let greeting = exchange_hello(connection, &mine, |_| None);
         let greeted = timeout(self.shared.config.times.handshake, greeting).await;
         let (hello, connection) = match greeted {
@@ -220,7 +222,7 @@ impl Peer {
             }
         }
 
-        // Perhaps the network was only down, and this node can dial the peer now.
+        // Perhaps the network was only down, and this node can dial the peer now. The mark makes it try that once.
         self.state.lock().detector.mark_port_doubtful();
     }
 

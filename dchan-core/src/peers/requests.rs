@@ -2,6 +2,9 @@
 //!
 //! A request or a response travels in one or more *parts*, one in each frame. A request is never sent twice: it fails
 //! if its connection ends.
+//!
+//! An `Ask` is a request of this node with the channel for its answer. A `Question` is a request of the peer, as the
+//! membership gets it. An *epoch* is the number of a connection, and the *outbox* is its send queue.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -60,7 +63,8 @@ impl RequestTable {
         self.waiting.iter().any(|ask| !ask.reply.is_closed())
     }
 
-    /// Returns how busy the request lane has been since the last call, in frames.
+    /// Returns how busy the request lane has been since the last call, in frames. Each heartbeat decides by this
+    /// whether a connection without lanes is idle.
     pub(super) fn take_recent_frames(&mut self) -> u32 {
         std::mem::take(&mut self.recent_frames)
     }
@@ -98,6 +102,7 @@ impl RequestTable {
         let answer = match kind {
             RESPONSE => Ok(body),
             BUSY => Err(RequestError::Busy),
+            // `NO_ANSWER`: `reassemble` has rejected unknown kinds.
             _ => Err(RequestError::Broken),
         };
         if let Some(reply) = self.open.remove(&id) {

@@ -61,8 +61,8 @@ pub(crate) struct Shared {
     /// Peers about which log lines were suppressed.
     pub(crate) noisy: Mutex<BTreeSet<NodeId>>,
     pub(crate) counters: NodeCounters,
-    /// The [violations](crate::Breach::is_violation) among the breaches. Test clusters read them after the node is
-    /// gone.
+    /// Counts the [violations](crate::Breach::is_violation): those breaches of the protocol that no correct peer
+    /// causes, whatever the network does. Test clusters read them after the node is gone.
     pub(crate) violations: Arc<Tally>,
     pub(crate) span: Span,
     /// The name of a critical task that has ended before the node stopped.
@@ -72,6 +72,7 @@ pub(crate) struct Shared {
     /// The memory for lanes to workers. It is separate because jobs may take long, and other messages must not wait for
     /// them.
     pub(crate) job_budget: Arc<Budget>,
+    /// Counts the received frames that inboxes keep in their read buffers instead of copying them.
     pub(crate) in_place: InPlace,
     /// Notified when a peer is presumed gone, or another process of it is connected.
     pub(crate) process_lost: Notify,
@@ -79,10 +80,11 @@ pub(crate) struct Shared {
     pub(crate) may_forget_peer: Notify,
     /// The inboxes of the receivers in this process.
     pub(crate) inboxes: Mutex<BTreeMap<ReceiverId, Arc<Inbox>>>,
-    /// Locked after `inboxes`.
+    /// Finds the messages that the receivers of a channel could not decode. Locked after `inboxes`.
     pub(crate) undecodable: Mutex<UndecodableIndex>,
     /// The outcomes of jobs from queues in other processes.
     pub(crate) finished_jobs: Arc<FinishedJobs>,
+    /// Keeps workers here from beginning jobs that a former leader of the replicated queues has sent.
     pub(crate) fence: Arc<Fence>,
     on_demand: OnceLock<OnDemand>,
     /// The features that this node announces. Tests set those of older nodes.
@@ -253,7 +255,8 @@ impl Shared {
         self.view.borrow().nodes.get(&node).map(|entry| entry.addr.clone())
     }
 
-    /// The leader and the other founders, as far as the membership knows them without waiting.
+    /// The leader and the other founders, which are the nodes with a vote, as far as the membership knows them without
+    /// waiting.
     pub(super) fn founders(&self) -> BTreeSet<NodeId> {
         let mut founders = BTreeSet::new();
         // A membership without votes returns an error.
@@ -267,7 +270,8 @@ impl Shared {
         founders
     }
 
-    /// This node's incarnation. The membership may have raised it since the start.
+    /// This node's incarnation, the counter that tells the later of two of its processes. The membership may have
+    /// raised it since the start.
     fn incarnation(&self, view: &View) -> Incarnation {
         match view.nodes.get(&self.me.id) {
             Some(listed) if listed.boot == self.me.boot => {

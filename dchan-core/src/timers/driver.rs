@@ -139,6 +139,7 @@ impl DriverState {
 impl Sleepers {
     /// Removes and returns the sleepers whose deadline has passed.
     fn take_due(&mut self, now: Instant) -> BTreeMap<Key, Waker> {
+        // No key has so high a serial, so a deadline of exactly `now` is due too.
         let later = self.wakers.split_off(&(now, u64::MAX));
         std::mem::replace(&mut self.wakers, later)
     }

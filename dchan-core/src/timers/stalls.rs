@@ -5,8 +5,11 @@
 //! other task receives its I/O or timer events for a minute, even if all other threads are idle. Spawning a task makes
 //! tokio wake an idle thread, which takes over the polling after it has run that task.
 //!
-//! One dedicated thread per process, which no task can block, monitors every runtime that has a node. It spawns an
-//! empty task when it finds a blocked worker thread, and logs when all of them are blocked.
+//! One dedicated thread per process, which no task can block, monitors every runtime that has a node. It spawns a short
+//! task when it finds a blocked worker thread, and logs when all of them are blocked.
+//!
+//! A worker thread is *parked* while it sleeps for lack of tasks, *busy* otherwise, and *blocked* if it has been busy
+//! without progress for a whole `CHECK_INTERVAL`.
 
 use std::{
     sync::{
@@ -58,7 +61,8 @@ struct Nodes {
 struct Watched {
     runtime: Handle,
     span: Span,
-    /// Does the work of the node's tasks that may be stuck behind one which blocks its thread.
+    /// Does the work of the node's tasks that may be stuck behind one which blocks its thread: it sends what waits for
+    /// the node's connections.
     unstick: Box<dyn Fn() + Send + Sync>,
     log: LogLimit,
     threads: Mutex<Threads>,

@@ -2,6 +2,10 @@
 //!
 //! A stream costs a round trip for the confirmation, and a tree adds a hop for each level. Both pay only where copies
 //! would otherwise queue on the origin's uplink.
+//!
+//! The *origin* is the node that broadcasts. Without a stream, each lane sends its own *direct* copy. With a stream, a
+//! node gets the bytes once, and its lanes send short *references* to them. In a tree, the nodes also pass the bytes on
+//! to each other. The *hold* is the time for which a mode stays although it is not needed.
 
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ const STREAM_ENDS_BYTES: u64 = 16 * 1024;
 /// A reference is no shorter than a message of this size.
 const REFERENCE_BYTES: u64 = 64;
 
-// These times are multiples of `Rules::patience`.
+// These times are multiples of `Rules::patience`, which is 750 ms by default.
 
 /// The hold doubles if a mode is needed again within this time after its end.
 const QUICK_RETURN: u32 = 4;
@@ -35,7 +39,7 @@ struct Threshold {
     bytes: u64,
 }
 
-/// How broadcasts reach the nodes.
+/// How broadcasts reach the nodes. A later variant is a *higher* mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
     /// Each lane sends its own copy.
@@ -62,12 +66,13 @@ pub(crate) struct NodeLoad {
     pub(crate) lanes: usize,
     /// The bytes of any channel that queue for the connection.
     pub(crate) queued: u64,
-    /// The measured rate in bytes per second, or 0.
+    /// The measured rate in bytes per second, or 0 if nothing was measured yet.
     pub(crate) rate: u64,
 }
 
 impl Load {
-    /// Estimates what one connection carries in a second. The highest rate is left out, as it may be that of a burst.
+    /// Estimates what one connection carries in a second. That is the second highest rate, as the highest may be that
+    /// of a burst, and so 0 for a single node.
     pub(crate) fn rate(&self) -> u64 {
         self.nth_highest(1, |node| node.rate)
     }

@@ -1,4 +1,7 @@
 //! The parts of a stream that a node holds, and their hash.
+//!
+//! A *stream* is the bytes of one channel's broadcasts, and an *offset* counts from its beginning. A *part* is the
+//! range that travels in one frame.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -5,6 +5,8 @@
 //! stream: it gets the bytes from its *parent*, and confirms them to the origin. The lanes to its receivers then send
 //! references in place of the bytes, so order, credit and outcomes are those of any lane. A follower that is the parent
 //! of others is a *relay*, and a follower without children is a *leaf*.
+//!
+//! The stream is at most one *window* of bytes ahead of the slowest follower.
 
 mod demand;
 mod log;
@@ -33,7 +35,8 @@ const TICKS_PER_PATIENCE: u32 = 24;
 /// The settings of a node's streams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// For how long a follower may make no progress. All other times are multiples of it.
+    /// For how long a follower may make no progress. This is `times.suspect`, by default 750 ms. All other times are
+    /// multiples of it.
     pub(crate) patience: Duration,
     /// The number of children of each relay, and of the origin.
     pub(crate) fan_out: usize,

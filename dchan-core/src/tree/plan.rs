@@ -1,10 +1,16 @@
 //! The origin's choice of a parent for each follower.
 //!
-//! The followers form a heap, in the order in which they have answered. A follower's parent is its nearest ancestor that
-//! may relay, or else the origin, so there is never a cycle. A follower that may not relay is swapped with a leaf.
+//! The *origin* is the node that broadcasts, a *follower* is a node that gets its stream, and a *relay* is a follower
+//! that passes it on.
+//!
+//! The followers form a tree that is laid out like a heap, in the order in which they have answered. With two children
+//! each, positions 0 and 1 are below the origin, 2 and 3 below position 0, and 4 and 5 below position 1. A follower's
+//! parent is its nearest ancestor that may relay, or else the origin, so there is never a cycle. A follower that may
+//! not relay is swapped with a leaf.
 //!
 //! The *floor* is the offset up to which all followers have confirmed the stream. A node that fails gets *penalties*,
-//! which restrict its role for a while.
+//! which restrict its role for a while: an *excluded* node may not follow, a *demoted* one may not relay, and an
+//! *orphaned* one is fed by the origin.
 
 mod judge;
 mod penalty;
@@ -40,7 +46,8 @@ const MIN_PACED_FOLLOWERS: usize = 4;
 /// With more followers than this, the interval does not grow any more.
 const MAX_PACED_FOLLOWERS: usize = 40;
 
-// These are the first lengths of penalties, as multiples of `Rules::patience`.
+// These are the first lengths of penalties, as multiples of `Rules::patience`, which is 750 ms by default. A penalty
+// doubles if it is soon imposed again.
 
 /// A follower that has failed stays a leaf for this long, if it joins again.
 const DEMOTED_AFTER_FAILURE: u32 = 8;
@@ -61,6 +68,7 @@ pub(crate) struct Plan {
     flat: Penalty,
     /// The recent rate of the slowest follower, in bytes per second.
     floor_rate: u64,
+    /// The current interval over which rates are measured.
     period: Period,
 }
 
@@ -72,7 +80,7 @@ struct Follower {
     confirmed: u64,
     /// The follower is willing to relay. A penalty may still keep it from doing so.
     may_relay: bool,
-    /// All receivers of the follower may miss broadcasts.
+    /// All receivers of the follower may miss broadcasts. It is then evicted if it holds up the others.
     may_miss: bool,
     /// `None` until the follower has answered and the plan was arranged.
     parent: Option<NodeId>,

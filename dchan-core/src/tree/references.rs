@@ -1,5 +1,8 @@
 //! Counts references, so that a follower never drops bytes for which a reference is still on its way.
 //!
+//! A *reference* names a range of the stream that the follower keeps, in place of a frame's bytes. With `Trim`, the
+//! origin of the stream lets the follower drop the bytes below an offset, and with `Leave` all of them.
+//!
 //! References travel in the lanes, and `Trim` and `Leave` in the control lane, which can overtake them. Each of these
 //! orders therefore names the number of references that must arrive first. A *round* lasts from one `Trim` to the next.
 //! The origin sends a `Trim` only after the follower has applied the previous one. References of at most two rounds are

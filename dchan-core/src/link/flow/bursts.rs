@@ -4,6 +4,8 @@
 //! least another round trip (head-of-line blocking). In the round-trip times this looks like a queue. But data leaves a
 //! queue at a steady rate, whereas data that waited behind a gap is acknowledged in a burst. BBR measures the same
 //! quantity as `extra_acked` (draft-cardwell-iccrg-bbr-congestion-control).
+//!
+//! Data is *late* if its round trip was more than 1.5 times the minimum. A *round* lasts about one round trip.
 
 use std::time::Duration;
 

@@ -10,7 +10,11 @@
 //! times of each round. It doubles while they show no queue, and otherwise allows a queue of a quarter of the
 //! bandwidth-delay product. A *round* ends when data that was sent during the round has been acknowledged.
 //!
-//! That would underuse a lossy path, so the window also allows for [bursts].
+//! That would underuse a lossy path, so the window also allows for [bursts]: data that is *held up* behind a lost
+//! packet, and then acknowledged all at once.
+//!
+//! If no round trip has been as short as the minimum for a while, the window shrinks to about half the bandwidth-delay
+//! product. That *drains* any queue on the path, so that the minimum can be measured again.
 
 mod bursts;
 mod rate;
@@ -48,7 +52,7 @@ pub(crate) struct Flow {
     /// The total bytes that were sent.
     sent: u64,
     /// The total bytes that the peer has acknowledged.
-    received: u64,
+    acknowledged: u64,
     window: u64,
     /// The upper bound of `window`.
     ceiling: u64,
@@ -62,7 +66,7 @@ impl Flow {
     pub(crate) fn new(ceiling: u64) -> Self {
         Self {
             sent: 0,
-            received: 0,
+            acknowledged: 0,
             window: MIN_WINDOW.min(ceiling),
             ceiling,
             bursts: Bursts::default(),
@@ -73,12 +77,12 @@ impl Flow {
 
     /// How many bytes may be sent after the `pending` bytes that are about to be sent.
     pub(crate) fn available(&self, pending: u64) -> u64 {
-        self.window.saturating_sub(self.sent + pending - self.received)
+        self.window.saturating_sub(self.sent + pending - self.acknowledged)
     }
 
     /// The bytes that were sent, and that the peer has not acknowledged yet.
     pub(crate) fn in_flight(&self) -> u64 {
-        self.sent - self.received
+        self.sent - self.acknowledged
     }
 
     /// Estimates how many of the bytes in flight wait in a queue on the path.
@@ -122,7 +126,7 @@ impl Flow {
             // The window is small on purpose, so the rate of this data says nothing about the path.
             self.rate.on_app_limited(self.sent);
         }
-        self.rate.on_sent(self.sent, bytes, self.received, now);
+        self.rate.on_sent(self.sent, bytes, self.acknowledged, now);
         self.sent += bytes;
     }
 
@@ -136,7 +140,7 @@ impl Flow {
         if total > self.sent {
             return false;
         }
-        if total > self.received {
+        if total > self.acknowledged {
             self.on_progress(total, now);
         }
         true
@@ -144,9 +148,10 @@ impl Flow {
 
     /// Updates the measurements and the window, after the peer has acknowledged new data up to `total`.
     fn on_progress(&mut self, total: u64, now: Duration) {
-        let bytes = total - self.received;
-        self.received = total;
+        let bytes = total - self.acknowledged;
+        self.acknowledged = total;
 
+        // Send times are recorded only every few kilobytes, so not each acknowledgement gives a measurement.
         let Some(Acknowledged { round_trip, is_new_round }) = self.rate.on_received(total, now)
         else {
             return;
@@ -184,6 +189,7 @@ impl Flow {
         };
 
         let frame_time = Duration::from_micros(FRAME * 1_000_000 / rate);
+        // The gain says how many round trips' worth of data, and how many more frames, may be in flight.
         let gain = self.round_trip.gain(frame_time);
         let time_in_flight = min_rtt.mul_f64(gain.factor) + TARGET_QUEUE_DELAY;
         let base = self.bytes_sent_in(time_in_flight).saturating_add(gain.extra_frames * FRAME);

@@ -6,6 +6,9 @@
 //!
 //! An *offset* counts the bytes of data since the connection began. A sample is *application-limited* if the sender had
 //! less to send than the window allowed.
+//!
+//! A *piece* is a point in the sent data whose send time is recorded, so that its acknowledgement gives a sample. A
+//! *round* lasts about one round trip: until data that was sent in it is acknowledged. *Delivered* means acknowledged.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -25,7 +28,7 @@ pub(super) struct Rate {
     delivered_at: Duration,
     /// New pieces are application-limited until data beyond this offset is acknowledged.
     app_limited_until: Option<u64>,
-    /// The highest rate of each of the last rounds, beginning with the current round.
+    /// The highest rate of each of the last rounds, beginning with the current round. 0 for a round without a sample.
     rounds: [u64; HISTORY_ROUNDS],
     /// The delivered offset at the start of this round. The round ends when a piece is acknowledged that was sent after
     /// this offset had been delivered.

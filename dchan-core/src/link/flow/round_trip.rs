@@ -1,5 +1,12 @@
 //! Estimates the minimum round-trip time of a path, and detects queuing on it. Like BBR's ProbeRTT phase, it drains the
 //! queue to refresh an outdated estimate.
+//!
+//! A *sample* is one measured round trip, and *confirms* the minimum if it is about as short. If none has done so for
+//! long, either the path has become longer or this node's own data queues on it. To tell which, the window of bytes in
+//! flight is reduced for a while, which *drains* such a queue.
+//!
+//! A *round* lasts until data that was sent in it is acknowledged. The *bandwidth-delay product* is the rate times the
+//! minimum: what the path holds without a queue. All times count from the start of the connection.
 
 use std::time::Duration;
 

@@ -136,8 +136,8 @@ impl Queues {
         if is_alone { self.credit_due.len() } else { 0 }
     }
 
-    /// Whether nothing waits to be sent, not even data that flow control holds back, so that a connection that is closing
-    /// may end. Such a connection has no deferred lanes, because closing makes them ready.
+    /// Whether nothing waits to be sent, not even data that flow control holds back, so that a connection that is
+    /// closing may end. Such a connection has no deferred lanes, because closing makes them ready.
     pub(super) fn is_idle(&self) -> bool {
         self.control.is_empty()
             && self.credit_due.is_empty()

@@ -1,4 +1,8 @@
 //! The writer task's side of the outbox: waiting for work, and filling batches.
+//!
+//! *Due credit* is a list of the incoming lanes whose receivers have news for the sending node. *Complete frames* are
+//! requests, responses and the ends of lanes, which are queued as they are. The messages of a channel stay in their
+//! lane until its *turn*. A *blocked* lane accepts no messages while too many bytes wait for the connection.
 
 use std::{
     future::poll_fn,
@@ -165,6 +169,7 @@ impl Outbox {
         while batch.bytes() < BATCH_BYTES {
             // Flow control learns of these bytes only after the loop.
             let pending = (batch.bytes() - lanes_start) as u64;
+            // With 0 available, no lane gets a turn, which ends the batch.
             let available = if batch.bytes() < lanes_end {
                 queues.flow.available(pending)
             } else {

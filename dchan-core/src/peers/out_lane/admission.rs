@@ -1,4 +1,12 @@
 //! Admission control: decides whether a lane may accept another message, and which resource it lacks if not.
+//!
+//! - *Credit* is how many messages and bytes the receiver allows. A lane is *overdrawn* while it has accepted messages
+//!   that its credit does not cover yet.
+//! - The *held* bytes are the memory of the lane's messages, until their outcome is final. The *allowance* limits them.
+//! - The *unsent* bytes are those that the connection has not fetched yet.
+//! - A *copy* is this lane's instance of a broadcast.
+//!
+//! The methods that end in `_or_ask` accept nothing themselves: after `true`, the caller adds the message.
 
 use super::OutLaneState;
 use crate::{lane::Volume, wire::Notice};
@@ -16,7 +24,7 @@ pub(super) struct CountedCredit {
     /// How many more messages the lane may accept.
     pub(super) messages: u64,
     /// The count is valid only while the lane holds fewer bytes than this.
-    pub(super) below: u64,
+    pub(super) valid_below: u64,
 }
 
 /// The resource that a lane lacks to accept a new message.
@@ -96,8 +104,8 @@ impl OutLaneState {
     pub(crate) fn may_hold_copy(&self) -> bool {
         let accepted = self.lane.accepted();
         !self.lane.is_attached()
-            && accepted.messages < self.lapsed_limit.messages
-            && accepted.bytes < self.lapsed_limit.bytes
+            && accepted.messages < self.limit_at_disconnect.messages
+            && accepted.bytes < self.limit_at_disconnect.bytes
             && self.allowance.has_capacity(self.lane.held())
     }
 
@@ -136,7 +144,7 @@ impl OutLaneState {
     /// found. Cheap: called for each message. `false` may mean that the credit must be counted again.
     #[inline]
     pub(crate) fn has_counted_credit(&self, others: u64) -> bool {
-        self.counted.messages > others && self.lane.held() < self.counted.below
+        self.counted.messages > others && self.lane.held() < self.counted.valid_below
     }
 
     /// Counts the messages that the lane may accept, and remembers the result for the next ones.
@@ -148,10 +156,10 @@ impl OutLaneState {
         let credit_bound = held.saturating_add(self.lane.granted_bytes());
         let memory_bound = self.allowance.limit();
         let update_bound = held + UNSENT_UPDATE_BYTES.max(counted_unsent / 2);
-        let below = credit_bound.min(memory_bound).min(update_bound);
+        let valid_below = credit_bound.min(memory_bound).min(update_bound);
 
         let messages = self.admission().unwrap_or(0);
-        self.counted = CountedCredit { messages, below };
+        self.counted = CountedCredit { messages, valid_below };
         messages
     }
 

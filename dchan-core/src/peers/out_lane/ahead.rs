@@ -1,4 +1,7 @@
 //! Lets messages that are bound to one receiver overdraw the credit of its lane.
+//!
+//! Such a message, for example a request for one server, cannot go to another lane that has credit. It is accepted
+//! *ahead* of the credit, and waits in the lane. Messages for any receiver wait in the router's *line* instead.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -9,8 +12,9 @@ use tokio::sync::Semaphore;
 pub(crate) struct Ahead {
     /// The single permit belongs to the next such message, so that these messages are accepted in FIFO order.
     pub(crate) next: Semaphore,
-    /// The router's count of served senders that had waited for any receiver, as of the last message that went ahead,
-    /// or 0 if none has. It lets the two kinds of message alternate (protocol rule 33).
+    /// How many senders the line had served when the last message went ahead, or 0 if none has gone ahead. While
+    /// senders wait in line, the next one goes only after that count has changed, so that neither kind of message
+    /// starves the other (protocol rule 33).
     pub(crate) line_served: AtomicU64,
     /// One more than the number of the last broadcast that entered the lane, or 0 if there was none. It is changed
     /// under the lock of the router's state.

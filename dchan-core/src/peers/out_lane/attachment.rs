@@ -2,6 +2,9 @@
 //!
 //! A connection is *full* while the lanes in its queue have too many unsent bytes: see [`Backpressure`]. Lanes are then
 //! *blocked*, and accept no messages until the outbox unblocks them.
+//!
+//! The *outbox* is the connection's send queue. A *notice* is a frame that informs the peer in order with the lane's
+//! messages. The `told_` fields keep a notice from being sent twice in one connection.
 
 use std::sync::{Arc, Weak};
 
@@ -24,11 +27,11 @@ pub(super) struct Attachment {
     pub(super) suspended: bool,
     /// The outbox has unblocked this lane. Its next message is accepted even if other lanes have filled the connection
     /// again.
-    admitted: bool,
+    is_just_unblocked: bool,
     backpressure: Option<Arc<Backpressure>>,
     outbox: Weak<Outbox>,
     /// The unsent bytes of this lane that are counted in `backpressure`.
-    counted: u64,
+    counted_bytes: u64,
     /// The lane is waiting for the outbox to unblock it.
     pub(super) is_blocked: bool,
     /// The last [`Notice::View`] that the peer has got in this lane, or has not needed.
@@ -54,7 +57,7 @@ impl Attachment {
     /// Whether the connection is too full for the lane to accept a message. Always `false` for the first
     /// message after [`on_unblocked`](Self::on_unblocked).
     pub(super) fn is_full(&self) -> bool {
-        !self.admitted
+        !self.is_just_unblocked
             && self
                 .backpressure
                 .as_ref()
@@ -67,10 +70,10 @@ impl Attachment {
         if self.queued
             && let Some(backpressure) = &self.backpressure
         {
-            backpressure.note(self.counted, unsent);
-            self.counted = unsent;
+            backpressure.note(self.counted_bytes, unsent);
+            self.counted_bytes = unsent;
         }
-        self.counted
+        self.counted_bytes
     }
 
     /// Marks the lane as queued, with `unsent` bytes. Returns the outbox that the caller must add it to. Without a
@@ -86,7 +89,7 @@ impl Attachment {
     /// number of bytes that were counted before.
     pub(super) fn on_polled(&mut self, more: bool, unsent: u64) -> u64 {
         self.queued = more;
-        std::mem::replace(&mut self.counted, unsent)
+        std::mem::replace(&mut self.counted_bytes, unsent)
     }
 
     /// The frame that must precede the next messages of the lane, so that the peer waits for this version of the
@@ -145,13 +148,13 @@ impl Attachment {
     /// Records that the connection has capacity. It will not block the next message, even if other lanes fill it first.
     pub(super) fn on_unblocked(&mut self) {
         self.is_blocked = false;
-        self.admitted = true;
+        self.is_just_unblocked = true;
     }
 
     /// Records that a message was accepted, or promised to a permit. A full connection blocks the next one again.
     #[inline]
     pub(super) fn on_credit_used(&mut self) {
-        self.admitted = false;
+        self.is_just_unblocked = false;
     }
 }
 

@@ -26,7 +26,8 @@ impl OutLane {
             (result, out.lane.has_stranded_jobs())
         });
 
-        // The lane was stopped before, but could not return these jobs then.
+        // The lane was stopped while it could not return its unsent jobs, for example in the middle of a large message.
+        // Stopping it again sends them to other workers.
         if has_stranded_jobs {
             stop_lane(self);
         }
@@ -94,6 +95,7 @@ impl OutLane {
 impl BudgetWaiter for OutLane {
     fn on_reserved(self: Arc<Self>, memory: MemoryReservation) {
         let mut state = self.lock_for_change();
+        // Messages may have been settled while the lane waited. The memory then goes back to the budget.
         let needed = state.admission() == Err(Missing::Memory);
         state.allowance.on_reserved(memory, needed);
         drop(state);

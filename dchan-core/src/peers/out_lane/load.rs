@@ -1,4 +1,7 @@
 //! The load of a lane, for least-loaded load balancing.
+//!
+//! The *load* is the number of the lane's messages whose outcome is still open. A *slot* is a worker's capacity for one
+//! job, which it lends to a lane as credit. The router compares workers by their load per slot.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -8,7 +11,7 @@ use super::{Missing, OutLane};
 #[derive(Debug, Default)]
 pub(super) struct KnownLoad {
     /// The number of unsettled messages plus one, or 0 if the lane has changed and must be read again.
-    load: AtomicU64,
+    load_plus_one: AtomicU64,
     /// The unsettled messages and the credit together, when the lane was last read.
     slots: AtomicU64,
     /// The most credit that the lane was seen to have. A worker lends no further slots while half are unused.
@@ -17,7 +20,7 @@ pub(super) struct KnownLoad {
 
 impl KnownLoad {
     pub(super) fn forget(&self) {
-        self.load.store(0, Relaxed);
+        self.load_plus_one.store(0, Relaxed);
     }
 }
 
@@ -25,7 +28,7 @@ impl OutLane {
     /// How many messages are not settled. `None` if the lane has no credit for another one.
     #[inline]
     pub(crate) fn load(&self) -> Option<u64> {
-        match self.known_load.load.load(Relaxed) {
+        match self.known_load.load_plus_one.load(Relaxed) {
             0 => self.count_load(),
             known => Some(known - 1),
         }
@@ -50,7 +53,7 @@ impl OutLane {
             let credit = out.lane.credit();
             self.known_load.slots.store(load + credit, Relaxed);
             self.known_load.most_credit.fetch_max(credit, Relaxed);
-            self.known_load.load.store(load + 1, Relaxed);
+            self.known_load.load_plus_one.store(load + 1, Relaxed);
             Some(load)
         })
     }
@@ -58,10 +61,12 @@ impl OutLane {
     /// Updates the [`load`](Self::load) after the lane was offered a message. The caller holds the lock of the lane.
     #[inline]
     pub(crate) fn on_offered(&self, has_accepted: bool) {
-        let known = self.known_load.load.load(Relaxed);
+        let known = self.known_load.load_plus_one.load(Relaxed);
         if known > 0 {
             // A lane that has refused the message may have run out of credit, and must be read again.
-            self.known_load.load.store(if has_accepted { known + 1 } else { 0 }, Relaxed);
+            self.known_load
+                .load_plus_one
+                .store(if has_accepted { known + 1 } else { 0 }, Relaxed);
         }
     }
 }

@@ -1,5 +1,9 @@
 //! The life of a peer's connections, in its order: a connection is established, served, and ends. If no other one
 //! follows in time, the lanes are given up. The last methods are for the shutdown of this node.
+//!
+//! An *epoch* is the number of a connection, counted from 1, and `up` has that of the current one, or 0. The *outbox*
+//! is a connection's send queue. To *give up* a lane is to end it without an answer from its other end: unsent and
+//! at-least-once messages return to their router, and the outcome of the others is unknown.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -84,6 +88,7 @@ impl Peer {
             retired = self.incoming.lock().retire_epoch(epoch - 1);
         }
 
+        // The failure detector trusts a closed port only if this node has been able to dial the process before.
         if rank.dialler == self.shared.me.id {
             state.detector.port = match path {
                 Path::Direct => Port::Open,
@@ -103,7 +108,8 @@ impl Peer {
             self.shared.process_lost.notify_waiters();
         }
 
-        // If the previous connection was replaced, `on_disconnected` will not clean up after it.
+        // If the previous connection was replaced, `on_disconnected` will not clean up after it. So its incoming lanes
+        // are detached here, and this node stops following the streams of broadcasts that began in it.
         self.detach_incoming();
         self.drop_followers(epoch - 1);
 
@@ -268,6 +274,7 @@ impl Peer {
         }
         let now = Instant::now();
         let (first_redial_pause, _) = self.shared.config.times.redial;
+        // A connection that has lasted less than two such pauses counts as brief. Several in a row delay the next dial.
         state.link.on_ended(now, 2 * first_redial_pause);
         state.detector.presumption.on_silent(now);
         let lanes = state.outgoing.all();

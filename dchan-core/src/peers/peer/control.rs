@@ -1,5 +1,9 @@
 //! The calls that a peer gets from the tasks of its connection: frames and control messages, heartbeats, and the
 //! periodic work.
+//!
+//! An *epoch* is the number of a connection to the peer, counted from 1. A peer is *suspect* once it has been silent
+//! for `times.suspect`: its lanes then accept no new messages. A connection is *idle* while it has no lanes and few
+//! requests. If both nodes say so, heartbeats are less frequent.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -194,20 +198,23 @@ impl Endpoint for Arc<Peer> {
         }
     }
 
-    /// Called by this node's own check of the connection, after each heartbeat period. Blocks the lanes to the peer
+    /// Called by this node's own check of the connection, after each heartbeat period. Suspends the lanes to the peer
     /// while it is silent, and does all other periodic work for it. Fails if the peer was asked to return credit or to
     /// end a lane, and has not done so in time.
     fn on_peer_health(&self, epoch: Epoch, health: PeerHealth) -> Result<(), ProtocolError> {
         self.set_suspect(epoch, health != PeerHealth::Alive);
+        // This may dial the peer, to see whether its process still listens.
         self.probe_if_needed(epoch);
 
         self.flush_inboxes();
         self.release_idle_lanes();
         self.replace_lanes();
+        // Incoming lanes with jobs end if the peer has not resumed them long after reconnecting.
         self.give_up_forgotten(epoch);
 
+        // If this process was frozen, the peer's time to answer begins again before it is checked.
         self.incoming.lock().on_heartbeat(self.shared.config.times.silence);
-        self.check_reclaims(epoch)
+        self.check_answers_in_time(epoch)
     }
 
     fn is_idle(&self) -> bool {
@@ -245,8 +252,8 @@ impl Endpoint for Arc<Peer> {
         Heartbeat::new(now, features, echo, self.shared.view.borrow().version)
     }
 
-    fn credit(&self, epoch: Epoch, lanes: &[LaneId], told: &mut VecDeque<Control>) {
-        told.extend(self.credit_of(epoch, lanes));
+    fn credit(&self, epoch: Epoch, lanes: &[LaneId], controls: &mut VecDeque<Control>) {
+        controls.extend(self.take_all_updates(epoch, lanes));
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! This module has no tasks or I/O. [`presumption`](super::presumption) explains the method, dials, and acts on the
 //! result.
+//!
+//! A dial is *refused* if no process listens on the port. A peer is *presumed gone* once it has been silent for
+//! `MIN_SILENCE` and a dial was refused in that time. It is *lost* if this node could also dial that process before.
 
 use std::time::Duration;
 

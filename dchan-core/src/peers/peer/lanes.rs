@@ -2,6 +2,10 @@
 //!
 //! A lane ends in order when its receiver answers `Closed`. Without that answer, this node *aborts* the lane: it takes
 //! the messages out, and tells the peer nothing. To *give up* a lane is to abort it and to tell the peer so.
+//!
+//! A lane's *owner* is the router of its channel. `notify_giving_up` tells it that the lane's end says nothing about
+//! the receiver, and `notify_lost` makes it open a new lane if the view still has the receiver. A message is *settled*
+//! when its outcome is final. An *epoch* is the number of a connection to the peer, counted from 1.
 
 use std::sync::{Arc, Weak};
 
@@ -62,6 +66,7 @@ impl Peer {
         };
 
         let mut has_become_idle = false;
+        // `on_control` also queues the lane if it can send now, and wakes the router.
         let changed = lane.on_control(|out| {
             let changed = change(&mut out.lane);
             out.shrink_allowance();
@@ -78,8 +83,8 @@ impl Peer {
         changed.map_err(|fault| self.fail_outgoing(&lane, &fault))
     }
 
-    /// Aborts a lane whose receiver has violated the protocol (protocol rule 25). Returns the error that ends the
-    /// connection.
+    /// Aborts a lane whose receiver has violated the protocol, as that would otherwise recur in each connection
+    /// (protocol rule 25). Returns the error that ends the connection.
     fn fail_outgoing(&self, lane: &Arc<OutLane>, fault: &LaneFault) -> ProtocolError {
         self.abort_and_replace_lane(lane);
         ProtocolError::in_lane(lane.id, fault)
@@ -139,8 +144,8 @@ impl Peer {
         features.has(Features::WORK) && !features.has(Features::NOTICES)
     }
 
-    /// Returns unused credit of a lane to the peer, which has asked for it. Keeps what permits hold and, if the
-    /// receiver is a worker, what waiting messages need.
+    /// Returns unused credit of a lane to the peer, which has asked for it. Keeps what senders have reserved and, if
+    /// the receiver is a worker, what waiting messages need.
     pub(super) fn on_reclaim(&self, epoch: Epoch, id: LaneId) -> Result<(), ProtocolError> {
         // The router is asked first, because its lock comes before that of the lane.
         let waiting = self.messages_waiting_for(id).unwrap_or_default();
@@ -153,8 +158,8 @@ impl Peer {
             Ok(())
         })?;
 
-        // The last waiting message may have gone to another lane in between. The router then found no reclaimed slots
-        // to return here, and would not look again.
+        // The last waiting message may have gone to another lane in between. The lane has then kept credit for nothing:
+        // the router checked it before the request was recorded, and would not look again.
         if waiting > 0 && self.messages_waiting_for(id) == Some(0) {
             self.update_out_lane(id, |lane| {
                 lane.return_unneeded_slots();
@@ -189,7 +194,8 @@ impl Peer {
                 Ok(())
             })?;
         } else {
-            // Returned jobs go through the router, which takes them out of the lane under its own lock.
+            // The jobs that the worker has returned (`nacked`) go through the router, which takes them out of the lane
+            // under its own lock.
             let mut applied = Ok(false);
             lane.on_returned_jobs(&mut |outbound: &mut Outbound| {
                 let mut returned = Vec::new();
@@ -246,7 +252,7 @@ impl Peer {
         }
 
         // The end of a lane that was removed before is confirmed too, because the peer repeats `Closed` until then.
-        self.send_last_frame(closed.lane);
+        self.confirm_lane_end(closed.lane);
         Ok(())
     }
 
@@ -267,7 +273,7 @@ impl Peer {
             self.abort_lane(&lane);
             self.lanes_to_replace.lock().push(lane);
         }
-        self.send_last_frame(id);
+        self.confirm_lane_end(id);
     }
 
     /// Releases memory of idle lanes. Called at each heartbeat and not as soon as a lane is idle: a fast lane would
@@ -343,9 +349,9 @@ impl Peer {
         lane.notify_lost();
     }
 
-    /// Confirms the end of a lane to the peer, which needs no more frames of it. The transport can forget the lane
-    /// then.
-    fn send_last_frame(&self, lane: LaneId) {
+    /// Confirms the end of a lane to the peer, in a frame that lets the transport forget the lane. If this node had
+    /// given the lane up, it stops repeating that.
+    fn confirm_lane_end(&self, lane: LaneId) {
         self.state.lock().outgoing.confirm_given_up(lane);
         if let Some(outbox) = self.outbox()
             && let Some(payload) = LaneFrame::ClosedAck.encode_plain()

@@ -2,7 +2,10 @@
 //!
 //! A job is *late* if a local worker finishes it after its lane from the peer was given up. The peer may have sent the
 //! job to another worker by then, so this node reports it, and the peer answers with a *verdict*: whether the
-//! completion counts.
+//! completion counts. It counts unless another worker has finished the job first.
+//!
+//! An *epoch* is the number of a connection to the peer, counted from 1. `is_current` says that a connection led to the
+//! peer's present process, even if that connection has ended.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -253,7 +256,7 @@ impl Peer {
 
     /// Waits for the peer's verdict on whether a late job counts, and dials the peer if necessary. After a timeout the
     /// job does not count, and is not reported again.
-    pub(in crate::peers) async fn late_counts(self: Arc<Self>, lane: LaneId, job: u64) -> bool {
+    pub(in crate::peers) async fn ask_if_counts(self: Arc<Self>, lane: LaneId, job: u64) -> bool {
         let is_decided = || self.incoming.lock().late.is_decided(lane, job);
         if !is_decided() {
             let deadline = self.begin_verdict_wait();
@@ -268,12 +271,14 @@ impl Peer {
     /// Makes a connection wanted for a verdict of the peer, and returns until when to wait for that verdict.
     fn begin_verdict_wait(&self) -> Instant {
         let mut state = self.state.lock();
+        // The peer's process has ended, so no verdict will come.
         if state.detector.is_lost() {
             return Instant::now();
         }
 
         let until = Instant::now() + self.shared.config.times.lane;
         let epoch = state.link.epoch();
+        // All waits during one outage share a deadline. Epoch 0 means that there never was a connection.
         let has_ended = epoch != 0 && !state.link.is_connected();
         if has_ended {
             return state.wants.await_verdict_after(epoch, until);

@@ -1,5 +1,10 @@
 //! Which connection to a peer is the current one, which process it leads to, and how the last one ended (protocol
 //! rules 2 and 6).
+//!
+//! - An *epoch* is the number of a connection, counted from 1. 0 stands for none.
+//! - A *boot* id names one process of the peer, and the *incarnation* is a counter that tells the later of two.
+//! - The *rank* decides between two connections to the same process: the later attempt to dial wins.
+//! - `Bye` is the last message of a peer that shuts down.
 
 use std::{cmp::Ordering, time::Duration};
 

@@ -1,5 +1,8 @@
 //! The sender's side of late job completions. Jobs that a worker of the peer held when their lane ended are redelivered
 //! to other workers, but the original worker may still finish them. The first `done` counts (protocol rule 26).
+//!
+//! A job's *number* is its position in its lane. Its *receipt* is the shared cell that takes its outcome, once. The
+//! *verdict* tells the worker's node whether its `done` *counts*, which means that it was the one that settled the job.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -159,6 +162,7 @@ impl Peer {
         }
 
         let jobs: BTreeSet<u64> = late.jobs.iter().copied().collect();
+        // This stays `None` if the lane exists, but is not resumed in this connection.
         let mut counted = None;
         if self.out_lane(late.lane).is_some() {
             self.update_out_lane(late.lane, |lane| {

@@ -7,6 +7,10 @@
 //!
 //! A new node that answers at the peer's address counts as a closed port. If several processes share that address, as
 //! behind a load balancer, neither a refusal nor another node's answer proves anything about one of them.
+//!
+//! A *refusal* is a dial that finds the port closed. A peer is *heard* while it is connected and not *suspect*, which
+//! it becomes after `times.suspect` of silence. A *probe* is a dial of a peer that still has a connection, and an
+//! *epoch* is the number of a connection. A node is *listed* while the membership view has it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -74,6 +78,7 @@ impl Peer {
                 }
                 state.detector.presumption.on_answered();
             }
+            // Success, an answer from something else, or a closed port at a shared address: the peer may be alive.
             Some(Found::ClosedPort | Found::Other) | None => {
                 self.state.lock().detector.presumption.on_answered();
             }
@@ -162,7 +167,8 @@ impl Peer {
                 return was_never_reached;
             };
 
-            // Two processes have run at the same time if each was heard after the other one had appeared.
+            // Two processes have run at the same time if each was heard after the other one had appeared. `None`, for
+            // never heard, is less than any time.
             let other_state = other.state.lock();
             let ran_together = last_heard > Some(other.known_since)
                 && other.last_heard(&other_state) > Some(self.known_since);

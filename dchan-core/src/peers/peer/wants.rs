@@ -11,7 +11,7 @@ pub(in crate::peers) struct Wants {
     pub(in crate::peers) call_back_until: Option<Instant>,
     /// The peer is a founder that may be able to relay a connection, and is dialled until this time.
     pub(in crate::peers) relay_until: Option<Instant>,
-    /// The number of streams of broadcasts in which the peer is this node's parent.
+    /// The number of streams of broadcasts in which the peer is this node's parent, from which it gets the stream.
     pub(in crate::peers) as_parent: usize,
     verdict: Option<VerdictWait>,
 }

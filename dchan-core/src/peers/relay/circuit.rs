@@ -1,4 +1,7 @@
 //! One end of a relayed connection, with sliding-window flow control.
+//!
+//! Frames travel in numbered batches, the *parcels*. Each goes as a request to the relay, the peer `through`, which
+//! passes it on to the node `far`. The answer to that request says that `far` has read the parcel.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

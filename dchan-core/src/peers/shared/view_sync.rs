@@ -3,6 +3,10 @@
 //! The membership view reaches nodes at different times, so a message can arrive before the local view contains a
 //! receiver that the message's sender had already opened. The sending node therefore announces the version that
 //! contains its newest receiver, and broadcasts wait until the routers have lanes for that version.
+//!
+//! For example, A opens a receiver, which the view has from version 7 on, and then sends B a message. B answers with a
+//! broadcast, which A's receiver must get. On A, 7 is the *opened* version. On B, it is *required* once A has announced
+//! it, and *applied* once B's routers have lanes for it.
 
 use std::{
     collections::BTreeMap,

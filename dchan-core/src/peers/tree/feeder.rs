@@ -1,4 +1,8 @@
 //! Passes the parts of a stream to a node's children, as they arrive.
+//!
+//! A *stream* is the bytes of one channel's broadcasts, cut into *parts* of one frame each. The *log* has the parts
+//! that this node still keeps, up to its *head*. A *child* is a node that gets them from this one, through its
+//! *outbox*, the send queue of the connection with the number `epoch`.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,11 @@
 //! Follows one stream of another node: subscribes to the parent, confirms what arrives, and resolves references.
+//!
+//! - The *stream* is the bytes of one channel's broadcasts from the *origin*. It arrives in *parts* from the *parent*,
+//!   which is the origin or another follower. The *log* keeps them, and its *head* is the offset of the next part.
+//! - To *confirm* is to tell the origin the head, with a hash of all bytes before it.
+//! - The origin's lanes then send *references*, which name a confirmed range in place of a frame's bytes.
+//! - `Trim` lets the follower drop old parts, and `Leave` ends it. Both can overtake references, so each says how many
+//!   references must arrive first.
 
 use std::{
     sync::{
@@ -145,7 +152,7 @@ impl Follower {
 
         let mut state = self.state.lock();
         if self.total_memory.load(Relaxed) >= self.shared.config.limits.retained {
-            // The origin sends direct copies instead (protocol rule 71).
+            // The streams are out of memory. The origin's lanes then send the bytes (protocol rule 71).
             self.stop();
             return self.tell(Status::Full);
         }
@@ -163,8 +170,8 @@ impl Follower {
         }
     }
 
-    /// Returns the bytes that a reference stands for. `None` if they are not here. `is_chunk`: other lanes will refer
-    /// to the same range.
+    /// Returns the bytes that a reference stands for, and counts it as arrived. `None` if they are not here.
+    /// `is_chunk`: other lanes will refer to the same range.
     pub(super) fn resolve(&self, reference: &Reference, is_chunk: bool) -> Option<Bytes> {
         let len = reference.len as usize;
         let body = self.feeder.with_log(|log| {
@@ -239,6 +246,7 @@ impl Follower {
             let parent = *parents.borrow_and_update();
             let following = async {
                 if let Some(parent) = parent {
+                    // This returns only if the parent cannot be reached directly.
                     self.follow(parent, others).await;
                     self.tell(Status::Unreachable(parent));
                 }

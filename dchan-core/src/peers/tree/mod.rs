@@ -3,6 +3,12 @@
 //! On the origin, each router has a [`Source`]. A node that follows a stream has a [`Follower`] for it. Both keep the
 //! stream's bytes in a [`Feeder`], which passes them on to the node's children.
 //!
+//! The *origin* is the node that broadcasts. A follower gets the stream in *parts* from its *parent*, which is the
+//! origin or another follower. The origin's lanes then send it *references*, which name a range of the stream in place
+//! of the bytes. The origin sends *orders*, and a follower answers with a *status*. Both carry a *ticket*, which tells
+//! one stay of a node in the stream, from `Join` to `Leave`, from the next. An *epoch* is the number of a connection to
+//! a peer.
+//!
 //! The locks here come after a lane's lock and before an outbox's: first [`Streams`] or a [`Source`], then a follower,
 //! then a feeder.
 
@@ -231,8 +237,8 @@ impl Peer {
         Ok(Some(body))
     }
 
-    /// Stops following the peer's streams in its connections up to `last`. Call this after the lanes were detached, so
-    /// that they ignore what follows a reference that is not resolved.
+    /// Stops following the peer's streams in its connections up to `last`. A frame whose reference comes later is
+    /// dropped. Call this after the lanes were detached, so that they ignore the frames behind that gap too.
     pub(super) fn drop_followers(&self, last: Epoch) {
         if let Some(others) = self.others.upgrade() {
             others.streams().drop_followers(self.id, last);

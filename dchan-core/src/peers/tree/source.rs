@@ -1,6 +1,14 @@
 //! The origin's side of one stream: turns broadcasts into parts, checks confirmations, and tells each lane whether to
 //! send bytes or a reference.
 //!
+//! The *origin* is this node, and the *stream* is the bytes of one router's broadcasts, cut into *parts*. A *follower*
+//! is a node that gets the stream once, from the origin or from another follower, and *confirms* how far it has it. The
+//! lanes to it then send *references* to ranges of the stream. To other nodes they send the bytes: *direct* copies.
+//! `Demand` decides whether a stream pays, and `Plan` who feeds whom.
+//!
+//! A *piece* is a buffer that all lanes share, with several small broadcasts, one medium one, or a chunk of a large
+//! one. A *slice* is the range of a piece that a lane has queued.
+//!
 //! A broadcast first waits among the [pending](Pending) pieces, and is *released* into the stream when the window
 //! allows. The *head* is the end of the stream, and the *floor* is the offset up to which all followers have confirmed
 //! it. The head stays at most one window above the floor (protocol rule 74).
@@ -59,13 +67,13 @@ struct State {
     demand: Demand,
     plan: Plan,
     followers: BTreeMap<NodeId, Follower>,
-    /// The serial of the last ticket that was issued.
+    /// The serial of the last ticket that was issued. A node gets a new ticket each time that it joins.
     last_serial: u64,
     /// There is a stream, and its supervisor runs.
     is_supervised: bool,
-    /// A follower has answered or left, and the plan has not been arranged since.
+    /// A follower has answered or left, and the plan has not assigned the parents anew since.
     is_unarranged: bool,
-    /// The floor at the last tick.
+    /// The floor at the supervisor's last check.
     checked_floor: u64,
     /// Lanes to wake once the lock is released, as the lock of a lane comes before that of the source.
     to_wake: Vec<Weak<OutLane>>,
@@ -147,6 +155,7 @@ impl Source {
         } else if state.unchecked_bytes >= CHECK_INTERVAL_BYTES || self.rules.is_eager {
             state.unchecked_bytes = 0;
             drop(state);
+            // No further bytes are coming: this broadcast is among the pending pieces already.
             self.start_if_needed(0);
         }
         message
@@ -197,6 +206,7 @@ impl Source {
 
             match status {
                 Status::Joined { may_relay } => {
+                    // The pace tells the follower how often to confirm.
                     follower.order(state.plan.pace());
                     state.plan.on_joined(node, may_relay);
                     state.is_unarranged = true;
@@ -210,8 +220,8 @@ impl Source {
         });
     }
 
-    /// Accepts a confirmation if the follower has the same bytes as this node, whoever has relayed them (protocol rule
-    /// 72).
+    /// Accepts a confirmation if its hash shows that the follower has the same bytes as this node, whoever has relayed
+    /// them (protocol rule 72). Otherwise dismisses the follower.
     fn on_confirmed(&self, state: &mut State, node: NodeId, offset: u64, digest: Digest) {
         let is_progress = state.plan.confirmed(node).is_some_and(|confirmed| offset > confirmed);
         if !is_progress {
@@ -235,7 +245,7 @@ impl Source {
             let waiting = std::mem::take(&mut follower.waiting);
             state.to_wake.extend(waiting.into_values());
         }
-        self.release(state);
+        self.trim_and_release(state);
         if state.is_trim_due() {
             self.changed.notify_one();
         }
@@ -243,12 +253,12 @@ impl Source {
 
     /// Drops the parts that all followers have confirmed, and moves pending pieces into the stream as far as the window
     /// allows.
-    fn release(&self, state: &mut State) {
+    fn trim_and_release(&self, state: &mut State) {
         let floor = state.plan.floor();
         let window = state.plan.window();
         self.feeder.with_log(|log| {
             let Some(floor) = floor else {
-                // Without followers, nobody needs the stream.
+                // Without followers, nobody needs the stream, so all parts are dropped.
                 return log.trim(u64::MAX);
             };
 
@@ -302,7 +312,8 @@ impl Source {
         self.shared.started.elapsed()
     }
 
-    /// The carrier for a lane that is polled by the connection `epoch`.
+    /// Returns what chooses between bytes and references for a lane, while the connection with the number `epoch`
+    /// fetches its frames.
     pub(in crate::peers) fn carrier<'a>(
         &'a self,
         lane: &'a OutLane,
@@ -388,6 +399,7 @@ impl Carrier for LaneCarrier<'_> {
 
         let len = range.end - range.start;
         self.source.shared.counters.streams.referred.fetch_add(len, Relaxed);
+        // The next `Trim` carries this count, so that the follower keeps the bytes until the reference has arrived.
         let is_odd_round = follower.references.count();
         let reference = Reference {
             ticket: follower.ticket,

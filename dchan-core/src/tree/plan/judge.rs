@@ -1,8 +1,16 @@
 //! Finds the edges of a tree that are stalled or slow, and decides which of their two nodes is at fault.
 //!
+//! An *edge* leads from a parent to a child that it feeds with the stream. The parent is the *origin*, which
+//! broadcasts, or another follower, a *relay*. The origin sees progress by the offset up to which each follower has
+//! *confirmed* the stream.
+//!
 //! No message has a deadline, because on a full uplink all are late and direct copies would only add to the load. An
 //! edge is judged by the *lag* instead: the bytes that the parent has confirmed and its child has not. Stalls are
-//! checked at each tick, and rates once in each *period*. Protocol rule 75 has the resulting times.
+//! checked at each tick, and rates once in each *period*, which lasts one `patience`: 750 ms by default, or 24 ticks.
+//! Protocol rule 75 has the resulting times.
+//!
+//! The remedies last for a while. A *demoted* node relays nothing. An *orphaned* node is also fed by the origin. In a
+//! *flat* plan the origin feeds all followers. An *evicted* node leaves the stream, and its lanes send it the bytes.
 
 use std::time::Duration;
 
@@ -33,7 +41,7 @@ const PROBATION: u32 = 8;
 pub(crate) struct StreamState {
     /// The offset up to which the followers can get the stream.
     pub(crate) head: u64,
-    /// More bytes wait for the window.
+    /// The window is full: the stream cannot grow until the slowest follower confirms more.
     pub(crate) is_held_up: bool,
     /// What one of the origin's connections can carry, in bytes per second.
     pub(crate) rate: u64,
@@ -43,7 +51,7 @@ pub(crate) struct StreamState {
 #[derive(Debug, Default)]
 pub(super) struct Period {
     began: Duration,
-    /// The floor of the plan when the period began.
+    /// The offset that all followers had confirmed when the period began.
     floor: u64,
     last_tick: Duration,
 }
@@ -66,9 +74,10 @@ struct Edge {
 pub(super) struct Progress {
     /// The offset that the follower had confirmed at the last tick.
     at_last_tick: u64,
-    /// When the follower last advanced, or had all that its parent has.
+    /// When the follower last advanced, or had all that its parent has. A stall of its edge is timed from here.
     fed_at: Duration,
-    /// When the follower last advanced, or had the whole stream.
+    /// When the follower last advanced, or had the whole stream. Starvation is timed from here, which also covers a
+    /// parent that gets nothing itself.
     served_at: Duration,
     /// When the follower got its parent.
     moved_at: Duration,
@@ -80,7 +89,8 @@ pub(super) struct Progress {
     parent_blamed_for_slowness: bool,
     /// The offset that the follower had confirmed when the period began.
     at_period_start: u64,
-    /// The follower's least lag in this period.
+    /// The follower's least lag in this period. `u64::MAX` until the period's first tick, and 0 if the period must not
+    /// count.
     least_lag: u64,
     /// The follower was behind its parent throughout the last period.
     was_behind: bool,
@@ -235,8 +245,9 @@ impl Plan {
         }
     }
 
-    /// Bounds the wait of a follower if many edges fail at once, as on a network where only the origin reaches all nodes.
-    /// Returns the evictions of the followers that get nothing even from the origin.
+    /// Orphans the followers that have got nothing for `STARVED_AFTER`. That bounds their wait if many edges fail at
+    /// once, as on a network where only the origin reaches all nodes. Returns the evictions of the followers that get
+    /// nothing even from the origin.
     fn rescue_starved(&mut self, now: Duration) -> Vec<Event> {
         let limit = STARVED_AFTER * self.rules.patience;
         let mut orphans = Vec::new();
@@ -308,7 +319,7 @@ impl Plan {
             progress.least_lag = u64::MAX;
         }
 
-        // The rate rises at once, and falls by at most half in a period.
+        // The window is computed from this rate, which rises at once, and falls by at most half in a period.
         let floor = self.floor().unwrap_or(0);
         let floor_rate = (floor.saturating_sub(self.period.floor) as f64 / seconds) as u64;
         self.floor_rate = floor_rate.max(self.floor_rate / 2);

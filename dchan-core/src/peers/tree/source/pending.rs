@@ -1,4 +1,8 @@
 //! The pieces of a channel's broadcasts that are neither in its stream nor sent directly yet.
+//!
+//! A *piece* is a buffer that all lanes share, with several small broadcasts, one medium one, or a chunk of a large
+//! one. Pieces are numbered in order. An *open* piece can still grow, and a *sealed* one cannot. Each lane holds
+//! *slices* of them, which keep them alive.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,12 @@
 //! The task that runs while a source has a stream: it admits, judges, arranges and dismisses the followers.
+//!
+//! - A *follower* is a node that gets the stream of broadcasts once, so that the lanes to it only refer to those bytes.
+//!   In `Mode::Star` this node feeds each follower, in `Mode::Tree` they feed each other, and `Mode::Direct` has no
+//!   stream.
+//! - The *head* is the end of the stream, and the *floor* is the offset that all followers have confirmed. The head
+//!   stays at most one *window* above the floor, and further broadcasts wait as *pending* pieces.
+//! - The *plan* says who feeds whom, and a *survey* is a snapshot of the router's lanes, by node.
+//! - `is_eager` is a setting for tests, with which every broadcast is worth a stream.
 
 use std::{
     collections::BTreeMap,
@@ -52,7 +60,7 @@ impl Source {
         loop {
             let is_check_due = self.update(|state| {
                 self.arrange(state);
-                self.release(state);
+                self.trim_and_release(state);
                 state.is_trim_due() || Instant::now() >= next_tick
             });
 
@@ -89,7 +97,8 @@ impl Source {
         let mode = state.demand.update(&load, now);
         self.dismiss_followers(state, survey);
 
-        // The plan finds the edges that are stalled or slow (protocol rule 75).
+        // The plan finds the followers that get the stream too slowly or not at all, and blames them or their parents
+        // (protocol rule 75).
         let is_held_up = head >= floor + state.plan.window();
         let stream = StreamState { head, is_held_up, rate: load.rate() };
         for event in state.plan.judge(stream, now) {
@@ -100,7 +109,7 @@ impl Source {
         self.admit_followers(state, survey);
         state.is_unarranged = true;
         self.arrange(state);
-        self.release(state);
+        self.trim_and_release(state);
         state.checked_floor = state.plan.floor().unwrap_or(head);
 
         if mode == Mode::Direct {
@@ -120,7 +129,8 @@ impl Source {
 
         let mut lowest = floor;
         for (node, follower) in &mut state.followers {
-            // Any other follower may become its child, and then needs the stream from the floor on.
+            // Nothing above the floor is dropped: any other follower may become this one's child, and needs the stream
+            // from there on. Below the floor, what its lanes have yet to refer to is kept, back to `oldest_kept`.
             let kept_from = follower.references.kept_from();
             let lanes_need = survey.nodes.get(node).map_or(floor, |surveyed| surveyed.needs);
             let below = lanes_need.clamp(oldest_kept, floor).max(kept_from);
@@ -141,7 +151,8 @@ impl Source {
         let mut exits = Vec::new();
         for (node, follower) in &state.followers {
             let surveyed = survey.nodes.get(node);
-            let Some(surveyed) = surveyed.filter(|surveyed| self.is_wanted(state, surveyed.lanes))
+            let Some(surveyed) =
+                surveyed.filter(|surveyed| self.should_follow(state, surveyed.lanes))
             else {
                 exits.push((*node, Exit::Unneeded));
                 continue;
@@ -164,7 +175,7 @@ impl Source {
         let mut admitted = Vec::new();
         for (node, surveyed) in &survey.nodes {
             if !state.followers.contains_key(node)
-                && self.is_wanted(state, surveyed.lanes)
+                && self.should_follow(state, surveyed.lanes)
                 && state.plan.admits(*node, self.now())
                 && let Some(outbox) = &surveyed.outbox
             {
@@ -181,8 +192,9 @@ impl Source {
         }
     }
 
-    /// Whether a node with so many lanes should follow the stream.
-    fn is_wanted(&self, state: &State, lanes: usize) -> bool {
+    /// Whether a node with so many lanes should follow the stream. A star saves nothing for a node with one lane, which
+    /// gets the bytes once in either case.
+    fn should_follow(&self, state: &State, lanes: usize) -> bool {
         match state.demand.mode() {
             Mode::Direct => false,
             Mode::Star => lanes > 1 || self.rules.is_eager,
