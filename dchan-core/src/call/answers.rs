@@ -50,10 +50,12 @@ impl AnswerReceiver {
             match inbox.next(Some(&waker)) {
                 Next::Batch(batch) => {
                     let volume = Volume::new(batch.count, batch.bytes);
-                    // The inbox refuses the delivery if it has handed the batch back to its sender.
+                    // This announces all messages of the batch at once. The inbox refuses the delivery if the node has
+                    // stopped, and it has handed the batch back to its sender.
                     let may_deliver = inbox.begin_delivery(volume.messages);
                     if may_deliver {
                         deliver(&calls, batch);
+                        // The next call of `next` settles these messages, which frees their credit.
                         inbox.advance(volume);
                     }
                 }

@@ -132,8 +132,10 @@ impl<'a> OpenRequest<'a> {
         settings: &'a CallSettings,
         rejects: RejectsType,
     ) -> Self {
+        // The receipt tells the call if its request has failed. Success shows in the answer, so the server may delay
+        // its acknowledgement.
         let receipt = Arc::new(ReceiptCell::with_delayed_ack());
-        let waiting = calls.wait(settings.deadline, rejects);
+        let waiting = calls.register(settings.deadline, rejects);
         Self { calls, router, settings, waiting, receipt, sent: None }
     }
 
@@ -150,8 +152,8 @@ impl<'a> OpenRequest<'a> {
         self.sent = None;
     }
 
-    /// Cancels an unanswered call by withdrawing the request or by telling the server to stop the handler. Does neither
-    /// if the handler is allowed to finish.
+    /// Cancels an unanswered call by withdrawing the request, which works until it has left this process, or else by
+    /// telling the server to stop the handler. Does neither if the handler is allowed to finish.
     ///
     /// Returns whether a handler may have started or may still start. Does nothing and returns `false` if the call has
     /// already ended or no lane accepted its request.

@@ -2,7 +2,10 @@
 //!
 //! Senders that travel in messages are tracked here too, because their notifications use the receiver for answers. A
 //! *passed* sender is one in a message. Its process holds a *kept* sender of the same channel until the passed one has
-//! arrived (protocol rule 38).
+//! arrived, so that a private channel does not end while its last sender travels (protocol rule 38).
+//!
+//! A process is named by its `Boot` id. It has one receiver for answers, and a second one for the answers of those node
+//! services whose `SizeLimit` is `Large`.
 
 use std::{
     any::{Any, TypeId},
@@ -42,7 +45,7 @@ const ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 8 << 20 };
 /// The calls of a node.
 pub(crate) struct Calls {
     pub(super) peers: Arc<Peers>,
-    /// The number of the next call or kept sender.
+    /// The number of the next request or kept sender. Each retry or hedge of a call has a number of its own.
     next_id: AtomicU64,
     pub(super) waiting: Arc<WaitingCalls>,
     pub(super) running: Arc<Running>,
@@ -61,7 +64,8 @@ pub(crate) struct Calls {
 /// A sender that is kept alive because another sender of its channel is in transit in a message.
 struct KeptSender {
     sender: Arc<dyn Send + Sync>,
-    /// Whether the message, with the sender in it, can still be redelivered because its outcome is not yet known.
+    /// Whether the message, with the sender in it, can still be redelivered because its outcome is not yet known. Its
+    /// next receiver would decode the sender again, so one arrival is not enough.
     may_come_again: bool,
     /// Whether the passed sender has arrived in the receiving process.
     has_arrived: bool,
@@ -202,9 +206,9 @@ impl Calls {
 
     // ---- calls of this process ----
 
-    /// Registers a new call, whose answer can then arrive until `deadline`. The caller sends the request. `rejects`
+    /// Registers a new request, whose answer can then arrive until `deadline`. The caller sends the request. `rejects`
     /// checks whether the type of an answer is incompatible with the client's.
-    pub(super) fn wait(&self, deadline: Instant, rejects: RejectsType) -> Waiting {
+    pub(super) fn register(&self, deadline: Instant, rejects: RejectsType) -> Waiting {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.waiting.add(id, deadline, rejects)
     }
@@ -432,13 +436,13 @@ impl Calls {
             biased;
             assigned = router.assign_in_line(message) => assigned,
             () = router.wait_until_no_lane_is_left() => Err(Unassigned::Closed),
-            () = self.waiter_gone(node, process, deadline) => Err(Unassigned::Closed),
+            () = self.wait_until_gone(node, process, deadline) => Err(Unassigned::Closed),
         }
     }
 
     /// Waits until a process no longer waits for a response: at `deadline`, or when the process is
     /// [lost](Peers::has_lost). Without a deadline, it is enough that the process is [presumed gone](Peers::may_live).
-    async fn waiter_gone(&self, node: NodeId, process: Boot, deadline: Option<Instant>) {
+    async fn wait_until_gone(&self, node: NodeId, process: Boot, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
             return self.peers.wait_until_presumed_gone(node, process).await;
         };

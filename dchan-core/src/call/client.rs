@@ -1,4 +1,8 @@
 //! The client side of a call: sends a request to a server, and retries or hedges it if the caller has allowed that.
+//!
+//! A *retry* follows a request that has failed. A *hedge* goes to a second server while the first one is still working.
+//! Each request passes through `Service::ask`, which writes the server that has accepted it into its argument
+//! `accepted_by`. A caller that does not need to know passes `&Mutex::default()`.
 
 use std::{fmt, future::ready, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -326,7 +330,8 @@ where
 
         let answer = self.answer_to(&mut call).await;
 
-        // Update the server's circuit breaker. An error that is not the server's fault counts neither way.
+        // Update the server's circuit breaker, which makes the router avoid a server that keeps failing. An error that
+        // is not the server's fault counts neither way.
         let has_failed = answer.as_ref().is_err_and(CallError::is_fault_of_server);
         if answer.is_ok() || has_failed {
             router.on_call_ended(&call.receipt, has_failed);
@@ -382,7 +387,7 @@ where
         let waited = tokio::select! {
             biased;
             waited = timeout_at(settings.deadline, router.assign_to_in_line(destination, message)) => waited,
-            () = self.without_servers() => return Err(self.no_server()),
+            () = self.wait_until_no_server() => return Err(self.no_server()),
         };
 
         match waited {
@@ -393,7 +398,7 @@ where
 
     /// Waits until two consecutive checks, `times.suspect` apart, find no server. One check is not enough, because the
     /// view may lag and a lone server may be restarting.
-    async fn without_servers(&self) {
+    async fn wait_until_no_server(&self) {
         let router = self.sender.router();
         let interval = self.calls.peers.shared.config.times.suspect;
 

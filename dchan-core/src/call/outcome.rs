@@ -72,11 +72,13 @@ where
             Outcome::NoReceiver => self.no_server(),
             Outcome::Unknown => CallError::ServerLost,
             Outcome::Undecodable => CallError::WrongRequest,
+            // A server reports a request as done even if its handler has panicked. The job fails if the server drops
+            // it, as it does when its node stops.
             Outcome::Failed => CallError::ServerStopped,
             Outcome::Taken => {
                 // The answer is in flight, and will arrive unless the server's process dies first.
                 if let Some(target) = receipt.target() {
-                    in_runtime(self.runtime(), Box::pin(self.server_gone(target))).await;
+                    in_runtime(self.runtime(), Box::pin(self.wait_until_gone(target))).await;
                 }
                 CallError::ServerLost
             }
@@ -85,7 +87,7 @@ where
 
     /// Waits until the process of a server has exited or its host refuses connections. In the latter case the process
     /// may still be running, so only idempotent calls can be retried (protocol rule 3).
-    async fn server_gone(&self, Target { node, receiver }: Target) {
+    async fn wait_until_gone(&self, Target { node, receiver }: Target) {
         self.calls.peers.wait_until_presumed_gone(node, receiver.boot).await;
     }
 }

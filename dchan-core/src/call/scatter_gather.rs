@@ -139,7 +139,8 @@ impl<Resp: Send + 'static> Answers<Resp> {
     }
 
     /// Waits for `needed` answers. Fails immediately if `needed` is 0, or if this node knows of more than `max_servers`
-    /// servers, the number for which `needed` was computed.
+    /// servers, the number for which `needed` was computed. That is `usize::MAX` if `needed` does not depend on the
+    /// number of servers.
     async fn gather(
         mut self,
         needed: usize,

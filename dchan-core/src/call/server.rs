@@ -192,6 +192,7 @@ impl<F> Dispatcher<F> {
         let handling =
             Handling { calls: calls.clone(), call, caller, began, deadline, spawn_policy, times };
 
+        // The job occupies a slot of the server until the answer is sent. It is done even without an answer.
         let answering = async move {
             let handled = match handler_future {
                 Ok(future) => handling.run(future).await,

@@ -48,7 +48,8 @@ struct WaitingCall {
     end: oneshot::Sender<End>,
 }
 
-/// Checks whether a call must reject an answer because the server's type is incompatible with the client's.
+/// Checks whether a call must reject an answer because the server's type is incompatible with the client's. This is
+/// `rejects` for the type of the client, which the table does not know.
 pub(super) type RejectsType = fn(&UnverifiedType<'_>) -> bool;
 
 /// An answer whose type has not been checked yet.

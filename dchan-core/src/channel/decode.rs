@@ -2,6 +2,10 @@
 //!
 //! A *record* is a small, encoded message from another node. A *value* comes from a sender in this process, and is not
 //! encoded. Here, a `slot` is the variable that a message is decoded into.
+//!
+//! A sending node *announces* the type of its messages. That type *fits*, or is compatible, once a message has shown
+//! that postcard alone decodes it correctly. Until then, the `AnnouncedType` checks or converts each message. `host` is
+//! the node, which opens any `Sender` inside a message.
 
 use std::{
     any::{Any, TypeId},
@@ -187,8 +191,8 @@ impl DecodedBatch {
         }
     }
 
-    /// Returns the next message if the batch holds records of a compatible type. Returns `None` for other batches, at the
-    /// end of the batch, and for a broadcast copy with metadata.
+    /// Returns the next message if the batch holds records of a compatible type. Returns `None` for other batches, at
+    /// the end of the batch, and for a broadcast copy with metadata.
     #[inline]
     pub(super) fn next_record(&mut self) -> Option<NextRecord<'_>> {
         let Items::Records(records) = &mut self.items else {
@@ -196,7 +200,8 @@ impl DecodedBatch {
         };
         let (flags, len) = records.peek()?;
 
-        // The metadata of a copy may have its mark, which `NextRecord::decode` would skip.
+        // The metadata of a broadcast copy may have its sequence number, from which the receiver detects missed
+        // broadcasts. `NextRecord::decode` would skip that.
         if flags.has(Flags::HEADERS) && flags.is_copy() {
             return None;
         }
@@ -357,6 +362,7 @@ impl DecodedBatch {
             Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => {
                 Body::Values(queue)
             }
+            // The only message was removed, so the rest is empty.
             Items::Single(_) => Body::Records(Records::default()),
         };
 
@@ -373,7 +379,8 @@ impl DecodedBatch {
 }
 
 impl NextRecord<'_> {
-    /// Removes and decodes the message. If `headers` is `Some`, its headers are stored there. Otherwise they are skipped.
+    /// Removes and decodes the message. If `headers` is `Some`, its headers are stored there. Otherwise they are
+    /// skipped.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn decode(
         self,

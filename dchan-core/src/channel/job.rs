@@ -2,6 +2,15 @@
 //!
 //! Each job is settled exactly once, as done or with a *nack*: the reason why it was not finished. A sender in this
 //! process has kept no copy of the message, so a nack returns the message to it.
+//!
+//! The nack decides what the sender does next:
+//!
+//! - `Returned` and `Undecodable` use no attempt.
+//! - `Failed` uses one, and `Later` also names the delay before the next, in milliseconds.
+//! - `Refused` allows no further attempt.
+//!
+//! Two fixed texts change the meaning of `Later`: with `SNOOZED` it uses no attempt, and with `INTERRUPTED` only a last
+//! one.
 
 use std::{
     fmt,
@@ -207,7 +216,8 @@ impl<T: Send + 'static> Job<T> {
     ///
     /// This method is cancel safe.
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<T> {
-        // Only the jobs of replicated queues have a fence. A cancellation names their loan, by its id and its stamp.
+        // Only the jobs of replicated queues have a fence, which is the token of their leader. A cancellation names one
+        // loan (one hand-out of a job to a worker), by the job's id and the loan's stamp.
         let stamp = match &self.meta {
             Some(meta) if meta.fence.is_some() => meta.queued.stamp(),
             _ => None,
@@ -453,6 +463,8 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
             }
         };
 
+        // A job that comes from a queue or from another worker carries its id. Any other has the id that is derived
+        // from its lane and its number there.
         let job_id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
         let value = match decoded.and(value.ok_or(DecodeError::Value)) {
             Ok(value) => value,

@@ -106,10 +106,13 @@ impl<T> Serialize for Sender<T> {
         // Only a private channel closes when it has no senders, so other channels need no kept sender.
         let mut number = NONE_KEPT;
         if let Some(receiver) = receiver {
+            // Each receiver of a broadcast reports an arrival of its own, so they cannot share one encoding.
             router::on_private_sender();
             // A value is also encoded to measure or describe it. No sender is in transit then.
             if router::is_sending() {
                 let (kept, passed) = host.keep_sender(receiver, self.keep_open());
+                // This attaches `passed` to the message that is being encoded, so that it learns the outcome and can
+                // release the kept sender.
                 router::pass(passed);
                 number = kept;
             }

@@ -240,6 +240,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     ///
     /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv(&mut self) -> Result<Option<T>, RecvError> {
+        // After catching up with a sender in this process, let that sender build up a batch.
         if self.raw.take_yield() {
             yield_now().await;
         }

@@ -3,6 +3,13 @@
 //! A message is *accepted* once the router has *assigned* it to a lane. A message that no lane can ever take, because
 //! it cannot be encoded or is too large, has a *fault*. A *tap* observes the channel, and gets a copy of each accepted
 //! message (protocol rule 44).
+//!
+//! *Credit* is how much a lane's receiver allows it to send. A sender that finds no lane with credit waits *in line*,
+//! first come, first served. `must_yield` is `true` once this thread has sent so much that the tasks which write to
+//! connections should get a turn.
+//!
+//! The router borrows each message as an `Outgoing`. A lane within this process moves the value out of it, while a lane
+//! to another process encodes the value and leaves it there. An error returns the value to the application.
 
 mod broadcast;
 mod failures;
@@ -359,7 +366,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
                 self.router.send_to_taps(tap_copy);
                 Ok(())
             }
-            Err(why) => self.try_send_result(message, why),
+            Err(why) => self.try_send_error(message, why),
         };
 
         span.end(sent.as_ref().err().map(TrySendError::kind));
@@ -384,14 +391,15 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         let mut message = Outgoing::new(value, self.flags, None);
         self.compute_key(&mut message);
 
-        // Waiting for a permit would not do: it holds no slot of a worker, so a later broadcast could overtake its
-        // message. The timer is created inside the future, where it finds a runtime even if the caller is in none.
+        // A timeout around `send` would drop the message, which the error must return. One around `reserve` would not
+        // do either: a permit holds no slot of a worker, so a later broadcast could overtake its message. The timer is
+        // created inside the future, where it finds a runtime even if the caller is in none.
         let routing = async { timeout(time, route(self.router(), &mut message, None)).await };
         let is_accepted = in_runtime(self.host().runtime(), pin!(routing)).await;
 
         match is_accepted {
             Ok(true) => Ok(()),
-            Ok(false) => self.send_result(message).map_err(SendTimeoutError::Never),
+            Ok(false) => self.send_error(message).map_err(SendTimeoutError::Never),
             Err(_elapsed) => match message.value {
                 Some(value) => Err(SendTimeoutError::Timeout(value)),
                 // Only a lane in this process takes the value, so the message was accepted.
@@ -497,7 +505,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             self.router.send_to_taps(tap_copy);
         }
 
-        let sent = assigned.or_else(|why| self.try_send_result(message, why));
+        let sent = assigned.or_else(|why| self.try_send_error(message, why));
         span.end(sent.as_ref().err().map(TrySendError::kind));
         sent
     }
@@ -537,7 +545,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             }
 
             let is_accepted = route(router, &mut message, refusal).await;
-            if is_accepted { Ok(()) } else { self.send_result(message) }
+            if is_accepted { Ok(()) } else { self.send_error(message) }
         }
     }
 
@@ -569,7 +577,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// Converts a message that no lane accepted into an error. Do not call this for an accepted message: a message that
     /// was sent to another process still has its value, too.
     #[cold]
-    fn send_result(&self, message: Outgoing<Option<T>>) -> Result<(), SendError<T>> {
+    fn send_error(&self, message: Outgoing<Option<T>>) -> Result<(), SendError<T>> {
         match message.value {
             None => Ok(()),
             Some(value) => Err(error_for(value, message.fault)),
@@ -578,13 +586,13 @@ impl<T: Serialize + Send + 'static> Sender<T> {
 
     /// Builds the result of a non-blocking send. `why` is the reason why no lane accepted the message.
     #[cold]
-    fn try_send_result(
+    fn try_send_error(
         &self,
         message: Outgoing<Option<T>>,
         why: Unassigned,
     ) -> Result<(), TrySendError<T>> {
         if why != Unassigned::Full || self.is_closed() {
-            return self.send_result(message).map_err(TrySendError::Never);
+            return self.send_error(message).map_err(TrySendError::Never);
         }
 
         match message.value {

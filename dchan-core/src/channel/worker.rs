@@ -168,13 +168,16 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
             return Poll::Pending;
         }
         budget.made_progress();
+        // The application may block its thread with these jobs, so the watchdog for blocked threads must be alert.
         on_delivery();
 
-        // A job that counts as taken already must begin at once.
+        // A job from a node of release 0.1 may be acknowledged already. It cannot go back to its sender, so it must
+        // begin at once.
         let may_wait = self.ready.front().is_some_and(|job| !job.is_taken);
         if self.max_ready == 1 && may_wait {
             // The job may block this thread, so first yield to the tasks that were woken here, such as the writer of a
-            // connection. Other threads cannot steal the most recently woken task from tokio's LIFO slot.
+            // connection. Other threads cannot steal the most recently woken task from tokio's LIFO slot. The job stays
+            // in `ready` for the next poll.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

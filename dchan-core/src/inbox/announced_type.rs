@@ -4,6 +4,8 @@
 //! A *schema* describes the sender's type, so that a message can be converted to the receiver's. An older node sends a
 //! *trace* instead: the serde calls of one message, which only show whether the types differ. A type *fits* if postcard
 //! alone decodes its messages correctly. Its fields are *renamed* if they match only by their position.
+//!
+//! A `slot` is the empty variable, of the receiver's type, that a message is decoded into. A `message` is its encoding.
 
 use std::{
     any::TypeId,
@@ -137,7 +139,8 @@ struct Counted {
 
 impl AnnouncedTypes {
     /// Handles an announcement, which holds until the next one of the lane. `create` makes the type from its trace, if
-    /// the announcement has one. Otherwise its number refers to a type that was announced before, or to none.
+    /// the announcement has one. Otherwise its number refers to a type that was announced before, or to none. A lane
+    /// numbers its types 1, 2, 3 and so on, and a new type with a number that leaves a gap is ignored.
     pub(super) fn on_announced(
         &mut self,
         message_type: &MessageType,
@@ -291,19 +294,19 @@ impl AnnouncedType {
         envelope
     }
 
-    /// Decodes a message into `slot`. Returns a description of the renamed fields, if there are any. `receiver`
+    /// Decodes a message into `slot`. Returns a description of the renamed fields, if there are any. `type_key`
     /// identifies the type of `slot`: see [`ReceivedType::decode_as`].
     fn read(
         &self,
         slot: &mut dyn DecodeSlot,
         message: &[u8],
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Option<String>, DecodeError> {
         let renamed = match &self.described {
-            DescribedBy::Schema(schema) => return schema.decode(slot, message, receiver, matching),
+            DescribedBy::Schema(schema) => return schema.decode(slot, message, type_key, matching),
             DescribedBy::Message(last) => {
-                return Ok(last.decode(slot, message, receiver, matching)?);
+                return Ok(last.decode(slot, message, type_key, matching)?);
             }
             DescribedBy::Trace(traced) => traced.renamed()?,
             DescribedBy::Nothing => Some(NO_SCHEMA.into()),
@@ -323,8 +326,9 @@ impl AnnouncedType {
         }
     }
 
-    /// Whether the answer `message` has another type than `T`, according to its trace. Logs that when it is found, as no
-    /// receiver counts and logs answers.
+    /// Whether the answer `message` has another type than `T`, according to its trace. Logs that when it is found, as
+    /// no receiver counts and logs answers. Always `false` for a type with a schema, which is checked when it is
+    /// decoded.
     pub(crate) fn rejects<T: DeserializeOwned>(&self, number: u64, message: &[u8]) -> bool {
         let DescribedBy::Trace(traced) = &self.described else {
             return false;
@@ -376,7 +380,7 @@ impl SchemaType {
         &self,
         slot: &mut dyn DecodeSlot,
         message: &[u8],
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Option<String>, DecodeError> {
         if self.is_dropped.load(Ordering::Relaxed) {
@@ -387,7 +391,7 @@ impl SchemaType {
             return Err(DecodeError::Type(why));
         }
 
-        Ok(slot.decode_as(&self.received, message, receiver, matching)?)
+        Ok(slot.decode_as(&self.received, message, type_key, matching)?)
     }
 }
 
@@ -397,7 +401,7 @@ impl LastType {
         &self,
         slot: &mut dyn DecodeSlot,
         message: &[u8],
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Option<String>, Misfit> {
         let (announced, message) = split_described(message)?;
@@ -408,7 +412,7 @@ impl LastType {
             None => self.replace(InlineSchema::new(announced)?),
         };
 
-        slot.decode_as(&cached.schema.received, message, receiver, matching)
+        slot.decode_as(&cached.schema.received, message, type_key, matching)
     }
 
     /// Caches a schema instead of the previous one, and returns it. If the schemas of this process would exceed their
@@ -429,7 +433,8 @@ impl From<Misfit> for DecodeError {
     }
 }
 
-/// Records and logs the fields of a message that were matched by their position, if any were. `peer` is the sending node.
+/// Records and logs the fields of a message that were matched by their position, if any were. `peer` is the sending
+/// node.
 pub(crate) fn report_renamed(
     renamed: Option<String>,
     namespace: &Namespace,

@@ -2,6 +2,9 @@
 //!
 //! A lane is opened in `lanes`, and gets its credit in `credit`. Its messages are stored in `arrive`, and leave through
 //! `take`, or through `work` if the receiver is a worker. `close` hands back the messages that are left.
+//!
+//! An `Epoch` is the number of a connection to a sending node. A lane outlives connections, and is *attached* to at
+//! most one of them. A *slot* is the credit for one job at a worker.
 
 mod activity;
 mod arrive;
@@ -47,7 +50,7 @@ pub(crate) struct Core {
     spare: Option<Box<dyn ErasedQueue>>,
     current: Option<CurrentBatch>,
     /// How many messages of the receiver's batch were settled when the inbox handed the others back. The receiver must
-    /// return exactly these to the application. A second hand-back finds no current batch, and leaves this number.
+    /// deliver exactly these to the application. A second hand-back finds no current batch, and leaves this number.
     settled_at_hand_back: Option<u64>,
     state: State,
     /// The size limit of a message in bytes, without the header entries that its sending node adds.
@@ -57,6 +60,7 @@ pub(crate) struct Core {
     report_lost: bool,
     /// Lost nodes that have not been reported to the receiver yet.
     lost: VecDeque<NodeId>,
+    /// Decides when the receiver closes because its senders have finished.
     senders: done::Senders,
 
     /// Lanes whose acknowledgement is [scheduled](Self::ack_soon).
@@ -75,7 +79,8 @@ pub(crate) struct Core {
 
     /// The receiver is a worker: see [`work`].
     is_worker: bool,
-    /// The number of jobs that the worker held in excess of its slots when credit was last distributed.
+    /// The number of jobs that the worker held in excess of its slots when credit was last distributed. When that
+    /// number falls, a job has got its slot, and the worker is woken.
     last_excess: u64,
     /// Broadcasts do not wait for this receiver.
     may_miss: bool,
@@ -85,6 +90,7 @@ pub(crate) struct Core {
     answers_calls: bool,
     /// How many jobs wait for the node to stop: see [`stop_within_job`](Self::stop_within_job).
     stopping_jobs: u64,
+    /// Finished jobs that do not count for their sending nodes, for example because another worker was faster.
     uncounted: work::Uncounted,
     activity: activity::Activity,
     /// Remembers the outcomes of jobs that durable queues store. `None` for plain receivers and node services.
@@ -94,10 +100,12 @@ pub(crate) struct Core {
 /// The receiving end of a lane.
 struct InLane {
     source: Source,
+    /// Counts the messages that have arrived and those that are settled, and knows the lane's connection.
     inbound: Inbound,
     /// No more messages arrive: the sending node has sent `Fin`, or is lost.
     ended: bool,
-    /// The sending node may ask how the lane ended, so it gets `Closed` when the lane is removed.
+    /// The sending node may still need to know how many of its messages were settled, so it gets `Closed` with that
+    /// number when the lane is removed.
     expects_closed: bool,
     work: work::Work,
     types: AnnouncedTypes,
@@ -191,8 +199,8 @@ impl Effect {
     }
 }
 
-/// Returns the maximum size of a message including the sending node's entries, given the limit `max` for its value and
-/// headers.
+/// Returns the maximum size of a message in a frame, given the limit `max` for its value and the application's headers.
+/// The sending node adds header entries of its own, such as the id of a job, which do not count against that limit.
 fn with_node_entries(max: u64) -> u64 {
     max.saturating_add(HeaderBlock::NODE as u64)
 }

@@ -1,5 +1,9 @@
-//! The fence of a process, which keeps its workers from beginning the jobs of a deposed leader (fencing tokens, protocol
-//! rule 59).
+//! The fence of a process, which keeps its workers from beginning the jobs of a deposed leader (fencing tokens,
+//! protocol rule 59).
+//!
+//! Each leader of the replicated queues has a *fence*: a number that is higher than those of all earlier leaders. A job
+//! carries the fence of the leader that has *lent* it, which means handed it to a worker for one attempt. The fence of
+//! a process is the highest one that it has seen, and a job *passes* unless its own is lower.
 //!
 //! A job passes the fence while it leaves its inbox, under the lock of that inbox. A new leader first raises the fence,
 //! and then looks into the inboxes. So it finds each job that has passed, and no other job of an earlier leader passes.

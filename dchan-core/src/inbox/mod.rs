@@ -9,6 +9,10 @@
 //! - A *local* sender is one in this process. It keeps no copy of a message, so it must get back those that are not
 //!   taken. A sending node keeps its messages until they are acknowledged.
 //! - Each lane has an *account* in the receiver's flow control window, and is identified by its [`AccountId`].
+//! - A local sender passes its messages as *values*, which are not encoded. A *queue of values* is a list of them whose
+//!   Rust type is hidden (`ErasedQueue`).
+//! - *Credit* is how many messages and bytes a lane may still send. The window divides the buffer capacity into credit.
+//! - An *effect* is a notification of a sender, which is queued under the lock and sent after its release.
 
 mod announced_type;
 mod core;
@@ -78,9 +82,10 @@ pub(crate) struct Progress {
     /// Messages that were taken.
     messages: AtomicU64,
     bytes: AtomicU64,
-    /// Messages that were returned to the application, or are about to be: see [`Inbox::begin_delivery`].
-    returned: AtomicU64,
-    /// The node has stopped, and the inbox hands the messages beyond `returned` back to their senders.
+    /// Messages that the application has got, or is about to get: see [`Inbox::begin_delivery`]. They may not be taken
+    /// yet: with `settle_on_next`, that happens only at the next receive call.
+    delivered: AtomicU64,
+    /// The node has stopped, and the inbox hands the messages beyond `delivered` back to their senders.
     stopped: AtomicBool,
 }
 
@@ -261,7 +266,8 @@ impl Inbox {
         }
     }
 
-    /// Waits until all jobs that have arrived are settled, or the node has stopped.
+    /// Waits until all jobs that have arrived are settled, or the node has stopped. A stopping node removes the lanes,
+    /// and with them their counts of jobs.
     pub(crate) async fn wait_until_jobs_are_settled(&self) {
         self.wait_until(|core| core.has_finished_jobs()).await;
     }
@@ -302,8 +308,8 @@ impl Inbox {
     /// Hands all messages that the application did not get back to their senders, because the node stops. The receiver
     /// may be working through a batch on another thread.
     pub(crate) fn hand_back_all(&self) {
-        // This thread sets `stopped` and then reads `returned`, and `begin_delivery` does the reverse. So the receiver
-        // sees the flag, or this thread counts the message that the receiver is about to return.
+        // This thread sets `stopped` and then reads `delivered`, and `begin_delivery` does the reverse. So the receiver
+        // sees the flag, or this thread counts the message that the receiver is about to deliver.
         self.progress.stopped.store(true, Ordering::SeqCst);
 
         self.with(|core| {
@@ -313,26 +319,27 @@ impl Inbox {
                 return;
             }
 
-            let returned = self.progress.returned.load(Ordering::SeqCst);
+            // All messages that the application has got count as taken, so that no other receiver gets them too.
+            let delivered = self.progress.delivered.load(Ordering::SeqCst);
             let bytes = self.progress.bytes.load(Ordering::Acquire);
-            core.record_taken(Volume::new(returned, bytes), AckUrgency::None);
+            core.record_taken(Volume::new(delivered, bytes), AckUrgency::None);
             core.hand_back(None, State::Stopped);
         });
     }
 
-    /// Announces that the receiver is about to return a message to the application. `position` is that of the message
+    /// Announces that the receiver is about to deliver a message to the application. `position` is that of the message
     /// in its batch, from 1 on. Returns `false` if the receiver must not, because the message was handed back to its
     /// sender.
     #[inline]
     pub(crate) fn begin_delivery(&self, position: u64) -> bool {
-        self.progress.returned.store(position, Ordering::SeqCst);
-        !self.progress.stopped.load(Ordering::SeqCst) || self.may_return(position)
+        self.progress.delivered.store(position, Ordering::SeqCst);
+        !self.progress.stopped.load(Ordering::SeqCst) || self.may_deliver(position)
     }
 
-    /// Whether the receiver may return the message at `position` in its batch, although the node has stopped.
+    /// Whether the receiver may deliver the message at `position` in its batch, although the node has stopped.
     #[cold]
-    fn may_return(&self, position: u64) -> bool {
-        self.core.lock().may_return(position)
+    fn may_deliver(&self, position: u64) -> bool {
+        self.core.lock().may_deliver(position)
     }
 
     // ---- the receiver's side ----
@@ -403,7 +410,7 @@ impl Inbox {
     /// the previous batch to the new one.
     fn reset_progress(&self) {
         self.progress.set(Volume::default());
-        self.progress.returned.store(0, Ordering::SeqCst);
+        self.progress.delivered.store(0, Ordering::SeqCst);
     }
 
     /// Settles what the receiver has taken of its batch, and acknowledges the taken messages of all lanes. Called with

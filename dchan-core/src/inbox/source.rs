@@ -12,9 +12,9 @@ use crate::{
     wire::{Closed, Credit, Flags, NackReason, ReceiverKind, Report, Resumed},
 };
 
-/// Sends control messages about a lane to its sending node. `epoch` is the connection that the lane is attached to.
-/// Where a method takes the lane's last connection instead, the message may be sent on a newer connection, but never to
-/// another process of that node.
+/// Sends control messages about a lane to its sending node. `epoch` is the number of the connection that the lane is
+/// attached to. Where a method takes the lane's last connection instead, the message may be sent on a newer connection,
+/// but never to another process of that node.
 pub(crate) trait Upstream: Send + Sync {
     /// Announces the kind of a lane's receiver. Does nothing if the peer runs an earlier version, or before its first
     /// heartbeat on the connection.
@@ -32,8 +32,8 @@ pub(crate) trait Upstream: Send + Sync {
     fn reclaim(&self, epoch: Epoch, lane: LaneId);
     /// Asks the sending node to send no more messages. `epoch`: the last connection of the lane.
     fn stop(&self, epoch: Epoch, lane: LaneId);
-    /// Whether the sending node settles jobs by number. `None` if it has not announced its features in this connection
-    /// yet.
+    /// Whether the sending node settles jobs by number, which means that it understands reports with the outcomes of
+    /// single jobs. `None` if it has not announced its features in this connection yet.
     fn settles_by_number(&self, epoch: Epoch) -> Option<bool>;
     /// Reports the outcomes of jobs of a lane that is about to be removed.
     fn report(&self, epoch: Epoch, report: Report);

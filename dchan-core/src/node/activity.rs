@@ -91,6 +91,7 @@ pub fn detours(node: &Node) -> BTreeSet<NodeId> {
 pub fn slow_relays(node: &Node) -> Vec<(Namespace, NodeId)> {
     let mut slow = Vec::new();
     for router in node.inner().all_routers() {
+        // Only a router that has sent one broadcast to several lanes has a source, and so can have relays.
         let Some(source) = router.source() else {
             continue;
         };

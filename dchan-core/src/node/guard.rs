@@ -1,6 +1,15 @@
 //! The guard that keeps a node running, and through which senders and receivers reach their node.
 //!
-//! It also opens private channels, and follows their senders as they travel in messages (protocol rules 37 and 38).
+//! It also opens private channels, and follows their senders as they travel in messages (protocol rules 37 and 38). A
+//! private channel ends when its receiver has no lane left. A sender inside a message, a *passed* sender, has no lane,
+//! so the channel would end while its last sender travels. To prevent that:
+//!
+//! 1. The process that sends the message, the *origin*, keeps a sender of the same channel as a stand-in: the *kept*
+//!    sender (`keep_sender`).
+//! 2. The process that decodes the message opens its own lane to the channel's receiver. Once the receiver has
+//!    answered, it reports the *arrival* to the origin (`open_passed`).
+//! 3. The origin drops the kept sender. If no arrival is reported, it first tells the receiver that a sender was lost
+//!    (`SenderInTransit`).
 
 use std::{
     fmt,
@@ -156,21 +165,24 @@ impl HostNode for NodeGuard {
         (id, Arc::new(in_transit))
     }
 
-    /// Opens a sender that arrived in a message, and returns its router, or `None` if this node is shutting down. Once
-    /// the receiver has responded or is gone, reports the arrival to the originating process, which keeps a sender of
-    /// its own open until then (protocol rule 38).
+    /// Opens a sender that arrived in a message, and returns its router, or `None` if this node is shutting down. For a
+    /// private channel, a task then reports the arrival to the origin, once the receiver has answered or is gone.
     fn open_passed(&self, sender: &PassedSender) -> Option<Arc<Router>> {
         let inner = &self.inner;
         let router = inner.acquire_router(sender.channel.clone()).ok()?;
+        // The receiver of a private channel is not in the view, so the sender names it.
         if let Some((receiver, node)) = sender.receiver {
             inner.connect(&router, receiver, node);
         }
 
+        // `keeper` names the origin, and the number of the sender that it keeps as a stand-in, so that the channel does
+        // not end while its last sender travels. The number 0 means that none is kept, as for a named channel.
         let keeper = sender.keeper;
         let is_sender_kept = keeper.number > 0;
         if is_sender_kept {
-            // The router is held until the receiver has answered, even if the application drops the sender at once.
-            // Only then does the receiver know of this node, so that the other process can drop its kept sender.
+            // The origin may drop its kept sender only when the receiver knows of this node's lane, which the answer
+            // proves. Before that, the receiver would be left without lanes, and end the channel. The task holds the
+            // router like a second sender, so the lane stays even if the application drops its sender at once.
             router.hold();
             let inner = inner.clone();
             let router = router.clone();
@@ -254,6 +266,8 @@ struct SenderInTransit {
 
 impl Passed for SenderInTransit {
     fn may_come_again(&self) {
+        // Another receiver may get the message after the first, and decode the sender again. So the first arrival must
+        // not release the kept sender.
         self.inner.calls.keep_until_outcome(self.id);
     }
 

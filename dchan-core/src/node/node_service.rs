@@ -1,6 +1,10 @@
 //! Internal services that are addressed to one specific node.
 //!
 //! They are not listed in the membership view, so they add no load to the cluster. Other nodes call them by node id.
+//!
+//! A service has a number, from which a caller derives its channel and its receiver id, together with the boot id of
+//! the process. The caller's channel has a single lane, and *ends* with that lane: if the process does not know the
+//! receiver, or is gone or unreachable for too long. `why_channel_ended` tells these cases apart.
 
 use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -115,7 +119,7 @@ impl Node {
         let answer = tokio::select! {
             biased;
             answer = inner.call_node(to, process, &client, request, within) => answer,
-            () = inner.silent_for(to, silence) => Err(CallError::TimedOut { within: silence }),
+            () = inner.wait_until_silent(to, silence) => Err(CallError::TimedOut { within: silence }),
         };
         match answer {
             Err(CallError::NoServer { .. }) => {
@@ -200,12 +204,13 @@ impl Inner {
     }
 
     /// Waits until a node has been silent for `silence`.
-    async fn silent_for(&self, node: NodeId, silence: Duration) {
+    async fn wait_until_silent(&self, node: NodeId, silence: Duration) {
         loop {
             let left = silence.saturating_sub(self.peers.silence_of(node));
             if left.is_zero() {
                 return;
             }
+            // The node may be heard again meanwhile, so the silence is measured again after each sleep.
             sleep(left.min(self.shared.config.times.suspect)).await;
         }
     }

@@ -77,6 +77,8 @@ impl Inner {
     fn broadcast_metrics(&self) -> BroadcastMetrics {
         let counters = &self.shared.counters.streams;
         let routers = self.all_routers();
+        // A router has a source once it has sent one broadcast to several lanes. The source appends the broadcasts to a
+        // stream, which other nodes may relay along a tree.
         let sources = routers.iter().filter_map(|router| router.source());
         BroadcastMetrics {
             relayed_bytes: counters.relayed.load(Relaxed),

@@ -45,10 +45,11 @@ type Sources<T> = Mutex<BTreeMap<Namespace, Source<T>>>;
 type Source<T> = Box<dyn Fn() -> Option<T> + Send + Sync>;
 
 impl QueueHost<'_> {
-    /// Opens the sender that dispatches the jobs of a queue to the workers of the channel `name`. Open only one per name.
+    /// Opens the sender that dispatches the jobs of a queue to the workers of the channel `name`. Open only one per
+    /// name.
     ///
-    /// The queue takes back every job that no worker holds. A job that a worker returns or loses is not redelivered until
-    /// the queue [lends](QueueSender::lend) it again.
+    /// The queue takes back every job that no worker holds. A job that a worker returns or loses is not redelivered
+    /// until the queue [lends](QueueSender::lend) it again.
     ///
     /// # Errors
     ///
@@ -61,8 +62,8 @@ impl QueueHost<'_> {
     /// jobs](QueueSender::lend_fenced). Each of these senders is independent of all others of the same name.
     ///
     /// Once the sender is dropped, it sends nothing more. Workers go on with the jobs that they have begun, remember
-    /// their outcomes, and begin no others. If the node stops, the jobs that workers may have end as `Unknown`, never as
-    /// `Lost`.
+    /// their outcomes, and begin no others. If the node stops, the jobs that workers may have end as `Unknown`, never
+    /// as `Lost`.
     ///
     /// # Errors
     ///

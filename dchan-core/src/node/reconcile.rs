@@ -3,6 +3,9 @@
 //! Each direction has its own task. `follow_view` applies each new view to routers and peers. On request, the
 //! *reconciler* (`reconcile_until_stopped`) compares this node's receivers and tags with the view, and proposes the
 //! changes that make the view match them.
+//!
+//! A *peer* is this node's state for one other node, with its connection and lanes. A node keeps its id across
+//! restarts, so a receiver belongs to this process if its id has this process's `boot` id.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,7 +86,8 @@ impl Inner {
             if must_retry {
                 tokio::time::sleep(retry_delay).await;
             } else {
-                // Peers that are kept for late jobs become unused without an event.
+                // A peer that has left the view is kept for a while, so that jobs which were finished while it was cut
+                // off can still be reported. No event marks the end of that time.
                 let _late = timeout(LATE_JOBS_KEPT, self.shared.may_forget_peer.notified()).await;
             }
         }
@@ -102,11 +106,11 @@ impl Inner {
         for item in applied_view.receivers.diff(&new.receivers) {
             match item {
                 DiffItem::Add((name, id), node) => {
-                    needs_reconcile |= id.boot == me.boot && self.open_inbox(id).is_none();
+                    needs_reconcile |= id.boot == me.boot && self.inbox_if_open(id).is_none();
                     by_channel.entry(name.clone()).or_default().added.push((*id, *node));
                 }
                 DiffItem::Remove((name, id), _) => {
-                    needs_reconcile |= id.boot == me.boot && self.open_inbox(id).is_some();
+                    needs_reconcile |= id.boot == me.boot && self.inbox_if_open(id).is_some();
                     by_channel.entry(name.clone()).or_default().removed.push(*id);
                 }
                 // A receiver never moves to another node.
@@ -132,6 +136,7 @@ impl Inner {
                 // A node that rejoins after its removal lacks its receivers, and the tags that were set at run time.
                 needs_reconcile = true;
             } else {
+                // This creates the peer if it is new, and closes a connection to an earlier process of that node.
                 self.peers.peer(id, Some(&entry.addr)).on_listed(entry);
             }
         }
@@ -144,6 +149,7 @@ impl Inner {
                 self.update_tap(new, &tapped);
             }
             for router in self.routers_of(&name) {
+                // The router opens lanes to the added receivers, and stops those to the removed ones.
                 router.update(new, &added, &removed);
             }
         }
@@ -156,7 +162,8 @@ impl Inner {
             }
         }
 
-        // Broadcasts that wait for this version may go on only now, when all routers have their new lanes.
+        // A node that has opened a receiver tells its peers the version of the view that has it, and their broadcasts
+        // wait for that version. They may go on only now, when all routers have their new lanes.
         self.shared.view_sync.on_applied(new.version);
         drop(applied_view);
 
@@ -166,7 +173,7 @@ impl Inner {
     }
 
     /// Returns the inbox of a receiver that is open or being opened.
-    fn open_inbox(&self, id: &ReceiverId) -> Option<Arc<Inbox>> {
+    fn inbox_if_open(&self, id: &ReceiverId) -> Option<Arc<Inbox>> {
         self.shared.inbox(id).filter(|inbox| inbox.is_open())
     }
 
@@ -211,7 +218,7 @@ impl Inner {
 
         // Add the open receivers that the view has lost.
         for id in registered.iter() {
-            if let Some(inbox) = self.open_inbox(id)
+            if let Some(inbox) = self.inbox_if_open(id)
                 && !view.receivers.contains_key(&inbox.key())
             {
                 let namespace = inbox.namespace.clone();
@@ -222,7 +229,7 @@ impl Inner {
         // Remove the receivers that are closed. One that is being opened has an inbox before it is in the view, and
         // stays.
         for (namespace, id) in view.receivers_on(me) {
-            if id.boot == boot && self.open_inbox(id).is_none() {
+            if id.boot == boot && self.inbox_if_open(id).is_none() {
                 changes.push(Change::ReceiverGone { namespace: namespace.clone(), id: *id });
             }
         }

@@ -1,7 +1,10 @@
-//! The routers of a node. There is one for each combination of a channel and a way of choosing its receivers.
+//! The routers of a node. A router distributes the messages of a channel among the lanes to its receivers. There is one
+//! for each combination of a channel and a `Choice`, which is the way of choosing receivers: by tags (`only`), by
+//! strategy (`pick`), or for a queue.
 //!
 //! Each sender *holds* its router. After the last one has released it, the router *retires*: it settles the remaining
-//! messages, and is then removed from the table.
+//! messages, and is then removed from the table. Its *ledger*, which counts its messages by outcome, lives on in the
+//! total of the node.
 
 use std::{collections::BTreeMap, sync::Arc};
 

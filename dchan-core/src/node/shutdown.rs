@@ -3,6 +3,10 @@
 //! A graceful shutdown passes three marks. From `Inner::is_stopping` on, workers take no new jobs. From
 //! `Inner::closing` on, the node opens no channels and accepts no messages. At `Shared::stopping`, its tasks end. An
 //! abrupt shutdown sets the last two marks at once.
+//!
+//! A message is *settled* once its outcome is final. To *give up* a lane is to end it without waiting for the other
+//! node, so that the outcome of the messages which it has sent is unknown. A process is *lost* if it is known to have
+//! ended. The *ledger* counts the accepted messages by outcome.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -43,8 +47,8 @@ pub enum ShutdownError {
 
 /// The last calls of a node to an internal service of other nodes. They are made after its workers have finished.
 pub struct FinalCalls {
-    /// The share of the shutdown's time that the calls may take, from 0 to 1. They end at the latest when 85% of that time
-    /// have passed.
+    /// The share of the shutdown's time that the calls may take, from 0 to 1. They end at the latest when 85% of that
+    /// time have passed.
     pub share: f64,
     /// Makes the calls.
     pub calls: BoxFuture<'static, ()>,
@@ -172,7 +176,8 @@ impl Node {
         let after = inner.total_ledger();
         info!(node = %inner.shared.me.id, "node stopped");
 
-        // Report only what was lost since the channels closed. Copies for `may_miss` receivers are no loss.
+        // Report only what was lost since the channels closed. The ledger counts abandoned broadcast copies as unknown,
+        // but those for `may_miss` receivers are no loss.
         let unknown = (after.unknown - before.unknown).saturating_sub(missable_copies);
         let dropped = after.dropped.for_senders() - before.dropped.for_senders();
         if unknown + dropped > 0 {
@@ -266,6 +271,7 @@ impl Inner {
         for router in self.all_routers() {
             let is_node_service = router.namespace.is_service() && router.namespace.is_unlisted();
             if router.choice.is_for_queue() || is_node_service {
+                // This gives up the router's lanes to other processes, and drops the messages that wait for a lane.
                 router.leave_jobs();
             }
         }

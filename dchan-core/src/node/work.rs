@@ -144,8 +144,8 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
     ///
     /// # Errors
     ///
-    /// Returns an [`OpenError`] if the worker cannot be opened, and [`OpenError::NodeStopped`] if the node stops without
-    /// a graceful shutdown.
+    /// Returns an [`OpenError`] if the worker cannot be opened, and [`OpenError::NodeStopped`] if the node stops
+    /// without a graceful shutdown.
     ///
     /// # Cancel safety
     ///

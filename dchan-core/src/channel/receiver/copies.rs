@@ -3,6 +3,9 @@
 //! A *copy* is the message that a broadcast puts into one lane. A *stream* is the sequence of broadcasts of one node on
 //! one channel. Some copies have a *mark* with their stream and their number. Any other copy follows the previous one
 //! in its lane.
+//!
+//! A *retained* broadcast is the last one of a sender with `keep_last`. It is sent again, as a *late* copy, to each
+//! receiver that is new or has missed it.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +20,13 @@ use crate::{
 /// Tracks which broadcasts a receiver has received.
 #[derive(Debug, Default)]
 pub(super) struct BroadcastTracker {
-    /// The stream of each lane. Beyond [`MAX_STREAMS`] entries, the oldest lanes are forgotten.
+    /// The stream of each lane. Beyond [`MAX_STREAMS`] entries, the oldest lanes are forgotten. They come first,
+    /// because the ids of accounts increase.
     lanes: BTreeMap<AccountId, Stream>,
     /// The number of the next broadcast of each stream.
     next: BTreeMap<Stream, u64>,
-    /// The send time of the newest retained broadcast that was received, in microseconds since the Unix epoch.
+    /// The send time of the newest retained broadcast that was received, in microseconds since the Unix epoch. 0 before
+    /// the first one.
     newest: u64,
     /// The number of missed broadcasts that have not been reported to the application yet.
     missed: u64,

@@ -3,6 +3,18 @@
 //! [`RawReceiver::poll_with`] is the path of a message. The receiver works through its batch without the inbox's lock,
 //! while a stopping node may hand that batch back on another thread. So the receiver announces each message with
 //! [`Inbox::begin_delivery`](crate::inbox::Inbox::begin_delivery) before it removes the message from the batch.
+//!
+//! A message passes these stages, in which it is counted in the field of the same name:
+//!
+//! - It is `returned` from that announcement on, because the receive call is about to give it to the application. A
+//!   message that goes to its sender again is *handed back* instead.
+//! - With `settle_on_next`, it then waits in `unacked` until the next receive call.
+//! - It is `consumed`, or *settled*, once it counts as taken or as undecodable. `Inbox::advance` publishes that count
+//!   without a lock, and the inbox acknowledges it to the sender later. `Meta::settle` resolves the receipt that a
+//!   sender in this process may have.
+//!
+//! A `slot` is the variable that the message is decoded into. A *copy* is the message of a broadcast. It is *stale* if
+//! it repeats a retained broadcast (`keep_last`) and the application has had that one or a newer one.
 
 use std::task::{Context, Poll, Waker, ready};
 
@@ -61,7 +73,7 @@ impl RawReceiver {
         }
 
         // The messages before them count as taken, and are the only ones that count as returned.
-        self.account_for_unacked();
+        self.count_unacked_as_taken();
         self.inbox.record_taken(AckUrgency::None);
         self.returned = self.consumed.messages;
 
@@ -101,17 +113,17 @@ impl RawReceiver {
     /// Records the messages that earlier calls returned as taken, and acknowledges them now or later. Call it through
     /// [`settle_unacked`](Self::settle_unacked), which first checks that there are any.
     fn settle_unacked_now(&mut self) {
-        let urgency = self.account_for_unacked();
+        let urgency = self.count_unacked_as_taken();
         // A message that still counts as returned has never reached the application.
         if self.returned != self.consumed.messages {
             self.skip_panicked();
         }
-        self.send_ack(urgency);
+        self.ack_or_end_batch(urgency);
     }
 
     /// Records in the inbox and in the receipts that the messages which earlier calls have returned are taken. Returns
     /// how soon they must be acknowledged.
-    fn account_for_unacked(&mut self) -> AckUrgency {
+    fn count_unacked_as_taken(&mut self) -> AckUrgency {
         let bytes = self.unacked.iter().map(|unacked| unacked.bytes).sum();
         let urgency = self
             .unacked
@@ -162,7 +174,7 @@ impl RawReceiver {
     /// Acknowledges taken messages immediately if `urgency` requires it, and otherwise later in a batch. If the current
     /// batch is empty, settles it and begins the next one.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn send_ack(&mut self, urgency: AckUrgency) {
+    fn ack_or_end_batch(&mut self, urgency: AckUrgency) {
         if self.undecodable.is_none() && self.batch.as_ref().is_none_or(DecodedBatch::is_empty) {
             self.end_batch(urgency);
         } else if urgency == AckUrgency::Now {
@@ -196,6 +208,7 @@ impl RawReceiver {
 
     /// Makes `batch` the current one, whose messages the application gets next.
     fn begin_batch(&mut self, batch: Batch) {
+        // The application may block its thread with these messages, so the watchdog for blocked threads must be alert.
         on_delivery();
 
         let settles_on_next = self.settings.settle_on_next;
@@ -285,7 +298,7 @@ impl RawReceiver {
         }
         if !item.is_decoded {
             // This call has messages to return already, so the error waits for the next call. Until then, the message
-            // does not count as returned.
+            // does not count as returned. The lower position withdraws its announcement.
             self.returned -= 1;
             self.inbox.begin_delivery(self.returned);
             self.undecodable = Some(item);
@@ -437,12 +450,13 @@ impl RawReceiver {
         }
     }
 
-    /// Accounts for a decoded message. The message is taken now or, with `settle_on_next`, at the next call. An item without
-    /// a value becomes an error.
+    /// Accounts for a message that was removed from the batch, and whose value is in the slot. The message is taken now
+    /// or, with `settle_on_next`, at the next call. An item that is not decoded is settled as undecodable, and becomes
+    /// an error.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn deliver(&mut self, item: Item, from: NodeId) -> Result<Metadata, RecvError> {
         let Item { is_decoded, flags, bytes, meta } = item;
-        // `admit` has counted a copy with metadata.
+        // Each copy is counted once, to detect missed broadcasts. `admit` has counted those with metadata.
         if flags.is_copy() && meta.is_none() {
             self.count_copy();
         }
@@ -462,7 +476,7 @@ impl RawReceiver {
             if let Some(meta) = meta {
                 meta.settle(Outcome::Taken);
             }
-            self.send_ack(flags.into());
+            self.ack_or_end_batch(flags.into());
         }
         Ok(Metadata { flags, from })
     }

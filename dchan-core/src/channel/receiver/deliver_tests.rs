@@ -82,12 +82,12 @@ async fn what_counted_as_taken_when_all_was_handed_back_is_returned() {
         // The receiver has announced the next message, and has not checked yet whether it may return it.
         let next = receiver.raw.returned + 1;
         assert!(inbox.begin_delivery(next));
-        let may_return = |count| inbox.with(|core| core.may_return(count));
-        assert!(may_return(next), "whoever hands everything back will count it");
+        let may_deliver = |count| inbox.with(|core| core.may_deliver(count));
+        assert!(may_deliver(next), "whoever hands everything back will count it");
         for _ in 0..2 {
             inbox.hand_back_all();
-            assert!(may_return(next), "it was counted");
-            assert!(!may_return(next + 1), "it goes elsewhere");
+            assert!(may_deliver(next), "it was counted");
+            assert!(!may_deliver(next + 1), "it goes elsewhere");
         }
         assert_eq!(receiver.recv().await.unwrap(), Some(1));
         assert!(matches!(receiver.recv().await, Err(RecvError::NodeStopped)));

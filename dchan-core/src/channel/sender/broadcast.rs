@@ -93,7 +93,7 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
                 self.router.send_to_taps(tap_copy);
                 Ok(copies)
             }
-            Err(_) => self.send_result(message).map(|()| 0),
+            Err(_) => self.send_error(message).map(|()| 0),
         };
 
         span.end(sent.as_ref().err().map(SendError::kind));

@@ -1,4 +1,7 @@
 //! Stores arriving messages in the inbox, from other nodes and from local senders.
+//!
+//! `epoch` is the number of the connection on which a frame has arrived. A *local* sender is one in this process. It
+//! uses credit like a sending node, but reads that credit directly, through the methods at the end of this file.
 
 use std::sync::Arc;
 
@@ -74,6 +77,8 @@ impl Core {
         let Some(lane) = self.lanes.get(&account) else {
             return Ok(());
         };
+        // The lane lists its undecodable messages until the sending node confirms them. A node that only goes on
+        // sending would make that list grow without bound.
         let acks_confirmed = lane.inbound.check_unconfirmed(self.window.max_unconfirmed());
 
         let from = lane.source.node();
@@ -149,7 +154,8 @@ impl Core {
             let _cannot_fail = self.on_jobs(account, 1);
         }
         if self.window.excess() > 0 {
-            // A job was admitted without a slot. Other lanes may have unused slots, which can be reclaimed for it.
+            // The worker has more jobs than slots, because a job that can go to no other worker may be sent ahead of
+            // the credit. Other lanes may have unused slots, which can be reclaimed for it.
             self.balance(None);
         }
         self.wake();

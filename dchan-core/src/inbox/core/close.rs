@@ -118,9 +118,9 @@ impl Core {
         }
     }
 
-    /// Whether the receiver may return the message at `position` in its batch, from 1 on, to the application. If not,
+    /// Whether the receiver may deliver the message at `position` in its batch, from 1 on, to the application. If not,
     /// the message goes back to its sender.
-    pub(crate) fn may_return(&self, position: u64) -> bool {
+    pub(crate) fn may_deliver(&self, position: u64) -> bool {
         self.settled_at_hand_back.is_none_or(|settled| position <= settled)
     }
 
@@ -136,6 +136,7 @@ impl Core {
             !lane.inbound.is_drained() || lane.inbound.has_connection() || !lane.work.is_over()
         });
         if !has_busy_lane {
+            // No message is left to hand back. This removes the remaining lanes, and sets the state.
             self.hand_back(None, State::Closed);
         }
     }

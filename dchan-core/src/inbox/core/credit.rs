@@ -1,8 +1,13 @@
 //! Sends credit, acknowledgements and job reports to the senders.
 //!
-//! The writer of a connection reads a lane's credit and reports when it builds the frame: see [`Core::due`]. An
-//! [`Effect`] is queued some time after it is created, so the writer could overtake it. An effect therefore carries
-//! credit or a report only before the writer knows the lane (`Resumed`), or when the lane is removed in the same step.
+//! *Credit* is how many messages and bytes a lane may send. A `Credit` frame carries these limits together with the
+//! number of settled messages, so it is also the acknowledgement. To *reclaim* credit is to ask a sender for what it
+//! has not used. A *permit* is credit that the application has reserved for a later message.
+//!
+//! The *writer* is the task that writes to a connection. It reads a lane's credit and reports when it builds the frame:
+//! see [`Core::due`]. An [`Effect`] reaches the writer some time after it is created, so credit in it could be sent
+//! after newer credit. An effect therefore carries credit or a report only before the writer knows the lane
+//! (`Resumed`), or when the lane is removed in the same step.
 
 use std::sync::Arc;
 
@@ -102,6 +107,7 @@ impl Core {
         }
         self.last_excess = excess;
 
+        // A lane has kept credit that it can spare, and is asked for it again with the next heartbeat.
         if self.window.waits_for_heartbeat() {
             self.schedule_flush();
         }

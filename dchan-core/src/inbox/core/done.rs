@@ -35,8 +35,8 @@ impl Core {
         }
     }
 
-    /// Handles the news that `node` ends its lane because this receiver is missing from its view. A receiver that closes
-    /// when its senders have finished must not take that for their end, so the node is reported as lost.
+    /// Handles the news that `node` ends its lane because this receiver is missing from its view. A receiver that
+    /// closes when its senders have finished must not take that for their end, so the node is reported as lost.
     pub(crate) fn on_unlisted(&mut self, node: NodeId) {
         if self.senders.closes_when_done {
             self.on_passed_sender_lost(node);

@@ -1,4 +1,11 @@
 //! The lifecycle of incoming lanes: opening, resuming on a new connection, and ending.
+//!
+//! A sending node opens or resumes a lane with `Attach`, on the connection with the number `epoch`. The answer,
+//! `Resumed`, names the frame from which it must send again. It ends the lane with `Fin`, and `Closed` tells it how
+//! many messages were settled in the end.
+//!
+//! A lane that has *ended* gets no more messages, but stays until it is *drained*, which means that all of its messages
+//! are settled. This node *gives up* a lane by ending it without a `Fin`.
 
 use std::sync::Arc;
 
@@ -22,8 +29,8 @@ pub(crate) enum LostSender {
 
 impl InLane {
     /// Whether the sending node has finished the lane, and waits until its messages are taken.
-    fn must_settle(&self) -> bool {
-        self.ended && !self.work.is_lost() && !self.inbound.is_drained()
+    fn awaits_acks(&self) -> bool {
+        self.ended && !self.work.is_given_up() && !self.inbound.is_drained()
     }
 }
 
@@ -82,7 +89,7 @@ impl Core {
         // An ended lane is revived if its sending node still needs acknowledgements or job outcomes. That node repeats
         // its `Fin`, if it has sent one. Even if this node has given the lane up, the `Attach` shows that the sending
         // node has not.
-        if lane.work.must_report() || lane.must_settle() {
+        if lane.work.must_report() || lane.awaits_acks() {
             lane.ended = false;
             lane.work.recover();
         }
@@ -101,8 +108,9 @@ impl Core {
         }
         lane.work.return_forgotten(|number| upstream.is_late(id, number));
 
-        // This must be atomic with the switch to the new connection (protocol rule 11). Otherwise the sending node
-        // would retransmit a frame of the old connection that was accepted in between.
+        // This is read under the same lock as the switch to the new connection, after which frames of the old one are
+        // dropped (protocol rule 11). Otherwise such a frame could be accepted in between, and the sending node would
+        // send it again.
         let next_frame = lane.inbound.next_frame();
 
         // A worker lends no slot before it knows the features of the sending node: see `attach_worker`.
@@ -122,7 +130,8 @@ impl Core {
             self.effects.push(Effect::Stop(upstream, epoch, id));
         }
 
-        // The receiver may be working through a batch that came through an earlier connection.
+        // The receiver may be working through a batch that came through an earlier connection. The messages that it
+        // takes are acknowledged with a heartbeat, which must now come from this connection.
         self.schedule_flush();
     }
 
@@ -196,7 +205,8 @@ impl Core {
         self.end_lane(account);
     }
 
-    /// Ends a lane with jobs that is in no connection, as its sending node does not know it any more.
+    /// Gives up a lane that still has outcomes to report, but is in no connection. The caller has found that the
+    /// sending node has been connected again for `times.lane` without resuming the lane, and so has forgotten it.
     pub(crate) fn give_up_detached_jobs(&mut self, account: AccountId) {
         if let Some(lane) = self.lanes.get(&account)
             && lane.work.must_report()

@@ -1,4 +1,8 @@
 //! Hands batches to the receiver, and acknowledges the messages that it has taken.
+//!
+//! Acknowledgements for other nodes are delayed and combined, unless the sending node waits for one. `send_credit`
+//! sends a lane's acknowledgement at once. A *flush* acknowledges the taken messages of all lanes, with the next
+//! heartbeat of a connection.
 
 use super::{Core, CurrentBatch, Effect, Next, State, credit::CreditRoute};
 use crate::{

@@ -7,6 +7,19 @@
 //!
 //! An *old sender* is a node of release 0.1. It does not support reports, and has only one job here at a time. That job
 //! counts as taken when it begins or, if it is at-least-once, when it is finished.
+//!
+//! - A *slot* is the credit for one job. The worker *lends* its free slots to lanes, and *reclaims* unused ones. A job
+//!   occupies its slot until it is *settled*, which here means that it has an outcome.
+//! - `lane.inbound.take` raises the number of taken messages that the lane's next credit acknowledges.
+//!   `window.on_taken` is independent of that, and frees capacity: the bytes of a job when it leaves the inbox, and its
+//!   slot when it is settled.
+//! - A job *begins* when it moves from the inbox to `ready`, the worker's own short list of jobs for the application. A
+//!   closing worker can still return the jobs in that list.
+//! - `send_credit` sends reports too. It asks the task that writes to the connection, the *writer*, to fetch the lane's
+//!   credit and reports with `Core::due`.
+//! - A lane is *given up* if one of its two nodes has stopped waiting for the other, so that its jobs may have gone to
+//!   other workers. A job that is finished after that is *late*: see `counted`.
+//! - `epoch` is the number of a connection to the sending node.
 
 mod body;
 mod counted;
@@ -44,7 +57,8 @@ enum Settling {
 #[derive(Default)]
 pub(super) struct Work {
     settling: Settling,
-    /// The sending node has announced in this connection that it settles by number.
+    /// The sending node has announced in this connection that it settles by number. Unlike `settling`, this is reset
+    /// for each connection, so no report is sent before that announcement.
     may_report: bool,
     /// Unconfirmed reports must be repeated in this connection. A later report must not overtake them, because its
     /// confirmation covers all reports before it.
@@ -59,7 +73,7 @@ pub(super) struct Work {
     /// The connection's writer was asked to fetch the next report, so further outcomes need not ask again.
     report_queued: bool,
     /// The lane was given up, by this node or by the sending one: finished jobs are [late](Upstream::done_late).
-    lost: bool,
+    given_up: bool,
     /// Jobs that were finished while the lane was given up.
     late: RangeSet<u64>,
     /// What the ids of the jobs are derived from.
@@ -109,7 +123,7 @@ impl Work {
 
     /// Whether the sending node knows all outcomes that there are, or needs none.
     fn is_confirmed(&self) -> bool {
-        self.lost || self.settling == Settling::InOrder || self.reports.all_acked()
+        self.given_up || self.settling == Settling::InOrder || self.reports.all_acked()
     }
 
     /// Whether the sending node waits for outcomes of jobs.
@@ -160,6 +174,7 @@ impl Core {
                 break;
             };
 
+            // A job of a replicated queue goes back if its leader was replaced or its lane has ended: see `queued`.
             let may_begin = self.pass_fence(job.id, &job.body);
             if may_begin {
                 let job = self.begin_job(job);
@@ -183,6 +198,7 @@ impl Core {
             self.send_pending_acks();
         }
 
+        // The inbox of a closing worker becomes `Closed` here, if nothing is left.
         self.finish_closing();
         match self.state {
             State::Closed => (NextJob::Closed, None),
@@ -194,8 +210,8 @@ impl Core {
         }
     }
 
-    /// Whether the next job has a slot. Jobs from a local sender may have been admitted without one. For each job in
-    /// excess of the slots, one job must stay in the inbox.
+    /// Whether the next job has a slot. A local sender may put a job into the inbox without one, if the job can go to
+    /// no other worker, as with a key. For each job in excess of the slots, one job must stay in the inbox.
     fn next_job_has_slot(&self) -> bool {
         let excess = self.window.excess();
         excess == 0 || self.buffered_jobs() > excess
@@ -307,7 +323,8 @@ impl Core {
         lane.work.unsettled = lane.work.unsettled.saturating_sub(1);
         lane.work.remember_outcome(number, nack.as_ref(), self.history.as_ref());
 
-        // The number is read before the outcome is added, which may complete that report.
+        // The number is read before the outcome is added, because that may fill the report, after which a new one
+        // begins.
         let report = lane.work.next_report_number();
         // The sender has to find another worker for an unfinished job, and a task waits for a tracked one.
         let is_urgent = nack.is_some() || flags.has(Flags::TRACKED);
@@ -324,7 +341,7 @@ impl Core {
                 self.settle_for_old_sender(account, flags, nack);
             }
             Source::Remote { lane: id, upstream, .. } => match nack {
-                None if lane.work.lost => {
+                None if lane.work.given_up => {
                     let done = std::iter::once(number..number + 1).collect();
                     lane.work.late.insert(number..number + 1);
                     upstream.done_late(lane.inbound.newest(), *id, &done);
@@ -378,7 +395,7 @@ impl Core {
         }
     }
 
-    /// Settles a job of an old sender (protocol rule 31).
+    /// Settles a job of an old sender, which learns only how many messages of the lane are taken (protocol rule 31).
     fn settle_for_old_sender(
         &mut self,
         account: AccountId,
@@ -410,7 +427,7 @@ impl Core {
 
                 lane.ended = true;
                 lane.expects_closed = false;
-                lane.work.lost = true;
+                lane.work.given_up = true;
                 lane.inbound.abandon();
                 // This drains the lane, so that it can be removed.
                 lane.inbound.take(1);
@@ -456,14 +473,14 @@ impl Core {
         self.finish_closing();
     }
 
-    /// Returns jobs that the worker has removed from the inbox, and has not begun, to their senders.
+    /// Returns the jobs of `ready`, which the application has not got yet, to their senders.
     pub(crate) fn return_ready(&mut self, jobs: VecDeque<Arrived>) {
         for job in jobs {
             self.return_job(job);
         }
     }
 
-    /// Returns a job that has not begun to its sender, for another worker. This uses no attempt.
+    /// Returns a job that the application has not got to its sender, for another worker. This uses no attempt.
     fn return_job(&mut self, job: Arrived) {
         let value = job.body.into_value(job.flags);
         self.settle_job(job.id, job.flags, Some(NackReason::Returned), value);
@@ -639,7 +656,7 @@ impl Core {
         lane.work.reports.on_report_ack(ack.number, ack.counted);
         if !ack.counted {
             // The sending node has given the lane up, so later reports would not count either.
-            lane.work.lost = true;
+            lane.work.given_up = true;
         }
 
         self.remove_if_drained(account);

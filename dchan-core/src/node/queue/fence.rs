@@ -3,6 +3,9 @@
 //!
 //! A *fence* is a fencing token, which is higher for each later leader. A job that waits in an inbox is *fenced off* if
 //! its fence is lower than that of the process, and then never begins there.
+//!
+//! A *loan* is one hand-out of a job to a worker, and its *stamp* tells it apart from other loans with the same job id.
+//! The job is *in hand* while it runs or may still begin in the process, and *over* once it has an outcome there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,8 @@
 //! Recovery after a restart: asks workers for the state of the jobs that an earlier process of their queue sent
 //! (protocol rule 46).
+//!
+//! A job is *in hand* while it waits in a worker's inbox or runs there, and *over* once that worker has settled it. Its
+//! *stamp* tells it apart from earlier and later jobs with the same id.
 
 use std::{
     collections::BTreeMap,
@@ -63,15 +66,15 @@ impl QueueHost<'_> {
     }
 
     /// Asks the given processes for the state of jobs, and calls `on_found` for each job as soon as its reply arrives.
-    /// The jobs are those of `queue` that were [lent](super::QueueSender::lend) with the given stamps. `None` matches any
-    /// queue or any stamp. Nodes of release 0.3 compare only the ids.
+    /// The jobs are those of `queue` that were [lent](super::QueueSender::lend) with the given stamps. `None` matches
+    /// any queue or any stamp. Nodes of release 0.3 compare only the ids.
     ///
-    /// Ask all [processes](Self::processes), because a worker that is closing still finishes its jobs, but is no longer in
-    /// the membership view.
+    /// Ask all [processes](Self::processes), because a worker that is closing still finishes its jobs, but is no longer
+    /// in the membership view.
     ///
     /// Returns whether every process has replied or ended. Only then does a missing job prove that no worker has it.
-    /// Afterwards, `processes` contains only the processes that must be asked again, because they did not reply or still
-    /// hold some of the jobs.
+    /// Afterwards, `processes` contains only the processes that must be asked again, because they did not reply or
+    /// still hold some of the jobs.
     pub async fn find_jobs(
         self,
         processes: &mut BTreeMap<NodeId, Boot>,
@@ -189,7 +192,8 @@ impl QueueHost<'_> {
 
         let answer_by_ids = by_ids.await?;
 
-        // Only a second refusal proves the release. Since the first one, the node may have opened its first worker.
+        // Only a second refusal proves the release. A later release lacks both services until it opens its first
+        // worker, which it may have done between the two requests.
         match by_stamps().await {
             Err(CallError::NoServer { .. }) => Ok(answer_by_ids),
             answer => answer,

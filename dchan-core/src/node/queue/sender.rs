@@ -2,6 +2,9 @@
 //!
 //! A queue *lends* a job: the worker gets it for one attempt, and the queue keeps it until an outcome says that it is
 //! done. A *stamp* tells apart jobs that have the same id.
+//!
+//! A worker in turn lends its free *slots*, each of which is good for one job, to the senders that have jobs. In the
+//! names of methods, *room* and *place* both mean such a slot.
 
 use std::{fmt, num::NonZeroU64, sync::Arc};
 
@@ -75,6 +78,7 @@ impl QueueSender {
     ///
     /// This method is cancel safe.
     pub async fn has_room(&self) -> bool {
+        // At a worker, this only waits for a free slot. It reserves nothing that would have to be released.
         self.router.reserve_in_line().await.is_some()
     }
 
@@ -128,8 +132,8 @@ impl QueueSender {
         self.lend_with(job, meta, false, lost)
     }
 
-    /// Like [`lend`](Self::lend), for a [`fenced_lender`](super::QueueHost::fenced_lender). If the process of the worker
-    /// has seen a higher fence, the job does not begin, and its outcome is `Returned`.
+    /// Like [`lend`](Self::lend), for a [`fenced_lender`](super::QueueHost::fenced_lender). If the process of the
+    /// worker has seen a higher fence, the job does not begin, and its outcome is `Returned`.
     ///
     /// `lost` must be a handle from this sender.
     pub fn lend_fenced(&self, job: QueuedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {

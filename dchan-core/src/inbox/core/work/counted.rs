@@ -1,8 +1,9 @@
 //! Tracks whether the sending node has counted a local worker's completion of a job. After a redelivery, only the first
-//! completion counts.
+//! completion counts. An application that awaits `Done` gets this *verdict*.
 //!
-//! A job is *late* if it is done, but its lane was given up before the sending node confirmed that. The peer then
-//! reports the job outside the lane, and gets the sending node's *verdict* on it (protocol rule 26).
+//! A lane is *given up* if one of its two nodes has stopped waiting for the other. A job is *late* if it is done, but
+//! its lane was given up before the sending node confirmed that. This node then reports the job outside the lane, with
+//! `Upstream::done_late`, and the sending node answers whether it counts (protocol rule 26).
 
 use std::{
     collections::VecDeque,
@@ -34,7 +35,7 @@ pub(in crate::inbox::core) struct Uncounted {
 /// A removed lane with outcomes that do not count, unless its sending node has said otherwise since.
 struct RemovedLane {
     account: AccountId,
-    /// The last report whose outcomes count.
+    /// The number of the last report whose outcomes count, or 0 if none does. Reports are numbered from 1 on.
     last_counted: u64,
     id: LaneId,
     upstream: Weak<dyn Upstream>,
@@ -52,9 +53,9 @@ impl Work {
     /// confirmed. They are late, like all jobs that finish from now on.
     #[must_use]
     pub(in crate::inbox::core) fn give_up(&mut self) -> RangeSet<u64> {
-        let was_lost = self.lost;
-        self.lost = true;
-        if was_lost || self.settling != Settling::ByNumber {
+        let was_given_up = self.given_up;
+        self.given_up = true;
+        if was_given_up || self.settling != Settling::ByNumber {
             return RangeSet::new();
         }
 
@@ -64,17 +65,18 @@ impl Work {
     }
 
     /// Whether the lane was given up, by this node or by the sending one.
-    pub(in crate::inbox::core) fn is_lost(&self) -> bool {
-        self.lost
+    pub(in crate::inbox::core) fn is_given_up(&self) -> bool {
+        self.given_up
     }
 
     /// Records that the sending node still has the lane, which this node had given up: outcomes are reported again.
     pub(in crate::inbox::core) fn recover(&mut self) {
-        self.lost = false;
+        self.given_up = false;
     }
 
-    /// Returns to the sending node the late jobs for which `is_late` returns `false`. This node no longer reports them
-    /// as done, so the sending node would wait for them forever. It ignores any that it has already settled.
+    /// Reports the late jobs for which `is_late` returns `false` as failed, when the lane is resumed. This node has
+    /// stopped reporting them as done, for example after a timeout, so the sending node would wait for them forever. It
+    /// ignores any that it has already settled.
     pub(in crate::inbox::core) fn return_forgotten(&mut self, is_late: impl Fn(u64) -> bool) {
         let late = std::mem::take(&mut self.late);
         for number in late.into_iter().flatten() {
@@ -89,10 +91,11 @@ impl Work {
 
     /// The number of the report that will have the next finished job.
     ///
-    /// A lane that was given up reports no more finished jobs. The result is then the number of its last report, or
-    /// `None` if the sending node does not settle by number.
+    /// A lane that was given up reports no more finished jobs. The result is then the number of its last report, which
+    /// has not counted: so the verdict is `false` unless the job counts as a late one. The result is `None` if the
+    /// sending node of such a lane does not settle by number.
     pub(super) fn next_report_number(&self) -> Option<u64> {
-        if !self.lost {
+        if !self.given_up {
             return Some(self.reports.next_number());
         }
 
@@ -134,7 +137,7 @@ impl Core {
         match lane.work.reports.has_counted(report) {
             Some(counts) => Some(Verdict::Known(counts)),
             // No confirmation is expected in a lane that was given up.
-            None if lane.work.lost => Some(Verdict::Known(false)),
+            None if lane.work.given_up => Some(Verdict::Known(false)),
             None => None,
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! Such a *stored* job is a node's *own* if it comes from a queue on the sending node's disk. It is *fenced* if the
 //! leader of the replicated queues has lent it (protocol rule 59).
+//!
+//! A *fence* is a number that is higher for each later leader, and a job carries that of its leader. A process begins
+//! no job whose fence is below the highest one that it has seen. A *stamp* tells apart jobs, or attempts of one job,
+//! that have the same id.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -74,7 +78,7 @@ impl Core {
         for lane in self.lanes.values() {
             let is_detached =
                 matches!(lane.source, Source::Remote { .. }) && !lane.inbound.has_connection();
-            let is_orphan = lane.ended || lane.work.lost || is_detached;
+            let is_orphan = lane.ended || lane.work.given_up || is_detached;
 
             for job in lane.work.stored.values().copied().filter_map(StoredJob::fenced) {
                 jobs.push((job, is_orphan));
@@ -122,7 +126,7 @@ impl Core {
             return false;
         }
         // If the lane has ended, the leader may have lent the job to another worker.
-        if self.lanes.get(&job.account).is_none_or(|lane| lane.ended || lane.work.lost) {
+        if self.lanes.get(&job.account).is_none_or(|lane| lane.ended || lane.work.given_up) {
             return false;
         }
 
