@@ -1,4 +1,7 @@
 //! `dchan backup` and `dchan restore`.
+//!
+//! A backup has only the *replicated* queues, which all founders store. It lacks the *local* queues, each of which is
+//! on the disk of one node. Their jobs are *stranded* if that node has left the cluster.
 
 use std::{
     collections::BTreeSet,
@@ -87,7 +90,7 @@ async fn warn_of_local_queues(node: &Node) {
     for status in statuses {
         match status {
             Ok(mut queues) => {
-                // A closed queue may have jobs, although its counts are 0.
+                // A closed queue is one that has failed to open. It may have jobs, although its counts are 0.
                 queues.retain(|queue| queue.is_closed || queue.jobs != JobCounts::default());
                 names.extend(queues.into_iter().map(|queue| queue.name));
             }

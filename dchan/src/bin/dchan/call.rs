@@ -125,6 +125,7 @@ async fn open_and_call<A: IntoAnswer>(
 
 /// Waits until no server works on a request of this process any more.
 async fn wait_until_settled(node: &Node, service: &Namespace) {
+    // Requests are messages on the channel of the service, so its ledger counts those that have no outcome yet.
     let channel = channel_of(service);
     while node.ledger(&channel).in_flight > 0 {
         sleep(Duration::from_millis(1)).await;
@@ -163,6 +164,8 @@ async fn call_all<A: IntoAnswer>(
     stop: &Stop,
 ) -> Result<Exit, Failure> {
     let listed_nodes = || nodes_of_servers(&node.view().borrow(), &args.service);
+    // `call_all` asks only the servers that this node can reach, so first wait for all that the view lists, or for one
+    // if it lists none yet.
     let connecting = client.wait_for_servers(listed_nodes().len().max(1));
     // A server that cannot be reached in time is reported at the end.
     let _late = stop.interrupt(timeout(CONNECT_TIMEOUT, connecting), EARLY_STOP).await?;

@@ -99,6 +99,7 @@ async fn supervise(args: &[OsString]) -> io::Result<ExitCode> {
             _ = interrupt.recv() => Some(Signal::INT),
             Some(()) = async { hang_up.as_mut()?.recv().await } => Some(Signal::HUP),
             _ = suspend.recv() => {
+                // Both processes stop, the child first, so that to the shell they behave as one job.
                 kill_process(child, Signal::STOP)?;
                 // This call returns when the shell continues the init process.
                 kill_process(getpid(), Signal::STOP)?;

@@ -1,4 +1,7 @@
 //! Dead letters: jobs that have finally failed, together with the failure reason.
+//!
+//! With `dchan send --dead-letters`, the node sends them to a second channel by itself. A *ledger* is the node's count
+//! for one channel: of the messages that it has *accepted* for sending, and of those that receivers have *taken*.
 
 use std::{sync::Arc, time::Duration};
 

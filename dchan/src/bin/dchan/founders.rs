@@ -16,7 +16,7 @@ use crate::{
     args::FoundersArgs,
     escape::Escaped,
     exit::{Exit, Failure},
-    node::{NO_LEADER, has_quorum, shut_down, start_built, viewer},
+    node::{NO_LEADER, has_quorum, shut_down, start_built, viewer_builder},
     output::write_to_stdout,
     stderr,
     stop::{STOPPED_WITHOUT_ANSWER, Stop},
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
     let deadline = Instant::now() + within.min(Duration::from_secs(u32::MAX.into()));
 
     // Without a quorum, the node must start well before the deadline, so that the command can report what is wrong.
-    let builder = viewer(&args.node)?.raft(|raft| {
+    let builder = viewer_builder(&args.node)?.raft(|raft| {
         raft.start_without_quorum_after = raft.start_without_quorum_after.min(Some(within / 2));
     });
     let Ok(started) = timeout_at(deadline, start_built(builder, &args.node, &stop)).await else {
@@ -182,6 +182,8 @@ async fn list(node: &Node) -> Result<Listing, Failure> {
     let nodes = node.overview().next().await.nodes;
     for founder in &mut founders {
         founder.leads = false;
+        // `listed` normally means "in the view", and decides whether the table says "down". `silent` is the seconds
+        // since the node last responded, and 0 while it responds.
         founder.listed = nodes
             .iter()
             .any(|row| row.name == founder.addr.as_str() && row.votes && row.silent == 0.0);

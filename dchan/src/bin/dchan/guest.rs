@@ -76,12 +76,14 @@ enum Owner {
     Nobody,
 }
 
+/// Finds out whose directory this is, without changing it.
 async fn owner(dir: &Path) -> Owner {
     // Only a founder has replicated queues. This check spares `Recovery::inspect`, which would read all their jobs.
     if StoppedQueues::exist_in(dir) {
         return Owner::Founder;
     }
 
+    // This is the dry run of `dchan recover`. It reads the address of the directory's node, and those of the founders.
     match Recovery::inspect(dir).await {
         Ok(survivor) if survivor.founders.contains(&survivor.addr) => Owner::Founder,
         Err(RecoveryError::DataDir(DataDirError::InUse { .. })) => Owner::Running,

@@ -63,7 +63,8 @@ impl Format {
     }
 }
 
-/// A message, and the number of the line in which it begins, or of its file: see [`Source::name`].
+/// A message, and the number of the line in which it begins, or of its file: see [`Source::name`]. Despite its
+/// name, the `Line` holds the whole message, even if that is a file or a JSON value of several lines.
 pub(crate) type Message = (u64, Line);
 
 /// Messages, in batches.

@@ -1,5 +1,8 @@
 //! The options of `dchan jobs` that only a replicated queue has: changing a group, showing, cancelling or waiting for a job,
 //! and limits.
+//!
+//! A *group* is the jobs that were pushed with one `--group`, such as those of a tenant. The functions reach the queue
+//! through `internal::unopened`, a handle that does not create it as opening would.
 
 use anyhow::anyhow;
 use dchan::{

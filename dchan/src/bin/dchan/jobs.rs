@@ -4,6 +4,14 @@
 //! queue of the founders. The command works with those that it can reach, prints the result, and then fails if any
 //! could not be asked. *Stranded* jobs are in the local queues of nodes that have left the cluster; users know them as
 //! out of reach.
+//!
+//! - A *keeper* is a node that stores local queues for nodes without a disk. The library calls the local queues on a
+//!   node's disk its *own* queues.
+//! - A queue is *open* unless its node has failed to open it. The jobs of a *closed* one are neither counted nor
+//!   delivered.
+//! - A *change* is a retry, a discard, a pause or a resume.
+//! - Most failures to ask a queue do not end the command. Each is *recorded*: as the *error* of a node, or else as a
+//!   *fault*, which is only a text. `into_failure` reports both at the end.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -40,6 +48,7 @@ const UNREADABLE_REASON: &str = "no free worker can read it";
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     args.check().map_err(|reason| Failure::new(Exit::Usage, anyhow!(reason)))?;
+    // Where a payload is shown as JSON, its uuids and addresses are strings. This holds for the whole process.
     Text::set_style(Style::TextForms);
     let if_stopped = if args.export {
         "stopped: the export is incomplete"
@@ -165,6 +174,7 @@ impl<'a> QueueQuery<'a> {
         {
             return replicate(self.node, name).await;
         }
+        // This handles the options that only a replicated queue has, such as `--cancel` and `--wait`.
         if let Some(result) = job_control::run(self.node, args).await {
             return result;
         }
@@ -253,7 +263,8 @@ impl<'a> QueueQuery<'a> {
         found
     }
 
-    /// Decides whether the nodes that are down or silent make the command fail, or only cause a warning.
+    /// Decides whether absent nodes make the command fail, or only cause a warning. A *silent* node is in the view, and
+    /// the search has recorded that it did not answer. A founder that is *down* has left the view, so it was not asked.
     async fn judge_absent_nodes(&mut self, args: &JobsArgs, found: &[FoundQueue]) {
         let founders_down = self.founders_down().await;
 
@@ -353,6 +364,7 @@ impl<'a> QueueQuery<'a> {
             self.stranded.clear();
             found.retain(|queue| queue.status.is_replicated);
             for queue in &mut found {
+                // `unopened` is a handle that does not create the queue.
                 let counts = internal::unopened(self.node, name).group(group).counts().await;
                 queue.status.jobs = counts.map_err(job_control::queue_failure)?;
             }
@@ -449,6 +461,8 @@ impl<'a> QueueQuery<'a> {
         found: &[FoundQueue],
         change: &QueueChange,
     ) -> Result<String, Failure> {
+        // Without a replicated queue, even nodes on which the search found nothing get the change. With one, it goes
+        // only to the queues that were found, so that absent nodes cannot make it fail.
         if !includes_replicated(found) {
             let changed = self.change_everywhere(name, change).await;
             return self.describe_change(change, changed);
@@ -924,6 +938,7 @@ async fn explain_unreadable(node: &Node, queue: &Namespace, rows: &mut [JobRow])
         return;
     }
 
+    // A trouble is a problem that `dchan top` would show. `on` names what it concerns, and `why` its cause.
     let troubles = node.overview().next().await.troubles;
     let channel = format!("channel/{}", queue.as_str());
     let trouble = troubles

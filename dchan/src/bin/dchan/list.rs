@@ -1,4 +1,9 @@
 //! `dchan list`: lists a cluster's nodes, receivers, servers and problems.
+//!
+//! The list has two sources. The membership *view* has the nodes and their receivers, including the *taps*, which get
+//! copies of a channel's messages. The *overview*, which `dchan top` shows too, asks the nodes for their statistics. It
+//! adds the *troubles* (problems, with advice), the *hints* (advice on what works, but could be safer), and the state
+//! of each founder's *copy* of the replicated queues.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -46,6 +46,7 @@ pub(crate) fn init(verbose: u8) {
 
 /// Logs a warning about one job, call or message. Beyond the rate limit of its kind, the line has the level `debug`.
 pub(crate) fn warn_limited(kind: &'static str, line: fmt::Arguments<'_>) {
+    // `held` counts the lines of this kind that were suppressed before this one.
     match LIMIT.pass(kind) {
         Some(held) => warn!(target: TARGET, suppressed = held.lines(), "{line}"),
         None => debug!(target: TARGET, "{line}"),

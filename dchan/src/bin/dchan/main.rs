@@ -74,6 +74,7 @@ use crate::{
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn main() -> ExitCode {
+    // Another thread writes to stderr. Dropping `_flush`, at the end of `main`, waits for what it has yet to write.
     let _flush = match stderr::start() {
         Ok(flush) => flush,
         Err(error) => {
@@ -84,6 +85,9 @@ fn main() -> ExitCode {
         }
     };
 
+    // As PID 1 of a container, and for `work` or `serve` on a terminal, this process does not run the command. It
+    // starts `dchan` again as a child without a terminal, passes signals on to it, reaps orphans, and exits with the
+    // child's code. The child also passes through here once, to leave the terminal.
     #[cfg(unix)]
     if container_init::is_needed() {
         return match container_init::run() {
@@ -92,7 +96,8 @@ fn main() -> ExitCode {
         };
     }
 
-    // The watchdog is a hidden subcommand, which `dchan work` and `dchan serve` start themselves.
+    // The watchdog is a hidden subcommand, which `dchan work` and `dchan serve` start themselves. It outlives them, to
+    // terminate the programs that they were running for jobs or calls.
     #[cfg(unix)]
     if std::env::args_os()
         .nth(1)
@@ -106,6 +111,8 @@ fn main() -> ExitCode {
 
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if matches!(args.command, Command::Node(_)) {
+        // This replaces the process with a new run of `dchan`, whose environment makes glibc give freed memory back.
+        // `main` then begins again, and in that run the call returns.
         malloc::restart_with_fixed_threshold();
     }
     #[cfg(unix)]
@@ -136,7 +143,8 @@ async fn run(command: Command) -> Result<Exit, Failure> {
         None => dispatch(command, stop.clone()).await?,
     };
 
-    // A command that has given up ends as it does after a signal, so its own exit code does not show the failure.
+    // `send` and `push` give up if their node has lost its cluster for good. They then end as they do after a signal,
+    // so their own exit code does not show the failure.
     if stop.has_given_up() {
         return Ok(Exit::Broken);
     }
@@ -144,6 +152,8 @@ async fn run(command: Command) -> Result<Exit, Failure> {
 }
 
 async fn dispatch(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
+    // A command may have inherited the data directory or the address of a founder, as in a cron job. This takes them
+    // out of its options, so that its node does not pose as that founder.
     guest::leave_founder_alone(&mut command).await;
 
     match command {

@@ -1,4 +1,9 @@
 //! Runs `dchan node`, and starts and stops the node of every other command.
+//!
+//! - A *founder* is a node that votes in Raft. The other nodes find the cluster at the founders' addresses (`--peers`).
+//! - A *viewer* is the node of a command that inspects or administers the cluster, such as `list`, `top` or `jobs`.
+//! - A node *needs a restart* after a fault that only a restart mends, such as a disk error. Its open channels may
+//!   still work. It is *cut off for good* if it also has no quorum.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -51,6 +56,7 @@ pub(crate) async fn run(command: PlainNodeArgs, stop: Stop) -> Result<Exit, Fail
         builder = builder.max_memory(limit.0);
     }
     if args.data.is_some() {
+        // The node then also stores the local queues of nodes that have no data directory.
         builder = builder.keep_queues();
     }
 
@@ -101,8 +107,8 @@ pub(crate) async fn wait_until_broken(node: &Node) -> Failure {
     wait_for_health(node, |health| !health.live || health.is_cut_off_for_good()).await
 }
 
-/// Stops a producer once its node has lost its cluster for good, so that it accounts for its input and ends. Watches
-/// until the result is dropped.
+/// Stops `send` or `push` as a signal would, once its node is cut off for good. The command then prints its summary,
+/// and ends with `Exit::Broken`. Watches until the result is dropped.
 pub(crate) fn give_up_when_cut_off(node: &Node, stop: &Stop) -> AbortOnDropHandle<()> {
     let node = node.clone();
     let stop = stop.clone();
@@ -185,12 +191,12 @@ async fn start_serving(
 
 /// Like [`start`], for a command that only observes the cluster.
 pub(crate) async fn start_viewer(args: &NodeArgs, stop: &Stop) -> Result<Node, Failure> {
-    start_built(viewer(args)?, args, stop).await
+    start_built(viewer_builder(args)?, args, stop).await
 }
 
 /// Returns the builder for a command that only observes the cluster. Its tag hides the node from other observers,
 /// and it starts even if the cluster has no quorum.
-pub(crate) fn viewer(args: &NodeArgs) -> Result<Builder, Failure> {
+pub(crate) fn viewer_builder(args: &NodeArgs) -> Result<Builder, Failure> {
     let builder = args.builder()?.tag(SHOWS_TAG, "cluster").raft(|raft: &mut RaftConfig| {
         raft.start_without_quorum_after = Some(raft.times.election_max * ELECTION_TIMEOUTS_TO_WAIT);
     });

@@ -15,7 +15,7 @@ use crate::{
     errors::write_failure,
     exit::{Exit, Failure},
     input::is_stdio,
-    pipe::{Blocking, wait_until_unread},
+    pipe::{Blocking, wait_until_closed},
     stop::Stop,
 };
 
@@ -197,7 +197,7 @@ pub(crate) async fn stdout_closed() {
     let (sender, closed) = tokio::sync::oneshot::channel();
     // The runtime would wait for the end of a blocking task, which nothing can stop. This thread ends with the process.
     let watching = std::thread::Builder::new().name("stdout".into()).spawn(move || {
-        if wait_until_unread(&io::stdout()) {
+        if wait_until_closed(&io::stdout()) {
             // The command may have ended meanwhile.
             let _ended = sender.send(());
         }

@@ -88,7 +88,7 @@ fn poll(
 
 /// Waits until the reader has closed this pipe. Returns `false` if the system does not tell.
 #[cfg(unix)]
-pub(crate) fn wait_until_unread(pipe: &impl Handle) -> bool {
+pub(crate) fn wait_until_closed(pipe: &impl Handle) -> bool {
     use rustix::event::PollFlags;
 
     // `poll` reports these two events even if it is asked for none.
@@ -98,7 +98,7 @@ pub(crate) fn wait_until_unread(pipe: &impl Handle) -> bool {
 
 /// Returns `false` at once: Windows does not tell when the reader has closed a pipe.
 #[cfg(windows)]
-pub(crate) fn wait_until_unread(_pipe: &impl Handle) -> bool {
+pub(crate) fn wait_until_closed(_pipe: &impl Handle) -> bool {
     false
 }
 
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn the_end_of_a_pipe_is_noticed_while_nothing_is_written() {
         let (reader, writer) = io::pipe().unwrap();
-        let waiting = std::thread::spawn(move || wait_until_unread(&writer));
+        let waiting = std::thread::spawn(move || wait_until_closed(&writer));
         drop(reader);
         assert!(waiting.join().unwrap());
     }

@@ -2,6 +2,17 @@
 //!
 //! A *message* is one unit of the input, such as a line or a file. Messages are numbered from 1, so that the command
 //! can name those that did not become jobs.
+//!
+//! The jobs go to one of two kinds of queue. The *replicated* queue is stored on all founders. A *local* queue is on
+//! the disk of one node: this one if it has a data directory, and otherwise a *keeper*, which is a node that stores
+//! queues for others.
+//!
+//! The summary counts each message that was read as one of:
+//!
+//! - *pushed*: it has become a job.
+//! - *known*: the queue has a job with its unique key or id already, so it was skipped.
+//! - *returned*: all others. Such a message is certainly not in the queue (*left out*), or its push got no answer and
+//!   may have been stored (*unconfirmed*).
 
 use std::{sync::Arc, time::Duration};
 
@@ -61,6 +72,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     }
 
     let node = start_with_http(&args.node, &args.http, &stop).await?;
+    // If the node loses its cluster for good, this requests `stop`, so that the summary is still printed.
     let _watching = give_up_when_cut_off(&node, &stop);
     let target = match open(&node, &args).await {
         Ok(target) => target,
@@ -71,7 +83,8 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     };
 
     if !target.is_replicated() {
-        // A replicated queue logs these warnings by itself.
+        // A replicated queue logs these warnings by itself. A job of a local queue has no expiry that its delay could
+        // exceed, so only an empty unique key can cause one.
         for warning in push_warnings(args.unique.as_deref(), Duration::ZERO, None) {
             warn!(target: TARGET, "{warning}");
         }
@@ -137,7 +150,7 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
         return Ok(Target::Local(unchanged));
     };
 
-    let homes = if has_disk(node) {
+    let stores = if has_disk(node) {
         vec![QueueStore::local(node, node.id())]
     } else {
         node.nodes_with_queues()
@@ -145,7 +158,7 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
             .map(|keeper| QueueStore::Local(node.queues_at(keeper)))
             .collect()
     };
-    warn_of_other_attempts(homes, args, attempts).await;
+    warn_of_other_attempts(stores, args, attempts).await;
 
     let attempts = u8::try_from(attempts).unwrap_or(MAX_LOCAL_ATTEMPTS);
     let queue = open_local(node, args, Some(attempts)).await?;
@@ -186,11 +199,11 @@ fn has_disk(node: &Node) -> bool {
     node.nodes_with_queues().contains(&node.id())
 }
 
-/// Warns if `attempts` changes the limit for jobs that are in the queue already. `homes` are where the queue may be.
-async fn warn_of_other_attempts(homes: Vec<QueueStore<'_>>, args: &PushArgs, attempts: u32) {
-    let asking = homes
+/// Warns if `attempts` changes the limit for jobs that are in the queue already. `stores` are where the queue may be.
+async fn warn_of_other_attempts(stores: Vec<QueueStore<'_>>, args: &PushArgs, attempts: u32) {
+    let asking = stores
         .into_iter()
-        .map(|home| async move { timeout(STATUS_TIMEOUT, home.status()).await });
+        .map(|store| async move { timeout(STATUS_TIMEOUT, store.status()).await });
     let answers = join_all(asking).await;
 
     let mut jobs = 0;
@@ -291,9 +304,9 @@ impl PushSession {
         let mut result = self.push_input(input, &mut in_flight, &progress, stop).await;
 
         while let Some(finished) = in_flight.next().await {
-            let settled = self.settle(finished, &progress);
+            let recorded = self.record_push(finished, &progress);
             if result.is_ok() {
-                result = settled;
+                result = recorded;
             }
         }
         result
@@ -314,9 +327,10 @@ impl PushSession {
             let messages = tokio::select! {
                 biased;
                 () = &mut stopped => return Ok(()),
-                // Pushes advance only while they are polled, so they must not wait for more input.
+                // Pushes advance only while they are polled. Without this branch, they would stall whenever the input
+                // does.
                 Some(finished) = in_flight.next(), if !in_flight.is_empty() => {
-                    self.settle(finished, progress)?;
+                    self.record_push(finished, progress)?;
                     continue;
                 }
                 messages = input.recv() => messages,
@@ -336,13 +350,14 @@ impl PushSession {
                 while in_flight.len() >= window
                     && let Some(finished) = in_flight.next().await
                 {
-                    self.settle(finished, progress)?;
+                    self.record_push(finished, progress)?;
                 }
             }
         }
     }
 
-    /// Returns the number of pushes in flight at which the message after `line` has to wait.
+    /// Returns the number of pushes in flight at which the message after `line` has to wait. With 1, it waits until the
+    /// push of `line` and all earlier ones have ended.
     fn window_for(&self, line: &Line) -> usize {
         // Until a keeper has answered, pushes may be repeated, which would mix up their order.
         if self.pushed + self.known == 0 {
@@ -355,7 +370,8 @@ impl PushSession {
         }
     }
 
-    /// Begins to push the message that was read last. If it cannot become a job, logs why and returns `None`.
+    /// Returns the push of the message that was read last, which runs once it is polled. If the message cannot become a
+    /// job, logs why, records it as left out, and returns `None`.
     fn begin(&mut self, line: Line) -> Option<BoxFuture<'static, FinishedPush>> {
         let message = match line {
             Line::Whole(message) => message,
@@ -472,7 +488,7 @@ impl PushSession {
     }
 
     /// Counts the outcome of a push. Fails if the push had an error that later pushes would have, too.
-    fn settle(&mut self, finished: FinishedPush, progress: &Progress) -> anyhow::Result<()> {
+    fn record_push(&mut self, finished: FinishedPush, progress: &Progress) -> anyhow::Result<()> {
         let FinishedPush { number, len, outcome } = finished;
         let NotPushed { reason: error, may_be_stored, is_too_large } = match outcome {
             Ok(outcome) => {

@@ -1,4 +1,8 @@
 //! `dchan recv` and `dchan tap`: write the messages of a channel to stdout or to files.
+//!
+//! A *tap* is a receiver that gets copies, and takes nothing away from the others. A tap, and a receiver of broadcasts
+//! with `--may-miss`, *misses* the messages that it is too slow for, instead of making their sender wait. A *dead
+//! letter* is a job that has finally failed, with the reason.
 
 use std::{
     fs::OpenOptions,
@@ -39,10 +43,12 @@ const MISSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `dchan recv`.
 pub(crate) async fn run(mut args: RecvArgs, stop: Stop) -> Result<Exit, Failure> {
+    // A relay passes large broadcasts on to other receiving nodes, to spare their sender the copies.
     args.node.broadcasts.relay = !args.no_relay;
     check_files(&args.files)?;
 
-    // Only the first style that is set has an effect, so this comes before `--text-forms`.
+    // A style says how this process turns messages into `Text`. With `OnlyTexts`, a typed value is an error instead of
+    // JSON. Only the first style that is set has an effect, so this comes before `apply` sets that of `--text-forms`.
     if !args.json && !args.dead_letters {
         Text::set_style(Style::OnlyTexts);
     }
@@ -187,6 +193,7 @@ async fn write_messages<T: Printable>(
     stop: &Stop,
 ) -> Result<Exit, Failure> {
     let mut output = Output::new(destination(args));
+    // How many messages are still wanted: one for each `--file`, or `--count`, or else no limit.
     let mut remaining = output.remaining_files().or(args.count).unwrap_or(u64::MAX);
     let mut node_broken = pin!(wait_until_broken(node));
     let mut stdout_closed = pin!(output.closed());
@@ -242,6 +249,7 @@ async fn write_messages<T: Printable>(
                 missed.add(messages.missed());
             }
             Err(error) => {
+                // After an undecodable message or a lost sender, the command goes on, and only its exit code changes.
                 exit = report_recv_error(error)?;
                 continue;
             }

@@ -80,7 +80,7 @@ impl Resident {
         origin: Origin,
         stop: &Stop,
     ) -> Result<Self, Failure> {
-        if runner.command().has_job() {
+        if runner.command().has_placeholder() {
             let error =
                 anyhow!("with --keep-running, the command reads its jobs from stdin: remove {{}}");
             return Err(Failure::new(Exit::Usage, error));

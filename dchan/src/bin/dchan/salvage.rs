@@ -115,7 +115,7 @@ fn salvage_replicated(data: &Path) -> Result<Report, Failure> {
     };
 
     // Damage in the log cuts off all later changes, so the lost jobs cannot be counted. Other damage loses only the
-    // contents of single jobs.
+    // contents of single jobs. `find_damage` finds both kinds, and `damage` only the first.
     let is_cut = queues.damage().is_some();
     let lost = queues.salvage().map_err(|error| replicated_failure(error, &name))?;
 
@@ -146,6 +146,7 @@ fn describe_rebuilt(dir: &Path, salvaged: &Salvaged) -> Report {
         set_aside.display()
     );
 
+    // `guessed` counts the jobs whose type was lost.
     let is_complete = *lost + *guessed + *missing_files == 0 && *unreadable_bytes == 0;
     if !is_complete {
         text += "  More jobs may be lost than could be counted, and jobs whose outcomes were lost run again.\n";

@@ -1,4 +1,8 @@
 //! `dchan schedule`: declares, changes and lists the schedules of replicated queues.
+//!
+//! A schedule adds the same job to its queue at each *tick*: each time that its *timing*, `--cron` or `--every`, gives.
+//! To *declare* a schedule is to store it under its name, in place of any earlier one. The leader of the queues then
+//! *plans* the next tick, that is, computes its time.
 
 use std::time::{Duration, SystemTime};
 
@@ -204,6 +208,7 @@ async fn change(
 ) -> Result<String, Failure> {
     // A cluster that has never had replicated queues has no leader for them that could be asked.
     if internal::has_replicated_queues(node).await.map_err(queue_failure)? {
+        // `unopened` is a handle that does not create the queue.
         let changed = try_change(&internal::unopened(node, queue), name, args).await;
         if let Some(text) = changed.map_err(change_failure)? {
             return Ok(text + "\n");
@@ -234,6 +239,7 @@ async fn try_change(
     } else if args.resume {
         (queue.resume_schedule(name).await?, "resumed")
     } else {
+        // With a name and without a timing, clap requires one of four options, of which only `--remove` is left.
         (queue.unschedule(name).await?, "removed")
     };
     if !is_found {

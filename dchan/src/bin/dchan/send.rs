@@ -1,4 +1,13 @@
 //! `dchan send`: sends each message of the input to a channel, and prints the ledger.
+//!
+//! The *ledger* is the node's count of what became of the messages. The last line of the command shows it, and adds
+//! `returned` and `given-up`:
+//!
+//! - *accepted*: the send has returned `Ok`. A broadcast counts once for each receiver's *copy*.
+//! - *taken*: a receiver has handed the message to its application, or a worker has finished it as a job.
+//! - *returned*: the message was read from the input, but never accepted, for example because it is too large.
+//! - *given-up*: a worker has refused the job, or its attempts are used up. With `--dead-letters`, the node sends such
+//!   a job and the reason to a second channel, as a *dead letter*.
 
 use std::{
     fs::File,
@@ -38,6 +47,7 @@ const NO_JSON: &str = "a receiver runs dchan 0.2 or earlier, which takes no JSON
 
 /// Runs `dchan send`.
 pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure> {
+    // In a tree, the receiving nodes relay broadcasts to each other, so that this node sends fewer copies.
     args.node.broadcasts.tree = !args.no_tree;
 
     let limit = largest_message();
@@ -51,6 +61,7 @@ pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure>
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
 
     let node = start_with_http(&args.node, &args.http, &stop).await?;
+    // If the node loses its cluster for good, this requests `stop`, so that the ledger is still printed.
     let _watching = give_up_when_cut_off(&node, &stop);
     let (sender, dead_letters) = match open_sender(&node, &args).await {
         Ok(opened) => opened,
@@ -84,12 +95,13 @@ pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure>
     };
 
     let format = Format::new(args.json, args.text);
+    // A thread reads ahead, and counts each message in `counts`. Those that a stop leaves unsent are thus returned.
     let input_end = match source.read(format, limit, move |messages| counts.add_read(messages)) {
         Ok(input) => session.send_all(input, limit, &stop).await,
         Err(error) => Err(error.into()),
     };
 
-    // Only a stop skips this wait. An error in the rest of the input is no reason to give up what was sent.
+    // Only a stop skips this wait. An error in the rest of the input is no reason to abandon what was sent.
     if !matches!(input_end, Ok(InputEnd::Stopped)) {
         tokio::select! {
             () = session.wait_until_taken(&node) => {}
@@ -180,15 +192,19 @@ struct SendSession {
     mode: Mode,
     dead_letters: Option<DeadLetterSender>,
     source: Source,
-    /// The number of the message that was read last, from 1.
+    /// The number by which errors name the current message: the line in which it begins, or the position of its file
+    /// among the `--file`s. It counts from 1.
     last_number: u64,
     counts: Arc<InputCounts>,
     progress: Progress,
+    /// The task that logs why no message gets through, such as "no receiver for 'lines' yet".
     stalls: AbortOnDropHandle<()>,
 }
 
 impl SendSession {
-    /// Sends the messages of the input until its end, or until the command is to stop.
+    /// Sends the messages of the input until its end, or until the command is to stop. A message that has more than
+    /// `limit` bytes, or is not the JSON that the options ask for, is logged and skipped. Any other error ends the
+    /// input.
     async fn send_all(
         &mut self,
         mut input: Input,
@@ -255,7 +271,8 @@ impl SendSession {
             return self.sender.send_with(headers, message).await;
         };
 
-        // Wait for the first receiver, as a plain send does. If the node stops, the broadcast reports that.
+        // A broadcast without receivers would succeed with no copy, so wait for the first one, as a plain send does.
+        // The wait fails if the node stops, which the broadcast then reports.
         let _closed = self.sender.wait_for_receivers(1).await;
         let copies = self.sender.broadcast_with(headers, message).await?;
         if copies > 0 {
@@ -268,15 +285,16 @@ impl SendSession {
     /// receivers know of this sender.
     async fn wait_until_taken(&self, node: &Node) {
         // A receiver that stops when all senders have ended (`recv --until-done`) must know of this one, even if it got
-        // no message.
+        // no message. `wait_for_receivers` counts those that have responded to this node, so it waits for as many as
+        // the membership view lists.
         let listed = node.view().borrow().receivers_of(self.sender.namespace()).count();
         // A receiver that cannot be reached does not delay the end for long.
         let _late = timeout(RECEIVER_TIMEOUT, self.sender.wait_for_receivers(listed)).await;
 
-        // Lost messages are in the ledger.
+        // The flush waits until no message is on its way. It fails if some were lost, which the ledger shows anyway.
         let _lost = self.sender.flush().await;
         if let Some(dead_letters) = &self.dead_letters {
-            // This process keeps the dead letters until they are taken.
+            // Each failed job becomes a dead letter, which exists only in this process until it is taken.
             let failed_jobs = self.sender.ledger().dropped.failed;
             dead_letters.wait_until_taken(failed_jobs, node).await;
         }
@@ -297,6 +315,7 @@ impl SendSession {
     async fn report_and_exit(self, node: Node, input_end: anyhow::Result<InputEnd>) -> Exit {
         drop(self.progress);
         drop(self.stalls);
+        // The shutdown comes first, because it can still change the ledger: it drops messages that have no receiver.
         shut_down(node).await;
 
         let ledger = self.sender.ledger();

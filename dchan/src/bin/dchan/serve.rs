@@ -1,4 +1,8 @@
 //! `dchan serve`: runs a command for each call, and replies with its output.
+//!
+//! The *command* is the user's program. It is started once for each call or, with `--keep-running`, is *resident*: one
+//! process gets all calls as lines of JSON. The *watchdog* is a second process, which terminates the commands if this
+//! one is killed.
 
 use std::sync::Arc;
 
@@ -35,7 +39,8 @@ pub(crate) async fn run(args: ServeArgs, stop: Stop) -> Result<Exit, Failure> {
     } else {
         None
     };
-    // Only the first style of messages that is set counts. A resident command needs its own, so this call comes second.
+    // With `--text-forms`, this sets the style in which the process reads all messages. Only the first style that is
+    // set counts, and `Resident::start` sets its own, so this call comes second.
     args.forms.apply();
 
     let node = start_with_http(&args.node, &args.http, &stop).await?;
@@ -161,11 +166,13 @@ impl CommandService {
         };
 
         let answer = match outcome {
+            // The answer of a resident command is sent as JSON, and the stdout of any other as bytes.
             Outcome::Done(answer) => Payload::read(answer, self.resident.is_some(), None),
             Outcome::Snoozed(_) => {
                 Err("the command has answered `snooze`, which only jobs can do".into())
             }
             Outcome::Interrupted(reason) => Err(reason),
+            // `ask` repeats an unread request, unless the resident is closed or the caller has left.
             Outcome::Unread => Err("the server stops; the request has not run".into()),
             Outcome::Failed(reason) => {
                 // Only the first line is logged. The others are from the command's stderr, which is forwarded anyway.

@@ -1,4 +1,8 @@
 //! Reports why a sender makes no progress.
+//!
+//! A message is *waiting* from when it is read until the sender *accepts* it. It is then *in flight* until a receiver
+//! has *taken* it, that is, handed it to its application, or until it is lost. The node's *ledger* counts all but the
+//! waiting ones.
 
 use std::sync::Arc;
 
@@ -19,7 +23,7 @@ pub(crate) struct StallReporter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stall {
     NoReceiver,
-    /// No receiver has credit left.
+    /// No receiver has room for another message.
     NoCredit,
     /// Receivers have the messages, and have not taken them.
     NotTaken,

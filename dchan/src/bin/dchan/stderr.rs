@@ -22,7 +22,7 @@ use crate::pipe::Blocking;
 
 /// How many bytes of log lines may wait, apart from those that are being written.
 const MAX_WAITING: usize = 1 << 20;
-/// While this many bytes wait, the output of child processes is held back. The rest of the queue is for log lines.
+/// While this many bytes wait, `forward` accepts no output of child processes. The rest of the queue is for log lines.
 #[cfg(unix)]
 const MAX_FORWARDED: usize = MAX_WAITING / 4;
 /// How long a blocked stderr may delay the end of the process.

@@ -58,5 +58,6 @@ pub(crate) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
 
 /// Whether any node has answered.
 fn is_answered(snapshot: &Snapshot) -> bool {
+    // `silent` is the seconds since the node last responded, and 0 while it responds.
     snapshot.nodes.iter().any(|node| node.silent == 0.0)
 }

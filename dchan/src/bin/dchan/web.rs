@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use crate::{
     args::WebArgs,
     exit::{Exit, Failure},
-    node::{shut_down, start_built, viewer, wait_until_broken},
+    node::{shut_down, start_built, viewer_builder, wait_until_broken},
     output::write_to_stdout,
     stop::Stop,
 };
@@ -13,7 +13,7 @@ use crate::{
 /// Runs `dchan web`.
 pub(crate) async fn run(args: WebArgs, stop: Stop) -> Result<Exit, Failure> {
     let requested_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
-    let builder = viewer(&args.node)?.http(requested_addr);
+    let builder = viewer_builder(&args.node)?.http(requested_addr);
     let node = start_built(builder, &args.node, &stop).await?;
 
     // If port 0 was requested, only the node knows the real port.

@@ -1,4 +1,11 @@
 //! `dchan work`: runs a command for each job of a channel or queue.
+//!
+//! The *command* is the user's program. It is started once for each job or, with `--keep-running`, is *resident*: one
+//! process gets all jobs as lines of JSON. The *watchdog* is a second process, which terminates the commands if this
+//! one is killed.
+//!
+//! To *settle* a job is to tell its sender or queue how the attempt has ended. A job that is *handed back* is delivered
+//! again, and has used no attempt.
 
 use std::{cell::Cell, io, pin::pin, sync::Arc};
 
@@ -43,7 +50,8 @@ pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
     } else {
         None
     };
-    // Only the first style of messages that is set counts. A resident command needs its own, so this call comes second.
+    // With `--text-forms`, this sets the style in which the process reads all messages. Only the first style that is
+    // set counts, and `Resident::start` sets its own, so this call comes second.
     args.forms.apply();
 
     let node = start_with_http(&args.node, &args.http, &stop).await?;
@@ -258,7 +266,10 @@ fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<Unstarted
             job.refuse(reason);
         }
         Outcome::Snoozed(time) => job.snooze(time),
+        // The resident command was ended because of another job. That uses no attempt, except that a last one fails, as
+        // it may have had effects.
         Outcome::Interrupted(_) => Job::interrupt(job),
+        // No process of the resident command has read this job.
         Outcome::Unread => job.hand_back(),
         Outcome::NotStarted(error) => return Some((job, error)),
     }

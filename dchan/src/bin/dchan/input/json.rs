@@ -1,4 +1,7 @@
 //! Finds the JSON values in lines: either one in each line (JSON Lines), or a stream of values that span lines.
+//!
+//! A value is *open* while it has begun in an earlier line, and its end has not arrived. The methods add each message
+//! that they complete to `found`, with the number of its first line. A `Line::TooLong` has only a length, and no text.
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;

@@ -1,4 +1,8 @@
 //! The tasks that one process of a resident command has been given, and has not answered.
+//!
+//! A *task* is a job or a call, and to *settle* it is to send its submitter the `Outcome`. A task is *cancelled* once
+//! the command is told to stop it, at the submitter's wish or after the time limit. It is *overdue* if it still has no
+//! answer `CANCEL_TIMEOUT` later.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -43,7 +47,7 @@ impl OpenTask {
 /// Why a process has ended.
 #[derive(Debug)]
 pub(super) enum Ending {
-    /// The process has exited, or could not go on, for this reason.
+    /// The process has exited, even with status 0, or could not go on, for this reason.
     Failed(String),
     /// The process was ended, because it had not answered for a cancelled task by this time.
     Overdue(Instant),

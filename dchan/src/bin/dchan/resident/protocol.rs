@@ -1,6 +1,7 @@
 //! The lines that a resident command reads and writes, as `docs/other-languages.md` describes them.
 //!
-//! An *answer* is a JSON object with the `id` of a task and its `outcome`.
+//! An *answer* is a JSON object with the `id` of a task (a job or a call) and its `outcome`, such as
+//! `{"id": "…", "outcome": "done"}`. For a call, it also has the reply, under the key `answer`.
 
 use std::time::Duration;
 

@@ -1,4 +1,14 @@
 //! Runs a resident command, hands it tasks, and starts it again with exponential backoff if it ends.
+//!
+//! A *resident* command is the user's program under `--keep-running`. It reads a line of JSON for each *task*, which is
+//! a job or a call, and writes an *answer* with the task's id. A task is:
+//!
+//! - *waiting*, until its line is queued for the stdin of a process;
+//! - then *open*, until that process answers for it or ends;
+//! - then *settled*: its submitter has been sent an `Outcome`. `Outcome::Unread` *gives it back* as not begun.
+//!
+//! The resident stops in two phases. Once it is *closed*, no task is handed over and no process is started, but open
+//! tasks can still be answered. Once it is *finished*, the stdin of the process is closed, which asks it to exit.
 
 use std::{io, mem, pin::pin, sync::Arc, time::Duration};
 
@@ -134,6 +144,8 @@ impl Supervisor {
         tokio::join!(self.keep_running(first, stdout), printing);
     }
 
+    /// Supervises `first`, and then a new process after each end, until the resident is closed. Output that is no
+    /// answer goes to the channel `stdout`, to be printed.
     async fn keep_running(mut self, first: Child, stdout: mpsc::Sender<Bytes>) {
         let mut spawned = Ok(first);
         let mut backoff = MIN_BACKOFF;
@@ -150,7 +162,7 @@ impl Supervisor {
                     error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error);
 
                     // The command may never start again, and other workers could run these tasks.
-                    self.release_waiting();
+                    self.settle_unwanted();
                     for task in mem::take(&mut self.waiting) {
                         task.settle(Outcome::Unread);
                     }
@@ -169,7 +181,7 @@ impl Supervisor {
         // No process follows, so the remaining tasks are given back, including those that are still in the channel.
         self.submitted.close();
         self.submitted.recv_many(&mut self.waiting, usize::MAX).await;
-        self.release_waiting();
+        self.settle_unwanted();
     }
 
     /// Waits before a restart, and collects the tasks that arrive meanwhile. Returns early if the resident is closed.
@@ -191,6 +203,7 @@ impl Supervisor {
         let group = child.process.group();
         let name = self.runner.command().name();
 
+        // The watchdog is another process, which terminates this group if `dchan` is killed.
         let is_watched = self.runner.watchdog().add(group);
         let mut ending = if is_watched {
             self.exchange(&mut child, &mut run, stdout).await
@@ -307,7 +320,7 @@ impl Supervisor {
 
     /// Queues the waiting tasks for the stdin of the process.
     fn hand_over(&mut self, input: &mut Input, run: &mut Run) {
-        self.release_waiting();
+        self.settle_unwanted();
         if run.deadline.is_some() {
             return;
         }
@@ -327,7 +340,7 @@ impl Supervisor {
     }
 
     /// Settles the waiting tasks that no process is to get: those that are cancelled, and all once the resident is closed.
-    fn release_waiting(&mut self) {
+    fn settle_unwanted(&mut self) {
         for mut task in mem::take(&mut self.waiting) {
             match task.cancelled.try_recv() {
                 Ok(why) => task.settle(Outcome::Failed(why)),
@@ -337,14 +350,17 @@ impl Supervisor {
         }
     }
 
-    /// Tells the process of cancelled tasks, and returns why it must be ended, if it must.
+    /// Cancels the open tasks whose submitters have asked for that, or that have exceeded `--time-limit`, by a line to
+    /// the process. Returns why the process must be ended, if its deadline has passed or it has not answered for a
+    /// cancelled task in time.
     fn check(&mut self, input: &mut Input, run: &mut Run) -> Option<Ending> {
         let now = Instant::now();
         if run.reads_since.is_none() && input.read_position() > 0 {
             run.reads_since = Some(now);
         }
 
-        // A command may take long to start, for example to load a model. Its time counts only from its first read.
+        // A command may take long to start, for example to load a model. Its time counts only from its first read, or
+        // from `latest_start`. Until then `counts_from` lies in the future, so no time limit runs out.
         let latest_start = run.started + START_ALLOWANCE;
         let counts_from = run.reads_since.map_or(latest_start, |since| since.min(latest_start));
 
@@ -414,14 +430,14 @@ impl Supervisor {
 
     /// Settles the tasks for which a line answers, and passes the line on to stdout unless it is a proper answer.
     fn on_line(&mut self, line: &[u8], run: &mut Run) {
-        let is_proper_answer = self.take_answers(line, run);
+        let is_proper_answer = self.settle_answered(line, run);
         if is_proper_answer {
             return;
         }
 
         // The line may complete a pretty-printed answer. Like the earlier lines of that answer, it is printed all the same.
         if let Some(joined) = run.multiline.push(line) {
-            self.take_answers(&joined, run);
+            self.settle_answered(&joined, run);
         }
 
         self.unprinted.extend_from_slice(line);
@@ -430,7 +446,7 @@ impl Supervisor {
 
     /// Settles the tasks for which a line answers. Returns whether the line is a proper answer: one for an open task, with
     /// nothing else beside it.
-    fn take_answers(&self, line: &[u8], run: &mut Run) -> bool {
+    fn settle_answered(&self, line: &[u8], run: &mut Run) -> bool {
         match protocol::parse(line) {
             OutputLine::Answer(id, outcome) => self.on_answer(line, id, outcome, run),
             OutputLine::Garbled(why) => {

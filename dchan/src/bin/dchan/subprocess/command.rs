@@ -56,19 +56,20 @@ impl JobCommand {
     }
 
     /// Whether any argument has a [`JOB_PLACEHOLDER`], which the job replaces.
-    pub(crate) fn has_job(&self) -> bool {
+    pub(crate) fn has_placeholder(&self) -> bool {
         self.args.iter().any(|arg| contains_job(arg))
     }
 
     /// Returns the command for a job, in a process group of its own. Fails if the job is to be a part of an argument and
     /// has a NUL byte. Whether the job is too long for an argument shows only when the command is started.
     pub(crate) fn for_job(&self, job: &[u8]) -> Result<Command, String> {
-        if self.has_job() && job.contains(&0) {
+        if self.has_placeholder() && job.contains(&0) {
             return Err("it has a NUL byte, which no argument can have".into());
         }
 
         let mut command = Command::new(&self.program);
         command.args(self.args.iter().map(|arg| substitute_job(arg, job)));
+        // This removes the variables with the address, the data directory and the HTTP token of this process's node.
         adapt_to_command(&mut command);
         // Ctrl-C on a terminal sends SIGINT to the group of this process. In a group of its own, the command can
         // finish.

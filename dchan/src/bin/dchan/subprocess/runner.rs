@@ -1,4 +1,8 @@
 //! Runs a command for one job: starts it, gives it the job, and turns its end into an [`Outcome`].
+//!
+//! The *command* is the user's program, and the *job* is its input, which may also be the request of a call. The
+//! *reason* of a failure is the text that its sender or caller gets. A *resident* command (`--keep-running`) is run by
+//! the module `resident` instead, and only that has the outcomes `Snoozed`, `Interrupted` and `Unread`.
 
 use std::{
     future::pending,
@@ -111,6 +115,7 @@ impl JobRunner {
             Err(outcome) => return outcome,
         };
 
+        // The command writes to the stdout of this process, so this has no pipe and captures nothing.
         let stdout = CapturedStdout::default();
         self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, cancelled)
             .await
@@ -180,7 +185,8 @@ impl JobRunner {
         let started = self.shortage.retry(|| spawn(&mut command, job), given_up).await;
         started.map_err(|error| {
             // A job that is too long for an argument would be so in every attempt.
-            if error.kind() == io::ErrorKind::ArgumentListTooLong && self.command.has_job() {
+            if error.kind() == io::ErrorKind::ArgumentListTooLong && self.command.has_placeholder()
+            {
                 Outcome::Refused(format!("its {} bytes are too many for an argument", job.len()))
             } else {
                 Outcome::NotStarted(error)
@@ -198,6 +204,7 @@ impl JobRunner {
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let group = ProcessGroup::led_by(&child);
+        // The watchdog terminates the group if this process is killed. It refuses once it is ending all commands.
         let is_watched = self.watchdog.add(group);
 
         // Each error is the rest of a sentence that begins with the command's name.
@@ -227,7 +234,8 @@ impl JobRunner {
         };
 
         if output.is_err() {
-            // No process of this attempt may run at the same time as the next one.
+            // No process of this attempt may run at the same time as the next one. The closure reaps the child, which
+            // could otherwise seem to run on.
             group.terminate(|| _ = child.try_wait()).await;
         }
         self.watchdog.remove(group);

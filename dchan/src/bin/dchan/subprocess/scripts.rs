@@ -26,8 +26,8 @@ struct ShellCaller {
     options_with_value: &'static [u8],
 }
 
-/// Returns the error for a command whose jobs would become a part of a script, or `None` if the command may run. The shell
-/// may come after programs such as `env` or `nice`.
+/// Returns the error for a command whose jobs would become a part of a script, as in `sh -c 'echo {}'`, or `None` if
+/// the command may run. The shell may come after programs such as `env` or `nice`.
 pub(super) fn refuse_job_in_script(words: &[OsString]) -> Option<String> {
     if let Some(caller) = find_shell_caller(words) {
         return Some(refusal(caller, "Let the script read it from stdin"));

@@ -1,4 +1,8 @@
 //! Renders the area between the header and the footer.
+//!
+//! From the top, it has the *troubles* (the cluster's problems, of two or three lines each), the numbers of the *open
+//! entity* (the channel, service or node that `Enter` has opened), and tables, which the code calls grids. The *first
+//! page* has no open entity. One trouble or row is *selected*, and the others scroll around it.
 
 use ratatui::text::{Line, Span};
 
@@ -73,7 +77,9 @@ impl<'a> Body<'a> {
             LinePosition::Trouble(index) => Some(index),
             LinePosition::Row { .. } => None,
         };
-        let (shown, hidden) =
+        // `shown` are the indexes of the troubles that fit. If there are more, and `window` has kept a line free to say
+        // so, `left_out` is their number and the arrow that points to them.
+        let (shown, left_out) =
             window(troubles.len(), selected.unwrap_or(0), max_lines, form.height());
 
         let mut lines = Vec::new();
@@ -81,11 +87,11 @@ impl<'a> Body<'a> {
             let is_selected = selected == Some(index);
             lines.extend(form.lines(troubles[index], is_selected, self.state.terminal));
         }
-        // The window has one trouble even if not all of its lines fit.
+        // `shown` has at least one trouble, even if that has more than `max_lines`. It then loses its last lines.
         lines.truncate(max_lines);
 
-        if let Some((count, arrow)) = hidden {
-            lines.push(self.more(count, arrow));
+        if let Some((count, arrow)) = left_out {
+            lines.push(self.left_out_line(count, arrow));
         }
         lines
     }
@@ -124,6 +130,8 @@ impl<'a> Body<'a> {
 
     /// The tables of the page, which share `max_lines` among them.
     fn tables(&self, max_lines: usize) -> Vec<Line<'static>> {
+        // The active tables are those that the selection moves through: on the first page the one that `Tab` has
+        // chosen, and on the page of an entity all of them.
         let shows_all = self.state.opened().is_none() && self.height >= ALL_TABLES_HEIGHT;
         let shown = if shows_all {
             0..self.page.grids.len()
@@ -135,6 +143,7 @@ impl<'a> Body<'a> {
         let gap_height = usize::from(self.gap().is_some());
         let grids = &self.page.grids[shown.clone()];
         let needs: Vec<_> = grids.iter().map(|grid| gap_height + 1 + grid.rows.len()).collect();
+        // If the lines are too few, the largest tables get less than they need.
         let heights = share(&needs, max_lines);
 
         let mut lines = Vec::new();
@@ -158,17 +167,17 @@ impl<'a> Body<'a> {
             _ => None,
         };
         let lines_below_head = height.saturating_sub(1);
-        let (rows, hidden) = window(grid.rows.len(), selected.unwrap_or(0), lines_below_head, 1);
+        let (rows, left_out) = window(grid.rows.len(), selected.unwrap_or(0), lines_below_head, 1);
 
         let mut lines = grid.lines(self.columns, rows, selected, self.state.terminal);
-        if let Some((count, arrow)) = hidden {
-            lines.push(self.more(count, arrow));
+        if let Some((count, arrow)) = left_out {
+            lines.push(self.left_out_line(count, arrow));
         }
         lines
     }
 
-    /// Says how many troubles or rows are left out, and in which direction to look for them.
-    fn more(&self, count: usize, arrow: char) -> Line<'static> {
+    /// The line that says how many troubles or rows are left out, and where to look for them, such as `3 more: ↓`.
+    fn left_out_line(&self, count: usize, arrow: char) -> Line<'static> {
         let text = self.state.terminal.spell(&format!("   {count} more: {arrow}"));
         Line::styled(text, look::DIM)
     }

@@ -1,4 +1,8 @@
 //! The detail view of a channel, service or node.
+//!
+//! Each of these is an *entity*, with the *path* `channel/NAME`, `service/NAME` or `node/NAME`. Its page has a line of
+//! *facts* (its numbers), a chart of the last hour, and tables, which the code calls grids. A *trouble* is a problem
+//! that the snapshot reports, and highlights the rows that it concerns.
 
 use std::cmp::Reverse;
 
@@ -11,11 +15,13 @@ use super::{
     dispatch,
     grid::{Column, Grid},
     look::Capabilities,
-    row::{Cell, FailedJob, Row, Target, mark},
-    tables::{SERVICES, busy, job_count, known, role, state},
+    row::{Cell, FailedJob, Row, Target, highlight},
+    tables::{SERVICES, busy, job_count, number_or_dash, role, state},
     text::escaped,
 };
 
+// The arguments of a column are its head, the snapshot's field by which troubles highlight it, its width, and its rank.
+// On a narrow screen, the column with the highest rank is left out first.
 const WORKERS: [Column; 4] = [
     Column::text("oldest job", "job", 24, 3),
     Column::number("runtime", "age", 7, 2),
@@ -95,7 +101,7 @@ impl<'a> Entity<'a> {
             Self::Node(node) => vec![
                 ("", state(node)),
                 ("", role(node).into()),
-                ("round trip", known(node.trip, millis, terminal).text),
+                ("round trip", number_or_dash(node.trip, millis, terminal).text),
                 ("seen by", format!("{}/{}", node.hears, node.of)),
                 ("version", escaped(&node.version, terminal)),
             ],
@@ -130,7 +136,7 @@ impl<'a> Entity<'a> {
             for row in &mut grid.rows {
                 // A row shows only the troubles that concern both entities, such as a worker's node and its channel.
                 if let Target::Entity(row_path) = row.target.clone() {
-                    mark(row, &grid.columns, &snapshot.troubles, &[path, &row_path]);
+                    highlight(row, &grid.columns, &snapshot.troubles, &[path, &row_path]);
                 }
             }
             grid.rows.sort_by_key(|row| Reverse(row.level));
@@ -141,7 +147,9 @@ impl<'a> Entity<'a> {
     }
 }
 
+/// A fact that does not apply to the channel has an empty value, which `Entity::facts` leaves out.
 fn facts_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<(&'static str, String)> {
+    // `dispatch` has what only a replicated queue has, such as its limits and the jobs that these hold back.
     let dispatch = &channel.dispatch;
     let held_back = if dispatch.held_back > 0 {
         let limit = escaped(&dispatch.held_back_by, terminal);
@@ -177,8 +185,8 @@ fn size(bytes: u64) -> String {
 fn facts_of_service(service: &ServiceRow, terminal: Capabilities) -> Vec<(&'static str, String)> {
     vec![
         ("calls", short(service.rate) + "/s"),
-        ("p50", known(service.p50, millis, terminal).text),
-        ("p99", known(service.p99, millis, terminal).text),
+        ("p50", number_or_dash(service.p50, millis, terminal).text),
+        ("p99", number_or_dash(service.p99, millis, terminal).text),
         ("usual p99", service.usual.map_or_else(String::new, millis)),
         ("busy", busy(service.busy, service.places).text),
         ("errors", short(service.errors) + "/s"),
@@ -187,6 +195,7 @@ fn facts_of_service(service: &ServiceRow, terminal: Capabilities) -> Vec<(&'stat
 
 /// The workers or receivers, the failed jobs with a table for each reason, and what decides the next jobs.
 fn grids_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<Grid> {
+    // `running` is `None` for a channel with only plain receivers. `channel.workers` lists those, too.
     let has_workers = channel.queue || channel.running.is_some();
 
     let mut rows = Vec::new();
@@ -282,8 +291,8 @@ fn server_columns() -> Vec<Column> {
 fn server_cells(server: &ServerRow, terminal: Capabilities) -> Vec<Cell> {
     vec![
         Cell::number(server.rate, short),
-        known(server.p50, millis, terminal),
-        known(server.p99, millis, terminal),
+        number_or_dash(server.p50, millis, terminal),
+        number_or_dash(server.p99, millis, terminal),
         busy(server.busy, server.places),
         Cell::number(server.errors, short),
     ]

@@ -13,6 +13,8 @@ use super::{
     text::escaped,
 };
 
+// The arguments of a column are its head, the snapshot's field by which troubles highlight it, its width, and its rank.
+// On a narrow screen, the column with the highest rank is left out first.
 const PRIORITIES: [Column; 2] =
     [Column::number("waiting", "waiting", 8, 0), Column::number("oldest", "oldest", 7, 1)];
 const GROUPS: [Column; 1] = [Column::number("jobs", "jobs", 8, 0)];

@@ -1,4 +1,8 @@
 //! Draws the screen.
+//!
+//! The *open entity* is the channel, service or node whose page is shown. The *first page*, which lists them all, has
+//! none. The screen is *frozen* while the user holds a snapshot with `f`, and *stale* if no node has answered for a
+//! while.
 
 use ratatui::{
     buffer::Buffer,

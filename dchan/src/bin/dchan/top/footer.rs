@@ -1,4 +1,7 @@
 //! The last line of the screen.
+//!
+//! The keys depend on the page: the *first page* lists all channels, services and nodes, and `Enter` *opens* the page
+//! of one of these *entities*.
 
 use dchan::overview::ChannelRow;
 use ratatui::text::{Line, Span};

@@ -1,4 +1,7 @@
 //! Tables with fixed column positions, which do not move when the values change.
+//!
+//! A *trouble* is a problem that the snapshot reports. The *level* of a row or a cell is that of its worst trouble: 2
+//! if that is critical, 1 for a warning, and 0 without any. The *mark* before a row shows the level as `!!` or `!`.
 
 use std::ops::Range;
 

@@ -1,4 +1,8 @@
 //! Handles key presses.
+//!
+//! The *first page* lists all channels, services and nodes. `Enter` *opens* the page of one of these *entities*. The
+//! *target* is what the selected line stands for, such as an entity or a failed job. An `Action` is a change of a
+//! queue, which the event loop carries out.
 
 use dchan::overview::{Act, Action};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};

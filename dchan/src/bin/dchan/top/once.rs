@@ -102,6 +102,7 @@ pub(super) fn report(timed: &TimedSnapshot, terminal: Capabilities) -> Vec<Line<
     }
 
     for table in Table::ALL {
+        // The empty filter matches all rows.
         let grid = table.grid(snapshot, "", terminal);
         if !grid.rows.is_empty() {
             lines.push(Line::default());

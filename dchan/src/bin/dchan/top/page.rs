@@ -1,4 +1,8 @@
 //! The contents of a page, independent of the screen size, and the selection on it.
+//!
+//! A *trouble* is a problem that the snapshot reports. An *entity* is a channel, a service or a node, and its *path* is
+//! `channel/NAME`, `service/NAME` or `node/NAME`. The *first page* lists all entities, and each other page is about
+//! one.
 
 use std::ops::Range;
 

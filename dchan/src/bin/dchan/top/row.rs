@@ -1,4 +1,8 @@
 //! Table rows, and the items that they refer to.
+//!
+//! An *entity* is a channel, a service or a node, and its *path* is `channel/NAME`, `service/NAME` or `node/NAME`. A
+//! *trouble* is a problem that the snapshot reports: `on` has the paths that it concerns, and `cells` the fields to
+//! highlight. Its *level* is 2 if it is critical, and 1 for a warning.
 
 use dchan::overview::Trouble;
 
@@ -15,7 +19,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// A row without troubles, until [`mark`] adds them. `name` must be escaped.
+    /// A row without troubles, until [`highlight`] adds them. `name` must be escaped.
     pub(super) fn new(name: String, cells: Vec<Cell>, target: Target) -> Self {
         Self { name, cells, level: 0, target }
     }
@@ -98,7 +102,7 @@ impl Cell {
 }
 
 /// Raises the levels of a row and its cells to those of the troubles that concern every entity in `paths`.
-pub(super) fn mark(row: &mut Row, columns: &[Column], troubles: &[Trouble], paths: &[&str]) {
+pub(super) fn highlight(row: &mut Row, columns: &[Column], troubles: &[Trouble], paths: &[&str]) {
     for trouble in troubles {
         if !paths.iter().all(|path| concerns(trouble, path)) {
             continue;

@@ -1,4 +1,8 @@
 //! The state of the user interface.
+//!
+//! A *snapshot* is the state of the cluster at one moment, with its *troubles* (problems) and *hints* (advice). An
+//! *entity* is a channel, a service or a node, and its *path* is `channel/NAME`, `service/NAME` or `node/NAME`. The
+//! *first page* lists all entities in three tables. `Enter` *opens* the page of one, on top of the current page.
 
 use dchan::overview::{Action, Snapshot};
 
@@ -164,6 +168,7 @@ impl State {
             .map(|table| self.list.grid(*table, snapshot, self.terminal))
             .collect();
 
+        // A table as a number is its index in `Table::ALL`, and so in `grids`.
         let active = self.list.table as usize;
         Page { troubles, grids, active: active..active + 1, path: "" }
     }

@@ -1,4 +1,8 @@
 //! The tables of the first page: channels, services and nodes.
+//!
+//! A `Table` only names one of the three. Its `grid` is the content: the columns, and the rows of one snapshot. A row
+//! is highlighted by the *level* of the worst *trouble*, or problem, that the snapshot reports for it: 2 is critical,
+//! and 1 a warning.
 
 use std::cmp::Reverse;
 
@@ -11,7 +15,7 @@ use super::{
     chart::chart,
     grid::{CHART_RANK, Column, Grid},
     look::Capabilities,
-    row::{Cell, Row, mark},
+    row::{Cell, Row, highlight},
     text::escaped,
 };
 
@@ -20,6 +24,8 @@ const CHART_WIDTH: usize = 10;
 /// Separates the words that a filter finds a row by. Nobody can type it, so no filter matches across two words.
 const WORD_SEPARATOR: &str = "\n";
 
+// The arguments of a column are its head, the snapshot's field by which troubles highlight it, its width, and its rank.
+// On a narrow screen, the column with the highest rank is left out first.
 const CHANNELS: [Column; 9] = [
     Column::number("in/s", "in", 4, 6),
     Column::number("out/s", "out", 5, 5),
@@ -112,7 +118,7 @@ impl Table {
         for (mut row, words) in all_rows {
             if contains(&words, filter) {
                 let path = row.target.key().to_owned();
-                mark(&mut row, columns, &snapshot.troubles, &[&path]);
+                highlight(&mut row, columns, &snapshot.troubles, &[&path]);
                 rows.push(row);
             }
         }
@@ -158,7 +164,8 @@ fn channel(channel: &ChannelRow, terminal: Capabilities) -> Row {
     if channel.paused {
         running.text = "paused".into();
     }
-    // A full bar stands for a backlog of at least ten seconds of work, so that a busy channel does not look overloaded.
+    // `arrived` and `done` are per second, `past` is the backlog of each minute, and `later` counts delayed jobs. A
+    // full bar stands for a backlog of at least ten seconds of work, so that a busy channel does not look overloaded.
     let min_top = 10.0 * channel.done + 10.0;
 
     let cells = vec![
@@ -176,13 +183,13 @@ fn channel(channel: &ChannelRow, terminal: Capabilities) -> Row {
 }
 
 fn service(service: &ServiceRow, terminal: Capabilities) -> Row {
-    // The usual latency reaches at most half of the chart's height.
+    // The chart shows the p99 of each minute. Its median, `usual`, reaches at most half of the height.
     let min_top = 2.0 * service.usual.unwrap_or_default();
 
     let cells = vec![
         Cell::number(service.rate, short),
-        known(service.p50, millis, terminal),
-        known(service.p99, millis, terminal),
+        number_or_dash(service.p50, millis, terminal),
+        number_or_dash(service.p99, millis, terminal),
         Cell::text(chart(&service.past, min_top, CHART_WIDTH)),
         busy(service.busy, service.places),
         Cell::number(service.errors, short),
@@ -191,7 +198,8 @@ fn service(service: &ServiceRow, terminal: Capabilities) -> Row {
 }
 
 fn node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) -> Row {
-    // These two cells show a text, but are sorted by a number.
+    // These two cells show a text, but are sorted by a number. `hears` other nodes have a working connection to this
+    // one, out `of` those that have or want one.
     let state = Cell { number: node.silent, ..Cell::text(state(node)) };
     let seen_by =
         Cell { number: node.hears as f64, ..Cell::text(format!("{}/{}", node.hears, node.of)) };
@@ -199,7 +207,7 @@ fn node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) -> Row {
     let cells = vec![
         state,
         Cell::text(role(node)),
-        known(node.trip, millis, terminal),
+        number_or_dash(node.trip, millis, terminal),
         seen_by,
         Cell::text(escaped(&node.version, terminal)),
         Cell::text(copy(snapshot, node)),
@@ -208,7 +216,7 @@ fn node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) -> Row {
     Row::of_entity("node", &node.name, cells, terminal)
 }
 
-/// Since when a node is up or silent.
+/// For how long a node has been up or, if it does not respond, silent. `silent` is 0 while it responds.
 pub(super) fn state(node: &NodeRow) -> String {
     if node.silent == 0.0 {
         format!("up {}", time(node.up))
@@ -245,7 +253,7 @@ fn singletons(snapshot: &Snapshot, node: &NodeRow) -> String {
 }
 
 /// A number, or a dash if it is unknown.
-pub(super) fn known(
+pub(super) fn number_or_dash(
     number: Option<f64>,
     format: fn(f64) -> String,
     terminal: Capabilities,
@@ -253,11 +261,12 @@ pub(super) fn known(
     number.map_or_else(|| Cell::text(terminal.spell("–")), |number| Cell::number(number, format))
 }
 
-/// A number of jobs. A queue whose jobs cannot be counted must not look empty.
+/// A number of jobs, or a dash for a 0 that may be wrong because no leader of the replicated queues has answered. Such
+/// a queue must not look empty.
 pub(super) fn job_count(channel: &ChannelRow, count: u64, terminal: Capabilities) -> Cell {
     let is_unknown = count == 0 && channel.incomplete;
     let number = if is_unknown { None } else { Some(count as f64) };
-    known(number, short, terminal)
+    number_or_dash(number, short, terminal)
 }
 
 /// How many calls run, and how many can.

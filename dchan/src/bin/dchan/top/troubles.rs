@@ -1,4 +1,7 @@
 //! Renders problems and their advice.
+//!
+//! A *trouble* is a problem that the snapshot reports. Its *level* is 2 if it is critical, 1 for a warning, and 0 for a
+//! *hint*, which is only advice. Its texts say `what` is wrong, `why`, and what to do (`todo`).
 
 use dchan::overview::Trouble;
 use ratatui::text::{Line, Span};
