@@ -136,6 +136,7 @@ impl Builder {
             #[cfg(feature = "http")]
             http: http::HttpSettings::default(),
             config: Config::default(),
+            // `raft_membership` fills in the name of the cluster and the founders.
             #[cfg(feature = "raft")]
             raft: dchan_raft::RaftConfig::new("", []),
             #[cfg(feature = "raft")]
@@ -407,7 +408,8 @@ impl Builder {
             let http = self.http_server()?;
             let transport = self.take_transport()?;
 
-            // The slot has to live until the start is over, because it keeps the port open between attempts.
+            // The port is opened before the node exists, because the list of founders needs its number. `_slot` holds
+            // the listener between attempts to start, and so has to live until the start is over.
             let Prebound { transport, slot: _slot, local } =
                 PreboundTransport::listen(transport, &addrs.listen).await?;
 
@@ -418,7 +420,8 @@ impl Builder {
         })
     }
 
-    /// Adds the tags from which other nodes learn that this node has a disk for queues. Fails if a keeper has none.
+    /// Adds the tags from which other nodes learn that this node has a disk for queues. Fails if it has none, but is to
+    /// be a keeper, which stores the queues of other nodes.
     #[cfg(feature = "queue")]
     fn add_queue_tags(&mut self) -> Result<(), StartError> {
         if self.data_dir.is_none() {
@@ -428,9 +431,10 @@ impl Builder {
             return Ok(());
         }
 
-        let stores = if self.keeps_queues { FOR_ALL } else { OWN };
-        self.tags.push((QUEUES_TAG.into(), stores.into()));
-        // The node has this tag from its start, so that no other node takes it for a release that compares no logs.
+        let whose_queues = if self.keeps_queues { FOR_ALL } else { OWN };
+        self.tags.push((QUEUES_TAG.into(), whose_queues.into()));
+        // This tag says that the node's replica of the queues compares the contents of Raft logs. The node has it from
+        // its start, so that no other node takes it for an older release, which does not.
         self.tags.push((dchan_raft::internal::LINEAGE_TAG.into(), "1".into()));
         if let Some(limit) = self.max_memory.tag() {
             self.tags.push((MEMORY_TAG.into(), limit));
@@ -479,6 +483,7 @@ impl Builder {
             }
         };
 
+        // A custom membership gives no identity, so its node has a new id after each start.
         let lasting_id = identity.map(|(id, _)| id);
         #[cfg(feature = "queue")]
         let replica = self.replica_config();
@@ -486,6 +491,7 @@ impl Builder {
 
         #[cfg(feature = "queue")]
         {
+            // This only prepares the node: it has a replica of the queues whenever it is a founder.
             if let Some(config) = replica {
                 node.replicated().keep(config, dchan_jobs::internal::WallClock::System);
             }
@@ -499,7 +505,7 @@ impl Builder {
         Ok(node)
     }
 
-    /// Returns the settings for this node's copy of the replicated queues, unless it has no data directory.
+    /// Returns the settings for this node's replica of the queues, unless it has no data directory.
     #[cfg(feature = "queue")]
     fn replica_config(&self) -> Option<dchan_raft::internal::GroupConfig> {
         let dir = self.data_dir.as_ref()?.join(dchan_raft::internal::DIR_NAME);

@@ -1,4 +1,7 @@
 //! The node that applications use: a node of the core, together with its queues and its HTTP server.
+//!
+//! There are two kinds of queues. The *replicated* ones are kept by the founders (the Raft voters), with a replica on
+//! each. A *local* queue is on the disk of one node.
 
 #[cfg(feature = "queue")]
 use std::sync::Arc;
@@ -58,7 +61,8 @@ pub struct Node {
     /// The local queues. The replicated ones know them only through the trait `LocalQueues`.
     #[cfg(feature = "queue")]
     local_queues: Arc<Queues>,
-    /// Tells other nodes which jobs the local queues have, so that they can report them as stranded.
+    /// Tells other nodes which jobs the local queues have, so that they can report them as stranded once this node is
+    /// gone.
     #[cfg(feature = "queue")]
     announcer: Arc<Announcer>,
     #[cfg(feature = "http")]
@@ -66,13 +70,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Wraps a core node and adds the features of this crate. `data_dir` is the directory for queues, and `lane` is the
-    /// node's `times.lane`. `lasting_id` is the node's id if it stays the same after a restart.
+    /// Wraps a core node and adds the features of this crate. `data_dir` is the directory for queues. `lane_timeout` is
+    /// the node's `times.lane`: how long a peer may stay disconnected before the node gives up on it. `lasting_id` is
+    /// the node's id if it stays the same after a restart.
     #[cfg_attr(not(feature = "queue"), expect(unused_variables, reason = "they are for queues"))]
     pub(crate) fn new(
         core: dchan_core::Node,
         data_dir: Option<&Path>,
-        lane: Duration,
+        lane_timeout: Duration,
         lasting_id: Option<dchan_core::NodeId>,
     ) -> Self {
         #[cfg(feature = "opentelemetry")]
@@ -81,11 +86,12 @@ impl Node {
         #[cfg(feature = "queue")]
         let replicated = Replicated::new(&core);
         #[cfg(feature = "queue")]
-        let takeover_delay = lane * TAKEOVER_DELAY_FACTOR;
+        let takeover_delay = lane_timeout * TAKEOVER_DELAY_FACTOR;
         #[cfg(feature = "queue")]
         let local_queues =
             Queues::new(&core, replicated.clone(), data_dir, takeover_delay, lasting_id);
 
+        // `offer` starts the service from which `dchan top` and the dashboard get this node's report.
         let reported = ReportedQueues {
             #[cfg(feature = "queue")]
             replicated: replicated.clone(),

@@ -92,6 +92,7 @@ fn parse(traceparent: &str) -> Option<SpanContext> {
     let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & KNOWN_FLAGS;
     let trace_id = TraceId::from_hex(trace_id).ok()?;
     let span_id = SpanId::from_hex(span_id).ok()?;
+    // `true` marks the context as one from another process.
     let context = SpanContext::new(trace_id, span_id, flags, true, TraceState::default());
     // An id that consists of zeros is invalid.
     context.is_valid().then_some(context)

@@ -1,4 +1,7 @@
 //! Controls whether a node may match fields by position, and records the types for which it has done so.
+//!
+//! If the sender has `User { id, newsletter }` and the receiver `User { id, is_admin }`, matching by position reads
+//! `newsletter` as `is_admin`. That is right after a rename, and wrong otherwise, so the node warns of it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -88,14 +91,16 @@ impl FieldMatching {
         self.allowed
     }
 
-    /// Records a message of the node `from` whose fields were matched by position. Returns `Some` if a warning is due.
+    /// Records a message of the node `from` whose fields were matched by position. Returns `Some` if the caller should
+    /// log a warning now. The `Held` has the number of warnings that were suppressed before it.
     pub(crate) fn on_position(
         &self,
         namespace: &Namespace,
         from: NodeId,
         description: &str,
     ) -> Option<Held> {
-        // All private channels share one entry, and a tap counts for the channel that it taps.
+        // All private channels share one entry. A tap, which gets copies of a channel's messages on a second channel,
+        // counts for the original channel.
         let key = if namespace.is_unlisted() {
             None
         } else {

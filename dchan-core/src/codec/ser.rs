@@ -2,6 +2,10 @@
 //!
 //! This module calls postcard's serializer only for primitives, tags and lengths. It visits the parts of a value
 //! itself, so that it can limit their depth and collect their shapes.
+//!
+//! The shape serves as a cache key: if the schema of a type describes one value, it describes all values with that
+//! shape, so the sender need not learn from them again. `schema/learn.rs` must therefore compute the same shapes as
+//! this file does.
 
 use postcard::ser_flavors::Flavor;
 use serde::ser::{
@@ -33,7 +37,8 @@ pub(super) struct Encoder<'a, F: Flavor> {
     depth: u32,
 }
 
-/// The fields of a struct or a tuple.
+/// Encodes the fields of a struct or a tuple. The other `Parts`, in the field `shape`, is the running hash of those
+/// fields.
 pub(super) struct Parts<'a, F: Flavor> {
     encoder: Encoder<'a, F>,
     shape: shape::Parts,
@@ -125,6 +130,7 @@ impl<'a, F: Flavor> Encoder<'a, F> {
             shape,
             elements: Sequence::default(),
             key_shape: 0,
+            // `len` is `Some`, because postcard has already rejected a list of unknown length.
             left: len.unwrap_or_default(),
         })
     }

@@ -1,6 +1,8 @@
 //! One in-memory connection, with its two ends and its faults.
 //!
-//! A *side* is the index of an end: 0 for the end that has dialled, and 1 for the end that has accepted.
+//! A *side* is the index of an end: 0 for the end that has dialled, and 1 for the end that has accepted. `1 - side` is
+//! the peer, so an end writes to `pipes[side]` and reads from `pipes[1 - side]`. Each end has two *halves*, the sink
+//! and the stream of its `Connection`.
 
 use std::sync::Arc;
 
@@ -38,6 +40,7 @@ struct State {
     rng: fastrand::Rng,
     /// The pipe from each end.
     pipes: [Pipe; 2],
+    /// The limit on the sending rate of each end's node, which all its connections share.
     uplinks: [Arc<Uplink>; 2],
     /// For each end, whether it sees the connection as broken.
     broken: [bool; 2],
@@ -110,11 +113,11 @@ impl Link {
     }
 
     /// Blocks everything that the end at `from` sends or has in flight, until [`heal`](Self::heal).
-    pub(super) fn discard_from(&self, from: &Addr) {
+    pub(super) fn block_from(&self, from: &Addr) {
         let mut state = self.state.lock();
         for side in 0..2 {
             if self.ends[side] == *from {
-                state.pipes[side].discards = true;
+                state.pipes[side].is_blocked = true;
             }
         }
     }
@@ -126,23 +129,24 @@ impl Link {
             if self.ends[side] == *seen_by {
                 state.broken[side] = true;
             }
-            state.pipes[side].discards = true;
+            state.pipes[side].is_blocked = true;
         }
         state.is_half_open = true;
         drop(state);
         self.wake();
     }
 
-    /// Stops discarding frames. The connection breaks at both ends if anything was lost or if it is half-open.
+    /// Unblocks both directions. Frames that were held up count as lost. The connection breaks at both ends if there
+    /// were any, or if it is half-open.
     pub(super) fn heal(&self) {
         let mut state = self.state.lock();
         let has_lost_frames =
-            state.pipes.iter().any(|pipe| pipe.discards && pipe.has_undelivered());
+            state.pipes.iter().any(|pipe| pipe.is_blocked && pipe.has_undelivered());
         for pipe in &mut state.pipes {
-            pipe.discards = false;
+            pipe.is_blocked = false;
         }
 
-        // The contract allows no gap in a lane, so a connection that has lost frames cannot go on.
+        // A transport must deliver a lane's frames without a gap, so a connection that has lost frames cannot go on.
         if has_lost_frames || state.is_half_open {
             state.break_now();
         }
@@ -168,9 +172,10 @@ impl State {
         }
     }
 
-    /// Whether the peer has dropped both halves of the connection, as far as the end `side` can know.
+    /// Whether the peer has dropped both halves of the connection, as far as the end `side` can know. It learns nothing
+    /// while the direction from the peer is blocked.
     fn peer_gone(&self, side: usize) -> bool {
-        self.gone[1 - side] && !self.pipes[1 - side].discards
+        self.gone[1 - side] && !self.pipes[1 - side].is_blocked
     }
 
     /// Moves as many frames as fit from the batch into the pipe from end `side`, skipping some randomly chosen lanes.
@@ -317,7 +322,7 @@ impl Drop for End {
         let has_read_all = state.has_read_all[self.side];
         let pipe = &mut state.pipes[self.side];
         let is_graceful = pipe.closed && has_read_all;
-        if !is_graceful && !pipe.discards {
+        if !is_graceful && !pipe.is_blocked {
             pipe.discard_in_flight();
             pipe.closed = false;
         }

@@ -75,8 +75,9 @@ struct State {
     faults: Faults,
     /// Faults between two nodes, by their addresses in order.
     pair_faults: BTreeMap<(Addr, Addr), Faults>,
-    /// The directions in which everything is discarded.
+    /// The directions in which nothing gets through, each as (from, to).
     one_way_partitions: BTreeSet<(Addr, Addr)>,
+    /// The limit on each node's sending rate.
     uplinks: BTreeMap<Addr, Arc<uplink::Uplink>>,
 }
 
@@ -179,7 +180,7 @@ impl MemoryNetwork {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.insert((from.clone(), to.clone()));
         for link in state.links_between(from, to) {
-            link.discard_from(from);
+            link.block_from(from);
         }
     }
 

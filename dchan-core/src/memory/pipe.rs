@@ -24,15 +24,17 @@ pub(super) struct Pipe {
     next_sequence: u64,
     /// The writer has closed its direction: the stream ends after the last frame.
     pub(super) closed: bool,
-    /// Everything that is sent is discarded.
-    pub(super) discards: bool,
+    /// A partition or a half-open connection blocks this direction. The reader gets nothing, and the frames stay in
+    /// flight, so the buffer fills up.
+    pub(super) is_blocked: bool,
 }
 
 /// When a frame arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Arrival {
     time: Instant,
-    /// The order among the frames with the same time.
+    /// The order among the frames with the same time: the frame's sequence number, plus a random amount that reorders
+    /// lanes.
     position: u64,
 }
 
@@ -102,7 +104,7 @@ impl Pipe {
 
     /// Moves up to `most` frames that have arrived into the batch. `most` must be at least 1.
     pub(super) fn pull(&mut self, now: Instant, most: usize, batch: &mut FrameBatch) -> Found {
-        if self.discards {
+        if self.is_blocked {
             return Found::Nothing;
         }
 

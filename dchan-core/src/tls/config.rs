@@ -1,4 +1,8 @@
 //! A node's TLS configuration, and how it follows changes of its files.
+//!
+//! The *material* is what is parsed from the files: the node's certificate chain, its key and the trusted CAs, as ready
+//! rustls configurations. No task watches the files. Instead, `Tls::material` rereads them when it is called, so even a
+//! getter such as `names` may read from the disk.
 
 use std::{
     fmt, fs,
@@ -47,8 +51,9 @@ struct Shared {
 /// The part of the configuration that changes when the certificates are renewed.
 struct State {
     material: Arc<Material>,
-    /// The contents of the files when `material` was last set. Any other contents count as a change. Modification times
-    /// are not compared, because container images give all files the same time.
+    /// The contents of the files when `material` was last set, or `None` if there are no files or they were unreadable.
+    /// Any other contents count as a change. Modification times are not compared, because container images give all
+    /// files the same time.
     contents: Option<Contents>,
     /// When the files were last checked for changes.
     checked_at: Instant,

@@ -1,4 +1,7 @@
 //! Reads the names in a certificate, and explains the alerts with which a peer refuses a handshake.
+//!
+//! A certificate *for any host* has the URI `dchan://any-host/CLUSTER` in place of host names. That URI is kept in the
+//! same list of strings as the hosts.
 
 use std::net::IpAddr;
 

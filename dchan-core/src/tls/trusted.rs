@@ -1,4 +1,7 @@
-//! The certificate authorities (CAs) that a node trusts.
+//! The certificate authorities (CAs) that a node trusts, and the verification of peers' certificates against them.
+//!
+//! A certificate *for any host* has the URI `dchan://any-host/CLUSTER` in place of host names, so that all nodes of a
+//! cluster can share it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -214,7 +217,8 @@ impl ClientCertVerifier for Trusted {
         &self.subjects
     }
 
-    /// Accepts a certificate if an authority that is valid now has issued it.
+    /// Accepts a certificate if an authority that is valid now has issued it. Its names are checked later, in the
+    /// node's own handshake, when the peer has said which host it advertises.
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -47,7 +47,7 @@ type LookUp = dyn Fn(&Addr) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 /// The addresses of a host, or why there are none.
 type Answer = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 
-/// What the resolver knows of one address.
+/// What the resolver knows of one `host:port`.
 #[derive(Default)]
 struct Name {
     /// The last answer, and when it arrived.
@@ -78,7 +78,8 @@ impl Resolver {
         })
     }
 
-    /// Returns whether dials of this address wait for their first answer, or have only just got it.
+    /// Returns whether DNS is to blame if a dial of this address has just timed out: the first lookup is still running,
+    /// or an answer has only just arrived.
     pub(crate) fn holds_up(&self, addr: &Addr) -> bool {
         let names = self.names.lock();
         let Some(name) = names.get(addr) else {

@@ -1,4 +1,12 @@
 //! The messages of the control lane, and their encoding.
+//!
+//! A *lane* is an ordered stream of frames within a connection. Each data lane carries the messages of one channel from
+//! the *sending node* to one receiver, and numbers them from 0. All that the receiving node says about a data lane
+//! travels in the control lane.
+//!
+//! - A message is *settled* when its outcome is final, usually because the application has taken it.
+//! - *Credit* is the number of messages and bytes that the receiver allows a lane to send.
+//! - A lane is *given up* if its sending node has abandoned it, for example after a long time without a connection.
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
@@ -76,19 +84,24 @@ pub(crate) enum ReceiverKind {
 pub(crate) struct Hello {
     pub(crate) version: u16,
     pub(crate) cluster_name: String,
+    /// `None` if the node does not know the id of its cluster yet.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) transport: String,
     pub(crate) node: NodeId,
+    /// A counter that orders the successive lives of the node.
     pub(crate) incarnation: Incarnation,
+    /// The random id of the node's process, which is new at each start.
     pub(crate) boot: Boot,
     pub(crate) addr: Addr,
-    /// One more than the highest attempt to connect these two nodes that the dialling node knows of.
+    /// One more than the highest attempt to connect these two nodes that the dialling node knows of. Of two connections
+    /// between the same processes, the one with the higher number is kept.
     pub(crate) attempt: u64,
     /// The node that the dialling node expects. `None`: any node.
     pub(crate) wanted: Option<NodeId>,
 }
 
-/// Why a connection is not established.
+/// Why a connection is not established. On the wire, `ours` is the value of the node that refuses; the other node calls
+/// `mirrored` to get its own view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("protocol version: {theirs} there, {ours} here")]
@@ -232,7 +245,8 @@ pub(crate) struct Credit {
     /// The total number of bytes that the sending node may send, less the credit that it has returned. Messages that
     /// are not sent in chunks may exceed this by one [`CHUNK`](super::CHUNK) in all.
     pub(crate) limit_bytes: u64,
-    /// Messages that could not be decoded, as far as the sending node has not confirmed them.
+    /// The messages that could not be decoded. Each is repeated until the sending node has confirmed that it is
+    /// settled.
     pub(crate) skipped: Skipped,
 }
 
@@ -271,7 +285,7 @@ impl Control {
         }
     }
 
-    /// The size in memory of the lists in this message. All other parts are small.
+    /// The size in memory of the lists in this message, in bytes. All other parts are small.
     pub(crate) fn listed(&self) -> usize {
         match self {
             Self::Credit(credit) => credit.skipped.held(),

@@ -1,4 +1,12 @@
 //! The frames of data lanes, and their encoding.
+//!
+//! A *data lane* carries the messages of one channel from the *sending node* to one receiver, in order, and numbers
+//! them from 0. It outlives its connection. The receiving node answers in the control lane.
+//!
+//! - A data frame holds whole messages, each as a *record*. A large message is split into *chunks*, one for each frame.
+//! - A message is *settled* when its outcome is final, usually because the application has taken it.
+//! - *Credit* is the number of messages and bytes that the receiver allows the lane to send.
+//! - A `Reference` replaces the body of a frame with broadcasts whose bytes the receiving node already has.
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
@@ -60,9 +68,11 @@ pub(crate) enum LaneFrame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Notice {
     /// The sending node had opened a receiver before it sent the messages that follow. The membership view has that
-    /// receiver from this version on (protocol rule 39).
+    /// receiver from this version on. The peer's broadcasts wait briefly for this version, so that they reach that
+    /// receiver (protocol rule 39).
     View(Version),
-    /// The receiver has missed the broadcasts of `stream` between its last one and the number `next` (protocol rule 40).
+    /// The receiver has missed the broadcasts of `stream` between its last one and the number `next`. Without this
+    /// notice, it would see the gap only with the next broadcast (protocol rule 40).
     Missed { stream: u64, next: u64 },
     /// The lane ends because the receiver has left the sending node's view, and not because its senders have finished.
     Unlisted,
@@ -120,9 +130,11 @@ pub(crate) struct Want {
     pub(crate) returned_bytes: u64,
     /// Whether the sending node needs credit.
     pub(crate) wanting: bool,
-    /// The limit in bytes that the next large message needs, counted from the lane's first message.
+    /// The limit in bytes that the next large message needs, counted from the lane's first message. 0 if no large
+    /// message is next.
     pub(crate) need_bytes: u64,
-    /// The sending node waits until all messages below this number are settled.
+    /// The sending node waits until all messages below this number are settled, so the receiver acknowledges them at
+    /// once instead of in a later batch.
     pub(crate) flush_below: u64,
 }
 

@@ -1,4 +1,7 @@
 //! Records: the length-prefixed messages inside a data frame.
+//!
+//! *Header* has two meanings here. The *record header* is the 4 bytes of length and flags before each message. A *block
+//! of headers* holds the keys and values that travel with a message, and is the start of the record's body.
 
 use bytes::{Buf, Bytes};
 
@@ -23,7 +26,7 @@ impl Flags {
     /// A [block of headers](HeaderBlock) precedes the message. Only for peers with
     /// [`Features::HEADERS`](super::Features::HEADERS). Set only in frames, and cleared when the block is removed.
     pub(crate) const HEADERS: Flags = Flags(1);
-    /// The sender holds a receipt for the message.
+    /// The sender holds a `Receipt` for the message, with which it can wait until the message is taken.
     pub(crate) const TRACKED: Flags = Flags::of_byte(1);
     /// The message was sent to another receiver before, which did not take it.
     pub(crate) const REROUTED: Flags = Flags::of_byte(2);
@@ -87,7 +90,8 @@ impl Flags {
         self.has(Self::WITHDRAWN) && !self.has(Self::AT_LEAST_ONCE)
     }
 
-    /// Whether the message is a [copy](Self::COPY) of a broadcast.
+    /// Whether the message is a [copy](Self::COPY) of a broadcast. All four bits are compared, because `WITHDRAWN`
+    /// includes the bit of `COPY`.
     pub(crate) fn is_copy(self) -> bool {
         !self.has(Self::AT_LEAST_ONCE) && self.attempts() == Self::COPY.attempts()
     }

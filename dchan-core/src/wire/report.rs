@@ -1,4 +1,9 @@
 //! Job acknowledgements (ack and nack), which a worker's node sends to the sending node.
+//!
+//! A *lane* carries the jobs from one sending node to one worker, and a job is known by its number in that lane. A lane
+//! is *given up* if the sending node has abandoned it, for example after a long time without a connection. Its jobs may
+//! then go to other workers, so a worker's outcome *counts* only if the sending node still accepts it as the job's
+//! result.
 
 use serde::{Deserialize, Serialize};
 

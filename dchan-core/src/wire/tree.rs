@@ -3,6 +3,10 @@
 //! The sending node is the *origin* of a stream of broadcasts. A *follower* gets that stream in *parts* from its
 //! *parent*, and keeps them. The origin's lanes to the follower then carry *references* to the stream in place of the
 //! bytes. The references between two `Trim` orders are a *round*.
+//!
+//! A follower that passes the parts on to *children* is a *relay*. Each follower *confirms* to the origin how far it
+//! has the stream, and the origin refers only to confirmed bytes. Orders travel in the control lane and can overtake
+//! references, so `Trim` and `Leave` say how many references must arrive before any part is dropped.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -76,7 +80,8 @@ pub(crate) enum Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reference {
     pub(crate) ticket: Ticket,
-    /// Whether the origin had sent an odd number of `Trim`s before this reference.
+    /// Whether the origin had sent an odd number of `Trim`s before this reference. That identifies the round, because
+    /// references of at most two rounds are on their way.
     pub(crate) is_odd_round: bool,
     pub(crate) offset: u64,
     pub(crate) len: u32,

@@ -40,6 +40,7 @@ impl Builder {
         }
 
         let ip = source_ip(founders)?;
+        // With port 0, the operating system assigns a free port.
         let port = advertise.map_or(0, |addr| addr.port());
         self.listen = Some(SocketAddr::new(ip, port).to_string());
         Ok(())

@@ -1,4 +1,8 @@
 //! Routes HTTP requests and builds their responses.
+//!
+//! Two values come with each request. `Access` says what is known of the client: whether it is on this machine, uses
+//! TLS, or has a certificate of the cluster. The `Exchange` stands for the request until its response ends. Its
+//! `try_admit` counts the connection as *busy* for that time, and fails if too many are.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -114,6 +118,7 @@ impl Site {
         }
 
         match route {
+            // On the node's own server, the page always has its actions, such as retrying a job.
             Route::Page => page::page(true),
             Route::Events => event_stream(self.events.subscribe()),
             Route::Act => page::act(self.overview(), request.map(erase_body)).await,

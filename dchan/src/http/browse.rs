@@ -83,6 +83,7 @@ async fn content(client: &Client, mut params: Params) -> Result<Value, Problem> 
     params.finish()?;
 
     let no_job = || Problem::new(StatusCode::NOT_FOUND, "the queue has no such job");
+    // A cluster that has never had a queue has no leader to ask.
     if !client.is_in_use().await? {
         return Err(no_job());
     }

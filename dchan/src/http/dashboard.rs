@@ -159,6 +159,7 @@ impl Dashboard {
             return Ok(event.clone());
         }
 
+        // `next` waits until a second has passed since the previous snapshot was begun, which paces the browsers.
         let snapshot = snapshots.overview.next().await;
         let json = serde_json::to_string(&snapshot)?;
         let event = Bytes::from(format!("retry: 500\ndata: {json}\n\n"));

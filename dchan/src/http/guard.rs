@@ -13,12 +13,13 @@ use hyper::{
 
 use super::Token;
 
-/// Who may use a connection.
+/// What is known of the client of a connection, which decides the routes that it may use.
 #[derive(Clone, Debug)]
 pub(super) enum Access {
     /// Programs on this machine.
     Machine,
-    /// A client with a certificate of the cluster's authority. The certificates are those of this node.
+    /// A client with a certificate of the cluster's authority. The `Tls` is that of this node, whose names are compared
+    /// with the `Host` header.
     Certificate(Tls),
     /// A client that uses TLS without such a certificate. It may use the API with the token.
     Encrypted,
@@ -26,15 +27,15 @@ pub(super) enum Access {
     /// host name.
     Proxy(Token),
     /// A client without TLS, on an address that is not a loopback address. It gets nothing but probes and metrics.
-    Everyone,
+    Unprotected,
 }
 
 /// Why a request is refused.
 pub(super) type Refusal = &'static str;
 
 impl Access {
-    /// The access of a client whose certificate TLS has verified. Clusters can share an authority, so a certificate for
-    /// any host counts only in the cluster that it names.
+    /// The access of a client that uses TLS. `client` is its verified certificate, if it has presented one. Clusters
+    /// can share an authority, so a certificate for any host counts only in the cluster that it names.
     pub(super) fn of_client(tls: Tls, client: Option<&Identity>, cluster: &str) -> Self {
         match client {
             Some(client) if !client.is_for_another_cluster(cluster) => Self::Certificate(tls),
@@ -57,7 +58,7 @@ impl Access {
                           certificate of the cluster";
         let host = single_header(headers, HOST).and_then(host_of);
         match (self, host) {
-            (Self::Encrypted | Self::Everyone, _) => Err(no_page_here),
+            (Self::Encrypted | Self::Unprotected, _) => Err(no_page_here),
             (Self::Proxy(_), _) => Ok(()),
             (_, Some(host)) if host.is_loopback() => Ok(()),
             (Self::Certificate(tls), Some(host)) if is_own_host(tls, host.host()) => Ok(()),

@@ -1,4 +1,7 @@
 //! Accepts the connections of a node's HTTP server, and speaks TLS and HTTP/1.1 on them.
+//!
+//! The `Site` is the state that all connections share, and answers their requests. The `Access` of a connection says
+//! what is known of its client, and so which routes it may use. An `Exchange` is one request with its response.
 
 use std::{
     convert::Infallible,
@@ -72,7 +75,8 @@ pub(crate) struct Server {
 
 impl Server {
     /// Binds the address and starts serving. The probes report a starting node until [`attach`](Self::attach) is
-    /// called.
+    /// called. Without `auth`, the API is off. `connections` limits the requests that are served at a time, and `None`
+    /// selects the default.
     pub(crate) async fn listen(
         at: &Addr,
         tls: Option<Tls>,
@@ -85,9 +89,9 @@ impl Server {
         let addr = listener.local_addr().map_err(failed)?;
 
         let site = Arc::new(Site::new(addr, tls, cluster, auth));
-        let is_exposed =
-            site.tls.is_none() && matches!(site.access_without_tls(), Access::Everyone);
-        if is_exposed && auth.is_some_and(|auth| !auth.is_behind_proxy) {
+        let is_unprotected =
+            site.tls.is_none() && matches!(site.access_without_tls(), Access::Unprotected);
+        if is_unprotected && auth.is_some_and(|auth| !auth.is_behind_proxy) {
             warn!(%addr, "the HTTP API refuses all requests: beyond loopback it needs a certificate, or a declared proxy");
         }
 

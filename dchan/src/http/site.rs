@@ -74,12 +74,12 @@ impl Site {
         });
     }
 
-    /// Who may use a connection without TLS.
+    /// What is known of a client that connects without TLS.
     pub(super) fn access_without_tls(&self) -> Access {
         if self.is_loopback {
             Access::Machine
         } else {
-            Access::Everyone
+            Access::Unprotected
         }
     }
 

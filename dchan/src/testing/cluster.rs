@@ -1,6 +1,9 @@
 //! The test cluster: its simulated processes, and the faults that a test can cause.
 //!
 //! Nodes are known by their numbers, which the parameters `at`, `a` and `b` hold.
+//!
+//! A fault has up to two parts. The `MemoryNetwork` carries the frames between the nodes. The `SharedView` stands in
+//! for the membership and does not use that network, so isolating or killing a node must cut it off from both.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,7 +51,8 @@ pub struct Cluster {
 struct State {
     /// By the number of the node.
     processes: BTreeMap<usize, Process>,
-    /// Pairs of nodes that are partitioned, the lower number first.
+    /// The partitions that the test has asked for, the lower number first. `kill` adds others for a moment, and must
+    /// not heal these.
     partitions: BTreeSet<(usize, usize)>,
     faults: Faults,
 }
@@ -106,6 +110,7 @@ impl Cluster {
             let storage =
                 Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
             let process = Process::start(self.prepare(at), storage).await;
+            // A founder gets its replica of the queues here.
             #[cfg(feature = "queue")]
             self.replicas.keep(at, &process.node);
             process
@@ -350,8 +355,8 @@ impl Cluster {
 
             match self.numbers().find_map(|at| self.node(at).replicated().leader()) {
                 Some(leader) => {
-                    // The jump leaves time for a last pause, in which workers get the jobs that are due just before
-                    // the end.
+                    // The leader jumps only as far as the next thing that is due. The jump leaves time for a last
+                    // pause, in which workers get the jobs that are due just before the end.
                     let skipped = leader.skip(left.saturating_sub(PAUSE));
                     left -= skipped;
                     leaderless_for = Duration::ZERO;

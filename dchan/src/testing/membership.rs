@@ -1,5 +1,8 @@
 //! The membership of a test cluster: a single shared view of nodes and receivers, which every node follows unless it is
 //! isolated.
+//!
+//! A `Member` is the `Membership` of one simulated process. The *incarnation* of a node is a counter that orders its
+//! successive lives: each start and each return after a removal gets a higher one.
 
 use std::{
     sync::{Arc, Weak},
@@ -50,7 +53,8 @@ pub(super) struct Member {
     reach: watch::Sender<Reach>,
     /// The view as this node knows it.
     known: watch::Sender<Arc<View>>,
-    /// This node's entry in the view, from `start` until `leave`.
+    /// This node's entry in the view, from `start` until `leave`. It stays here if the node is removed from the view,
+    /// so that `reconnect` can add it again.
     listed: Mutex<Option<(NodeId, NodeEntry)>>,
 }
 

@@ -67,10 +67,11 @@ impl Process {
     pub(super) async fn start(setup: NodeSetup, storage: Storage) -> Self {
         #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
         let NodeSetup { mut options, transport, member } = setup;
+        // A real node gets these two tags from `Builder::add_queue_tags`.
         #[cfg(feature = "queue")]
         if storage.dir.is_some() {
-            let stores = if storage.is_keeper { FOR_ALL } else { OWN };
-            options.tags.insert(QUEUES_TAG.into(), stores.into());
+            let whose_queues = if storage.is_keeper { FOR_ALL } else { OWN };
+            options.tags.insert(QUEUES_TAG.into(), whose_queues.into());
             options.tags.insert(dchan_raft::internal::LINEAGE_TAG.into(), "1".into());
         }
 

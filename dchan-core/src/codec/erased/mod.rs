@@ -25,7 +25,8 @@ use std::{cell::Cell, fmt};
 pub(super) use self::{source::deserialize, typed::Target};
 use super::{Misfit, path::Path};
 
-/// The state that both sides share while they decode one message.
+/// The state that both sides share while they decode one message. The *path* is a hash of the deserialize calls that
+/// the message type makes.
 pub(super) struct Walk {
     /// The path through the receiver's type so far.
     pub(super) path: Cell<Path>,

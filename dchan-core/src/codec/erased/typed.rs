@@ -2,6 +2,10 @@
 //!
 //! Every function here is compiled for each type in each message, so they avoid closures and the generic methods of
 //! `Option` and `Result`.
+//!
+//! Each method works in the same way. It puts the type's seed or visitor into a `Slot` on its stack, and passes that
+//! slot to the deserializer as a trait object. The deserializer calls back into the slot, which runs the seed or
+//! visitor and stores the value. The method then takes the value out of the slot.
 
 use std::{
     fmt,
@@ -243,8 +247,9 @@ impl<'de> EnumAccess<'de> for Erased<'_, dyn Variant<'de> + '_> {
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Misfit> {
         let walk = self.walk;
-        // The path gets the discriminant of the identifier, which tells variants apart only if the identifier is an
-        // enum. The `Discriminant` of any other type has one byte.
+        // `S::Value` is the type by which the message type identifies its variants. `add_chosen` below hashes its
+        // discriminant into the path, which tells variants apart only if it is an enum. The `Discriminant` of any other
+        // type has one byte. The flag is set first, because the schema reader looks at it during `choose`.
         let identifier_is_enum = size_of::<Discriminant<S::Value>>() > 1;
         walk.shows_variant.set(identifier_is_enum);
 

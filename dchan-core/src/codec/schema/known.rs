@@ -1,4 +1,8 @@
 //! The receiver's copy of a schema, built from the sender's announcements.
+//!
+//! A schema is a list of *nodes*, each of which describes one type; they have nothing to do with the nodes of a
+//! cluster. An announcement is a series of *entries*: an index, and the node for that index. A later entry may tell
+//! more than an earlier one, such as the content of an option that was always `None` before.
 
 use super::{Id, MAX_SCHEMA_NODES, Node, Variant, text_form::TextForm};
 
@@ -12,7 +16,8 @@ const MAX_SCHEMA_MEMORY: usize = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Schema {
     nodes: Vec<Node>,
-    /// The text form of each node, by the same index. Empty if no node has one.
+    /// For each node that is a uuid or a network address, how to write it as a string. By the same index as `nodes`,
+    /// and empty if there is no such node.
     text_forms: Vec<Option<TextForm>>,
     /// The approximate memory use, in bytes.
     memory: usize,

@@ -1,7 +1,12 @@
 //! Learns the schema of a type from its values, using a serializer that produces no output.
 //!
-//! The serializer is a [`Site`], which stands at one node of the schema. If that node is still unknown, the serde call
-//! defines it. Otherwise the call must agree with the node, or learning fails with [`NeedsNames`].
+//! A schema is a list of *nodes*, each of which describes one type. The serializer is a [`Site`], which stands at one
+//! of them. If that node is still unknown, the serde call defines it. Otherwise the call must agree with the node, or
+//! learning fails with [`NeedsNames`]: the type must then use the *names encoding*, in which each message describes
+//! itself.
+//!
+//! Each call also returns the *shape* of its value, a hash of the serialize calls. The caller compares it with the
+//! shape that the encoder has computed, to detect a `Serialize` that makes other calls the second time.
 
 mod parts;
 
@@ -23,6 +28,7 @@ use crate::codec::{
 #[error("{0}")]
 pub(crate) struct NeedsNames(pub(super) &'static str);
 
+/// Two values disagree about one node, as with an untagged enum that writes a number once and a string the next time.
 const SEVERAL_KINDS: NeedsNames = NeedsNames("it has values of several kinds in one place");
 const LEFT_OUT: NeedsNames = NeedsNames("it leaves out a field");
 const NO_LENGTH: NeedsNames = NeedsNames("it has a list whose length is not known before");
@@ -42,7 +48,7 @@ pub(crate) struct Learner {
     counts: Vec<Counts>,
     /// Identifies types by the addresses of their serialize functions, so that recursive types have a finite schema.
     by_code: HashMap<(usize, usize), Id>,
-    /// The nodes that were added or extended since the last report. A node may be listed several times.
+    /// The nodes that were added or extended since `learn` last returned. A node may be listed several times.
     changed: Vec<Id>,
     /// How many more levels may be nested.
     depth: u32,
@@ -68,6 +74,7 @@ impl Learner {
         &mut self,
         value: &dyn Serializable,
     ) -> Result<(Vec<(Id, Node)>, Shape), NeedsNames> {
+        // `teach` calls back into `visit` with the value's concrete type, which fills `changed`.
         let shape = value.teach(self)?;
 
         // A receiver accepts a new index only if it knows all lower ones, so the entries must be in order.
@@ -124,7 +131,8 @@ impl Learner {
         let is_new = matches!(self.node(id), Node::Unknown);
         let shape = value.serialize(Site { learner: self, id });
 
-        // The first value of a type shows whether the type has a text form.
+        // The first value of a type shows whether the type has a text form: whether it is a uuid or a network address,
+        // which postcard gets as bytes and JSON as a string.
         if is_new && shape.is_ok() && TextForm::may_fit(self.node(id)) {
             let note = TextForm::note_for(value, id);
             self.add_note(note)?;
@@ -132,7 +140,7 @@ impl Learner {
         shape
     }
 
-    /// Adds the note about a text form, if there is one, as a node of its own.
+    /// Adds the note, if there is one. A note is an extra node that tells receivers which text form another node has.
     fn add_note(&mut self, note: Option<Node>) -> Result<(), NeedsNames> {
         if let Some(note) = note {
             let id = self.add_unknown()?;

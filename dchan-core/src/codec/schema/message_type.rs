@@ -22,13 +22,13 @@ use crate::codec::{
 pub(crate) trait Serializable {
     /// Returns the size of the value in postcard.
     fn plain_size(&self) -> Result<u64, EncodeError>;
-    /// Writes the value with postcard, and returns its shape.
+    /// Writes the value with postcard, and returns its shape: a hash of the serialize calls that it has made.
     fn write_plain(&self, to: &mut dyn ByteSink) -> Result<u64, EncodeError>;
     /// Writes the value with the [names] of its fields.
     fn write_named(&self, to: &mut dyn ByteSink) -> Result<(), EncodeError>;
     /// Extends a schema by the value. See [`Learner::visit`].
     fn teach(&self, learner: &mut Learner) -> Result<Shape, NeedsNames>;
-    /// Returns the [trace] of the value.
+    /// Returns the [trace] of the value: the description of its type for nodes that do not support schemas.
     fn record_trace(&self) -> Vec<u8>;
 }
 
@@ -67,7 +67,7 @@ pub(crate) trait DecodeSlot {
         &mut self,
         announced: &ReceivedType,
         message: &[u8],
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Option<String>, Misfit>;
     /// [Compares](trace::compare) the type of the variable with the trace of a message.
@@ -84,10 +84,10 @@ impl<T: DeserializeOwned> DecodeSlot for Option<T> {
         &mut self,
         announced: &ReceivedType,
         message: &[u8],
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Option<String>, Misfit> {
-        match announced.decode_as(message, receiver, matching) {
+        match announced.decode_as(message, type_key, matching) {
             Ok(read) => {
                 *self = Some(read.value);
                 Ok(read.renamed)

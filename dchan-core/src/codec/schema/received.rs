@@ -1,5 +1,10 @@
 //! Decodes the messages of an announced type.
 //!
+//! *Plain postcard* is decoding without the sender's schema. It is fast, but may read one field as another if the two
+//! types differ. The *path* of a message is a hash of the deserialize calls that the receiver's type makes for it. A
+//! path is *verified* once a message has taken it both with plain postcard and with the schema, and the schema had to
+//! convert nothing.
+//!
 //! The receiver tries three ways to decode a message, in this order:
 //!
 //! 1. Plain postcard, if an earlier message with the same [path](crate::codec::path) proved that to be correct.
@@ -8,6 +13,9 @@
 //! 3. With the schema, matching fields with unknown names by position. This replaces the second way if that way failed
 //!    or may have dropped a renamed field, provided that all parts have kept their positions and kinds and the
 //!    [`Matching`] allows it. The result lists the fields that were matched by position.
+//!
+//! A message may contain a `Sender`, and dropping the last one closes its channel. The value of one attempt is
+//! therefore kept until the value that is returned has been decoded.
 
 use std::{
     cell::Cell,
@@ -44,15 +52,15 @@ const RECENT_PATH_BITS: u32 = 3;
 /// A type that a sending node has announced, and the cached results of decoding it as the receiver's type. An instance
 /// is never shared between receivers.
 ///
-/// Each cached path is XORed with the `receiver` of [`decode_as`](Self::decode_as), so that what was verified for one
+/// Each cached path is XORed with the `type_key` of [`decode_as`](Self::decode_as), so that what was verified for one
 /// Rust type is not trusted for another.
 #[derive(Default)]
 pub(crate) struct ReceivedType {
     schema: Mutex<Arc<Schema>>,
-    /// Plain postcard correctly decodes all messages that the schema describes.
+    /// Plain postcard correctly decodes all messages that the schema describes, so callers may bypass `decode_as`.
     fits: AtomicBool,
     /// A lock-free cache of `plain_paths`. It is indexed by the upper bits of a path, and holds the latest path for
-    /// each index.
+    /// each index, or 0 if there is none.
     recent_paths: [AtomicU64; 1 << RECENT_PATH_BITS],
     /// The paths for which plain postcard is known to be correct.
     plain_paths: Mutex<HashSet<u64>>,
@@ -130,23 +138,23 @@ impl ReceivedType {
 
     /// Decodes a message, using plain postcard if that is known to give the same result as the schema.
     ///
-    /// `receiver` identifies `T` if the messages are decoded as several different types, and is 0 otherwise. `matching`
-    /// must be the same for every `T`.
+    /// `type_key` identifies `T` if the messages are decoded as several different types, as the answers to calls are,
+    /// and is 0 otherwise. `matching` must be the same in all calls with one `type_key`.
     pub(crate) fn decode_as<T: DeserializeOwned>(
         &self,
         bytes: &[u8],
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Decoded<T>, Misfit> {
         let tries_plain = self.fast_path_misses.load(Relaxed) < MAX_FAST_PATH_MISSES;
         let plain = if tries_plain { decode_plain(bytes) } else { None };
 
         match plain {
-            Some((value, path)) if self.is_plain(path ^ receiver) => {
+            Some((value, path)) if self.is_plain(path ^ type_key) => {
                 Ok(Decoded { value, renamed: None })
             }
-            // An unverified value is passed on rather than dropped, because it may hold the last sender of a channel.
-            unverified => self.read(bytes, unverified, receiver, matching),
+            // An unverified value is passed on rather than dropped, because it may hold the last `Sender` of a channel.
+            unverified => self.read(bytes, unverified, type_key, matching),
         }
     }
 
@@ -183,11 +191,11 @@ impl ReceivedType {
         &self,
         bytes: &[u8],
         plain: Option<(T, u64)>,
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<Decoded<T>, Misfit> {
         let mut values = Candidates { plain, by_name: Target::new(), by_position: Target::new() };
-        let (way, renamed) = self.find_way(bytes, &mut values, receiver, matching)?;
+        let (way, renamed) = self.find_way(bytes, &mut values, type_key, matching)?;
 
         let value = match (way, values.plain) {
             (Way::Postcard, Some((value, _))) => value,
@@ -203,13 +211,13 @@ impl ReceivedType {
         &self,
         bytes: &[u8],
         values: &mut dyn Attempts,
-        receiver: u64,
+        type_key: u64,
         matching: Matching,
     ) -> Result<(Way, Option<String>), Misfit> {
         // An earlier message may have shown that plain postcard matches fields by position on this path.
         let plain_path = values.plain_path();
         if let Some(path) = plain_path {
-            let renamed = self.renamed_paths.lock().get(&(path ^ receiver)).cloned();
+            let renamed = self.renamed_paths.lock().get(&(path ^ type_key)).cloned();
             if renamed.is_some() {
                 return Ok((Way::Postcard, renamed));
             }
@@ -221,9 +229,10 @@ impl ReceivedType {
         // Nothing had to be converted or reordered. If plain postcard has also taken the same path, it is verified.
         if let Ok(Findings { is_plain: true, covers_schema, path, .. }) = by_name {
             if plain_path == Some(path) {
-                // `fits` holds for all messages, so it cannot be set if they are decoded as several types.
-                self.fits.fetch_or(covers_schema && receiver == 0, Relaxed);
-                self.add_plain(path ^ receiver);
+                // If this message has shown every part of the schema, all others take the same path, and `fits` can be
+                // set. That flag has no `type_key`, so it stays clear if the messages are decoded as several types.
+                self.fits.fetch_or(covers_schema && type_key == 0, Relaxed);
+                self.add_plain(path ^ type_key);
             }
             return Ok((Way::ByName, None));
         }
@@ -237,14 +246,15 @@ impl ReceivedType {
             let by_position = read_by_position(&schema, bytes, values);
             if let Some(Findings { path, renamed, .. }) = by_position {
                 match &renamed {
-                    Some(description) => self.add_renamed(path ^ receiver, description),
-                    None => self.add_plain(path ^ receiver),
+                    Some(description) => self.add_renamed(path ^ type_key, description),
+                    None => self.add_plain(path ^ type_key),
                 }
                 return Ok((Way::ByPosition, renamed));
             }
         }
 
-        // Only matching by name is left. If it has failed, the message is undecodable, which does not count as a miss.
+        // Only matching by name is left. If it has succeeded, this is a miss: a message that needs the schema. If it
+        // has failed, the message is undecodable, which does not count as a miss.
         by_name?;
         let misses = self.fast_path_misses.load(Relaxed).saturating_add(1);
         self.fast_path_misses.store(misses, Relaxed);
@@ -279,7 +289,8 @@ fn read_by_name(
     let met_text = Cell::new(false);
     let findings = read(schema, bytes, Mode::ByName(&met_text), values.by_name());
 
-    // A string is parsed as a text form only after a failure, because the binary form of a type may be a string, too.
+    // `met_text` says that the sender has a string where the receiver has a type such as a uuid. That type gets to
+    // parse the string only after a failure, because the binary form of a type may be a string, too.
     if findings.is_err() && met_text.get() {
         return read(schema, bytes, Mode::ParsingTexts, values.by_name());
     }

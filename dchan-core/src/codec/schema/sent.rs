@@ -2,6 +2,10 @@
 //!
 //! A schema is kept as a *log*: its encoded entries, to which learning only appends. A receiver that has the first
 //! bytes of the log therefore needs only the rest. This log has nothing to do with that of Raft.
+//!
+//! Learning from a value is slow, so it is done once for each *shape*: the hash of a value's serialize calls, which the
+//! encoder computes anyway. `Some(1)` and `Some(2)` have the same shape, and `None` has another. If no schema can
+//! describe a type, all its later messages use the *names encoding*, in which each message describes itself.
 
 use std::{
     any::TypeId,
@@ -26,7 +30,7 @@ use crate::{
 /// The maximum number of cached shapes per type. A value with any other shape is traversed again on every send.
 const MAX_CACHED_SHAPES: usize = 4096;
 
-/// The types that this process has sent. Each is learned once, for all lanes.
+/// The types that this process has sent. Each is learned once, for all receivers.
 static TYPES: LazyLock<Types> = LazyLock::new(Types::default);
 
 type Types = RwLock<HashMap<TypeId, Arc<SentSchema>>>;
@@ -83,7 +87,7 @@ impl SentSchema {
     }
 
     /// Returns how many bytes of the log a receiver needs to decode a value of this shape. Learns from the value if the
-    /// shape is new. Fails if the type requires the names encoding.
+    /// shape is new. If that fails, switches the type to the names encoding for good, and returns the reason.
     pub(crate) fn log_len_for(
         &self,
         value: &dyn Serializable,
@@ -214,6 +218,7 @@ impl Described {
     fn with_postcard(value: &dyn Serializable, schema: &SentSchema) -> Result<Self, EncodeError> {
         let mut message = Vec::new();
         let shape = value.write_plain(&mut message)?;
+        // This call is made for its learning. The length is not needed, because the whole log goes with the message.
         schema.log_len_for(value, shape)?;
         Ok(schema.describe(message))
     }

@@ -151,7 +151,7 @@ fn displayed<'a, T: Deserialize<'a> + Display>(bytes: &'a [u8]) -> Option<(Strin
     Some((value.to_string(), rest))
 }
 
-/// Keeps the first [`MAX_ENCODED_LEN`] bytes of an encoding.
+/// Keeps the first [`MAX_ENCODED_LEN`] bytes of an encoding. A value that is cut off is no uuid or address anyway.
 #[derive(Default)]
 struct Prefix(Vec<u8>);
 

@@ -1,4 +1,8 @@
 //! Derives the [type trace](crate::codec::trace) of a message from its schema, for nodes of version 0.1 and 0.2.
+//!
+//! A type trace is a series of *tokens*, one for each value in the message: its `Kind`, and for a struct or a variant
+//! the names. `Input` reads each value in two calls: `begin_part` or `next_item` reads its header and returns a `Part`,
+//! and the content must then be read or skipped.
 
 use serde::de::IgnoredAny;
 
@@ -19,6 +23,7 @@ pub(super) fn trace_of(schema: &Schema, message: &[u8]) -> Vec<u8> {
 
     let mut trace = Trace(Vec::new());
     let recorded = trace.put_value(&mut input, TypeRef::Id(MESSAGE_TYPE));
+    // Without `Last`, the receiver takes the type trace for truncated, and compares only what it has.
     if recorded.is_ok() && trace.0.len() < MAX_TRACE_BYTES {
         trace.0.push(Kind::Last as u8);
     }

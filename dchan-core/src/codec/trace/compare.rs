@@ -1,7 +1,11 @@
 //! Compares the sender's type trace with the receiver's type.
 //!
-//! The message is decoded as the receiver's type, and each deserialize call is compared with the next token of the type
-//! trace. `here` is what the receiver's type asks for, and `there` is what the sender has recorded.
+//! A *type trace* is what a node without schemas sends of its type: a series of *tokens*, one for each value in a
+//! sample message, with its `Kind` and, for a struct or a variant, the names.
+//!
+//! That message is decoded as the receiver's type, and each deserialize call is compared with the next token of the
+//! type trace. `here` is what the receiver's type asks for, and `there` is what the sender has recorded. The error
+//! `Stop` only ends the decoding; the result is in `Reader::differs` and `Reader::renamed`.
 
 mod names;
 mod parts;
@@ -125,6 +129,7 @@ impl<'de, 't> Reader<'de, 't> {
             _ if there == here => {}
             // The branch for `is_in_text` above checks that each element of the receiver's list is a byte.
             (Kind::Text, Kind::List) => self.is_in_text = true,
+            // The receiver reads the sender's whole list in one call, so the tokens of its elements are used up here.
             (Kind::List, Kind::Text) => match self.tokens.skip_bytes() {
                 SkippedList::OnlyBytes => {}
                 SkippedList::OtherElement => return Err(self.fail_on_kinds(there, here)),

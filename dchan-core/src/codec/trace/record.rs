@@ -1,4 +1,5 @@
-//! Records the type trace of a value.
+//! Records the type trace of a value: its description for a receiver that does not support schemas. `Kind` has the
+//! format. The error `Stop` ends the recording, and what was recorded until then is still used.
 
 use std::fmt::Display;
 

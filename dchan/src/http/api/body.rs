@@ -47,7 +47,8 @@ impl JsonBody {
 
 impl Serialize for JsonBody {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        // `Json` fails to serialize to a binary format whatever its value, so the text need not be parsed for that.
+        // `Json` fails on purpose for a binary format, which makes the codec fall back to its encoding with field
+        // names. It does so whatever its value, so the text need not be parsed for that.
         if !to.is_human_readable() {
             return Json::from(Value::Null).serialize(to);
         }

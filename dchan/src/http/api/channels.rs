@@ -1,4 +1,7 @@
 //! Sends and broadcasts messages, and streams those of a channel as server-sent events.
+//!
+//! A *listener* is an HTTP client that streams the events of a channel. It gets a receiver of its own that *may miss*
+//! broadcasts: if its buffer is full, senders skip it instead of waiting.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -49,7 +52,8 @@ pub(super) async fn send(
         .await
         .map_err(|_| Problem::unavailable(unsent))??;
 
-    // From here on the message may have had an effect, so no error may be `unavailable`.
+    // From here on the message may have had an effect, so no error may be `unavailable`, which tells the client that it
+    // had none.
     match timeout_at(deadline, receipt.taken()).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &json!({"receivers": 1}))),
         Ok(Err(error @ ReceiptError::Undecodable)) => Err(Problem::refused(error)),
@@ -85,7 +89,8 @@ pub(super) async fn broadcast(
     let sending = timeout_at(deadline, sender.broadcast_with(headers, message));
     let receivers = sending.await.map_err(|_| Problem::unavailable(unsent))??;
 
-    // The sender reaches the largest number of receivers for which it would not have to wait.
+    // The sender does not tell how many receivers have answered it. That number is the largest for which
+    // `wait_for_receivers` is ready at once.
     let mut reached = listed;
     while reached > 0 && sender.wait_for_receivers(reached).now_or_never().is_none() {
         reached -= 1;

@@ -137,7 +137,8 @@ impl Api {
             return Ok(ok(JSON, DESCRIPTION.into()));
         }
 
-        // The checks come first, so that clients without access cannot use up the busy connections.
+        // `try_admit` counts the request against the server's limit of concurrent ones. The checks come first, so that
+        // clients without access cannot use up that limit.
         check_access(auth, access, &head.headers)?;
         let is_admitted = exchange.try_admit();
         if !is_admitted {
@@ -196,9 +197,10 @@ impl Api {
     }
 }
 
-/// Checks that the connection is safe for a token, that no other page has sent the request, and that it has the token.
+/// Checks that the connection is safe for a token, that no web page of another origin has sent the request, and that it
+/// has the token.
 fn check_access(auth: Auth, access: &Access, headers: &HeaderMap) -> Result<(), Problem> {
-    if matches!(access, Access::Everyone) {
+    if matches!(access, Access::Unprotected) {
         let advice =
             "beyond loopback the API needs https, or --http-behind-proxy if a proxy does the TLS";
         return Err(Problem::new(StatusCode::FORBIDDEN, advice));

@@ -1,5 +1,8 @@
 //! Pushes, inspects and cancels the jobs of replicated queues, and sets their limits. It also answers the probe of this
 //! node's replica.
+//!
+//! The kind of `Problem` tells the client whether it may repeat a request: after `unavailable` (503) it has had no
+//! effect, and after `unconfirmed` (504) it may have had one.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -68,8 +71,8 @@ impl KnownQueues {
     }
 }
 
-/// The last result of [`why_replica_lags`], and its time. Anyone may send probes without a token, so all probes share
-/// one request to the leader.
+/// The last result of [`why_replica_lags`], and its time. Anyone may send a probe, which is a request for
+/// `/ready/replica`, without a token. So all probes share one request to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaProbe(tokio::sync::Mutex<Option<(Instant, Option<String>)>>);
 
@@ -115,8 +118,9 @@ pub(super) async fn push(
     let push = with_id(queue.push(job), &mut params, key_id)?;
     let (push, warnings) = with_options(push, params)?;
 
-    // If this push creates the queue, a cluster-wide pause of its name must hold for it (protocol rule 63). The check
-    // asks the leader, so it is not repeated for every push.
+    // An operator may have paused this name on all nodes before it had a replicated queue. `inherit_pause` then creates
+    // the queue as a paused one, before this push would create it as a running one (protocol rule 63). The check asks
+    // the leader, so it is not repeated for every push.
     let is_known = backend.known_queues.with(|names| names.contains(&name));
     if !is_known {
         inherit_pause(queues.replicated.client(), &*queues.local, &name).await?;
@@ -157,7 +161,8 @@ fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Pr
     Ok(Some(JobId(u128::from_be_bytes(id))))
 }
 
-/// Applies the parameters `id` and `remember`. `key_id` is the id that was derived from an `Idempotency-Key`.
+/// Applies the parameters `id` and `remember`, which is how long the id stays taken after its job is over. `key_id` is
+/// the id that was derived from an `Idempotency-Key`.
 fn with_id(
     push: ReplicatedPush<JsonBody>,
     params: &mut Params,

@@ -1,4 +1,7 @@
 //! Learns the contents of structs, tuples, lists and maps.
+//!
+//! A *node* describes one type in the schema, and a *shape* is a hash of a value's serialize calls. Each `end` gives
+//! back the level of `depth` that `Learner::enter` took when the value began.
 
 use std::any::type_name;
 

@@ -7,7 +7,7 @@ use super::Misfit;
 /// A name used as a map key. If the receiver's keys are not strings, the name is parsed as the key type, as in JSON.
 pub(super) struct Name<'a, 'de> {
     pub(super) name: &'de str,
-    /// Set to `false` if plain postcard would give a different result.
+    /// Set to `false` if decoding with postcard alone, without the schema, would give a different result.
     pub(super) is_plain: &'a mut bool,
 }
 

@@ -1,12 +1,19 @@
 //! Decodes a message into any compatible type, using the sender's schema.
 //!
-//! [`Input`] walks the bytes as the schema describes them. It reads each value in two steps: first its header, which
+//! The schema is a list of *nodes*, each of which describes one type. A message in the *names encoding* needs none of
+//! them, as each of its values begins with a tag for its kind.
+//!
+//! [`Input`] walks the bytes as the schema describes them. It reads each value in two stages: first its header, which
 //! gives a [`Part`], and then its content. [`Value`] presents a part to the receiver's type, as a self-describing
 //! format would.
 //!
-//! Two things are observed on the way, so that later messages may do without the schema. [`Tracked`] computes the path
-//! through the receiver's type. And whatever converts, skips or reorders a value clears `is_plain`, because plain
-//! postcard would have decoded that value differently.
+//! Two things are observed on the way, so that later messages may be decoded by *plain postcard*, without the schema.
+//! [`Tracked`] computes the *path*: a hash of the deserialize calls that the receiver's type makes. And whatever
+//! converts, skips or reorders a value clears `is_plain`, because plain postcard would have decoded that value
+//! differently.
+//!
+//! A type with *two forms*, such as a uuid, is bytes to postcard and a string, its *text form*, to JSON. In errors,
+//! *here* is the receiver's type, and *there* is the sender's.
 
 mod key;
 mod misfit;
@@ -47,7 +54,8 @@ const NAME_BYTES_PER_STEP: usize = 32;
 
 /// The findings from decoding a message with its schema.
 pub(super) struct Findings {
-    /// Plain postcard would have made the same steps, provided that it selects the same variants.
+    /// Plain postcard would have decoded the same value, provided that it selects the same variants. Comparing the
+    /// paths shows whether it does.
     pub(super) is_plain: bool,
     /// The message had no `None`, empty collection or enum, so other messages of the type cannot have additional parts.
     pub(super) covers_schema: bool,
@@ -129,12 +137,12 @@ pub(super) struct Input<'de> {
     may_be_renamed: bool,
     /// The matches by position so far. `None` if fields are matched by name only.
     by_position: Option<ByPosition>,
-    /// The receiver's type called `is_human_readable` for the current value, so it has both a text form and a binary
-    /// form.
+    /// The receiver's type has called `is_human_readable` for the current value, so it has two forms, and was told to
+    /// read the binary one. It must then not be given the bytes of a string.
     has_two_forms: Cell<bool>,
     /// `None` if the message is only walked to derive its type trace, and not decoded.
     mode: Option<Mode<'de>>,
-    /// The text form of each node. Empty if there are none, or none may be used.
+    /// The text form that the sender has announced for each node. Empty if there are none, or none may be used.
     text_forms: &'de [Option<TextForm>],
     /// The text form of the current value, and the bytes from its start on.
     text_form: Option<(TextForm, &'de [u8])>,
@@ -238,7 +246,7 @@ impl<'de> Input<'de> {
 
     /// Reads the header of a value. Newtypes have no bytes, so the part of a newtype is that of its content.
     pub(super) fn begin_part(&mut self, type_ref: TypeRef) -> Result<Part<'de>, Misfit> {
-        self.count_steps(1)?;
+        self.spend_steps(1)?;
 
         // Forget what was noted about the previous value.
         self.has_two_forms.set(false);
@@ -306,7 +314,7 @@ impl<'de> Input<'de> {
         };
 
         let variant = &variants[index];
-        self.count_name(&variant.name)?;
+        self.spend_steps_on_name(&variant.name)?;
         Ok(Part::Variant {
             name: &variant.name,
             number: Some(number),
@@ -315,7 +323,7 @@ impl<'de> Input<'de> {
     }
 
     /// Deducts `steps` from the budget, and fails if the budget is exhausted.
-    fn count_steps(&mut self, steps: usize) -> Result<(), Misfit> {
+    fn spend_steps(&mut self, steps: usize) -> Result<(), Misfit> {
         let Some(steps_left) = self.steps_left.checked_sub(steps) else {
             return misfit("it has too many parts for its bytes");
         };
@@ -324,8 +332,8 @@ impl<'de> Input<'de> {
     }
 
     /// Charges the budget for a name that is referenced rather than spelled out in the message.
-    fn count_name(&mut self, name: &str) -> Result<(), Misfit> {
-        self.count_steps(name.len() / NAME_BYTES_PER_STEP)
+    fn spend_steps_on_name(&mut self, name: &str) -> Result<(), Misfit> {
+        self.spend_steps(name.len() / NAME_BYTES_PER_STEP)
     }
 
     /// Reads the length of a list or map.
@@ -352,8 +360,9 @@ impl<'de> Input<'de> {
         Ok(taken)
     }
 
-    /// Enters a compound value and returns the previous depth. Code that reads several parts in a row must
-    /// [restore](Self::leave) that depth after each part.
+    /// Enters a compound value and returns the previous depth. A caller that returns right after reading the value need
+    /// not call [`leave`](Self::leave). Code that reads several parts in a row restores the depth after each part
+    /// instead.
     pub(super) fn enter(&mut self) -> Result<u32, Misfit> {
         let outer = self.depth;
         let Some(inner) = outer.checked_sub(1) else {
@@ -384,7 +393,7 @@ impl<'de> Input<'de> {
                 *left -= 1;
                 // A pair has neither a node nor a header, so it does not go through `begin_part`.
                 self.text_form = None;
-                self.count_steps(1)?;
+                self.spend_steps(1)?;
                 return Ok(Some(Part::Items(Items::Pair(*key, *value))));
             }
             Items::Pair(key, value) => {
@@ -433,7 +442,7 @@ impl<'de> Input<'de> {
             }
             Entries::Map(None, _) => misfit("its sender has not announced what this map has"),
             Entries::Fields(struct_name, [(name, id), rest @ ..]) => {
-                self.count_name(name)?;
+                self.spend_steps_on_name(name)?;
                 let key = Key::Field(name, TypeRef::Id(*id));
                 *entries = Entries::Fields(struct_name, rest);
                 Ok(Some(key))

@@ -48,7 +48,7 @@ impl<'de> Input<'de> {
                 let Some(&name) = self.names.get(index) else {
                     return misfit("it refers to a name that it does not have");
                 };
-                self.count_name(name)?;
+                self.spend_steps_on_name(name)?;
                 Ok(Some(name))
             }
         }

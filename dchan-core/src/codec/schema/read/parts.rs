@@ -1,4 +1,7 @@
 //! Reads the contents of lists, maps and structs.
+//!
+//! `read_items` and `read_map` enter a level of nesting and do not leave it. Instead, whoever reads several values in a
+//! row, as `List` and `Map` do, restores the depth after each of them.
 
 use serde::{
     Deserialize,
@@ -37,7 +40,8 @@ impl<'de> Input<'de> {
         self.read_map(entries, wanted, None, visitor)
     }
 
-    /// Reads a struct. A field whose name is not in `known` is passed to the receiver by its index.
+    /// Reads a struct whose fields are matched by position. A field whose name is not in `known`, the receiver's names,
+    /// is passed to the receiver by its index.
     pub(super) fn read_indexed_fields<V: Visitor<'de>>(
         &mut self,
         entries: Entries<'de>,

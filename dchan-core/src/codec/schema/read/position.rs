@@ -2,6 +2,10 @@
 //!
 //! A renamed field is indistinguishable from a field that was replaced by another of the same kind. Each match by
 //! position is therefore described, so that the receiving node can log a warning.
+//!
+//! These functions run in a further attempt to read a message, after matching by name. Its result is used only if
+//! postcard alone, without the schema, decodes the message in the same way. In errors and descriptions, *here* is the
+//! receiver's type, and *there* is the sender's.
 
 use serde::de::Visitor;
 
@@ -80,7 +84,8 @@ impl<'de> Input<'de> {
             return misfit("the two types have no field in common");
         }
 
-        // Further names at the receiver are taken for aliases. These shift the positions, so only the order is
+        // serde lists a field's aliases among the names, so two fields may appear as `["a", "old_a", "b"]`. Further
+        // names at the receiver are therefore taken for aliases. These shift the positions, so only the order is
         // compared.
         let has_aliases = fields.len() > sent_fields.len();
         let keeps_positions = if has_aliases {
@@ -96,10 +101,11 @@ impl<'de> Input<'de> {
 
         if common_names < sent_fields.len() {
             let key = MatchKey::of_struct(sent_fields);
-            self.on_position(key, || describe(name, fields, sent_name, sent_fields));
+            self.record_match(key, || describe(name, fields, sent_name, sent_fields));
         }
 
-        // Only the receiver's type knows the positions of the fields after an alias. It rejects duplicate fields.
+        // With aliases, `fields` does not show which field has which index, so the receiver's type gets the known names
+        // and the indices of the others. If a name and an index select the same field, the type rejects the duplicate.
         if has_aliases {
             self.read_indexed_fields(Entries::Fields(sent_name, sent_fields), fields, visitor)
         } else {
@@ -114,7 +120,7 @@ impl<'de> Input<'de> {
         sent_fields: &'de SentFields,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        self.on_position(MatchKey::of_struct(sent_fields), || {
+        self.record_match(MatchKey::of_struct(sent_fields), || {
             let listed = list(&names_of(sent_fields), &[]);
             format!("`{}` has the fields {listed} there, and is a tuple here", shown(sent_name))
         });
@@ -131,7 +137,7 @@ impl<'de> Input<'de> {
             return misfit("it is a list here, and a map or struct there");
         };
 
-        self.on_position(MatchKey::MapAsList, || "a map there is a list of pairs here".into());
+        self.record_match(MatchKey::MapAsList, || "a map there is a list of pairs here".into());
         self.read_items(Items::Pairs(entry, len), visitor)
     }
 
@@ -149,19 +155,19 @@ impl<'de> Input<'de> {
             Some(_) => return misfit("it is a map here, and a list there"),
         };
 
-        self.on_position(MatchKey::ListAsMap, || "a list of pairs there is a map here".into());
+        self.record_match(MatchKey::ListAsMap, || "a list of pairs there is a map here".into());
         self.read_entries(Entries::Map(entry, len), &[], visitor)
     }
 
     /// Records that sender and receiver [group](super::regroup) the parts differently.
-    pub(super) fn on_regrouped(&mut self) {
-        self.on_position(MatchKey::Regrouped, || {
+    pub(super) fn record_regrouping(&mut self) {
+        self.record_match(MatchKey::Regrouped, || {
             "its parts are in other tuples or structs here than there".into()
         });
     }
 
     /// Records a match by position, unless one with the same `key` was recorded before.
-    fn on_position(&mut self, key: MatchKey, describe: impl FnOnce() -> String) {
+    fn record_match(&mut self, key: MatchKey, describe: impl FnOnce() -> String) {
         if let Some(ByPosition { described }) = &mut self.by_position
             && described.len() < MAX_DESCRIBED_MATCHES
             && described.iter().all(|(known, _)| *known != key)

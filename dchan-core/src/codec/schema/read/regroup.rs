@@ -1,7 +1,11 @@
 //! Matches parts by position when sender and receiver group them differently, such as `(a, (b, c))` and `(a, b, c)`.
 //!
 //! postcard encodes both identically, so the handwritten `Serialize` and `Deserialize` of a single type may also differ
-//! in this way. A *group* is a tuple or a struct: it has no bytes of its own.
+//! in this way. A *group* is a tuple or a struct: it has no bytes of its own. A *part* is a value whose header has been
+//! read, and whose content comes next in the message.
+//!
+//! `Ungrouped` flattens the sender's groups into one series of parts, and `Group` cuts that series into the groups that
+//! the receiver asks for.
 
 use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
@@ -37,7 +41,7 @@ impl<'a, 'de> Value<'a, 'de> {
         len: usize,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        self.input.on_regrouped();
+        self.input.record_regrouping();
         let mut parts = Ungrouped::new(self);
         let value = visitor.visit_seq(Group { parts: &mut parts, left: len })?;
 
@@ -55,7 +59,7 @@ impl<'a, 'de> Value<'a, 'de> {
             return Ok(self);
         }
 
-        self.input.on_regrouped();
+        self.input.record_regrouping();
         let mut parts = Ungrouped::new(self);
         // Units are omitted, so a group that has nothing else counts as a unit.
         let part = parts.next_part(Structs::Flatten)?.unwrap_or(Part::Leaf(Leaf::Unit));

@@ -1,5 +1,12 @@
 //! Converts between strings, byte arrays and lists of `u8`, which are compatible with each other. Uuids and
 //! addresses are compatible with strings.
+//!
+//! A type with *two forms*, such as a uuid, is bytes to postcard and a string, its *text form*, to JSON. If the sender
+//! has such a type and the receiver a string, `read_text_form` makes the string. In the opposite case, `offers_text`
+//! lets the receiver's type parse the string.
+//!
+//! `is_plain` is cleared wherever postcard alone, without the schema, would give another result. In errors, *here* is
+//! the receiver's type, and *there* is the sender's.
 
 use postcard::Deserializer as Postcard;
 use serde::{
@@ -100,7 +107,8 @@ impl<'de> Value<'_, 'de> {
 }
 
 impl<'de> Input<'de> {
-    /// Reads the current value as a text, if it has a text form.
+    /// Consumes the whole current value and returns it as a string, if its sender has announced it as a uuid or an
+    /// address. Otherwise reads nothing.
     pub(super) fn read_text_form(&mut self) -> Result<Option<String>, Misfit> {
         let Some((form, start)) = self.text_form.take() else {
             return Ok(None);
@@ -122,6 +130,7 @@ impl<'de> Input<'de> {
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         let bytes = <&[u8]>::deserialize(&mut self.bytes)?;
+        // Without bytes, the receiver's element type is not tried, so this message proves nothing about longer ones.
         self.covers_schema &= !bytes.is_empty();
 
         let is_text = sent == Leaf::Str;

@@ -1,5 +1,9 @@
 //! Computes the path of a message that is decoded with its schema, in the same way as plain postcard decoding does.
 //!
+//! The *path* is a hash of the deserialize calls that the receiver's type makes, and *plain postcard* is decoding
+//! without the schema. Equal paths are a condition for decoding later messages with plain postcard, which then counts
+//! as *verified*.
+//!
 //! Each serde trait hands out the next one: a deserializer takes a visitor, which gets an accessor, which takes a seed,
 //! which gets a deserializer. [`Tracked`] wraps each of them in turn, and so sees every call at any depth. It must add
 //! the same steps as `codec/de.rs`, or plain postcard would never be verified.
@@ -321,8 +325,8 @@ impl<'de, 'a, A: EnumAccess<'de>> EnumAccess<'de> for Tracked<'a, A> {
         self,
         seed: T,
     ) -> Result<(T::Value, Self::Variant), A::Error> {
-        // The seed is not wrapped. `Chosen` adds the number of the variant to the path, and the erasure adds the
-        // variant that the receiver's type selects.
+        // The seed is not wrapped, because both steps are added elsewhere: `Chosen` in `variant.rs` adds the sender's
+        // number of the variant, and `erased/typed.rs` adds the variant that the receiver's type selects.
         let outer = self.wrap(());
         let (chosen, variant) = self.inner.variant_seed(seed)?;
         Ok((chosen, outer.wrap(variant)))

@@ -1,8 +1,18 @@
 //! Passes a value to the receiver's type, and converts it if necessary.
 //!
-//! Each method of the `Deserializer` says what the receiver expects, and the [`Part`] says what the sender has. If the
-//! two differ, the method converts the value, or passes it on as it is and lets the receiver's visitor accept or reject
-//! it. Either way it clears `is_plain`, unless postcard encodes both alike.
+//! Each method of the `Deserializer` says what the receiver expects (*here*, in errors), and the [`Part`] says what the
+//! sender has (*there*). If the two differ, the method converts the value, or passes it on as it is and lets the
+//! receiver's visitor accept or reject it. Either way it clears `is_plain`, unless postcard encodes both alike.
+//!
+//! These fields of `Input` steer the methods:
+//!
+//! - `is_plain` stays set as long as *plain postcard*, which decodes without the schema, would give the same result.
+//! - `by_position` is `Some` in a further attempt, made if matching fields by name has failed or may have lost a
+//!   renamed one. Only then are *groups*, which are tuples and structs, rearranged to fit the receiver:
+//!   `(a, (b, c))` is read as `(a, b, c)`, and `(a,)` as `a`.
+//! - `is_named` is set for a message in the self-describing *names encoding*, which may have been made from JSON.
+//! - `has_two_forms` and `prefers_texts` concern types such as uuids, which are bytes to postcard and a string, their
+//!   *text form*, to JSON.
 
 use serde::{
     Deserialize,
@@ -34,7 +44,8 @@ pub(super) const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
 const RAW_JSON: &str = "$serde_json::private::RawValue";
 
 impl<'a, 'de> Value<'a, 'de> {
-    /// Unwraps options and single-part groups, for a receiver that expects neither an option nor a tuple or struct.
+    /// Unwraps options and, if parts are matched by position, groups with a single part. This is for a receiver that
+    /// expects neither an option nor a group.
     pub(super) fn unwrapped(self) -> Result<Self, Misfit> {
         self.ungrouped()?.without_options()
     }
@@ -80,7 +91,8 @@ impl<'a, 'de> Value<'a, 'de> {
         }
     }
 
-    /// Reads a primitive value for a receiver that expects one of `leaves`.
+    /// Reads a primitive value. `leaves` are the kinds that postcard encodes like the one that the receiver expects. A
+    /// value of any other kind clears `is_plain`, and is still offered to the visitor.
     pub(super) fn read_primitive<V: Visitor<'de>>(
         self,
         leaves: &[Leaf],
@@ -313,6 +325,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         let Value { input, part } = self.unwrapped()?;
 
         match part {
+            // An empty arm means that the two sides agree, so the value is passed on below and stays plain.
             Part::Items(Items::List(..)) => {}
             Part::Leaf(Leaf::Bytes) => return input.list_of_bytes(Leaf::Bytes, visitor),
             // A string is read as a list of its bytes, with two exceptions. The names encoding follows JSON, in which a
@@ -402,6 +415,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
                 if input.by_position.is_some() {
                     return input.fields_by_position(name, fields, sent_name, sent_fields, visitor);
                 }
+                // This makes the caller try again by position, even if matching by name succeeds.
                 input.may_be_renamed |= may_be_renamed(fields, sent_fields);
                 sent_name
             }

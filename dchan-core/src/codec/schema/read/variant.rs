@@ -1,4 +1,8 @@
 //! Reads an enum variant and its content.
+//!
+//! This reader selects a variant by its name, whereas *plain postcard*, which decodes without the schema, selects it by
+//! its number. Plain postcard is used for later messages only if `is_plain` stays set, and if both have computed the
+//! same *path*: a hash of the deserialize calls and, for most types, of the selected variants.
 
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, MapAccess, VariantAccess, Visitor,

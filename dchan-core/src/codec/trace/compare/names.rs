@@ -29,7 +29,8 @@ pub(super) enum Location {
 /// A difference between names.
 pub(super) struct Renamed {
     pub(super) why: String,
-    /// False if the receiver's field may simply have several names.
+    /// False if only the number of names differs, which the receiver's aliases may explain. Such a difference is shown
+    /// only as a hint beside a difference between types.
     pub(super) is_certain: bool,
 }
 
@@ -131,6 +132,7 @@ impl Reader<'_, '_> {
         let why = format!("variant {number} of `{name}` is `{here}` here, and `{there}` there");
 
         // At the receiver, the variant with this name has an index between `lowest_index` and the position of the name.
+        // If `number` is outside that range, the variant has moved, and postcard would decode it as another one.
         if let Some(position) = position
             && (position < number || lowest_index(variants, position) > number)
         {

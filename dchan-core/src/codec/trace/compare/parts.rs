@@ -1,4 +1,5 @@
-//! Decodes the contents of lists, structs and enums.
+//! Decodes the contents of lists, structs and enums for the `Reader`, which compares each value with the sender's type
+//! trace on the way.
 
 use serde::{
     Deserialize,
@@ -204,6 +205,7 @@ impl<'a, 'de, 't> EnumAccess<'de> for Variants<'a, 'de, 't> {
             reader.compare_variant(name, variants, number as usize, sent_name)?;
         }
 
+        // The name serves only to describe a difference. It is empty if the receiver has no variant with this number.
         let variant = variants.get(number as usize).copied().unwrap_or_default();
         reader.location = Location::Variant(name, variant);
         let value = seed.deserialize(IntoDeserializer::<Stop>::into_deserializer(number))?;
