@@ -83,6 +83,15 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
     {
         return Ok(());
     }
+
+    // The job has failed over in time if it then waited at a worker that did not ask for jobs.
+    if let Some(idle) = &run.facts.ends[&next.end].idle
+        && idle.start <= killed + FAILOVER
+        && (idle.end..=idle.end.saturating_add(TRANSIT / 2)).contains(&next.began.at)
+    {
+        return Ok(());
+    }
+
     let has_worker = run.facts.consumers(message.channel).any(|end| {
         let is_steady = matches!(end.kind, End::Worker { is_steady: true, .. });
         is_steady
