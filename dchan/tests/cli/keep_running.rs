@@ -122,21 +122,6 @@ fn an_exit_fails_only_the_jobs_that_were_read_and_not_answered() {
 }
 
 #[test]
-fn a_worker_whose_program_is_gone_leaves_its_jobs_to_others() {
-    let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --attempts 1", "a\n");
-    let program = cluster.path("program");
-    std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
-    let program = program.to_str().unwrap();
-    let args = ["q", "--keep-running", "--", program, "-c", r#"rm "$0""#, program];
-    let broken = work(&cluster, &args, Stdio::null());
-    until("three starts have failed", || broken.stderr().matches("cannot start").count() >= 3);
-
-    let _sound = worker(&cluster, &[], "while next; do say done; done");
-    wait_until_empty(&cluster);
-}
-
-#[test]
 fn a_command_is_told_of_a_cancellation_and_of_its_time_limit() {
     let (cluster, _node) = one();
     ok(&cluster, &format!("push q --replicated --id {ID}"), "a\n");

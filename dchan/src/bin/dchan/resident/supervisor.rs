@@ -159,13 +159,7 @@ impl Supervisor {
                     }
                 }
                 Err(error) => {
-                    error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error);
-
-                    // The command may never start again, and other workers could run these tasks.
-                    self.settle_unwanted();
-                    for task in mem::take(&mut self.waiting) {
-                        task.settle(Outcome::Unread);
-                    }
+                    error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error)
                 }
             }
 
