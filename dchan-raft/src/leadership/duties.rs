@@ -37,8 +37,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
         let metrics = raft.metrics().borrow_watched().clone();
         match time_since_quorum_ack(&metrics) {
-            Some(time) if time > lease_duration => quorum_loss.report_if_due(&shared).await,
-            _ => quorum_loss.reset(),
+            Some(time) if time <= lease_duration => quorum_loss.reset(),
+            // A leader that has lost the others right after its election has had no acknowledgement at all. The
+            // reporter's first delay leaves a new leader time for one.
+            Some(_) | None => quorum_loss.report_if_due(&shared).await,
         }
 
         if !has_quorum(&shared, raft) {
