@@ -291,9 +291,9 @@ async fn a_founder_whose_disk_is_full_goes_on_by_itself(cluster: Arc<Cluster>) {
     let (full, others) = (a.unwrap(), [b.unwrap(), c.unwrap()]);
     let flow = Flow::between(&full, &others[0]).await;
 
+    // If it leads, it may go on leading, as the other two commit without its disk.
     disk.fail(io::ErrorKind::StorageFull);
     drop(others[0].receiver::<Message>("late").await.unwrap());
-    leader(&others).await;
     let fault = || {
         let reasons = full.health().reasons;
         reasons.iter().any(|reason| matches!(reason, NotReady::Fault { .. }))
