@@ -18,7 +18,7 @@ pub use crate::{
         BegunJob, FencedOutcome, FinalCalls, JobState, LentJob, Loan, QueueHost, QueueSender,
         QueuedJob,
     },
-    spans::{OpenSpan, begin_pushing},
+    spans::{OpenSpan, begin_publishing, begin_pushing},
 };
 // What the overview needs of a node, beyond its metrics.
 pub use crate::{

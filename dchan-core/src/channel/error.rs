@@ -309,7 +309,7 @@ pub enum OpenError {
         /// The maximum number of different rules.
         max: usize,
     },
-    /// The node has stopped.
+    /// The node has stopped. For a worker, it is enough that it has [stopped its workers](crate::Node::stop_workers).
     #[error("the node has stopped")]
     NodeStopped,
 }

@@ -241,12 +241,48 @@ impl<T: Send + 'static> Job<T> {
         }
     }
 
+    /// Waits until the job's worker begins to stop: at [`Node::stop_workers`](crate::Node::stop_workers), when the node
+    /// stops, or when the worker is closed or dropped.
+    ///
+    /// A job that takes longer than a shutdown waits should then save its place under its [`id`](Self::id), and call
+    /// [`hand_back`](Self::hand_back). That uses no attempt, and another worker continues. A handler of
+    /// [`run`](crate::OpenWorker::run) that returns `Ok` without `hand_back` reports the job as done.
+    ///
+    /// Call it as `Job::stopping(&job)`. A method would hide one of the message with the same name. The future does not
+    /// borrow the job.
+    ///
+    /// ```
+    /// # use std::io;
+    /// # use dchan_core::{Job, JobId};
+    /// # async fn load_place(_: JobId) -> io::Result<u64> { Ok(0) }
+    /// # async fn save_place(_: JobId, _: u64) -> io::Result<()> { Ok(()) }
+    /// # async fn export_rows(_: &str, _: &mut u64) -> io::Result<()> { Ok(()) }
+    /// async fn export(table: Job<String>) -> io::Result<()> {
+    ///     let mut next_row = load_place(table.id()).await?;
+    ///     tokio::select! {
+    ///         result = export_rows(&table, &mut next_row) => result,
+    ///         () = Job::stopping(&table) => {
+    ///             save_place(table.id(), next_row).await?;
+    ///             table.hand_back();
+    ///             Ok(())
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This function is cancel safe.
+    pub fn stopping(job: &Self) -> impl Future<Output = ()> + Send + use<T> {
+        job.worker().stopping.clone().cancelled_owned()
+    }
+
     /// Returns the number of this attempt, starting at 1. Without [`info`](Self::info), it saturates at 16.
     pub fn attempt(&self) -> u32 {
         self.envelope().attempt()
     }
 
-    /// Returns the queue and the group of a job, the time of its push, and whether this attempt is its last. Returns
+    /// Returns the queue, group and topic of a job, the time of its push, and whether this attempt is its last. Returns
     /// `None` unless the job comes from a replicated queue whose leader runs dchan 0.5 or later.
     ///
     /// Call it as `Job::info(&job)`. A method would hide one of the message with the same name.

@@ -22,6 +22,8 @@ pub struct JobInfo {
     pub queue: Namespace,
     /// The group of the job, such as its tenant.
     pub group: Option<String>,
+    /// The topic to which the job was published. `None` if it was pushed.
+    pub topic: Option<String>,
     /// The time of the push, in whole seconds.
     pub pushed_at: SystemTime,
     /// Whether the job fails for good if this attempt fails, by the settings with which it was handed out.
@@ -88,6 +90,7 @@ impl Envelope<'_> {
         Some(JobInfo {
             queue: self.channel.clone(),
             group: attempt.group.as_deref().map(String::from),
+            topic: attempt.topic.as_deref().map(String::from),
             pushed_at: UNIX_EPOCH + Duration::from_secs(attempt.pushed_at.into()),
             is_last_attempt: attempt.is_last,
         })

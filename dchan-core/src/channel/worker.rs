@@ -6,10 +6,11 @@ use std::{
     future::poll_fn,
     marker::PhantomData,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
 
 use super::{FailureHook, HostNode, Job, RecvError, decode::ReassemblyBuffer};
 use crate::{
@@ -37,7 +38,7 @@ use crate::{
 /// ```
 ///
 /// Dropping a worker hands the jobs that `recv` has not yet returned back to their senders. Jobs that the application
-/// already holds are not affected.
+/// already holds can still be finished, and [`Job::stopping`] completes for them.
 pub struct Worker<T: Send + 'static> {
     shared: Arc<WorkerShared>,
     /// Jobs already removed from the inbox. Only a worker with many slots has more than one here.
@@ -53,6 +54,8 @@ pub(super) struct WorkerShared {
     pub(super) inbox: Arc<Inbox>,
     pub(super) node: Arc<dyn HostNode>,
     pub(super) on_failure: Option<FailureHook>,
+    /// Cancelled once the worker takes no more jobs, by the worker itself or by its node.
+    pub(super) stopping: CancellationToken,
 }
 
 /// A worker with more slots than this is assumed to run short jobs, and removes them from the inbox in batches, because
@@ -67,6 +70,7 @@ impl<T: Send + 'static> Worker<T> {
         node: Arc<dyn HostNode>,
         slots: u64,
         on_failure: Option<FailureHook>,
+        stopping: CancellationToken,
     ) -> Self {
         let max_ready = if slots > BATCHING_THRESHOLD as u64 {
             BATCHING_THRESHOLD / 2
@@ -74,7 +78,7 @@ impl<T: Send + 'static> Worker<T> {
             1
         };
         Self {
-            shared: Arc::new(WorkerShared { inbox, node, on_failure }),
+            shared: Arc::new(WorkerShared { inbox, node, on_failure, stopping }),
             ready: VecDeque::new(),
             max_ready,
             reassembly: ReassemblyBuffer::default(),
@@ -109,15 +113,16 @@ impl<T: Send + 'static> Worker<T> {
             core.return_jobs();
         });
         self.shared.node.unregister_worker(&self.shared.inbox);
+        self.shared.stopping.cancel();
     }
 }
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Waits for the next job.
     ///
-    /// Returns `None` once the worker is [closed](Self::close) or its node is shutting down, and all of its jobs are
-    /// settled. If the application's jobs occupy all of the worker's slots, this method waits until one of them is
-    /// settled.
+    /// Returns `None` once the worker is [closed](Self::close) or [stopped](crate::Node::stop_workers) or its node is
+    /// shutting down, and all of its jobs are settled. If the application's jobs occupy all of the worker's slots, this
+    /// method waits until one of them is settled.
     ///
     /// A job that cannot be decoded as `T`, for example because its sender uses an incompatible type, does not cause an
     /// error. The worker reports it to the sending node, counts it, logs it, and waits for the next job. The same
@@ -132,6 +137,70 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// This method is cancel safe. If the future is dropped before it completes, no job has been received.
     pub async fn recv(&mut self) -> Result<Option<Job<T>>, RecvError> {
         poll_fn(|cx| self.poll_recv(cx)).await
+    }
+
+    /// Receives up to `limit` jobs, appends them to `buffer`, and returns their number.
+    ///
+    /// This method waits for the first job only, and then adds jobs that have already arrived. It returns 0 if `limit`
+    /// is 0, or where [`recv`](Self::recv) returns `None`.
+    ///
+    /// Each job has its own outcome, and occupies a slot until it is settled. So set
+    /// [`at_once`](crate::OpenWorker::at_once) to at least `limit`, or to twice that for the next jobs to arrive while
+    /// these are processed.
+    ///
+    /// ```
+    /// # use dchan_core::{Job, Node};
+    /// # async fn insert(_: &[Job<String>]) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut worker = node.worker::<String>("rows").at_once(200).await?;
+    /// let mut rows = Vec::new();
+    /// while worker.recv_many(&mut rows, 100).await? > 0 {
+    ///     insert(&rows).await?;
+    ///     for row in rows.drain(..) {
+    ///         row.done();
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`recv`](Self::recv), and appends nothing then.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, no job has been received.
+    pub async fn recv_many(
+        &mut self,
+        buffer: &mut Vec<Job<T>>,
+        limit: usize,
+    ) -> Result<usize, RecvError> {
+        if limit == 0 {
+            return Ok(0);
+        }
+        let Some(first) = self.recv().await? else {
+            return Ok(0);
+        };
+
+        let before = buffer.len();
+        buffer.push(first);
+        self.take_arrived(buffer, limit - 1);
+        Ok(buffer.len() - before)
+    }
+
+    /// Appends up to `limit` jobs that have already arrived to `buffer`.
+    fn take_arrived(&mut self, buffer: &mut Vec<Job<T>>, limit: usize) {
+        if self.ready.len() < limit {
+            // Nothing waits here. If the inbox has closed or stopped, the next receive call finds that out.
+            self.shared.inbox.next_jobs(limit, &mut self.ready, Waker::noop());
+        }
+
+        let count = self.ready.len().min(limit);
+        for arrived in self.ready.drain(..count) {
+            if let Some(job) = Job::decode(&self.shared, arrived, &mut self.reassembly) {
+                buffer.push(job);
+            }
+        }
     }
 
     /// Polls for the next job. Returns `None` if the worker accepts no new jobs and all of its jobs are settled.
@@ -151,7 +220,7 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Removes the next job from the inbox. The caller must start it immediately. Returns `None` under the same
     /// conditions as [`poll_recv`](Self::poll_recv).
     fn poll_arrived(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Arrived>, RecvError>> {
-        // A graceful shutdown cannot reach the jobs in `ready`, so the worker returns them itself.
+        // The node cannot reach the jobs in `ready` when it stops its workers, so the worker returns them itself.
         if !self.ready.is_empty() && self.shared.inbox.returns_jobs() {
             let ready = std::mem::take(&mut self.ready);
             self.shared.inbox.with(|core| core.return_ready(ready));

@@ -65,7 +65,7 @@ pub(crate) struct Inbox {
     core: Mutex<Core>,
     /// How far the receiver is in its current batch. Any thread may read it.
     progress: Progress,
-    /// The node is shutting down, so the worker must return the jobs that have not begun.
+    /// The node has stopped the worker, which must return the jobs that have not begun.
     returns_jobs: AtomicBool,
     /// Shared by all receivers of the channel in this process.
     pub(crate) undecodable: Arc<UndecodableMessages>,
@@ -235,7 +235,7 @@ impl Inbox {
         next
     }
 
-    /// Closes the inbox of a worker during a graceful shutdown. Jobs that have not started return to their senders.
+    /// Closes the inbox of a worker that its node stops. Jobs that have not started return to their senders.
     /// Jobs in the inbox return now, and jobs that the worker has already removed return when it is asked for its next
     /// job.
     pub(crate) fn return_jobs(&self) {
@@ -243,7 +243,7 @@ impl Inbox {
         self.with(Core::return_jobs);
     }
 
-    /// Whether the node of this worker shuts down, so that jobs which have not begun must be returned.
+    /// Whether the node has stopped this worker, so that jobs which have not begun must be returned.
     pub(crate) fn returns_jobs(&self) -> bool {
         self.returns_jobs.load(Ordering::Relaxed)
     }

@@ -175,6 +175,10 @@ pub(crate) struct Inner {
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
     queue_metrics: QueueMetricSources,
     field_matching: FieldMatching,
+    /// Whether the application's workers are stopped, so that no further one may open.
+    are_workers_stopped: AtomicBool,
+    /// Tells running jobs that their workers stop. It is cancelled once those are all closed, or with `closing`.
+    workers_stopping: CancellationToken,
     /// Whether a shutdown has begun. Workers finish their jobs first, and only then is `closing` cancelled.
     is_stopping: AtomicBool,
     /// Cancelled when the node stops opening channels and accepting messages.
@@ -353,6 +357,7 @@ impl Inner {
     /// Creates the state of a node without channels. The caller starts its tasks.
     fn new(shared: Arc<Shared>, membership: Arc<dyn Membership>) -> Arc<Self> {
         let peers = Peers::new(shared.clone());
+        let closing = CancellationToken::new();
         Arc::new(Self {
             calls: Calls::new(peers.clone()),
             node_services: Mutex::default(),
@@ -371,8 +376,10 @@ impl Inner {
             next_fenced_lender: AtomicU64::new(0),
             pending_reconcile: PendingReconcile::default(),
             tags: ChangedTags::default(),
+            are_workers_stopped: AtomicBool::new(false),
+            workers_stopping: closing.child_token(),
             is_stopping: AtomicBool::new(false),
-            closing: CancellationToken::new(),
+            closing,
         })
     }
 

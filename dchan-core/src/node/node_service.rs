@@ -160,7 +160,8 @@ impl Inner {
         drop(inboxes);
 
         let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
-        let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None);
+        let stopping = self.closing.child_token();
+        let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None, stopping);
         let server = Serving { worker, handler, calls: self.calls.clone() }.start("node");
         self.node_services.lock().push(server);
         Ok(())

@@ -85,7 +85,8 @@ impl Node {
     ///
     /// The node waits for running jobs and handlers for up to 80% of the timeout. A task that holds a
     /// [`Job`](crate::Job) should therefore settle it before calling this method. A job that is still running after
-    /// that time has failed, and uses one attempt.
+    /// that time has failed, and uses one attempt. The shutdown begins by [stopping the workers](Self::stop_workers),
+    /// so a long job can [learn of it](crate::Job::stopping) in time.
     ///
     /// If one of this node's handlers calls this method, the node waits only for the other handlers. The calling
     /// handler is cancelled with the node before this method returns, and sends no reply. A handler that must reply

@@ -1,4 +1,4 @@
-//! Opening workers, setting the policy for failed jobs, and finishing jobs during shutdown.
+//! Opening workers, setting the policy for failed jobs, and stopping workers.
 
 use std::{
     fmt,
@@ -21,6 +21,7 @@ use super::{
 use crate::{
     Namespace, NamespaceError,
     channel::{FailedAttempt, FailureHook, Job, OpenError, Worker},
+    inbox::Inbox,
     lane::Volume,
     log::clamp_setting,
     router::{AttemptRules, Policy, Router},
@@ -83,6 +84,26 @@ impl Node {
             message: PhantomData,
         }
     }
+
+    /// Stops all workers of this node from taking jobs, for good, and returns at once.
+    ///
+    /// Call it when the process is told to stop, so that jobs end while a web server still finishes its requests.
+    /// Pushes, senders, receivers, calls, servers and singletons go on until [`shutdown`](Self::shutdown), which
+    /// includes this step.
+    ///
+    /// - Jobs that have not begun go to the workers of other nodes, as do those that are [handed back](Job::hand_back).
+    /// - Running jobs go on, and [`Job::stopping`] completes for them.
+    /// - Once a worker's jobs are settled, [`run`](OpenWorker::run) returns `Ok`, and [`recv`](Worker::recv) `None`.
+    /// - Opening a worker fails with [`OpenError::NodeStopped`], as it does during a shutdown.
+    #[doc(alias = "quiet")]
+    pub fn stop_workers(&self) {
+        let inner = self.inner();
+        inner.are_workers_stopped.store(true, Relaxed);
+
+        let mut workers = inner.worker_inboxes();
+        workers.retain(|inbox| !inbox.namespace.is_service());
+        inner.close_workers(&workers);
+    }
 }
 
 impl<T> OpenWorker<T> {
@@ -126,7 +147,8 @@ impl<T> OpenWorker<T> {
 
 impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
     /// Opens the worker, and runs a clone of `handler` for each job, in a task of its own and in a `tracing` span with
-    /// the job's queue, id and attempt. Returns when the node shuts down and the running handlers have ended.
+    /// the job's queue, id and attempt. Returns when the node shuts down or [stops its workers](Node::stop_workers),
+    /// and the running handlers have ended.
     ///
     /// `Ok` reports the job as done. An error, a panic or the [time limit](Self::within) fails the attempt, with that
     /// reason. The handler can also settle the job itself, for example with [`refuse`](Job::refuse) or
@@ -221,17 +243,25 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
                 let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
                 core.remember_in(finished, inner.shared.fence.clone());
             });
-            let worker =
-                Worker::new(inbox.clone(), self.guard, self.capacity.messages, self.on_failure);
+            let slots = self.capacity.messages;
+            let stopping = inner.workers_stopping.child_token();
+            let mut worker =
+                Worker::new(inbox.clone(), self.guard, slots, self.on_failure, stopping);
 
             // A shutdown waits only for the jobs of the workers that exist when it begins. This check comes after the
-            // inbox is added, so the shutdown either finds this worker or keeps it from opening.
-            if inner.is_stopping.load(Relaxed) {
+            // inbox is added, so the shutdown either finds this worker or keeps it from opening. So does
+            // `stop_workers`.
+            if inner.is_stopping.load(Relaxed) || inner.has_stopped_worker(&inbox) {
                 return Err(OpenError::NodeStopped);
             }
 
             // If this is cancelled, dropping the worker removes it from the membership view.
             inner.register(&inbox).await?;
+
+            // If the worker was stopped meanwhile, its removal from the view may have come before its registration.
+            if inner.has_stopped_worker(&inbox) {
+                worker.close();
+            }
             Ok(worker)
         })
     }
@@ -280,19 +310,11 @@ impl Inner {
     /// for the sending nodes to confirm. Senders and plain receivers keep working, so that jobs can send their results.
     /// The services that are offered [to the end](Node::serve_nodes_to_the_end) keep working too.
     pub(super) async fn finish_work(&self) {
-        let workers: Vec<_> = self
-            .inboxes()
-            .into_iter()
-            .filter(|inbox| inbox.with(|core| core.is_worker()))
-            .filter(|inbox| !self.lasting_services.lock().contains(&inbox.id))
-            .collect();
+        let mut workers = self.worker_inboxes();
+        workers.retain(|inbox| !self.lasting_services.lock().contains(&inbox.id));
 
         // Close all workers before waiting for any, so that none takes new jobs meanwhile.
-        for inbox in &workers {
-            inbox.return_jobs();
-            self.registered.lock().remove(&inbox.id);
-            self.request_unregister(inbox);
-        }
+        self.close_workers(&workers);
 
         for inbox in &workers {
             inbox.wait_until_jobs_are_settled().await;
@@ -301,6 +323,31 @@ impl Inner {
         // A sending node that is gone never confirms. The others confirm immediately or when they reconnect.
         let confirmed = join_all(workers.iter().map(|inbox| inbox.wait_until_work_is_over()));
         let _unconfirmed = timeout(self.shared.config.times.silence, confirmed).await;
+    }
+
+    /// Returns the inboxes of all workers. A server is a worker too, whose jobs are requests.
+    fn worker_inboxes(&self) -> Vec<Arc<Inbox>> {
+        let mut inboxes = self.inboxes();
+        inboxes.retain(|inbox| inbox.with(|core| core.is_worker()));
+        inboxes
+    }
+
+    /// Closes workers, requests their removal from the membership view, and tells the running jobs. `workers` must
+    /// include all those of the application.
+    fn close_workers(&self, workers: &[Arc<Inbox>]) {
+        for inbox in workers {
+            inbox.return_jobs();
+            self.registered.lock().remove(&inbox.id);
+            self.request_unregister(inbox);
+        }
+
+        // This comes last, so that a job which is handed back at once finds no open worker on this node.
+        self.workers_stopping.cancel();
+    }
+
+    /// Whether [`Node::stop_workers`] was called, and applies to the worker of this inbox.
+    fn has_stopped_worker(&self, inbox: &Inbox) -> bool {
+        self.are_workers_stopped.load(Relaxed) && !inbox.namespace.is_service()
     }
 }
 

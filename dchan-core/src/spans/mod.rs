@@ -91,11 +91,27 @@ pub(crate) fn begin_sending(
 /// Like [`begin_sending`], for a job that is pushed to a queue on disk.
 #[doc(hidden)]
 pub fn begin_pushing(queue: &Namespace, job: JobId, headers: &mut Headers) -> OpenSpan {
+    begin_storing("push", queue, job, headers)
+}
+
+/// Like [`begin_pushing`], for an event that is published to a topic. `job` is the id that its jobs get.
+#[doc(hidden)]
+pub fn begin_publishing(topic: &Namespace, job: JobId, headers: &mut Headers) -> OpenSpan {
+    begin_storing("publish", topic, job, headers)
+}
+
+/// Like [`begin_sending`], and adds the id of the job to the span.
+fn begin_storing(
+    operation: &'static str,
+    destination: &Namespace,
+    job: JobId,
+    headers: &mut Headers,
+) -> OpenSpan {
     if !trace_context::is_used() {
         return OpenSpan::default();
     }
 
-    let open = begin_sending("push", queue, headers);
+    let open = begin_sending(operation, destination, headers);
     if let Some(span) = open.as_ref() {
         record_job(span, job);
     }

@@ -45,6 +45,24 @@ pub(crate) fn encode<T: Serialize + ?Sized, F: Flavor>(
     Ok(to.output.finalize()?)
 }
 
+/// Returns the elements of an encoded message that is a list of `u8`. `None` for any other message, and for an empty
+/// list, which does not show the type of its elements.
+pub(super) fn as_byte_list(message: &[u8]) -> Option<Vec<u8>> {
+    let elements = message.strip_prefix(&[LIST])?.strip_suffix(&[END])?;
+    if elements.is_empty() {
+        return None;
+    }
+
+    let mut bytes = Vec::new();
+    for element in elements.chunks(2) {
+        match *element {
+            [tag, byte] if tag == Leaf::U8 as u8 => bytes.push(byte),
+            _ => return None,
+        }
+    }
+    Some(bytes)
+}
+
 impl serde::ser::Error for EncodeError {
     fn custom<T: std::fmt::Display>(_: T) -> Self {
         Self::Other(postcard::Error::SerdeSerCustom)

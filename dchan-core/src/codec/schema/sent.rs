@@ -260,7 +260,7 @@ impl Described {
 }
 
 /// Returns the schema shared by all messages in the names encoding.
-fn named_schema() -> Vec<u8> {
+pub(super) fn named_schema() -> Vec<u8> {
     postcard::to_allocvec(&(MESSAGE_TYPE, Node::Named)).unwrap_or_default()
 }
 

@@ -1,13 +1,14 @@
 //! Messages encoded for storage.
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Described, Misfit, SentSchema, Serializable,
+    Described, Misfit, SentSchema, Serializable, names,
     received::{decode_by, decode_start},
+    sent::named_schema,
 };
 use crate::codec::Matching;
 
@@ -36,6 +37,32 @@ impl StoredMessage {
     /// longer exist when the message is read.
     pub fn new<T: Serialize + 'static>(value: &T) -> Result<Self, NotStorable> {
         Self::described_by(value, &SentSchema::of(TypeId::of::<T>()))
+    }
+
+    /// Like [`new`](Self::new), but writes the name of each field into the value. Readers then match its fields as they
+    /// would those of JSON: by name, and never by position.
+    pub fn with_names<T: Serialize + 'static>(value: &T) -> Result<Self, NotStorable> {
+        // Only its type shows that an empty vector is one of bytes.
+        match (value as &dyn Any).downcast_ref::<Vec<u8>>() {
+            Some(bytes) => Self::named(&Bytes::copy_from_slice(bytes)),
+            None => Self::named(value),
+        }
+    }
+
+    /// Encodes a value in the [names] encoding.
+    fn named(value: &dyn Serializable) -> Result<Self, NotStorable> {
+        let mut message = Vec::new();
+        value
+            .write_named(&mut message)
+            .map_err(|error| NotStorable(error.to_string()))?;
+
+        // Without a schema, a list of `u8` is a list of numbers. It would have twice the size, and commands would get
+        // it as JSON.
+        if let Some(bytes) = names::as_byte_list(&message) {
+            return Self::named(&Bytes::from(bytes));
+        }
+
+        Ok(Self { schema: named_schema().into(), value: message.into() })
     }
 
     /// Like [`new`](Self::new), but uses the given `schema`, which may be extended from the value.

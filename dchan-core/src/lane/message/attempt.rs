@@ -13,6 +13,9 @@ pub struct Attempt {
     pub pushed_at: u32,
     /// The group of the job, which has at most 256 bytes.
     pub group: Option<Box<str>>,
+    /// The topic to which the job was published, which has at most 255 bytes. It is sent in a header of its own,
+    /// because a worker of release 0.5 takes the whole rest of the text for the group.
+    pub topic: Option<Box<str>>,
 }
 
 impl Attempt {
@@ -25,7 +28,7 @@ impl Attempt {
         let pushed_at = u32::from_str_radix(fields.next()?, 16).ok()?;
         let group = fields.next().map(Box::from);
 
-        Some(Self { number, is_last, pushed_at, group })
+        Some(Self { number, is_last, pushed_at, group, topic: None })
     }
 }
 
@@ -46,7 +49,8 @@ mod tests {
     #[test]
     fn recorded_attempts_are_written_and_read() {
         for (text, group) in [("12c 1 ff", None), ("12c 1 ff a b", Some("a b".into()))] {
-            let attempt = Attempt { number: 300, is_last: true, pushed_at: 255, group };
+            let attempt =
+                Attempt { number: 300, is_last: true, pushed_at: 255, group, topic: None };
             assert_eq!(attempt.to_string(), text);
             assert_eq!(Attempt::parse(text), Some(attempt));
         }

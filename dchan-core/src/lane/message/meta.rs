@@ -24,6 +24,7 @@ const JOB_KEY: &str = "dchan.job";
 const QUEUED_KEY: &str = "dchan.queued";
 const FENCE_KEY: &str = "dchan.fence";
 const ATTEMPT_KEY: &str = "dchan.attempt";
+const TOPIC_KEY: &str = "dchan.topic";
 const COPY_KEY: &str = "dchan.copy";
 
 /// Everything that accompanies the content of a message. Most messages have none of it.
@@ -124,6 +125,9 @@ impl Meta {
         let fence = node.get(FENCE_KEY).and_then(|fence| u64::from_str_radix(fence, 16).ok());
         self.fence = fence.and_then(NonZeroU64::new);
         self.attempt = node.get(ATTEMPT_KEY).and_then(Attempt::parse).map(Box::new);
+        if let Some(attempt) = &mut self.attempt {
+            attempt.topic = node.get(TOPIC_KEY).map(Box::from);
+        }
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
 
         // This entry marks the job as queued even without a stamp: a node of release 0.3 leaves it empty.
@@ -194,6 +198,9 @@ impl Meta {
         }
         if let Some(attempt) = &self.attempt {
             add(ATTEMPT_KEY, format_args!("{attempt}"));
+            if let Some(topic) = &attempt.topic {
+                add(TOPIC_KEY, format_args!("{topic}"));
+            }
         }
         if let Some(mark) = self.copy {
             add(COPY_KEY, format_args!("{mark}"));
@@ -291,6 +298,17 @@ mod tests {
             );
             assert_eq!((flags, &message[..]), (Flags::default(), &b"value"[..]));
         }
+    }
+
+    /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
+    #[test]
+    fn a_topic_leaves_the_entry_of_the_attempt_as_it_is() {
+        let mut attempt = Attempt::parse("1 0 ff shop").unwrap();
+        attempt.topic = Some("order.placed".into());
+
+        let meta = Meta { attempt: Some(Box::new(attempt)), ..Meta::default() };
+        let expected = [("dchan.attempt", "1 0 ff shop"), ("dchan.topic", "order.placed")];
+        assert_eq!(meta.node_entries().iter().collect::<Vec<_>>(), expected);
     }
 
     /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
