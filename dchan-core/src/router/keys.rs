@@ -43,7 +43,7 @@ use super::{
     backlog::Backlog,
     receivers::Routes,
     route::Progress,
-    selection::{Outgoing, Unassigned},
+    selection::{Outgoing, Put, Unassigned},
 };
 use crate::{
     ReceiverId,
@@ -100,7 +100,7 @@ impl Router {
         self.gate.check()?;
 
         match self.put_in_known_lane(key, message) {
-            FastPath::Done => message.result(Some(())),
+            FastPath::Done => message.check_no_fault(),
             fast_path => self.assign_under_lock(key, message, fast_path),
         }
     }
@@ -148,7 +148,7 @@ impl Router {
                 return FastPath::NotTried;
             };
             match self.put_in_slot(route, message, claim, Some(key_slot)) {
-                Some(()) => FastPath::Done,
+                Some(Put::Accepted | Put::Faulty) => FastPath::Done,
                 None => FastPath::Refused,
             }
         })
@@ -196,7 +196,7 @@ impl Router {
             // With `Refused`, the second call tries no lane, so the recursion ends there.
             return self.assign_under_lock(key, message, FastPath::Refused);
         }
-        message.result(put)
+        message.result_of_put(put)
     }
 }
 

@@ -18,7 +18,7 @@ mod reserved;
 
 pub(super) use self::{
     balancer::Balancer,
-    outgoing::{is_named, try_begin_type},
+    outgoing::{Put, is_named, try_begin_type},
 };
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
 use super::{Route, Router, admission::Claim};
@@ -42,7 +42,7 @@ impl Router {
         self.gate.check()?;
 
         let found = self.first_lane(|route, claim| self.put(route, message, claim));
-        message.result(found)
+        message.result_of_put(found)
     }
 
     /// Puts a message into a lane, and waits in line until one has credit. Returns an error only if the router is
@@ -52,7 +52,7 @@ impl Router {
         if found.is_none() {
             return Err(Unassigned::Closed);
         }
-        message.result(found)
+        message.result_of_put(found)
     }
 
     /// As [`assign`](Self::assign), for a sender that does not wait in line if it gets [`Unassigned::Full`]. In that
@@ -162,6 +162,8 @@ impl Router {
         if !destination.includes(route.receiver()) {
             return None;
         }
+
+        // `Put::Faulty` must end the search too, so it also returns a call. `Outgoing::result` drops that call.
         self.put(route, message, claim)?;
         Some(OpenCall::begin(route, self.target(route)))
     }

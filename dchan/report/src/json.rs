@@ -56,6 +56,10 @@ impl<'a> JsonWriter<'a> {
     /// Appends a value, and fails if the output then exceeds the limit.
     fn put<E: Error>(self, value: impl std::fmt::Display) -> Result<(), E> {
         write!(self.to, "{value}").map_err(E::custom)?;
+        self.check_length()
+    }
+
+    fn check_length<E: Error>(&self) -> Result<(), E> {
         if self.to.len() <= self.limit {
             Ok(())
         } else {
@@ -68,12 +72,8 @@ impl<'a> JsonWriter<'a> {
         // In valid JSON, these characters are whitespace. All other non-printable characters are inside strings.
         for char in json.chars().filter(|char| !matches!(char, '\n' | '\r' | '\t')) {
             write_printed(self.to, char).map_err(E::custom)?;
-            if self.to.len() > self.limit {
-                break;
-            }
+            self.check_length::<E>()?;
         }
-        // This writes nothing, but fails if the loop has stopped at the limit.
-        self.put("")?;
 
         // The text is validated after it is written, because a preview has only its start, which is not valid JSON.
         serde_json::from_str::<IgnoredAny>(json).map(drop).map_err(E::custom)

@@ -4,8 +4,7 @@
 //! type of the value is known. Their namesakes without the suffix are compiled once, for all other callers.
 //!
 //! The functions named `put…` return `None` if the lane has not taken the message, so that another lane may be tried.
-//! `Some` ends the search: either the lane has accepted the message, or no lane can, and the message has a
-//! [fault](Outgoing::fault). [`Outgoing::result`] tells these cases apart.
+//! `Some` ends the search, and its [`Put`] says why.
 //!
 //! A `Claim` says which credit the sender may use. A *hash slot* is a group of keys that have the same receiver.
 //!
@@ -115,11 +114,34 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     /// Turns what a lane has returned into a result. Without a fault, `None` means that no lane has credit.
     #[inline]
     pub(in crate::router) fn result<R>(&self, found: Option<R>) -> Result<R, Unassigned> {
+        self.check_no_fault()?;
+        found.ok_or(Unassigned::Full)
+    }
+
+    /// As [`result`](Self::result), for a sender that needs nothing back from the lane.
+    #[inline]
+    pub(in crate::router) fn result_of_put(&self, put: Option<Put>) -> Result<(), Unassigned> {
+        self.result(put)?;
+        Ok(())
+    }
+
+    /// Fails if the message has turned out to be too large, or impossible to encode.
+    #[inline]
+    pub(in crate::router) fn check_no_fault(&self) -> Result<(), Unassigned> {
         if self.fault.is_some() {
             return Err(Unassigned::Faulty);
         }
-        found.ok_or(Unassigned::Full)
+        Ok(())
     }
+}
+
+/// Why the search for a lane has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::router) enum Put {
+    /// The lane has the message.
+    Accepted,
+    /// No lane can accept the message. [`Outgoing::fault`] says why.
+    Faulty,
 }
 
 impl Router {
@@ -130,7 +152,7 @@ impl Router {
         if !is_encoding() && self.gate.check().is_ok() {
             let put = self.put_in_only_lane(message);
             if put.is_some() {
-                return message.result(put);
+                return message.result_of_put(put);
             }
         }
 
@@ -143,7 +165,7 @@ impl Router {
     /// As [`put`](Self::put), for the only lane. Also returns `None` if there are others, or if a keyed message needs
     /// the lock of the router's state: its lane is not known yet, leads to a worker, or other messages must go first.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn put_in_only_lane(&self, message: &mut Outgoing) -> Option<()> {
+    fn put_in_only_lane(&self, message: &mut Outgoing) -> Option<Put> {
         let key_slot = match message.key {
             Some(key) => Some(self.keys.known(key)?.key_slot),
             None => None,
@@ -166,7 +188,7 @@ impl Router {
         route: &Route,
         message: &mut Outgoing,
         claim: Claim,
-    ) -> Option<()> {
+    ) -> Option<Put> {
         self.put_in_slot(route, message, claim, None)
     }
 
@@ -179,7 +201,7 @@ impl Router {
         message: &mut Outgoing,
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
-    ) -> Option<()> {
+    ) -> Option<Put> {
         match route {
             Route::Remote(lane) => self.put_remote(lane, message, claim, key_slot),
             Route::Local(lane) => self.put_local(lane, message, claim, key_slot),
@@ -193,7 +215,7 @@ impl Router {
         message: &mut Outgoing,
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
-    ) -> Option<()> {
+    ) -> Option<Put> {
         self.put_local_inlined(lane, message, claim, key_slot)
     }
 
@@ -204,15 +226,14 @@ impl Router {
         message: &mut Outgoing,
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
-    ) -> Option<()> {
+    ) -> Option<Put> {
         let Some(bytes) = message.measure(self.max_message) else {
-            // The message has a fault.
-            return Some(());
+            return Some(Put::Faulty);
         };
 
         lane.put(message, bytes, CreditSource::Lane(claim), key_slot)?;
         self.begin_trial_if_due(lane.receiver());
-        Some(())
+        Some(Put::Accepted)
     }
 
     #[inline(never)]
@@ -222,7 +243,7 @@ impl Router {
         message: &mut Outgoing,
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
-    ) -> Option<()> {
+    ) -> Option<Put> {
         self.put_remote_inlined(lane, message, claim, key_slot)
     }
 
@@ -233,10 +254,9 @@ impl Router {
         message: &mut Outgoing,
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
-    ) -> Option<()> {
-        // The closure runs under the lock of the lane. It returns `None` if another lane may be tried, and
-        // `Some(false)` if the message has a fault.
-        let is_accepted = lane.send_with_credit(
+    ) -> Option<Put> {
+        // The closure runs under the lock of the lane. It returns `None` if another lane may be tried.
+        let put = lane.send_with_credit(
             #[cfg_attr(not(debug_assertions), inline(always))]
             |out| {
                 // The hash slot is checked under the lock of the lane, because the router moves it under that lock.
@@ -255,7 +275,7 @@ impl Router {
                     message.fail(fault);
                     // The load of the lane was raised above, for a message that it does not have.
                     lane.on_offered(false);
-                    return Some(false);
+                    return Some(Put::Faulty);
                 }
 
                 out.on_credit_used();
@@ -265,14 +285,14 @@ impl Router {
                     out.lane.hold_key(key_slot.key());
                     key_slot.on_accepted(out.lane.accepted().messages);
                 }
-                Some(true)
+                Some(Put::Accepted)
             },
         )?;
 
-        if is_accepted {
+        if put == Put::Accepted {
             self.begin_trial_if_due(lane.receiver);
         }
-        Some(())
+        Some(put)
     }
 
     /// Encodes a message into a lane that has credit for it. Announces its type if the last message had another one.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Outgoing, Unassigned};
+use super::{Outgoing, Put, Unassigned};
 use crate::{
     lane::Epoch,
     peers::{LaneOwner, OutLane},
@@ -111,11 +111,13 @@ impl Router {
         let put = match route {
             Route::Remote(lane) => self.put_with_permit(lane, *epoch, message),
             Route::Local(lane) => match message.measure(self.max_message) {
-                Some(bytes) => lane.put(message, bytes, CreditSource::Permit, None),
+                Some(bytes) => {
+                    lane.put(message, bytes, CreditSource::Permit, None).map(|()| Put::Accepted)
+                }
                 None => {
                     // The message has a fault, and does not use the credit.
                     lane.release(self);
-                    Some(())
+                    Some(Put::Faulty)
                 }
             },
         };
@@ -124,7 +126,7 @@ impl Router {
             // The lane has ended since the permit reserved its credit.
             return self.assign_now(message);
         }
-        message.result(put)
+        message.result_of_put(put)
     }
 
     /// Puts a message into a lane with the credit that a permit has reserved in connection `epoch`. If that connection
@@ -135,8 +137,8 @@ impl Router {
         lane: &Arc<OutLane>,
         epoch: Epoch,
         message: &mut Outgoing,
-    ) -> Option<()> {
-        lane.send_with_permit(|out| {
+    ) -> Option<Put> {
+        let put = lane.send_with_permit(|out| {
             out.lane.unreserve(epoch);
             if !out.lane.is_open() {
                 return None;
@@ -145,15 +147,16 @@ impl Router {
             let Outgoing { value, flags, meta, .. } = message;
             if let Err(fault) = self.accept(out, value.get()?, *flags, meta.as_mut()) {
                 message.fail(fault);
+                return Some(Put::Faulty);
             }
-            Some(())
+            Some(Put::Accepted)
         })?;
 
         if message.fault.is_some() {
             // The message was not accepted, so its credit is free for the messages that wait.
             self.changed(lane);
         }
-        Some(())
+        Some(put)
     }
 
     /// Releases the credit of a permit that has sent no message, so that others can use it.
