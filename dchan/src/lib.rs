@@ -138,10 +138,11 @@ pub use dchan_core::{
 };
 #[cfg(feature = "queue")]
 pub use dchan_jobs::{
-    Backup, BackupError, BackupSummary, DeclareSchedule, JobEnd, JobGroup, JobState, JobStatus,
-    Lease, OpenJobs, OpenQueueError, Priority, PushAll, PushAllError, PushError, PushOutcome,
-    QueueChange, QueueError, QueueJob, QueueStatus, ReplicatedPush, ReplicatedQueue,
-    ScheduleStatus, Singleton, SingletonError, Timing, every,
+    Backup, BackupError, BackupSummary, Batch, BatchCounts, DeclareSchedule, JobEnd, JobGroup,
+    JobState, JobStatus, Lease, OpenJobs, OpenQueueError, Priority, Publish, Published, PushAll,
+    PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus,
+    ReplicatedPush, ReplicatedQueue, ScheduleStatus, Singleton, SingletonError, SubscriptionStatus,
+    Timing, Topic, every,
 };
 #[cfg(feature = "cron")]
 pub use dchan_jobs::{Cron, CronError};
@@ -192,6 +193,8 @@ mod pages {
     struct Schedules;
     #[doc = include_str!("../../docs/testing.md")]
     struct Testing;
+    #[doc = include_str!("../../docs/topics-and-batches.md")]
+    struct TopicsAndBatches;
     #[doc = include_str!("../../docs/troubleshooting.md")]
     struct Troubleshooting;
     #[doc = include_str!("../../docs/types.md")]

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::{fmt, ops::Deref, path::Path, time::Duration};
 
 #[cfg(feature = "queue")]
-use dchan_core::{Addr, FounderChange, MembershipError, Namespace, NodeId, internal::QueueHost};
+use dchan_core::{
+    Addr, FounderChange, JobId, MembershipError, Namespace, NodeId, internal::QueueHost,
+};
 use dchan_core::{ShutdownError, internal::Erased};
 #[cfg(feature = "queue")]
 use dchan_jobs::{
-    Backup, OpenJobs, QueueChange, QueueError,
+    Backup, Batch, OpenJobs, OpenQueueError, QueueChange, QueueError, Topic,
     internal::{Replicated, change_founders},
 };
 #[cfg(feature = "queue")]
@@ -189,6 +191,24 @@ impl Node {
         OpenJobs::new(self.core.clone(), self.replicated.clone(), self.local_queues.clone(), name)
     }
 
+    /// Opens a topic, whose events each become a job in all [queues](Self::jobs) that
+    /// [subscribe](crate::OpenJobs::subscribe) to it.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the name has 1 to 255 bytes, no empty part between its dots, and neither `*` nor `>`.
+    #[cfg(feature = "queue")]
+    #[doc(alias = "exchange")]
+    pub async fn topic<T>(&self, name: &str) -> Result<Topic<T>, OpenQueueError> {
+        Topic::new(self.core.clone(), self.replicated.clone(), name)
+    }
+
+    /// Returns the batch with this id, to ask how far it is. Jobs join it with [`batch`](crate::ReplicatedPush::batch).
+    #[cfg(feature = "queue")]
+    pub fn batch(&self, id: JobId) -> Batch {
+        Batch::new(self.core.clone(), self.replicated.clone(), id)
+    }
+
     /// Returns a task that runs on one node of the cluster at a time. Each node that can do it calls
     /// [`run`](crate::Singleton::run) with the same name, which has 1 to 256 bytes.
     ///
@@ -208,7 +228,8 @@ impl Node {
     }
 
     /// Writes all [queues](Self::jobs) to a file, as of one moment, while work goes on: their jobs, settings, limits, pauses,
-    /// schedules and remembered ids. `dchan backup` does the same. Local queues and the outcomes of jobs are not in it.
+    /// schedules, subscriptions, batches and remembered ids. `dchan backup` does the same.
+    /// Local queues and the outcomes of jobs are not in it.
     ///
     /// The file is replaced only by a whole backup, and on Unix only its owner can read it. If the leader changes, the backup
     /// begins anew, up to twice.

@@ -134,6 +134,11 @@ impl<S: StateMachine> Group<S> {
         self.engine.pin_blobs()
     }
 
+    /// Returns the bytes that this member's disk saves because blobs share payloads.
+    pub fn shared_bytes(&self) -> u64 {
+        self.engine.shared_bytes()
+    }
+
     /// Returns a blob if it is one of the latest, which are in memory.
     pub fn recent_blob(&self, blob: u64) -> Option<Bytes> {
         self.engine.recent_blob(blob)

@@ -76,6 +76,8 @@ pub type Frozen = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 pub trait Blobs {
     /// Keeps the payload with this index in the entry, and returns the number of its blob. The numbers ascend, are the
     /// same on all members and are never reused. Returns `None` if the entry has no such payload.
+    ///
+    /// A payload can be kept several times. Its blobs share its bytes until a compaction or a snapshot writes each.
     fn keep(&mut self, payload: usize) -> Option<u64>;
 
     /// Releases a blob, so that compaction frees its space. Unknown numbers are ignored.

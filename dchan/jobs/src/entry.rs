@@ -13,7 +13,7 @@
 
 pub(crate) mod backup;
 
-use std::{io, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
@@ -37,7 +37,7 @@ pub(crate) enum Format {
     /// Adds retry options for single jobs, more than 15 attempts, operations on groups and schedules, singletons,
     /// and restores.
     Two = 2,
-    /// Adds the bounds of queues, and ends the delay of a job without a retry.
+    /// Adds the bounds of queues, topics and batches, and ends the delay of a job without a retry.
     Three = 3,
 }
 
@@ -245,6 +245,77 @@ pub(crate) enum Step {
     SetBound(Namespace, Option<u64>),
     /// Makes a job ready if it is delayed, and changes nothing else.
     RunNow(Namespace, JobId),
+    /// Like `PushWithRetries`, for a job with a role.
+    PushWithRole {
+        queue: Namespace,
+        job: NewJob,
+        options: PushOptions,
+        retries: Option<Box<Retries>>,
+        role: Box<Role>,
+        payload: u32,
+        lend: bool,
+        held: Option<JobNumber>,
+    },
+    /// Creates a queue unless it exists, and adds or changes its subscription to this pattern.
+    Subscribe {
+        queue: Namespace,
+        pattern: Box<str>,
+        may_miss: bool,
+    },
+    Unsubscribe(Namespace, Box<str>),
+    /// Adds a job to all of these queues, or to none.
+    Publish {
+        topic: Namespace,
+        event: Event,
+        subscribers: Subscribers,
+        payload: u32,
+    },
+    /// Removes a batch, unless a job depends on it.
+    ForgetBatch(JobId),
+    /// Removes some of the batches that have ended or are abandoned, and on which no job depends.
+    ForgetUnusedBatches,
+}
+
+/// What a job belongs to besides its queue. Most jobs have no role.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Role {
+    /// It stems from an event of this topic.
+    Event(Namespace),
+    /// It counts in this batch.
+    Member(JobId),
+    /// It closes this batch, and becomes ready at its end.
+    FollowUp(JobId),
+}
+
+/// What the jobs of an event have besides their content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Event {
+    pub(crate) id: JobId,
+    pub(crate) delay: Millis,
+    pub(crate) remember: Millis,
+    pub(crate) options: PushOptions,
+}
+
+/// The queues that subscribe to the topic of an event, by their numbers.
+pub(crate) type Subscribers = BTreeMap<u32, Subscriber>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Subscriber {
+    /// If the queue cannot take the event, the others still get it.
+    pub(crate) may_miss: bool,
+    /// The memory and the disks of the founders let the queue grow.
+    pub(crate) has_room: bool,
+    /// The job is lent at once.
+    pub(crate) lend: bool,
+}
+
+/// Why a subscribed queue cannot take an event. `protocol::Cause` describes the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Obstacle {
+    Restore,
+    CancelledJob,
+    Bound,
+    Founders,
 }
 
 /// A position among the records that a backup has for one queue.
@@ -414,6 +485,24 @@ pub enum Outcome {
     // Format 3.
     /// The queue has as many jobs as its bound allows. Clients get `Full` for this too.
     AtBound,
+    /// So many queues have got the job of an event, have known it, and were skipped.
+    Published {
+        added: u32,
+        known: u32,
+        missed: u32,
+    },
+    /// An event is not published because of the queue with this number. Clients get `Full` for this too.
+    Blocked {
+        queue: u32,
+        obstacle: Obstacle,
+    },
+    TooManySubscribers,
+    TooManySubscriptions,
+    /// The entry could take no further publish. The client sends that again, with all commands that followed it.
+    Deferred,
+    BatchEnded,
+    /// The batch is not forgotten, because jobs depend on it.
+    BatchInUse,
 }
 
 impl Entry {
@@ -451,13 +540,20 @@ impl Step {
     /// Returns the first format that has this step.
     fn format(&self) -> Format {
         match self {
-            Self::SetBound(..) | Self::RunNow(..) => Format::Three,
+            Self::SetBound(..)
+            | Self::RunNow(..)
+            | Self::PushWithRole { .. }
+            | Self::Subscribe { .. }
+            | Self::Unsubscribe(..)
+            | Self::Publish { .. }
+            | Self::ForgetBatch(_)
+            | Self::ForgetUnusedBatches => Format::Three,
+            Self::Restore { records, .. } => backup::format_of(records),
             Self::PushWithRetries { .. }
             | Self::CancelGroup { .. }
             | Self::LimitWithGroupRate(..)
             | Self::SetSchedulePaused(..)
             | Self::RunSchedule { .. }
-            | Self::Restore { .. }
             | Self::Restored(..)
             | Self::ResumeRestored(_) => Format::Two,
             _ => Format::One,
@@ -475,6 +571,21 @@ impl NewJob {
     pub(crate) fn text_len(&self) -> usize {
         let reason = self.past.as_ref().and_then(|past| past.reason.as_deref());
         self.unique.as_deref().map_or(0, str::len) + reason.map_or(0, str::len)
+    }
+}
+
+impl From<&Event> for NewJob {
+    fn from(event: &Event) -> Self {
+        Self { delay: event.delay, remember: event.remember, ..Self::new(event.id) }
+    }
+}
+
+impl Role {
+    pub(crate) fn topic(&self) -> Option<&str> {
+        match self {
+            Self::Event(topic) => Some(topic.as_str()),
+            Self::Member(_) | Self::FollowUp(_) => None,
+        }
     }
 }
 

@@ -35,7 +35,7 @@ pub enum OpenQueueError {
     /// message says what each one has answered. It is safe to try again.
     #[error("{0}")]
     NoQuorum(String),
-    /// A limit or another option of a replicated queue is out of range.
+    /// A limit or another option of a replicated queue is out of range, or a topic or a pattern is malformed.
     #[error("{0}")]
     Limit(String),
 }
@@ -56,9 +56,9 @@ pub enum PushError<T> {
     /// A header is not valid.
     #[error(transparent)]
     Headers(HeadersError),
-    /// The job is larger than `limits.message`.
+    /// The job is larger than `limits.message`, or an event is larger than 256 KiB.
     #[error(
-        "the job has {size} bytes: expected at most {limit}. Store the content elsewhere, or raise `limits.message`"
+        "the job has {size} bytes: expected at most {limit}. Store the content elsewhere, or raise `limits.message` unless it is an event"
     )]
     TooLarge {
         /// The job that was pushed.

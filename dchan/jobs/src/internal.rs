@@ -33,6 +33,7 @@ pub use crate::{
     options::{
         limits::Limits,
         retry::{Retries, retry_policy},
+        topic::{MAX_EVENT_LEN, check_pattern, check_topic},
         warnings::push_warnings,
     },
     protocol::MAX_TEXT_LEN,

@@ -11,7 +11,7 @@
 //!
 //! | other modules | role |
 //! |---|---|
-//! | `api` | what an application calls: queues, singletons and backups |
+//! | `api` | what an application calls: queues, topics, batches, singletons and backups |
 //! | `node` | `Replicated`, which each node owns: its client and, on a disk, its `member` of the group |
 //! | `admin` | what an operator does: changes of the founders, exports, and salvage |
 //! | `options`, `info`, `error` | what a program sets, and what it is told |
@@ -45,6 +45,9 @@
 //! `leader/leases`. `api/backup` writes the frames that `leader/backups` reads from a snapshot of the state, and sends
 //! their records back to `state/restore`.
 //!
+//! Events, the members of batches and their follow-ups are ordinary jobs with a *role*. `leader/fan_out` finds the queues
+//! for an event, and `state/topics` adds its jobs. `state/batch_rules` keeps the counts of batches, and ends them.
+//!
 //! `state/usage` counts the memory and the disk that each queue takes. `leader/capacity` compares that with the founders'
 //! budget (`view/budget`), and refuses the pushes that do not fit.
 
@@ -73,14 +76,18 @@ mod view;
 
 pub use api::{
     backup::{Backup, BackupError, BackupSummary},
+    batch::Batch,
     handle::{DeclareSchedule, JobGroup, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue},
     open::OpenJobs,
     singleton::{Lease, Singleton, SingletonError},
+    topic::{Publish, Topic},
 };
 pub use error::{OpenQueueError, PushError, QueueError};
 pub use info::{
     JobState, PushOutcome, QueueChange, QueueJob, QueueStatus,
+    batch::BatchCounts,
     status::{JobEnd, JobStatus, ScheduleStatus},
+    topic::{Published, SubscriptionStatus},
 };
 #[cfg(feature = "cron")]
 pub use options::timing::{Cron, CronError};

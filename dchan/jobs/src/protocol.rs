@@ -17,11 +17,11 @@ use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus,
+    BatchCounts, JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
     base::content::PART_LEN,
     entry::{
-        BundleId, Cursor, Format, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions,
-        Recurring, RestorePosition, Settings,
+        BundleId, Cursor, Event, Format, JobNumber, Millis, NewJob, Obstacle, Origin, Outcome,
+        PushOptions, Recurring, RestorePosition, Role, Settings,
         backup::{Additions, Head, Record},
         millis,
     },
@@ -33,6 +33,7 @@ use crate::{
     options::{
         limits::{Limits, Rate, check_bound},
         retry::Retries,
+        topic::{check_pattern, check_topic},
     },
 };
 
@@ -57,8 +58,10 @@ pub(crate) const MAX_BUNDLE_WEIGHT: usize = 512 << 10;
 const REQUEST_WEIGHT: usize = 64;
 /// The weight of a command, without the name of its queue and its fields of variable length.
 const COMMAND_WEIGHT: usize = 160;
-/// The weight of the [`PushExtras`] of a push.
+/// The weight of the [`PushExtras`] of a push, without its role.
 const EXTRAS_WEIGHT: usize = 64;
+/// The weight of a [`Role`], without its topic.
+const ROLE_WEIGHT: usize = 24;
 /// Exceeds the encoded length of an [`Origin`].
 const ORIGIN_WEIGHT: usize = 64;
 /// The maximum length of a unique key, in bytes. Earlier releases have stored reasons of this length, too.
@@ -75,6 +78,11 @@ const MAX_TIMING_LEN: usize = 2 * MAX_NAME_LEN;
 const MAX_SCHEDULED_LEN: usize = 32 << 10;
 /// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
 pub(crate) const MAX_ENDS: usize = 500;
+/// The maximum number of queues that get one event.
+pub(crate) const MAX_SUBSCRIBERS: usize = 256;
+
+/// Why the push of a follow-up with one of these options is refused.
+pub(crate) const FOLLOW_UP_OPTIONS: &str = "the follow-up of a batch takes no id, unique key, delay or expiry, and cannot be a member of a batch";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -90,13 +98,15 @@ pub(crate) enum Request {
     /// The last outcomes of the workers of a process that is about to exit. The answer follows their commit.
     Outcomes(Vec<FencedOutcome>),
     Query(Query),
-    /// A bundle with a command that needs format 2 or a later one.
+    /// A bundle with a command that needs format 2.
     #[serde(rename = "Batch2")]
     Bundle2(BundleId, Vec<Command>),
     Lease(LeaseRequest),
     Backup(BackupRequest),
     /// Makes the tokens of singletons exceed the last one of a backup.
     RestoreToken(i64),
+    /// A bundle with a command that needs format 3.
+    Bundle3(BundleId, Vec<Command>),
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -134,10 +144,14 @@ pub(crate) struct PushExtras {
     pub(crate) retries: Retries,
     /// When the job is due, in milliseconds since 1970. This replaces its delay.
     pub(crate) at: Option<Millis>,
+    /// This needs format 3.
+    #[serde(default)]
+    pub(crate) role: Option<Role>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Command {
+    /// The name of the queue, or for a publish that of the topic.
     pub(crate) queue: Namespace,
     pub(crate) action: Action,
 }
@@ -186,6 +200,23 @@ pub(crate) enum Action {
     SetBound(Option<u64>),
     /// Makes a job ready if it is delayed, and changes nothing else.
     RunNow(JobId),
+    /// Creates the queue unless it exists, and adds or changes its subscription to this pattern.
+    Subscribe {
+        pattern: Box<str>,
+        may_miss: bool,
+    },
+    Unsubscribe(Box<str>),
+    /// Adds a job to each subscribed queue. `size` is that of the message, with its schema.
+    Publish {
+        event: Event,
+        size: u64,
+        content: Bytes,
+    },
+    ForgetBatch(JobId),
+    ForgetUnusedBatches,
+    /// Changes no queue. It goes before several commands of which a later one needs format 3, so that older founders refuse
+    /// before anything has changed.
+    BeginFormat3,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -254,8 +285,15 @@ pub(crate) enum Query {
         after: Option<JobNumber>,
         most: usize,
     },
-    /// Why this node could not keep a copy of the queues as they are now. Release 0.5 cannot decode it.
+    /// Why this node could not keep a copy of the queues as they are now. Release 0.5 cannot decode it, nor those that
+    /// follow.
     WhyUnfit(NodeId),
+    /// The subscriptions of a queue whose patterns follow `after`, one page at a time.
+    Subscriptions {
+        queue: Namespace,
+        after: Option<Box<str>>,
+    },
+    BatchCounts(JobId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -312,6 +350,8 @@ pub(crate) enum Answer {
     NotYet(String),
     WhyUnfit(Option<String>),
     BackupBegun2(Head, Additions),
+    Subscriptions(Vec<SubscriptionStatus>),
+    BatchCounts(Option<BatchCounts>),
 }
 
 /// Why some commands of a bundle have the outcome [`Outcome::Full`].
@@ -321,6 +361,9 @@ pub(crate) struct Refusal {
     pub(crate) commands: Vec<usize>,
     pub(crate) reason: String,
     pub(crate) cause: Cause,
+    /// The number of the queue that has refused them. Only the leader needs it.
+    #[serde(skip)]
+    pub(crate) queue: Option<u32>,
 }
 
 /// What is in the way of a refused command. Later releases may add variants.
@@ -337,6 +380,17 @@ pub(crate) enum Cause {
     /// The leader has named no cause, or one that this release does not know.
     #[serde(other)]
     Unknown,
+}
+
+impl From<Obstacle> for Cause {
+    fn from(obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::Restore => Self::Restore,
+            Obstacle::CancelledJob => Self::CancelledJob,
+            Obstacle::Bound => Self::Bound,
+            Obstacle::Founders => Self::Founders,
+        }
+    }
 }
 
 /// Why a worker should stop a job whose lane it has lost.
@@ -364,27 +418,32 @@ pub(crate) struct ContentPart {
 }
 
 impl Request {
-    /// Returns the request for a bundle, in a variant that release 0.4 can decode only if it knows all the commands.
+    /// Returns the request for a bundle, in a variant that a release can decode only if it knows all the commands.
     pub(crate) fn bundle(id: BundleId, commands: Vec<Command>) -> Self {
         match format_of(&commands) {
             Format::One => Self::Bundle(id, commands),
-            Format::Two | Format::Three => Self::Bundle2(id, commands),
+            Format::Two => Self::Bundle2(id, commands),
+            Format::Three => Self::Bundle3(id, commands),
         }
     }
 
     /// Returns the commands of a bundle, and none for any other request.
     pub(crate) fn commands(&self) -> &[Command] {
         match self {
-            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => commands,
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) | Self::Bundle3(_, commands) => {
+                commands
+            }
             _ => &[],
         }
     }
 
-    /// Returns the format that the queues need for this request.
+    /// Returns the format that the queues need for this request. A query needs only a leader that knows that format.
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Bundle(_, commands) => format_of(commands),
             Self::Bundle2(_, commands) => format_of(commands).max(Format::Two),
+            Self::Bundle3(..)
+            | Self::Query(Query::Subscriptions { .. } | Query::BatchCounts(_)) => Format::Three,
             Self::Lease(_) | Self::RestoreToken(_) => Format::Two,
             Self::Part { .. } | Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => Format::One,
         }
@@ -393,9 +452,11 @@ impl Request {
     /// Returns the service to which the request is sent.
     pub(crate) fn service(&self) -> u8 {
         match self {
-            Self::Bundle(..) | Self::Bundle2(..) | Self::Outcomes(_) | Self::RestoreToken(_) => {
-                COMMANDS
-            }
+            Self::Bundle(..)
+            | Self::Bundle2(..)
+            | Self::Bundle3(..)
+            | Self::Outcomes(_)
+            | Self::RestoreToken(_) => COMMANDS,
             Self::Part { .. } | Self::Backup(_) => PARTS,
             Self::Query(_) | Self::Lease(_) => QUERIES,
         }
@@ -405,9 +466,12 @@ impl Request {
     /// the maximum size of a job, in bytes.
     pub(crate) fn check(&self, limit: u64) -> Result<(), String> {
         let is_within_limits = match self {
-            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => {
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) | Self::Bundle3(_, commands) => {
                 for command in commands {
                     command.action.check()?;
+                    if matches!(command.action, Action::Publish { .. }) {
+                        check_topic(command.queue.as_str())?;
+                    }
                 }
 
                 let weight: usize = commands.iter().map(Command::weight).sum();
@@ -446,7 +510,7 @@ impl Request {
     /// Returns an upper bound for the bytes that the request adds to an entry.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => {
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) | Self::Bundle3(_, commands) => {
                 REQUEST_WEIGHT + commands.iter().map(Command::weight).sum::<usize>()
             }
             Self::Part { content, .. } => REQUEST_WEIGHT + content.len(),
@@ -458,7 +522,7 @@ impl Request {
     /// Returns whether the request is a reason to found the Raft group if the cluster has none.
     pub(crate) fn needs_raft_group(&self) -> bool {
         match self {
-            Self::Bundle(_, commands) | Self::Bundle2(_, commands) => {
+            Self::Bundle(_, commands) | Self::Bundle2(_, commands) | Self::Bundle3(_, commands) => {
                 commands.iter().any(|command| command.action.needs_raft_group())
             }
             Self::Part { .. } | Self::RestoreToken(_) => true,
@@ -480,6 +544,9 @@ impl Action {
                 | Self::LimitWithGroupRate(..)
                 | Self::Schedule(..)
                 | Self::SetBound(_)
+                | Self::Subscribe { .. }
+                | Self::Publish { .. }
+                | Self::BeginFormat3
         )
     }
 
@@ -487,6 +554,7 @@ impl Action {
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Open(settings) => settings.format(),
+            Self::Push { extras: Some(extras), .. } if extras.role.is_some() => Format::Three,
             Self::Push { extras: Some(_), .. }
             | Self::LimitWithGroupRate(..)
             | Self::CancelGroup(_)
@@ -496,7 +564,14 @@ impl Action {
             | Self::Restore(..)
             | Self::Restored(_)
             | Self::ResumeRestored => Format::Two,
-            Self::SetBound(_) | Self::RunNow(_) => Format::Three,
+            Self::SetBound(_)
+            | Self::RunNow(_)
+            | Self::Subscribe { .. }
+            | Self::Unsubscribe(_)
+            | Self::Publish { .. }
+            | Self::ForgetBatch(_)
+            | Self::ForgetUnusedBatches
+            | Self::BeginFormat3 => Format::Three,
             _ => Format::One,
         }
     }
@@ -507,7 +582,7 @@ impl Action {
             Self::Push { job, options, extras, .. } => {
                 options.check(job)?;
                 match extras {
-                    Some(extras) => extras.retries.check(),
+                    Some(extras) => extras.check(job, options),
                     None => Ok(()),
                 }
             }
@@ -518,6 +593,8 @@ impl Action {
             Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
             Self::Limit(limits, _) => limits.check(),
             Self::SetBound(bound) => check_bound(*bound),
+            Self::Subscribe { pattern, .. } | Self::Unsubscribe(pattern) => check_pattern(pattern),
+            Self::Publish { event, .. } => event.options.check(&event.into()),
             Self::Unschedule(name)
             | Self::SetSchedulePaused(name, _)
             | Self::RunSchedule(name, _) => check_name("schedule", name),
@@ -570,7 +647,8 @@ pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
                 }
             }
             Record::Schedule(schedule) => schedule.recurring.check(&schedule.name)?,
-            Record::Job(job, _) => {
+            Record::Subscription { pattern, .. } => check_pattern(pattern)?,
+            Record::Job(job, _) | Record::JobWithRole(job, ..) => {
                 let mut texts = job.unique.iter().chain(&job.reason);
                 if texts.any(|text| text.len() > 2 * MAX_TEXT_LEN) {
                     return Err("the key or the reason of a job is too long".into());
@@ -578,7 +656,7 @@ pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
                 job.retries.check()?;
                 check_group(job.group.as_deref())?;
             }
-            Record::Part(_) | Record::Remembered(..) => {}
+            Record::Part(_) | Record::Remembered(..) | Record::Batch(..) => {}
         }
     }
     Ok(())
@@ -588,6 +666,24 @@ impl PushExtras {
     /// Sets when the job is due. A time before 1970 counts as the start of that year.
     pub(crate) fn set_at(&mut self, time: SystemTime) {
         self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
+    }
+
+    fn check(&self, job: &NewJob, options: &PushOptions) -> Result<(), String> {
+        let has_timing = job.delay > 0 || self.at.is_some() || options.expires_in.is_some();
+        if matches!(self.role, Some(Role::FollowUp(_))) && (has_timing || job.unique.is_some()) {
+            return Err(FOLLOW_UP_OPTIONS.into());
+        }
+        if let Some(Role::Event(topic)) = &self.role {
+            check_topic(topic.as_str())?;
+        }
+        self.retries.check()
+    }
+
+    fn weight(&self) -> usize {
+        match &self.role {
+            Some(role) => EXTRAS_WEIGHT + ROLE_WEIGHT + role.topic().map_or(0, str::len),
+            None => EXTRAS_WEIGHT,
+        }
     }
 }
 
@@ -626,7 +722,7 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
 }
 
 impl Command {
-    /// Returns an upper bound for the bytes that the command adds to an entry, without the lists of changed jobs.
+    /// Returns an upper bound for the bytes that the command adds to an entry, without its lists of jobs or queues.
     pub(crate) fn weight(&self) -> usize {
         let variable = match &self.action {
             Action::Schedule(name, recurring) => {
@@ -641,10 +737,14 @@ impl Command {
             Action::Push { job, content, options, extras, .. } => {
                 // An arrival has up to two origins: that of the job, and that of its predecessor.
                 let of_arrival = if job.arrival.is_some() { 2 * ORIGIN_WEIGHT } else { 0 };
-                let of_extras = if extras.is_some() { EXTRAS_WEIGHT } else { 0 };
+                let of_extras = extras.as_deref().map_or(0, PushExtras::weight);
                 let of_group = options.group.as_deref().map_or(0, str::len);
                 job.text_len() + content.len() + of_arrival + of_extras + of_group
             }
+            Action::Publish { event, content, .. } => {
+                content.len() + event.options.group.as_deref().map_or(0, str::len)
+            }
+            Action::Subscribe { pattern, .. } | Action::Unsubscribe(pattern) => pattern.len(),
             Action::Adopt(..) => ORIGIN_WEIGHT,
             Action::Release(jobs, _) => jobs.len() * ORIGIN_WEIGHT,
             Action::Change(
@@ -660,7 +760,10 @@ impl Command {
             | Action::LimitWithGroupRate(..)
             | Action::SetBound(_)
             | Action::Restored(_)
-            | Action::ResumeRestored => 0,
+            | Action::ResumeRestored
+            | Action::ForgetBatch(_)
+            | Action::ForgetUnusedBatches
+            | Action::BeginFormat3 => 0,
         };
         COMMAND_WEIGHT + self.queue.as_str().len() + variable
     }

@@ -373,13 +373,13 @@ impl Cluster {
     /// Waits until no job of any replicated queue waits or runs, follow-ups included. Returns the failed jobs, each with
     /// the name of its queue.
     ///
-    /// It waits for retries, but not for schedules or for jobs that were pushed for later. While no job runs, the founders'
-    /// clocks [jump](Self::skip) over backoffs and rate limits, and what becomes due on the way runs too.
+    /// It waits for retries and for batches, but not for schedules or for other jobs that were pushed for later. While no
+    /// job runs, the founders' clocks [jump](Self::skip) over backoffs and rate limits, and what becomes due on the way runs too.
     ///
     /// # Errors
     ///
     /// Fails after a minute of tokio's time, or once a job that never gives up has failed 100 times. The error says what
-    /// is stuck.
+    /// is stuck, such as a batch that was never closed.
     #[cfg(feature = "queue")]
     pub async fn drain(
         &self,

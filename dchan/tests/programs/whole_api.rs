@@ -58,6 +58,10 @@ async fn jobs(node: &Node, order: &Order) -> Done {
     println!("{:?} {:?}", queue.read(id).await?, queue.schedules().await?);
     println!("{:?} {:?}", queue.cancel(id).await?, queue.outcome(id).await?);
     queue.pause().await?;
+    node.topic::<Order>("order.placed").await?.publish(order.clone()).await?;
+    println!("{:?} {}", queue.subscriptions().await?, queue.unsubscribe("order.*").await?);
+    println!("{:?} {}", node.batch(id).counts().await?, node.batch(id).forget().await?);
+    node.worker::<Order>("ship").await?.recv_many(&mut Vec::new(), 10).await?;
     queue.group("acme").cancel().await?;
     node.singleton("reaper").run(async |_| std::io::Result::Ok(())).await?;
     Ok(node.worker("ship").run(ship).await?)

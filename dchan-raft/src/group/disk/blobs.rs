@@ -55,6 +55,11 @@ impl BlobIndex {
         self.usage.values().map(|usage| usage.bytes).sum()
     }
 
+    /// Returns by how much the files would grow if blobs that share a payload were written singly, in bytes.
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        self.usage.values().map(|usage| usage.bytes.saturating_sub(usage.end)).sum()
+    }
+
     /// Returns the size of a blob in bytes, or 0 if it is not alive.
     pub(crate) fn size(&self, blob: u64) -> u64 {
         self.places.get(blob).map_or(0, |place| place.len.into())

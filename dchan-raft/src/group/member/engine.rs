@@ -177,6 +177,11 @@ impl Engine {
         self.running.lock().as_ref()?.store.recent.lock().get(blob)
     }
 
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        let store = self.running.lock().as_ref().map(|running| running.store.clone());
+        store.map_or(0, |store| store.shared_bytes())
+    }
+
     pub(crate) fn read_blobs(
         &self,
         blobs: Vec<u64>,

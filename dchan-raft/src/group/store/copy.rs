@@ -197,6 +197,10 @@ impl Store {
         self.checkpoint.lock().clone()
     }
 
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        self.blobs.lock().shared_bytes()
+    }
+
     /// Describes the log for a comparison with that of another member.
     pub(crate) fn summary(&self) -> LogSummary {
         // The three values are read one after the other while the log goes on. In this order, the lineage includes the

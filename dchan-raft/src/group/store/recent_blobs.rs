@@ -65,6 +65,10 @@ impl RecentBlobs {
 impl Kept {
     /// Counts all payloads of the entry, as those that have not become blobs are held too.
     fn memory(&self) -> usize {
-        self.payloads.iter().map(|payload| OVERHEAD + payload.len()).sum()
+        let payloads: usize = self.payloads.iter().map(|payload| OVERHEAD + payload.len()).sum();
+
+        // The overhead includes one index for each payload, but a payload can become many blobs.
+        let further_indexes = self.indexes.capacity().saturating_sub(self.payloads.len());
+        payloads + further_indexes * size_of::<usize>()
     }
 }

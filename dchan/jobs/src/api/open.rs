@@ -1,7 +1,7 @@
 //! Opens a replicated queue: checks its options, and sends those that are set to the leader.
 //!
-//! The options travel as three commands: the *settings* (attempts, backoff, `keep_outcomes`), the *limits* on running
-//! jobs (`at_once`, `rate` and those for groups), and the *bound* on unfinished jobs (`at_most`).
+//! The options travel as several commands: the *settings* (attempts, backoff, `keep_outcomes`), the *limits* on running
+//! jobs (`at_once`, `rate` and those for groups), the *bound* on unfinished jobs (`at_most`), and each subscription.
 
 use std::{
     fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, pin::Pin, sync::Arc,
@@ -21,8 +21,10 @@ use crate::{
     options::{
         limits::{Limits, Rate, check_bound},
         retry::Retries,
+        topic::check_pattern,
         warnings,
     },
+    protocol::Action,
 };
 
 /// A builder for a [`ReplicatedQueue`], returned by `Node::jobs`. Await it to open the queue.
@@ -46,6 +48,14 @@ struct Opening {
     group_rate: Option<Rate>,
     clears_limits: bool,
     bound: BoundChange,
+    subscriptions: Vec<Subscription>,
+    /// `may_miss` was called before any `subscribe`.
+    has_stray_may_miss: bool,
+}
+
+struct Subscription {
+    pattern: String,
+    may_miss: bool,
 }
 
 /// What opening does to the bound of the queue.
@@ -74,6 +84,8 @@ impl<T> OpenJobs<T> {
             group_rate: None,
             clears_limits: false,
             bound: BoundChange::Keep,
+            subscriptions: Vec::new(),
+            has_stray_may_miss: false,
         };
         Self { opening, message: PhantomData }
     }
@@ -161,6 +173,30 @@ impl<T> OpenJobs<T> {
         self
     }
 
+    /// Subscribes the queue to the [topics](crate::Topic) that match a pattern. From then on, it gets a job for each of their
+    /// events, also while it has no worker.
+    ///
+    /// In a pattern, `*` stands for one part between dots, and a final `>` for one or more. Call this once for each pattern.
+    /// An event that matches several is still one job. A subscription stays until
+    /// [`unsubscribe`](ReplicatedQueue::unsubscribe) or the deletion of the queue, and a cluster can have 10,000.
+    #[doc(alias = "bind")]
+    pub fn subscribe(mut self, pattern: impl Into<String>) -> Self {
+        self.opening
+            .subscriptions
+            .push(Subscription { pattern: pattern.into(), may_miss: false });
+        self
+    }
+
+    /// Lets the preceding [subscription](Self::subscribe) miss events while this queue is full. By default, a full queue makes
+    /// the publish fail. [`subscriptions`](ReplicatedQueue::subscriptions) counts what was missed.
+    pub fn may_miss(mut self) -> Self {
+        match self.opening.subscriptions.last_mut() {
+            Some(subscription) => subscription.may_miss = true,
+            None => self.opening.has_stray_may_miss = true,
+        }
+        self
+    }
+
     /// Removes the queue's limits, other than those that this builder sets. It leaves the [bound](Self::at_most) alone.
     pub fn clear_limits(mut self) -> Self {
         self.opening.clears_limits = true;
@@ -203,7 +239,10 @@ impl Opening {
             inherit_pause(client, &*self.local, &name).await?;
 
             // An older founder refuses a command that needs a later format. Such commands come first, so that a refusal
-            // changes nothing. The bound needs the latest format, and the settings or the limits may need format 2.
+            // changes nothing. Subscriptions and the bound need format 3, and the settings or the limits may need format 2.
+            if !self.subscriptions.is_empty() {
+                client.submit(&name, Action::BeginFormat3).await?;
+            }
             if let BoundChange::Set(bound) = self.bound {
                 client.set_bound(&name, bound).await?;
             }
@@ -213,6 +252,11 @@ impl Opening {
             } else {
                 self.set_limits(&name).await?;
                 client.open(&name, self.settings.clone()).await?;
+            }
+
+            // Subscriptions come last, so that the first events run under the settings and limits above.
+            for Subscription { pattern, may_miss } in &self.subscriptions {
+                client.subscribe(&name, pattern, *may_miss).await?;
             }
 
             // This node may still have jobs in a local queue of the same name.
@@ -239,6 +283,12 @@ impl Opening {
         }
         if let BoundChange::Set(bound) = self.bound {
             check_bound(bound)?;
+        }
+        if self.has_stray_may_miss {
+            return Err("`may_miss` must follow the `subscribe` that it applies to".into());
+        }
+        for subscription in &self.subscriptions {
+            check_pattern(&subscription.pattern)?;
         }
         self.limits.check()
     }

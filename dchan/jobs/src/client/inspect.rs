@@ -12,7 +12,7 @@ use futures::future::join_all;
 use super::{Client, ClientError};
 use crate::{
     JobState, PushOutcome,
-    entry::{NewJob, Outcome, Past, PushOptions, millis},
+    entry::{NewJob, Outcome, Past, PushOptions, Role, millis},
     info::{
         JobPage,
         exported::ExportedJob,
@@ -242,11 +242,15 @@ impl Client {
 
         // A job counts up to 255 attempts by itself, and its retry options have the rest.
         let retries = Retries { overflow: attempts.saturating_sub(u8::MAX.into()), ..job.retries };
-        // Extras need format 2, so a job that can do without them has none.
-        let extras = if retries == Retries::NONE {
+        let topic = job.topic.as_deref().map(Namespace::new).transpose();
+        let topic = topic
+            .map_err(|error| ClientError::Refused(format!("the topic is invalid: {error}")))?;
+
+        // Extras need a later format, so a job that can do without them has none.
+        let extras = if retries == Retries::NONE && topic.is_none() {
             None
         } else {
-            Some(Box::new(PushExtras { retries, at: None }))
+            Some(Box::new(PushExtras { retries, at: None, role: topic.map(Role::Event) }))
         };
 
         match self.push_with(queue, metadata, options, extras, &headers, message).await? {

@@ -259,7 +259,7 @@ impl LeaderSearch {
             (CallError::NoServer { .. }, None) => Ok("it is not in the view".into()),
             (CallError::NoServer { .. }, Some(entry)) if !entry.tags.contains_key(QUEUES_TAG) => {
                 let reason = format!(
-                    "the founder {} has no data directory, or its program has no queues",
+                    "the founder {} has no data directory, or its program has no queues or is of dchan 0.2 or earlier",
                     entry.addr
                 );
 

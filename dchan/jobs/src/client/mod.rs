@@ -7,11 +7,13 @@
 //! *parts* are uploaded before its push. A *format* is a version of the log. The first command that needs a later one
 //! switches all queues to it for good, and is refused while any founder is too old for it.
 
+mod batches;
 mod ends;
 mod inspect;
 mod leader_search;
 mod orphans;
 mod session;
+mod topics;
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,7 +44,7 @@ use crate::{
         Action, Answer, Command, ContentPart, LeaseRequest, MAX_TEXT_LEN, PushExtras, Query,
         Request, check_name,
     },
-    state::{MAX_QUEUES, MAX_SCHEDULES},
+    state::{MAX_QUEUES, MAX_SCHEDULES, MAX_SUBSCRIPTIONS},
     targets,
 };
 
@@ -263,6 +265,9 @@ impl Client {
                 }
                 Ok(outcome)
             }
+            Outcome::BatchEnded => Err(ClientError::Refused(
+                "the batch has ended, and takes no further jobs. To repeat a push, give it an id and remember that".into(),
+            )),
             Outcome::PartsMissing => Err(ClientError::NoQuorum(
                 "the founders have dropped the first parts of the job, as its push came too late"
                     .into(),
@@ -326,7 +331,7 @@ impl Client {
 
     /// Removes a schedule, and returns whether there was one.
     pub async fn unschedule(&self, queue: &Namespace, name: &str) -> Result<bool, ClientError> {
-        self.change_schedule(queue, Action::Unschedule(name.into())).await
+        self.change_one(queue, Action::Unschedule(name.into())).await
     }
 
     /// Pauses or resumes a schedule, and returns whether there is one.
@@ -336,8 +341,7 @@ impl Client {
         name: &str,
         is_paused: bool,
     ) -> Result<bool, ClientError> {
-        self.change_schedule(queue, Action::SetSchedulePaused(name.into(), is_paused))
-            .await
+        self.change_one(queue, Action::SetSchedulePaused(name.into(), is_paused)).await
     }
 
     /// Adds the job of a schedule now. Returns `None` if there is no such schedule.
@@ -356,12 +360,8 @@ impl Client {
         }
     }
 
-    /// Submits the change of a schedule, and returns whether there is such a schedule.
-    async fn change_schedule(
-        &self,
-        queue: &Namespace,
-        action: Action,
-    ) -> Result<bool, ClientError> {
+    /// Submits the change of a schedule or a subscription, and returns whether the queue has that.
+    async fn change_one(&self, queue: &Namespace, action: Action) -> Result<bool, ClientError> {
         match self.submit(queue, action).await? {
             Outcome::Changed { jobs, .. } => Ok(jobs > 0),
             Outcome::NoQueue => Ok(false),
@@ -505,6 +505,9 @@ impl Client {
             match submitted?.await? {
                 Outcome::TooManySchedules => Err(ClientError::Refused(format!(
                     "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"
+                ))),
+                Outcome::TooManySubscriptions => Err(ClientError::Refused(format!(
+                    "the cluster has {MAX_SUBSCRIPTIONS} subscriptions already: use patterns with `*` or `>`"
                 ))),
                 Outcome::UnknownTiming => Err(ClientError::Refused(
                     "the leader of the founders cannot follow this cron expression or time zone: its program lacks the \
@@ -764,6 +767,18 @@ impl Client {
 }
 
 impl ClientError {
+    /// Returns the kind of the error, as the span of a push or a publish records it.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::NoQuorum(_) => "NoQuorum",
+            Self::Unconfirmed(_) => "Unconfirmed",
+            Self::Full(_) => "Disk",
+            Self::AtBound(_) => "Full",
+            Self::TooLarge { .. } => "TooLarge",
+            Self::Unable(_) | Self::Refused(_) => "Refused",
+        }
+    }
+
     /// Returns the error for an answer of the wrong kind, after which nothing is known about the request.
     pub(crate) fn unexpected() -> Self {
         Self::Unconfirmed("the leader's answer does not fit the request".into())

@@ -171,10 +171,7 @@ impl Session {
             match sent {
                 Ok(results) => {
                     last_answer = Some(Instant::now());
-                    let commands = request.commands().iter();
-                    for ((command, caller), result) in commands.zip(callers).zip(results) {
-                        self.conclude(command, caller, result);
-                    }
+                    self.conclude_all(request.commands(), callers, results);
                 }
                 Err(error) => {
                     let error = attempts.final_error(error);
@@ -185,6 +182,27 @@ impl Session {
             }
 
             self.gather(expected.min(MAX_BUNDLE_COMMANDS)).await;
+        }
+    }
+
+    /// Concludes the commands of a bundle. Those that the leader has deferred come first in the next one.
+    fn conclude_all(
+        self: &Arc<Self>,
+        commands: &[Command],
+        callers: Vec<Caller>,
+        results: Vec<Result<Outcome, Refused>>,
+    ) {
+        let mut deferred = Vec::new();
+        for ((command, caller), result) in commands.iter().zip(callers).zip(results) {
+            if matches!(result, Ok(Outcome::Deferred)) {
+                deferred.push((command.clone(), caller));
+            } else {
+                self.conclude(command, caller, result);
+            }
+        }
+
+        for command in deferred.into_iter().rev() {
+            self.waiting.lock().commands.push_front(command);
         }
     }
 
@@ -274,7 +292,9 @@ impl Session {
                     // The founders do not know this session, and cannot tell whether the bundle is a repeat. If no
                     // attempt can have run, it is none, and the leader's `seen` lets them accept it as a new one.
                     match request {
-                        Request::Bundle(sent_id, _) | Request::Bundle2(sent_id, _)
+                        Request::Bundle(sent_id, _)
+                        | Request::Bundle2(sent_id, _)
+                        | Request::Bundle3(sent_id, _)
                             if has_seen_more && !attempts.may_have_run =>
                         {
                             *sent_id = *id;
@@ -319,7 +339,7 @@ fn into_results(
     }
 
     // A later leader also gives the cause and the reason for each refused command.
-    for Refusal { commands: positions, reason, cause } in refusals {
+    for Refusal { commands: positions, reason, cause, .. } in refusals {
         let refusal = Refused { cause, reason };
         for position in positions {
             if let Some(Err(error)) = results.get_mut(position) {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     JobState, Priority,
-    entry::{End, Millis, Recurring, Settings},
+    entry::{End, Format, Millis, Recurring, Role, Settings},
     options::{
         limits::{Limits, Rate},
         retry::Retries,
@@ -20,6 +20,8 @@ use crate::{
 const RECORD_WEIGHT: usize = 160;
 /// What a schedule weighs besides, for its name, its group and its timing.
 const SCHEDULE_WEIGHT: usize = 2048;
+/// What the role of a job weighs besides, without its topic.
+const ROLE_WEIGHT: usize = 96;
 
 /// The first frame of a backup. Each further one is a list of [`Section`]s, and the last is empty.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,6 +38,8 @@ pub(crate) struct Head {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Additions {
     pub(crate) bounds: Vec<(Namespace, u64)>,
+    /// The backup may have records of topics and batches, which version 1 lacks.
+    pub(crate) has_later_records: bool,
 }
 
 /// The next records of one queue.
@@ -56,6 +60,37 @@ pub(crate) enum Record {
     Job(Box<SavedJob>, Bytes),
     /// An id that stays taken until this time.
     Remembered(JobId, End, Millis),
+
+    // Version 2.
+    Subscription {
+        pattern: Box<str>,
+        may_miss: bool,
+    },
+    /// Like `Job`, for one with a role.
+    JobWithRole(Box<SavedJob>, Bytes, Box<SavedRole>),
+    /// A batch that has begun in this queue. Its jobs bring it too, but it may have none left.
+    Batch(JobId, Box<SavedBatch>),
+}
+
+/// The role of a job. Queues can be restored singly and in any order, so each job of a batch brings that batch with it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SavedRole {
+    pub(crate) role: Role,
+    pub(crate) batch: Option<SavedBatch>,
+    /// The job is among the [failed](SavedBatch::failed) members. One that only the backup has failed is not.
+    pub(crate) is_counted_as_failed: bool,
+}
+
+/// A batch without its unfinished members, which count as removed until they are restored.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SavedBatch {
+    pub(crate) total: u64,
+    pub(crate) done: u64,
+    pub(crate) failed: u64,
+    pub(crate) is_closed: bool,
+    pub(crate) ended_at: Option<Millis>,
+    /// Its follow-up has become ready.
+    pub(crate) is_followed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -102,13 +137,17 @@ pub(crate) struct SavedJob {
 impl Record {
     /// Returns an upper bound for its encoded length.
     pub(crate) fn weight(&self) -> usize {
-        let len = |text: &Option<Box<str>>| text.as_deref().map_or(0, str::len);
         let variable = match self {
-            Self::Queue(_) | Self::Remembered(..) => 0,
+            Self::Queue(_) | Self::Remembered(..) | Self::Batch(..) => 0,
             Self::Schedule(schedule) => SCHEDULE_WEIGHT + schedule.recurring.content.len(),
+            Self::Subscription { pattern, .. } => pattern.len(),
             Self::Part(content) => content.len(),
-            Self::Job(job, content) => {
-                content.len() + len(&job.reason) + len(&job.unique) + len(&job.group)
+            Self::Job(job, content) => job.text_len() + content.len(),
+            Self::JobWithRole(job, content, saved) => {
+                job.text_len()
+                    + content.len()
+                    + ROLE_WEIGHT
+                    + saved.role.topic().map_or(0, str::len)
             }
         };
         RECORD_WEIGHT + variable
@@ -117,10 +156,30 @@ impl Record {
     /// Returns the content that becomes a blob.
     pub(crate) fn content_mut(&mut self) -> Option<&mut Bytes> {
         match self {
-            Self::Part(content) | Self::Job(_, content) => Some(content),
+            Self::Part(content) | Self::Job(_, content) | Self::JobWithRole(_, content, _) => {
+                Some(content)
+            }
             _ => None,
         }
     }
+}
+
+impl SavedJob {
+    fn text_len(&self) -> usize {
+        [&self.reason, &self.unique, &self.group]
+            .into_iter()
+            .flatten()
+            .map(|text| text.len())
+            .sum()
+    }
+}
+
+/// Returns the first format of the log in which these records can be restored.
+pub(crate) fn format_of(records: &[Record]) -> Format {
+    let has_later_records = records.iter().any(|record| {
+        matches!(record, Record::Subscription { .. } | Record::JobWithRole(..) | Record::Batch(..))
+    });
+    if has_later_records { Format::Three } else { Format::Two }
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {

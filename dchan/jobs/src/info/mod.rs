@@ -1,9 +1,11 @@
 //! The descriptions of queues and their jobs, and the changes that operators make.
 
+pub(crate) mod batch;
 pub(crate) mod excerpt;
 pub(crate) mod exported;
 pub(crate) mod listed;
 pub(crate) mod status;
+pub(crate) mod topic;
 
 use std::time::{Duration, SystemTime};
 
@@ -90,6 +92,16 @@ pub struct QueueJob {
     /// The time until the job [expires](crate::ReplicatedPush::expires_after).
     #[serde(default)]
     pub expires_in: Option<Duration>,
+    /// The [topic](crate::Topic) of the event that the job stems from.
+    #[serde(default)]
+    pub topic: Option<String>,
+    /// The [batch](crate::ReplicatedPush::batch) of which the job is a member.
+    #[serde(default)]
+    pub batch: Option<JobId>,
+    /// The batch for whose end the job [is waiting](crate::ReplicatedPush::after_batch). It is delayed until then, and
+    /// [`due_in`](Self::due_in) is zero.
+    #[serde(default)]
+    pub after_batch: Option<JobId>,
 }
 
 impl QueueJob {
@@ -108,6 +120,9 @@ impl QueueJob {
             priority: Priority::Normal,
             group: None,
             expires_in: None,
+            topic: None,
+            batch: None,
+            after_batch: None,
         }
     }
 }
@@ -173,6 +188,9 @@ pub struct QueueStatus {
     /// earlier.
     #[serde(default)]
     pub disk: u64,
+    /// The number of the queue's [subscriptions](crate::OpenJobs::subscribe).
+    #[serde(default)]
+    pub subscriptions: usize,
 }
 
 /// The restore of a queue, until it is resumed.
@@ -204,6 +222,7 @@ impl QueueStatus {
             at_most: None,
             memory: 0,
             disk: 0,
+            subscriptions: 0,
             is_paused_everywhere: false,
         }
     }

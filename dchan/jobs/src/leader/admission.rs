@@ -1,4 +1,4 @@
-//! Admission control for one entry: decides which pushes, ticks and schedules the founders have memory and disk space for.
+//! Admission control for one entry: decides which jobs, schedules and subscriptions the founders have memory and disk space for.
 //!
 //! [`Capacity`] has the rule for each of the two resources.
 //!
@@ -12,8 +12,8 @@ use dchan_core::Namespace;
 
 use super::capacity::{Capacity, Resources};
 use crate::{
-    entry::{JobNumber, NewJob, PushOptions},
-    state::{QueueNumber, State, usage},
+    entry::{JobNumber, NewJob, PushOptions, Role},
+    state::{QueueNumber, State, Usage, usage},
 };
 
 /// Replaces a reason for which there is no memory. It is so short that it takes the allocator's smallest block.
@@ -62,11 +62,17 @@ impl<'a> Admission<'a> {
         queue: Option<QueueNumber>,
         job: &NewJob,
         options: &PushOptions,
+        role: Option<&Role>,
         is_held: impl Fn(JobNumber) -> bool,
     ) -> Decision {
-        if self.admits(queue) {
+        // A batch that has begun can be closed even while its queues are refused. A follow-up that begins a batch gets no
+        // such favour, as a runaway producer could add any number of those.
+        let closes_batch =
+            matches!(role, Some(Role::FollowUp(id)) if self.state.batches().get(*id).is_some());
+        if self.admits(queue) || (closes_batch && self.full.is_none()) {
             if let Some(memory) = &mut self.memory {
-                memory.add_usage(queue, usage::of_push(job, options));
+                let of_role = role.map_or(0, |role| usage::of_role(role) + usage::BATCH);
+                memory.add_usage(queue, usage::of_push(job, options) + of_role);
             }
             self.pushed_to.insert(queue);
             return Decision::Accept;
@@ -88,11 +94,31 @@ impl<'a> Admission<'a> {
         // The push must add no job. But a duplicate needs no space, and its client must learn that the job is there, so
         // a possible duplicate is still committed. Its client gets the reason only if it turns out to be a new job.
         self.note_refusal(name);
-        if key_holder.is_some() || self.may_be_known(queue, job) {
+        if key_holder.is_some() || closes_batch || self.may_be_known(queue, job) {
             Decision::OnlyIfKnown
         } else {
             Decision::Refuse
         }
+    }
+
+    /// Returns whether a queue has room for the job of an event, and if so counts that against the rest of this entry.
+    pub(super) fn admit_event(&mut self, queue: QueueNumber, job: Usage) -> bool {
+        if !self.admits(Some(queue)) {
+            if let Some(queue) = self.state.queue(queue) {
+                self.note_refusal(&queue.name);
+            }
+            return false;
+        }
+
+        if let Some(memory) = &mut self.memory {
+            memory.add_usage(Some(queue), job.memory);
+        }
+        // Unlike pushes, events can take many times the size of their entry.
+        if let Some(disk) = &mut self.disk {
+            disk.add_usage(Some(queue), job.disk);
+        }
+        self.pushed_to.insert(Some(queue));
+        true
     }
 
     /// Returns whether applying a push may find that its job is a duplicate.
@@ -116,8 +142,8 @@ impl<'a> Admission<'a> {
         self.full.is_none() && self.lacking(queue).is_none()
     }
 
-    /// Returns whether a queue may get another schedule, which takes only memory.
-    pub(super) fn admits_schedule(&self, queue: Option<QueueNumber>) -> bool {
+    /// Returns whether a queue may get another schedule or subscription, which takes only memory.
+    pub(super) fn has_memory_for(&self, queue: Option<QueueNumber>) -> bool {
         self.memory.as_ref().is_none_or(|memory| memory.admits(queue))
     }
 

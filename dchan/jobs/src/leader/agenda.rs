@@ -17,7 +17,10 @@ use dchan_core::{
 use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
-use super::{leases::SingletonLeases, lending::Lending, timetable::Timetable, watches::Watches};
+use super::{
+    leases::SingletonLeases, lending::Lending, timetable::Timetable, topic_activity::TopicActivity,
+    watches::Watches,
+};
 use crate::{
     entry::{JobNumber, Op, Return, millis},
     info::truncated,
@@ -47,6 +50,7 @@ pub(super) struct Agenda {
     pub(super) timetable: Timetable,
     pub(super) singleton_leases: SingletonLeases,
     pub(super) watches: Watches,
+    pub(super) topics: TopicActivity,
     /// When the entry in flight was proposed, if there is one.
     pub(super) proposed_at: Option<Instant>,
     /// The jobs that the entry in flight lends, and whose loans count as attempts.

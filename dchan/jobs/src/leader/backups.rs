@@ -47,18 +47,12 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Opti
         BackupRequest::Begin | BackupRequest::Begin2 => {
             // The snapshot must contain all that was committed before the request.
             leader.term.confirm().await.ok()?;
-            let (head, additions) = match begin(leader) {
-                Ok(begun) => begun,
-                Err(reason) => return Some(Answer::Refused(reason)),
-            };
-
-            if matches!(request, BackupRequest::Begin2) {
-                return Some(Answer::BackupBegun2(head, additions));
-            }
-            if additions != Additions::default() {
-                warn!(target: targets::BACKUP, "a program of dchan 0.5 takes a backup, which lacks the bounds of the queues: upgrade it");
-            }
-            Some(Answer::BackupBegun(head))
+            let knows_version_2 = matches!(request, BackupRequest::Begin2);
+            Some(match begin(leader, knows_version_2) {
+                Ok((head, additions)) if knows_version_2 => Answer::BackupBegun2(head, additions),
+                Ok((head, _)) => Answer::BackupBegun(head),
+                Err(reason) => Answer::Refused(reason),
+            })
         }
         BackupRequest::Frame { backup, index } => {
             Some(read(leader, backup, index).await.unwrap_or(Answer::BackupFrame(None)))
@@ -67,7 +61,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Opti
 }
 
 /// Takes a snapshot, and starts the task that serves it.
-fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
+fn begin(leader: &Arc<Leader>, knows_version_2: bool) -> Result<(Head, Additions), String> {
     let mut backups = leader.backups.lock();
     backups.retain(|_, task| !task.is_closed());
     if backups.len() >= MAX_BACKUPS {
@@ -76,7 +70,16 @@ fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
         ));
     }
 
-    let snapshot = take_snapshot(leader)?;
+    let mut snapshot = take_snapshot(leader)?;
+    if !knows_version_2 && snapshot.additions != Additions::default() {
+        warn!(
+            target: targets::BACKUP,
+            "a program of dchan 0.5 takes a backup, which lacks the bounds of the queues, subscriptions, batches and \
+             their waiting follow-ups: upgrade it"
+        );
+        snapshot.restrict_to_version_1();
+    }
+
     let head = snapshot.head.clone();
     let additions = snapshot.additions.clone();
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use dchan_core::JobId;
-use dchan_report::{Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow};
+use dchan_report::{Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow, SubscriptionRow};
 
 use super::{
     Leader,
@@ -27,6 +27,7 @@ use crate::{
 const MAX_SHOWN_GROUPS: usize = 5;
 const MAX_SHOWN_SCHEDULES: usize = 50;
 const MAX_SHOWN_RUNNING: usize = 20;
+const MAX_SHOWN_SUBSCRIPTIONS: usize = 20;
 
 /// The waiting jobs of a queue that have one priority.
 pub(super) struct Backlog {
@@ -68,6 +69,7 @@ impl Leader {
         dispatch.priorities = priority_rows(lending, state, queue, raft_time(now));
         dispatch.groups = group_rows(state, queue);
         dispatch.schedules = self.schedule_rows(agenda, state, queue, now);
+        add_subscriptions(&mut dispatch, state, queue);
         Some(dispatch)
     }
 
@@ -273,4 +275,23 @@ pub(super) fn running_rows(jobs: &[QueueJob], texts: &BTreeMap<JobNumber, String
         rows.push(JobRow::new(job.id, text, job.attempts, age(job.pushed_at)));
     }
     rows
+}
+
+/// Describes the subscriptions of a queue in the order of their patterns.
+fn add_subscriptions(dispatch: &mut Dispatch, state: &State, queue: QueueNumber) {
+    let mut subscriptions: Vec<_> = state.subscriptions().of(queue).collect();
+    dispatch.subscription_count = subscriptions.len();
+
+    // If there are too many, those that have missed the most events are shown.
+    subscriptions.sort_by_key(|(_, subscription)| std::cmp::Reverse(subscription.missed));
+    subscriptions.truncate(MAX_SHOWN_SUBSCRIPTIONS);
+    subscriptions.sort_by_key(|(pattern, _)| *pattern);
+
+    for (pattern, subscription) in subscriptions {
+        let mut row = SubscriptionRow::default();
+        row.pattern = pattern.into();
+        row.may_miss = subscription.may_miss;
+        row.missed = subscription.missed;
+        dispatch.subscriptions.push(row);
+    }
 }

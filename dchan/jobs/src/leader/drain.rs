@@ -7,8 +7,8 @@ use dchan_core::Namespace;
 use super::{Leader, queries::describe};
 use crate::{
     JobState, QueueJob,
-    entry::JobNumber,
-    state::{Phase, State, raft_time},
+    entry::{JobNumber, Role},
+    state::{Job, Phase, State, raft_time},
 };
 
 /// A job that never gives up counts as stuck after so many attempts.
@@ -16,7 +16,7 @@ const MAX_ENDLESS_ATTEMPTS: u32 = 100;
 
 /// What keeps the queues of a test cluster from being empty.
 pub struct WorkLeft {
-    /// Describes each queue with jobs that wait, run or are to be retried.
+    /// Describes each queue with jobs that wait, run or are to be retried, and a batch that cannot end.
     pub queues: Vec<String>,
     /// The time until the next backoff ends or a rate allows more, if no job is running.
     pub idle_for: Option<Duration>,
@@ -25,7 +25,8 @@ pub struct WorkLeft {
 }
 
 impl Leader {
-    /// Returns the work that is left. A job that was pushed with a delay, and has never been lent, does not count.
+    /// Returns the work that is left. A job that was pushed with a delay, and has never been lent, counts only if a
+    /// follow-up waits for it. That follow-up counts from the commit that ends its batch.
     pub fn work_left(&self) -> WorkLeft {
         let now = self.raft.now();
         let view = self.node.view().borrow().clone();
@@ -47,12 +48,13 @@ impl Leader {
                 counts.running = lending.loans.running_count();
                 let delayed =
                     jobs.in_phase(number, Phase::Delayed, 0).filter_map(|job| jobs.get(job));
-                let retried: Vec<_> = delayed.filter(|job| job.was_lent()).collect();
-                if counts.waiting + counts.running + retried.len() == 0 {
+                let pending: Vec<_> =
+                    delayed.filter(|job| job.was_lent() || is_awaited(state, job)).collect();
+                if counts.waiting + counts.running + pending.len() == 0 {
                     continue;
                 }
 
-                due_times.extend(retried.iter().map(|job| Duration::from_millis(job.time)));
+                due_times.extend(pending.iter().map(|job| Duration::from_millis(job.time)));
                 if counts.waiting > 0 {
                     due_times.extend(lending.rate_due(now));
                 }
@@ -62,7 +64,7 @@ impl Leader {
                     queue.name.as_str(),
                     counts.waiting,
                     counts.running,
-                    retried.len()
+                    pending.len()
                 );
                 if queue.is_paused {
                     text += ", and is paused";
@@ -71,7 +73,7 @@ impl Leader {
                 }
 
                 let lent = jobs.in_phase(number, Phase::Lent, 0).filter_map(|job| jobs.get(job));
-                if let Some(reason) = retried.into_iter().chain(lent).find_map(|job| job.reason()) {
+                if let Some(reason) = pending.into_iter().chain(lent).find_map(|job| job.reason()) {
                     text += &format!(" (an attempt has failed: {reason})");
                 }
                 if jobs.in_phase(number, Phase::Delayed, 0).any(|job| fails_for_ever(state, job)) {
@@ -81,6 +83,13 @@ impl Leader {
                     is_endless = true;
                 }
                 queues.push(text);
+            }
+
+            if let Some((id, _)) = state.batches().idle().next() {
+                queues.push(format!("the batch {id} was never closed with `after_batch`"));
+            }
+            if let Some((id, _)) = state.batches().restored().next() {
+                queues.push(format!("the batch {id} waits for `resume_restored`"));
             }
 
             let is_idle = agenda.running().next().is_none();
@@ -110,6 +119,14 @@ impl Leader {
             failed
         })
     }
+}
+
+/// Returns whether a job is a member of a closed batch.
+fn is_awaited(state: &State, job: &Job) -> bool {
+    let Some(Role::Member(id)) = job.role() else {
+        return false;
+    };
+    state.batches().get(*id).is_some_and(|batch| batch.counts().is_closed)
 }
 
 fn fails_for_ever(state: &State, number: JobNumber) -> bool {

@@ -388,6 +388,7 @@ impl Feeder {
             is_last: attempts + 1 >= allowed,
             pushed_at: job.pushed_at,
             group: state.jobs().options(number).group.clone(),
+            topic: job.topic().map(Into::into),
         };
         // The fence lets a worker refuse the job once it has heard from a later leader. By the stamp, that leader asks
         // for this very loan. `misses` counts the failovers after which no worker had the job.

@@ -39,6 +39,7 @@ mod capacity;
 mod clocks;
 mod dispatch;
 mod drain;
+mod fan_out;
 mod feeder;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
@@ -57,6 +58,7 @@ mod report;
 mod round_robin;
 mod search;
 mod timetable;
+mod topic_activity;
 mod turns;
 #[cfg(test)]
 mod turns_tests;
@@ -249,7 +251,12 @@ impl Leader {
     }
 
     fn resources(&self) -> Resources {
-        Resources { budget: self.budget.borrow().clone(), spare_disk: self.term.spare_space() }
+        // The jobs of an event share its bytes in the log, but a compaction or a snapshot writes each copy.
+        let spare_disk = self
+            .term
+            .spare_space()
+            .map(|spare| spare.saturating_sub(self.raft.shared_bytes()));
+        Resources { budget: self.budget.borrow().clone(), spare_disk }
     }
 
     /// Returns the number of recoveries of the cluster.

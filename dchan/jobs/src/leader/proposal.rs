@@ -28,6 +28,7 @@ use super::{
     admission::{Admission, Decision, Reasons},
     agenda::Agenda,
     capacity::Resources,
+    fan_out::FanOut,
     lending::{Quota, successor},
     refusals::BundleOutline,
     timetable::{NO_JOB, with_tick},
@@ -35,8 +36,9 @@ use super::{
 use crate::{
     JobState, QueueChange,
     entry::{
-        Cursor, Entry, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome, PushOptions,
-        Recurring, RestorePosition, Return, Step, Tick, backup::Record,
+        Cursor, Entry, Event, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome,
+        PushOptions, Recurring, RestorePosition, Return, Role, Step, Tick,
+        backup::{self, Record},
     },
     options::retry::Retries,
     protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
@@ -99,6 +101,7 @@ struct Builder<'a> {
     state: &'a State,
     conditions: &'a Conditions,
     admission: Admission<'a>,
+    fan_out: FanOut,
     proposal: Proposal,
     /// The loans of jobs that were waiting before this entry.
     loans: Vec<Op>,
@@ -128,6 +131,7 @@ impl Proposal {
             state,
             conditions,
             admission: Admission::new(state, resources, conditions.full.as_deref()),
+            fan_out: FanOut::default(),
             proposal: Self::default(),
             loans: Vec::new(),
             quotas: BTreeMap::new(),
@@ -266,7 +270,14 @@ impl Builder<'_> {
             let must_wait = match request {
                 // The answer promises that the reported outcomes are committed, so the request waits for the last of them.
                 Request::Outcomes(_) => !self.agenda.outcomes.is_empty(),
-                _ => bytes > MAX_REQUEST_BYTES,
+                // A bundle with a publish that this entry cannot take comes first in the next one.
+                _ => {
+                    bytes > MAX_REQUEST_BYTES
+                        || request
+                            .commands()
+                            .iter()
+                            .any(|command| self.fan_out.defers(&command.action))
+                }
             };
             if must_wait {
                 self.agenda.requests.push_front((request, answer));
@@ -284,17 +295,14 @@ impl Builder<'_> {
         self.proposal.entry.format = self.proposal.entry.format.max(request.format());
 
         let op = match request {
-            Request::Bundle(id, commands) | Request::Bundle2(id, commands) => {
+            Request::Bundle(id, commands)
+            | Request::Bundle2(id, commands)
+            | Request::Bundle3(id, commands) => {
                 let is_new = self.state.is_new(id);
                 let outline = BundleOutline::new(&commands, is_new);
 
                 // A repeated bundle is not applied again. Its operation needs no steps, and only fetches the verdict.
-                let commands = if is_new { commands } else { Vec::new() };
-                let mut steps = Vec::with_capacity(commands.len());
-                for command in commands {
-                    steps.push(self.resolve(command));
-                }
-
+                let steps = if is_new { self.resolve_all(commands) } else { Vec::new() };
                 self.proposal.entry.ops.push(Op::Bundle(id, steps));
                 return Waiter::Bundle(outline);
             }
@@ -337,13 +345,30 @@ impl Builder<'_> {
         }
     }
 
+    /// Turns the commands of a bundle into steps. From a publish on that this entry cannot take, all are deferred, so that
+    /// they keep their order.
+    fn resolve_all(&mut self, commands: Vec<Command>) -> Vec<Step> {
+        let count = commands.len();
+        let mut steps = Vec::with_capacity(count);
+        for command in commands {
+            if self.fan_out.defers(&command.action) {
+                break;
+            }
+            self.fan_out.on_command(&command.action);
+            steps.push(self.resolve(command));
+        }
+
+        steps.resize(count, Step::Answer(Outcome::Deferred));
+        steps
+    }
+
     /// Turns a command into its step. The queue has no number if it does not exist before this entry.
     fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
             (Action::Open(settings), _) => Step::Open(name, settings),
             (Action::Push { mut job, size, content, options, extras }, queue) => {
-                let PushExtras { retries, at } = extras.map(|extras| *extras).unwrap_or_default();
-                if let Some(at) = at {
+                let extras = extras.map(|extras| *extras).unwrap_or_default();
+                if let Some(at) = extras.at {
                     job.delay = at.saturating_sub(self.conditions.wall);
                 }
 
@@ -353,8 +378,17 @@ impl Builder<'_> {
                     return Step::Answer(Outcome::TooLarge { limit });
                 }
 
-                self.push(name, queue, job, options, retries, content)
+                self.push(name, queue, job, options, extras, content)
             }
+            (Action::Publish { size, .. }, _) if size > self.conditions.max_message => {
+                Step::Answer(Outcome::TooLarge { limit: self.conditions.max_message })
+            }
+            (Action::Publish { event, content, .. }, _) => self.publish(name, event, content),
+            (Action::Subscribe { pattern, may_miss }, _) => self.subscribe(name, pattern, may_miss),
+            (Action::Unsubscribe(pattern), _) => Step::Unsubscribe(name, pattern),
+            (Action::ForgetBatch(id), _) => Step::ForgetBatch(id),
+            (Action::ForgetUnusedBatches, _) => Step::ForgetUnusedBatches,
+            (Action::BeginFormat3, _) => Step::Answer(Outcome::OK),
             (Action::Cancel(id), queue) => {
                 // A running job is only marked as cancelled, until its worker has stopped it. Any other is removed at
                 // once.
@@ -417,11 +451,13 @@ impl Builder<'_> {
         queue: Option<QueueNumber>,
         job: NewJob,
         mut options: PushOptions,
-        retries: Retries,
+        extras: PushExtras,
         content: Bytes,
     ) -> Step {
+        let role = extras.role.as_ref();
+
         // The closure tells whether the lent job that has the same unique key is only held, and so can be replaced.
-        let decision = self.admission.admit_push(&name, queue, &job, &options, |holder| {
+        let decision = self.admission.admit_push(&name, queue, &job, &options, role, |holder| {
             let lending = queue.and_then(|queue| self.agenda.queues.get(&queue));
             lending.is_some_and(|lending| !lending.loans.is_running(holder))
         });
@@ -433,14 +469,7 @@ impl Builder<'_> {
 
             // Without a payload, the push either finds its duplicate or adds no job. `refusals` explains the second case.
             let job = NewJob { upload: None, ..job };
-            return Step::PushWith {
-                queue: name,
-                job,
-                options,
-                payload: NO_PAYLOAD,
-                lend: false,
-                held: None,
-            };
+            return push_step(name, job, options, extras, NO_PAYLOAD, false, None);
         }
 
         // A cancelled job is gone for users, so its key must not turn the push into a duplicate.
@@ -451,33 +480,54 @@ impl Builder<'_> {
         }
 
         let lend = match queue {
-            Some(queue) => self.try_lend_at_push(queue, &job, &options, &retries),
+            Some(queue) => self.try_lend_at_push(queue, &job, &options, &extras),
             None => false,
         };
         let payload = self.add_payload(content);
-
-        // The step is the simplest one that can express the push. Only `PushWithRetries` needs format 2.
-        if options == PushOptions::default() && retries == Retries::NONE {
-            return Step::Push { queue: name, job, payload, lend };
-        }
 
         // The state does not know which lent jobs are only held. So the step names the held job that it may replace.
         let held = match (queue, job.unique.as_deref()) {
             (Some(queue), Some(key)) if options.replaces => self.suspend_if_held(queue, key),
             _ => None,
         };
-        if retries == Retries::NONE {
-            return Step::PushWith { queue: name, job, options, payload, lend, held };
+        push_step(name, job, options, extras, payload, lend, held)
+    }
+
+    /// Resolves a publish: finds its queues, and decides for each as for a push.
+    fn publish(&mut self, topic: Namespace, event: Event, content: Bytes) -> Step {
+        let routed =
+            self.fan_out
+                .route(self.state, &mut self.admission, &topic, &event, content.len());
+        let Some(mut subscribers) = routed else {
+            return Step::Answer(Outcome::TooManySubscribers);
+        };
+
+        let job = NewJob::from(&event);
+        for (&queue, subscriber) in &mut subscribers {
+            if subscriber.has_room {
+                subscriber.lend =
+                    self.try_lend_at_push(queue, &job, &event.options, &PushExtras::default());
+            }
         }
-        Step::PushWithRetries {
-            queue: name,
-            job,
-            options,
-            retries: Box::new(retries),
-            payload,
-            lend,
-            held,
+
+        // If no queue has room, the step can only find duplicates and count misses.
+        let payload = if subscribers.values().any(|subscriber| subscriber.has_room) {
+            self.add_payload(content)
+        } else {
+            NO_PAYLOAD
+        };
+        Step::Publish { topic, event, subscribers, payload }
+    }
+
+    fn subscribe(&mut self, queue: Namespace, pattern: Box<str>, may_miss: bool) -> Step {
+        // A program subscribes at each start, which must not fail for the subscriptions that exist.
+        let number = self.state.number_of(&queue);
+        let present = number.and_then(|queue| self.state.subscriptions().get(queue, &pattern));
+        if present.is_none() && !self.admission.has_memory_for(number) {
+            return self.refuse(&queue);
         }
+
+        Step::Subscribe { queue, pattern, may_miss }
     }
 
     /// Drops the parts of a large job whose push is refused.
@@ -565,7 +615,7 @@ impl Builder<'_> {
         let number = self.state.number_of(&queue);
         let key = number.map(|queue| ScheduleKey { queue, name: name.clone() });
         let exists = key.as_ref().is_some_and(|key| self.state.schedules().contains_key(key));
-        if !exists && !self.admission.admits_schedule(number) {
+        if !exists && !self.admission.has_memory_for(number) {
             return self.refuse(&queue);
         }
 
@@ -610,6 +660,10 @@ impl Builder<'_> {
         let Some(mut records) = dchan_core::decode::<Vec<Record>>(records) else {
             return Step::Answer(Outcome::PartsMissing);
         };
+        // The client begins the format that its backup needs. No member could apply an entry with later records.
+        if backup::format_of(&records) > self.proposal.entry.format {
+            return Step::Answer(Outcome::PartsMissing);
+        }
         if records.iter().any(has_unknown_timing) {
             return Step::Answer(Outcome::UnknownTiming);
         }
@@ -641,10 +695,11 @@ impl Builder<'_> {
         queue: QueueNumber,
         job: &NewJob,
         options: &PushOptions,
-        retries: &Retries,
+        extras: &PushExtras,
     ) -> bool {
         let is_allowed_by_group = self.enter_group(queue, options.group.as_deref());
-        let is_ready = job.delay == 0 && job.past.is_none();
+        let is_follow_up = matches!(extras.role, Some(Role::FollowUp(_)));
+        let is_ready = job.delay == 0 && job.past.is_none() && !is_follow_up;
         if !is_allowed_by_group || !is_ready {
             return false;
         }
@@ -661,7 +716,7 @@ impl Builder<'_> {
         let is_last_attempt = self
             .state
             .queue(queue)
-            .is_none_or(|queue| queue.settings.retry_policy(retries).attempts == 1);
+            .is_none_or(|queue| queue.settings.retry_policy(&extras.retries).attempts == 1);
         lending.take_quota(quota, options.priority, is_last_attempt)
     }
 
@@ -837,6 +892,33 @@ impl Builder<'_> {
     fn suspend(&mut self, queue: QueueNumber) {
         self.agenda.queues.entry(queue).or_default().is_suspended = true;
         self.proposal.suspended.push(queue);
+    }
+}
+
+/// Returns the step of the earliest format that can express a push. [`Step::PushWith`] explains the parameters.
+fn push_step(
+    queue: Namespace,
+    job: NewJob,
+    options: PushOptions,
+    extras: PushExtras,
+    payload: u32,
+    lend: bool,
+    held: Option<JobNumber>,
+) -> Step {
+    let retries = if extras.retries == Retries::NONE {
+        None
+    } else {
+        Some(Box::new(extras.retries))
+    };
+
+    if let Some(role) = extras.role.map(Box::new) {
+        Step::PushWithRole { queue, job, options, retries, role, payload, lend, held }
+    } else if let Some(retries) = retries {
+        Step::PushWithRetries { queue, job, options, retries, payload, lend, held }
+    } else if options != PushOptions::default() {
+        Step::PushWith { queue, job, options, payload, lend, held }
+    } else {
+        Step::Push { queue, job, payload, lend }
     }
 }
 

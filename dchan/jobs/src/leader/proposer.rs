@@ -24,7 +24,7 @@ use super::{
     agenda::Agenda,
     feeder,
     proposal::{Conditions, Proposal, Waiter},
-    refusals::{self, BundleOutline},
+    refusals,
 };
 use crate::{
     entry::{Millis, Op, Outcome},
@@ -178,6 +178,7 @@ fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applie
     agenda.proposed_counted_loans.clear();
 
     agenda.watches.on_ended(&applied.ended);
+    agenda.topics.count(&applied.publishes);
     for name in &applied.granted {
         agenda.singleton_leases.begin(name.clone());
     }
@@ -264,7 +265,7 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
                 Some(Verdict::Applied(mut outcomes)) => {
                     let refusals =
                         refusals::explain(state, &proposal.reasons, &bundle, &mut outcomes);
-                    count_refusals(agenda, state, &bundle, &refusals);
+                    count_refusals(agenda, &refusals);
 
                     for (outcome, queue) in outcomes.iter_mut().zip(bundle.queues()) {
                         correct_known_state(agenda, state, queue, outcome);
@@ -283,17 +284,10 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
 }
 
 /// Counts the commands that were refused because a queue was at its bound, or the founders were full.
-fn count_refusals(
-    agenda: &mut Agenda,
-    state: &State,
-    bundle: &BundleOutline,
-    refusals: &[Refusal],
-) {
+fn count_refusals(agenda: &mut Agenda, refusals: &[Refusal]) {
     for refusal in refusals {
-        // All commands of a refusal are for one queue.
-        let name = refusal.commands.first().and_then(|first| bundle.queues().nth(*first));
         if matches!(refusal.cause, Cause::Bound | Cause::Founders)
-            && let Some(queue) = name.and_then(|name| state.number_of(name))
+            && let Some(queue) = refusal.queue
         {
             let activity = &mut agenda.queues.entry(queue).or_default().activity;
             activity.pushes_failed += refusal.commands.len() as u64;

@@ -13,15 +13,15 @@ use dchan_report::internal::ByteSize;
 
 use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT, watches};
 use crate::{
-    JobState, QueueJob, QueueStatus, ScheduleStatus,
-    entry::{JobNumber, Millis},
+    JobState, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
+    entry::{JobNumber, Millis, Role},
     info::{
         JobPage,
         status::{JobEnd, JobStatus},
     },
     options::retry::Retries,
     protocol::{Answer, ContentPart, Copies, Query, Void},
-    state::{End, Job, Options, Phase, QueueNumber, State, raft_time},
+    state::{Batch, End, Job, Options, Phase, QueueNumber, State, raft_time},
     view::budget::Budget,
 };
 
@@ -82,6 +82,14 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
                 .map(|(queue, job, stamp)| why_void(agenda, state, queue, *job, *stamp, now))
                 .collect()
         })),
+        Query::Subscriptions { queue, after } => {
+            let page =
+                leader.raft.read(|state| subscriptions_after(state, &queue, after.as_deref()));
+            Answer::Subscriptions(page)
+        }
+        Query::BatchCounts(id) => Answer::BatchCounts(
+            leader.raft.read(|state| state.batches().get(id).map(Batch::counts)),
+        ),
         Query::WhyUnfit(node) => Answer::WhyUnfit(why_unfit(leader, node).await),
         Query::Copies => {
             let all = leader.raft.status().borrow().copies.clone();
@@ -113,6 +121,29 @@ fn schedules_after(leader: &Leader, queue: &Namespace, after: Option<&str>) -> V
             .map(|(key, schedule)| leader.describe_schedule(agenda, state, key, schedule))
             .collect()
     })
+}
+
+/// Returns one page of the subscriptions of a queue whose patterns follow `after`.
+fn subscriptions_after(
+    state: &State,
+    queue: &Namespace,
+    after: Option<&str>,
+) -> Vec<SubscriptionStatus> {
+    let Some(queue) = state.number_of(queue) else {
+        return Vec::new();
+    };
+
+    state
+        .subscriptions()
+        .of(queue)
+        .filter(|(pattern, _)| after.is_none_or(|after| *pattern > after))
+        .take(MAX_LISTED)
+        .map(|(pattern, subscription)| SubscriptionStatus {
+            pattern: pattern.into(),
+            may_miss: subscription.may_miss,
+            missed: subscription.missed,
+        })
+        .collect()
 }
 
 fn group_counts(leader: &Leader, queue: &Namespace, group: &str) -> JobCounts {
@@ -265,6 +296,7 @@ pub(super) fn queue_status(
         at_most: state.bound(number),
         memory: state.usage(number).memory,
         disk: state.usage(number).disk,
+        subscriptions: state.subscriptions().of(number).count(),
     })
 }
 
@@ -313,7 +345,12 @@ fn describe_as_stored(
     now: Millis,
 ) -> QueueJob {
     let Options { priority, ref group, expires, .. } = *state.jobs().options(number);
-    let due_in = if job.phase == Phase::Delayed {
+    let batch = match job.role() {
+        Some(Role::Member(batch)) => Some(*batch),
+        _ => None,
+    };
+    let after_batch = job.awaited_batch();
+    let due_in = if job.phase == Phase::Delayed && after_batch.is_none() {
         job.time.saturating_sub(now)
     } else {
         0
@@ -333,6 +370,9 @@ fn describe_as_stored(
         expires_in: (expires != Options::NEVER)
             .then(|| Duration::from_millis(expires.saturating_sub(now))),
         number,
+        topic: job.topic().map(String::from),
+        batch,
+        after_batch,
     }
 }
 

@@ -10,7 +10,7 @@ use super::admission::Reasons;
 use crate::{
     entry::Outcome,
     protocol::{Cause, Command, Refusal},
-    state::{End, Phase, State},
+    state::{End, Phase, QueueNumber, State},
 };
 
 const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
@@ -55,9 +55,15 @@ pub(super) fn explain(
     bundle: &BundleOutline,
     outcomes: &mut [Outcome],
 ) -> Vec<Refusal> {
-    let mut refusals: BTreeMap<(&Namespace, Cause), Refusal> = BTreeMap::new();
+    let mut refusals: BTreeMap<_, Refusal> = BTreeMap::new();
     for (position, (outcome, queue)) in outcomes.iter_mut().zip(bundle.queues()).enumerate() {
+        // The command of a publish names its topic, and its outcome the queue that has refused it.
+        let mut subscriber = None;
         let cause = match outcome {
+            Outcome::Blocked { queue, obstacle } => {
+                subscriber = Some(*queue);
+                Cause::from(*obstacle)
+            }
             Outcome::Restoring => Cause::Restore,
             Outcome::AtBound => Cause::Bound,
             Outcome::Full => Cause::Founders,
@@ -77,10 +83,13 @@ pub(super) fn explain(
         };
         *outcome = Outcome::Full;
 
-        let refusal = refusals.entry((queue, cause)).or_insert_with(|| Refusal {
-            commands: Vec::new(),
-            reason: cause.describe(state, reasons, queue),
-            cause,
+        let refusal = refusals.entry((queue, subscriber, cause)).or_insert_with(|| {
+            let reason = match subscriber {
+                Some(subscriber) => cause.describe_for_event(state, reasons, subscriber),
+                None => cause.describe(state, reasons, queue),
+            };
+            let queue = subscriber.or(state.number_of(queue));
+            Refusal { commands: Vec::new(), reason, cause, queue }
         });
         refusal.commands.push(position);
     }
@@ -126,6 +135,21 @@ pub(super) fn summarize(refusals: &[Refusal]) -> Option<String> {
 }
 
 impl Cause {
+    fn describe_for_event(
+        self,
+        state: &State,
+        reasons: &Reasons,
+        subscriber: QueueNumber,
+    ) -> String {
+        let Some(queue) = state.queue(subscriber) else {
+            return "no queue has got the event because of a subscriber that is deleted by now: publish again".into();
+        };
+
+        let name = queue.name.as_str();
+        let reason = self.describe(state, reasons, &queue.name);
+        format!("no queue has got the event because of the subscriber {name:?}: {reason}")
+    }
+
     fn describe(self, state: &State, reasons: &Reasons, queue: &Namespace) -> String {
         let name = queue.as_str();
         match self {

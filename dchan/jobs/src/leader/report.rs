@@ -1,10 +1,10 @@
-//! What the leader tells the overview and the metrics about each queue.
+//! What the leader tells the overview and the metrics about the queues, topics and batches.
 
 use std::{cmp::Reverse, collections::BTreeMap, io, time::Duration};
 
-use dchan_core::QueueLeaderMetrics;
+use dchan_core::{JobId, QueueLeaderMetrics};
 use dchan_report::{
-    SingletonRow,
+    BatchRow, SingletonRow, TopicRow,
     internal::{QueueReport, SeenQueue, ShortageReport},
 };
 use tokio::time::Instant;
@@ -21,12 +21,14 @@ use crate::{
         excerpt::{excerpt, padded},
         listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
     },
-    state::{Phase, QueueNumber, State, raft_time},
+    state::{Batch, Phase, QueueNumber, State, raft_time},
     targets,
 };
 
 /// How often a leader that commits entries checks whether memory or disk space is getting short.
 const SHORTAGE_CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// How many batches a report lists of each kind: active, idle and restored.
+const MAX_SHOWN_BATCHES: usize = 20;
 
 impl Leader {
     /// Returns whether a majority follows this leader. Otherwise another leader may report the queues already.
@@ -83,6 +85,40 @@ impl Leader {
         })
     }
 
+    pub(crate) fn topic_rows(&self) -> Vec<TopicRow> {
+        self.agenda.lock().topics.rows()
+    }
+
+    /// Describes the oldest batches that have not ended. Each kind has its own limit, so that none hides another.
+    pub(crate) fn batch_rows(&self) -> Vec<BatchRow> {
+        let now = raft_time(self.raft.now());
+        self.raft.read(|state| {
+            let mut rows = Vec::new();
+            for (id, batch) in state.batches().active().take(MAX_SHOWN_BATCHES) {
+                rows.push(batch_row(state, id, batch));
+            }
+
+            for (id, batch) in state.batches().idle().take(MAX_SHOWN_BATCHES) {
+                let mut row = batch_row(state, id, batch);
+                row.idle = Some(idle_time(batch, now).as_secs_f64());
+                row.abandoned = batch.is_abandoned(now);
+                rows.push(row);
+            }
+
+            for (id, batch) in state.batches().restored().take(MAX_SHOWN_BATCHES) {
+                let mut row = batch_row(state, id, batch);
+                row.restored = true;
+                rows.push(row);
+            }
+            rows
+        })
+    }
+
+    /// Returns the number of batches that have not ended.
+    pub(crate) fn batch_count(&self) -> usize {
+        self.raft.read(|state| state.batches().unfinished())
+    }
+
     pub(crate) fn queue_names(&self) -> Vec<String> {
         self.raft.read(|state| {
             let queues = state.queues_after(None).filter_map(|number| state.queue(number));
@@ -105,6 +141,17 @@ impl Leader {
             metrics.memory = state.total_usage().memory;
             metrics.memory_capacity = resources.memory(state).map(|memory| memory.size);
 
+            for topic in agenda.topics.rows() {
+                metrics.publishes.insert(topic.name.clone(), topic.published);
+                metrics.unrouted_publishes.insert(topic.name, topic.unrouted);
+            }
+
+            metrics.unfinished_batches = state.batches().unfinished();
+            metrics.ended_batches = state.batches().len() - metrics.unfinished_batches;
+            if let Some((_, oldest)) = state.batches().idle().next() {
+                metrics.oldest_idle_batch = idle_time(oldest, now);
+            }
+
             for number in state.queues_after(None) {
                 let Some(queue) = state.queue(number) else {
                     continue;
@@ -122,6 +169,10 @@ impl Leader {
                     activity.oldest_by_priority.into_iter().max().unwrap_or_default();
                 let held_back = lending.held_back(state, number, self.raft.now());
                 activity.held_back = held_back.map_or(0, |held_back| held_back.jobs);
+                for (_, subscription) in state.subscriptions().of(number) {
+                    activity.subscriptions += 1;
+                    activity.missed_events += subscription.missed;
+                }
 
                 metrics.queues.insert(queue.name.clone(), lending.counts(state, number));
                 metrics.queue_activity.insert(queue.name.clone(), activity);
@@ -247,4 +298,23 @@ fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Li
         failed: describe_all(state, failed, JobState::Failed, now),
         delayed: describe_all(state, delayed, JobState::Delayed, now),
     }
+}
+
+fn batch_row(state: &State, id: JobId, batch: &Batch) -> BatchRow {
+    let counts = batch.counts();
+
+    let mut row = BatchRow::default();
+    row.id = id.to_string();
+    row.queue = state.queue(batch.home).map_or("", |queue| queue.name.as_str()).into();
+    row.total = counts.total;
+    row.done = counts.done;
+    row.failed = counts.failed;
+    row.removed = counts.removed;
+    row.closed = counts.is_closed;
+    row
+}
+
+/// Returns for how long an idle batch has had no unfinished members.
+fn idle_time(batch: &Batch, now: Millis) -> Duration {
+    Duration::from_millis(now.saturating_sub(batch.since))
 }

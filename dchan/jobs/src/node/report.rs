@@ -29,6 +29,9 @@ impl Replicated {
             singletons: leader.singletons(),
             memory: leader.memory_shortage(),
             disk: leader.disk_shortage(),
+            topics: leader.topic_rows(),
+            batches: leader.batch_rows(),
+            batch_count: leader.batch_count(),
         });
 
         // A node that is elected without a majority reports only what it waits for, and the names of its queues.

@@ -4,4 +4,5 @@ pub(crate) mod limits;
 pub(crate) mod priority;
 pub(crate) mod retry;
 pub(crate) mod timing;
+pub(crate) mod topic;
 pub(crate) mod warnings;

@@ -1,7 +1,8 @@
 //! Applies one entry to the state.
 //!
 //! The operations of the entry are applied in their order. Then each entry, even an empty one, does a bounded amount of
-//! the work that is due: it *sweeps* (removes) [dead](super::tombstones) jobs, and handles what has expired.
+//! the work that is due: it *sweeps* (removes) [dead](super::tombstones) jobs, handles what has expired, and ends
+//! batches.
 //!
 //! The leader builds an entry from the state before that entry, so an earlier operation can remove what a later one
 //! names. Each operation therefore checks that its queue, job or schedule is still there.
@@ -23,16 +24,20 @@ use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::Blobs;
 
 use super::{
-    End, Job, MAX_SCHEDULES, Options, Phase, Queue, QueueNumber, Schedule, ScheduleKey, State,
-    Usage, Verdict, details::Details, history::Ended, restore, usage,
+    End, Job, MAX_SCHEDULES, Options, Phase, Publishes, Queue, QueueNumber, Schedule, ScheduleKey,
+    State, Usage, Verdict, batch_rules, batches::Progress, details::Details, history::Ended,
+    restore, topics, usage,
 };
 use crate::{
     JobStatus,
     entry::{
         Arrival, BundleId, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome,
-        PushOptions, Recurring, Return, Settings, Step, Tick,
+        PushOptions, Recurring, Return, Role, Settings, Step, Tick,
     },
-    options::limits::{Limits, Rate},
+    options::{
+        limits::{Limits, Rate},
+        retry::Retries,
+    },
 };
 
 pub(crate) const MAX_QUEUES: usize = 10_000;
@@ -68,6 +73,8 @@ pub(crate) struct Applied {
     pub(crate) schedules: Vec<ScheduleKey>,
     /// The singletons that have a new holder.
     pub(crate) granted: Vec<Box<str>>,
+    /// The events that were published, by their topics.
+    pub(crate) publishes: BTreeMap<Namespace, Publishes>,
 }
 
 /// Counts what has happened to the jobs of a queue.
@@ -90,6 +97,22 @@ pub(super) struct Applier<'a> {
     /// The [time on the leader's wall clock](Entry::wall), which new jobs get as the time of their push.
     wall: u32,
     pub(super) applied: Applied,
+}
+
+/// A job to add, from whichever step. [`Step::PushWithRole`] has the same fields.
+pub(super) struct Addition {
+    pub(super) job: NewJob,
+    pub(super) options: PushOptions,
+    pub(super) retries: Option<Box<Retries>>,
+    pub(super) role: Option<Role>,
+    pub(super) payload: u32,
+    pub(super) held: Option<JobNumber>,
+}
+
+impl Addition {
+    pub(super) fn new(job: NewJob, options: PushOptions, payload: u32) -> Self {
+        Self { job, options, retries: None, role: None, payload, held: None }
+    }
 }
 
 /// Applies an entry. `now` is the time of the Raft group at which it was made.
@@ -122,6 +145,7 @@ pub(super) fn apply(
 
     applier.sweep();
     applier.expire();
+    batch_rules::conclude(&mut applier);
     applier.applied
 }
 
@@ -172,29 +196,35 @@ impl Applier<'_> {
                 None => Outcome::TooManyQueues,
             },
             Step::Push { queue, job, payload, lend } => {
-                let options = PushOptions::default();
-                self.apply_step(Step::PushWith { queue, job, options, payload, lend, held: None })
+                self.push(queue, Addition::new(job, PushOptions::default(), payload), lend)
             }
             Step::PushWith { queue, job, options, payload, lend, held } => {
-                let upload = job.upload;
-                let outcome = self.push(queue, job, options, payload, lend, held);
-
-                // A push that adds its job takes the parts. After any other outcome, nothing needs them.
-                if let Some(upload) = upload {
-                    self.state.uploads.abandon(upload.id, self.blobs);
-                }
-                outcome
+                self.push(queue, Addition { held, ..Addition::new(job, options, payload) }, lend)
             }
             Step::PushWithRetries { queue, job, options, retries, payload, lend, held } => {
-                let outcome =
-                    self.apply_step(Step::PushWith { queue, job, options, payload, lend, held });
-                if outcome == Outcome::Added {
-                    // The numbers of jobs ascend, so the job that was just added has the highest.
-                    let newest = self.state.jobs.end() - 1;
-                    self.state.jobs.update_retries(newest, |stored| *stored = *retries);
-                }
-                outcome
+                let retries = Some(retries);
+                let addition = Addition { job, options, retries, role: None, payload, held };
+                self.push(queue, addition, lend)
             }
+            Step::PushWithRole { queue, job, options, retries, role, payload, lend, held } => {
+                let addition = Addition { job, options, retries, role: Some(*role), payload, held };
+                self.push(queue, addition, lend)
+            }
+            Step::Publish { topic, event, subscribers, payload } => {
+                topics::publish(self, topic, &event, &subscribers, payload)
+            }
+            Step::Subscribe { queue, pattern, may_miss } => {
+                topics::subscribe(self, queue, &pattern, may_miss)
+            }
+            Step::Unsubscribe(queue, pattern) => match self.state.number_of(&queue) {
+                Some(queue) => {
+                    let is_found = topics::unsubscribe(self.state, queue, &pattern);
+                    Outcome::Changed { jobs: is_found.into(), rest: None }
+                }
+                None => Outcome::NoQueue,
+            },
+            Step::ForgetBatch(id) => batch_rules::forget(self.state, id),
+            Step::ForgetUnusedBatches => batch_rules::forget_unused(self.state),
             Step::CancelGroup { queue, group, held } => self.cancel_group(&queue, &group, held),
             Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
             Step::Resume(name) => self.resume(&name),
@@ -407,6 +437,7 @@ impl Applier<'_> {
             .begin_if_due(&self.state.remembered, &self.state.queues);
         restore::remove_mark(self, number);
         self.state.group_rates.rates.remove(&number);
+        topics::unsubscribe_all(self.state, number);
 
         let schedules: Vec<_> =
             self.state.schedules_of(number).map(|(key, _)| key.clone()).collect();
@@ -555,7 +586,7 @@ impl Applier<'_> {
         self.set_last_job(key, Some(id));
 
         // A tick with `NO_PAYLOAD` ends here with `PartsMissing`, having only moved its schedule on.
-        match self.add_job(key.queue, NewJob::new(id), options, payload, None) {
+        match self.add_job(key.queue, Addition::new(NewJob::new(id), options, payload)) {
             Some(_) => Outcome::Added,
             None => Outcome::PartsMissing,
         }
@@ -581,16 +612,20 @@ impl Applier<'_> {
 
     // ---- jobs ----
 
-    /// Adds a job unless it is a duplicate or is refused. [`Step::PushWith`] explains the parameters.
-    fn push(
-        &mut self,
-        queue: Namespace,
-        mut new: NewJob,
-        options: PushOptions,
-        payload: u32,
-        lend: bool,
-        held: Option<JobNumber>,
-    ) -> Outcome {
+    /// Applies a push. With `lend`, its job is lent at once.
+    fn push(&mut self, queue: Namespace, addition: Addition, lend: bool) -> Outcome {
+        let upload = addition.job.upload;
+        let outcome = self.try_add(queue, addition, lend);
+
+        // A push that adds its job takes the parts. After any other outcome, nothing needs them.
+        if let Some(upload) = upload {
+            self.state.uploads.abandon(upload.id, self.blobs);
+        }
+        outcome
+    }
+
+    /// Adds the job of a push, unless it is a duplicate or is refused.
+    fn try_add(&mut self, queue: Namespace, mut addition: Addition, lend: bool) -> Outcome {
         let Some(queue) = self.open(queue) else {
             return Outcome::TooManyQueues;
         };
@@ -598,23 +633,32 @@ impl Applier<'_> {
             return Outcome::Restoring;
         }
 
+        let arrival = addition.job.arrival.take();
+        let Addition { job: new, options, role, held, .. } = &addition;
         self.sweep_ahead(queue, new.id, new.unique.as_deref());
 
-        let arrival = new.arrival.take();
         if let Some(arrival) = arrival.as_deref()
             && let Some(outcome) = self.check_arrival(queue, arrival)
         {
             return outcome;
         }
-        if let Some(outcome) = self.find_duplicate(queue, &new, options.replaces) {
+        if let Some(outcome) = self.find_duplicate(queue, new, options.replaces) {
             return outcome;
         }
-        // A replacement leaves the number of jobs as it is, so the bound allows it.
-        if self.state.is_at_bound(queue) && !self.would_replace(queue, &new, held) {
+        if let Some(role) = role
+            && let Some(outcome) = batch_rules::check_push(self, new.id, role)
+        {
+            return outcome;
+        }
+
+        // A replacement leaves the number of jobs as it is, so the bound allows it. A batch can always be closed.
+        let is_follow_up = matches!(role, Some(Role::FollowUp(_)));
+        if self.state.is_at_bound(queue) && !is_follow_up && !self.would_replace(queue, new, *held)
+        {
             return Outcome::AtBound;
         }
 
-        let Some(number) = self.add_job(queue, new, options, payload, held) else {
+        let Some(number) = self.add_job(queue, addition) else {
             return Outcome::PartsMissing;
         };
         if lend {
@@ -686,14 +730,8 @@ impl Applier<'_> {
     }
 
     /// Adds a job in place of the one that has its key. Returns `None` if some of the job's content is missing.
-    fn add_job(
-        &mut self,
-        queue: QueueNumber,
-        new: NewJob,
-        options: PushOptions,
-        payload: u32,
-        held: Option<JobNumber>,
-    ) -> Option<JobNumber> {
+    pub(super) fn add_job(&mut self, queue: QueueNumber, addition: Addition) -> Option<JobNumber> {
+        let Addition { job: new, options, retries, role, payload, held } = addition;
         let NewJob { id, delay, unique, remember, upload, past, .. } = new;
 
         // The content comes first, so that a push whose content is missing replaces no job.
@@ -712,7 +750,8 @@ impl Applier<'_> {
             self.free_key(queue, key, held);
         }
 
-        let details = Details { unique, reason: None, parts, remember };
+        let role = role.map(Box::new);
+        let details = Details { unique, reason: None, parts: parts.into(), remember, role };
         let mut job = Job {
             id: id.0.to_le_bytes(),
             queue,
@@ -743,7 +782,12 @@ impl Applier<'_> {
         let is_started = group.is_some() && job.attempts > 0 && job.phase != Phase::Failed;
         let options = Options { priority, group, expires, is_started, is_cancelled: false };
 
+        batch_rules::on_added(self.state, number, &mut job);
         self.insert(number, job, options);
+        if let Some(retries) = retries {
+            self.state.jobs.update_retries(number, |stored| *stored = *retries);
+        }
+
         self.tally(queue).pushed += 1;
         Some(number)
     }
@@ -859,7 +903,7 @@ impl Applier<'_> {
         }
     }
 
-    fn lend(&mut self, number: JobNumber, is_counted: bool) {
+    pub(super) fn lend(&mut self, number: JobNumber, is_counted: bool) {
         let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else {
             return;
         };
@@ -904,6 +948,7 @@ impl Applier<'_> {
         tally.attempts_failed += u64::from(is_attempt);
         tally.failed += u64::from(has_failed);
         if has_failed {
+            batch_rules::before_change(self.state, number, Progress::Failed);
             self.applied.ended.push(number);
         }
 
@@ -944,7 +989,12 @@ impl Applier<'_> {
         let Some(queue) = self.queue_if(number, &[Phase::Failed, Phase::Delayed]) else {
             return false;
         };
+        // Only the end of its batch makes a follow-up ready.
+        if self.state.jobs.get(number).and_then(Job::awaited_batch).is_some() {
+            return false;
+        }
 
+        batch_rules::before_change(self.state, number, Progress::Unfinished);
         self.mark_changed(queue);
         self.state.jobs.update(number, |job, options| {
             job.attempts = 0;
@@ -964,18 +1014,23 @@ impl Applier<'_> {
         let Some((number, job)) = self.state.jobs.by_id(queue, id) else {
             return Outcome::OK;
         };
-        if job.phase != Phase::Delayed {
+        if job.phase != Phase::Delayed || job.awaited_batch().is_some() {
             return Outcome::OK;
         }
 
-        let now = self.state.now;
-        self.state.jobs.update(number, |job, _| make_ready_after(job, now, 0));
-        self.mark_changed(queue);
+        self.end_delay(queue, number);
         Outcome::Changed { jobs: 1, rest: None }
     }
 
+    /// Makes a delayed job ready.
+    pub(super) fn end_delay(&mut self, queue: QueueNumber, number: JobNumber) {
+        let now = self.state.now;
+        self.state.jobs.update(number, |job, _| make_ready_after(job, now, 0));
+        self.mark_changed(queue);
+    }
+
     /// Removes a job in any phase, as a worker that was considered lost can still complete it.
-    fn finish(&mut self, number: JobNumber, end: End) {
+    pub(super) fn finish(&mut self, number: JobNumber, end: End) {
         self.finish_all(&[number], end);
     }
 
@@ -1002,6 +1057,7 @@ impl Applier<'_> {
             return false;
         };
         self.applied.ended.push(number);
+        batch_rules::on_removed(self.state, number, &job, end);
 
         let content = self.content_of(number, &job);
         let state = &mut *self.state;
@@ -1114,7 +1170,7 @@ impl Applier<'_> {
 }
 
 /// Returns the outcome of a push that this job is in the way of.
-fn known(job: &Job) -> Outcome {
+pub(super) fn known(job: &Job) -> Outcome {
     Outcome::Known { id: job.id(), state: Some(job.phase.idle_state()) }
 }
 

@@ -1,7 +1,7 @@
 //! Turns the state of one moment into the records of a backup.
 //!
-//! The records of the queues and their schedules come first, then the jobs in the order of their pushes, and then the
-//! remembered ids.
+//! The records of the queues, their schedules and their subscriptions come first, then the jobs in the order of their
+//! pushes, the batches, and the remembered ids.
 //!
 //! A *frame* is the next records, which the client fetches with one request. The *weight* of a record is an upper bound
 //! for its encoded length. An id is *remembered* if it stays taken although its job is over.
@@ -15,20 +15,30 @@ use std::{
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{PinnedBlobs, SeqMap};
+use imbl::OrdMap;
 
-use super::{End, Job, Options, QueueNumber, State, history::Ends, tombstones::Tombstones, usage};
+use super::{
+    Batch, End, Job, Options, Phase, QueueNumber, State, batches::FollowUp, history::Ends,
+    tombstones::Tombstones, usage,
+};
 use crate::{
     JobState,
     base::content,
     entry::{
-        JobNumber, Millis,
-        backup::{Additions, Head, Record, SavedJob, SavedQueue, SavedSchedule, Section},
+        JobNumber, Millis, Role,
+        backup::{
+            Additions, Head, Record, SavedBatch, SavedJob, SavedQueue, SavedRole, SavedSchedule,
+            Section,
+        },
     },
     options::retry::Retries,
 };
 
 /// A frame ends with the record that reaches this weight, so that each of its sections fits into a bundle of commands.
 const FRAME_WEIGHT: usize = 192 << 10;
+
+/// Adding or removing a batch copies a node of the tree, with about so many batches.
+const BATCHES_PER_NODE: u64 = 12;
 
 /// The reason of a job that the backup has as failed, so that a restore does not repeat its last attempt.
 const CUT_SHORT: &str =
@@ -42,13 +52,16 @@ pub(crate) struct Snapshot {
     /// The time of the Raft group at which it was taken.
     now: Millis,
     names: BTreeMap<QueueNumber, Namespace>,
-    /// The records of the queues and their schedules.
+    /// The records of the queues, their schedules and their subscriptions.
     queue_records: VecDeque<(QueueNumber, Record)>,
     tables: Tables,
     /// The next job, and the next of its parts.
     next_job: JobNumber,
     next_part: usize,
     remembered: Ends,
+    batches: OrdMap<JobId, Batch>,
+    /// How many batches the state had added or removed when the snapshot was taken.
+    batch_turnover: u64,
     /// How many remembered ids the state had forgotten when the snapshot was taken.
     forgotten_ids: u64,
     blobs: PinnedBlobs,
@@ -59,6 +72,7 @@ pub(crate) struct LaterTables {
     jobs: SeqMap<Job>,
     options: SeqMap<Options>,
     retries: SeqMap<Retries>,
+    batch_turnover: u64,
     forgotten_ids: u64,
     blobs: PinnedBlobs,
 }
@@ -92,6 +106,7 @@ impl Snapshot {
             .filter(|number| jobs.get(*number).is_some_and(|job| state.is_last_loan(*number, job)))
             .collect();
 
+        let has_later_records = jobs.events + state.subscriptions.len() + state.batches.len() > 0;
         let mut snapshot = Self {
             head: Head {
                 id,
@@ -99,7 +114,7 @@ impl Snapshot {
                 jobs: (total - jobs.cancelled().len()) as u64,
                 last_token: state.singletons.last_token,
             },
-            additions: Additions::default(),
+            additions: Additions { bounds: Vec::new(), has_later_records },
             now,
             names: BTreeMap::new(),
             queue_records: VecDeque::new(),
@@ -114,11 +129,32 @@ impl Snapshot {
             next_job: 0,
             next_part: 0,
             remembered: state.remembered.ends().clone(),
+            batches: state.batches.all().clone(),
+            batch_turnover: state.batches.turnover,
             forgotten_ids: state.remembered.forgotten(),
             blobs,
         };
         snapshot.save_queues(state);
         snapshot
+    }
+
+    /// Leaves out what version 1 of backups lacks: bounds, subscriptions, batches, the roles of jobs, and the follow-ups that
+    /// wait, as those would begin too early. Call it before the first frame.
+    pub(crate) fn restrict_to_version_1(&mut self) {
+        self.additions = Additions::default();
+        self.queue_records
+            .retain(|(_, record)| !matches!(record, Record::Subscription { .. }));
+
+        for batch in std::mem::take(&mut self.batches).values() {
+            if let FollowUp::Stored(number) = batch.follow_up
+                && let Some(job) = self.tables.jobs.get(number)
+                && job.awaited_batch().is_some()
+                && !self.tables.is_cancelled(number, job)
+            {
+                self.tables.jobs.remove(number);
+                self.head.jobs -= 1;
+            }
+        }
     }
 
     fn save_queues(&mut self, state: &State) {
@@ -152,6 +188,12 @@ impl Snapshot {
                 last_end: state.last_end(key.queue, schedule),
             };
             self.queue_records.push_back((key.queue, Record::Schedule(Box::new(saved))));
+        }
+
+        for (pattern, subscription) in state.subscriptions.all() {
+            let record =
+                Record::Subscription { pattern: pattern.into(), may_miss: subscription.may_miss };
+            self.queue_records.push_back((subscription.queue, record));
         }
     }
 
@@ -195,7 +237,10 @@ impl Snapshot {
         let forgotten = later.forgotten_ids.saturating_sub(self.forgotten_ids);
         let ids = forgotten.min(self.remembered.len() as u64) * usage::REMEMBERED_ID / 2;
 
-        jobs + options + retries + ids + self.blobs.memory_apart_from(&later.blobs)
+        let copied = later.batch_turnover.saturating_sub(self.batch_turnover) * BATCHES_PER_NODE;
+        let batches = copied.min(self.batches.len() as u64) * usage::BATCH;
+
+        jobs + options + retries + ids + batches + self.blobs.memory_apart_from(&later.blobs)
     }
 
     fn next_record(&mut self) -> io::Result<Option<(QueueNumber, Record)>> {
@@ -205,7 +250,7 @@ impl Snapshot {
         if let Some(record) = self.next_of_jobs()? {
             return Ok(Some(record));
         }
-        Ok(self.next_remembered())
+        Ok(self.next_batch().or_else(|| self.next_remembered()))
     }
 
     /// Returns the next record of a job. A large job takes one for each of its first parts, and then its own.
@@ -249,7 +294,55 @@ impl Snapshot {
             saved.state = JobState::Failed;
             saved.reason = Some(content::LOST.into());
         }
-        Ok(Some((job.queue, Record::Job(Box::new(saved), content))))
+
+        let record = match self.save_role(number, job) {
+            Some(role) => Record::JobWithRole(Box::new(saved), content, Box::new(role)),
+            None => Record::Job(Box::new(saved), content),
+        };
+        Ok(Some((job.queue, record)))
+    }
+
+    /// Returns `None` if the job has no role, or has outlived a batch that is forgotten.
+    fn save_role(&self, number: JobNumber, job: &Job) -> Option<SavedRole> {
+        let role = job.role().filter(|_| self.additions.has_later_records)?;
+        let batch = match role {
+            Role::Event(_) => None,
+            Role::FollowUp(id) => Some(self.batches.get(id)?),
+            Role::Member(id) => {
+                let batch = self.batches.get(id)?;
+                let is_later_batch = !batch.has_ended && number < batch.first_member;
+                if is_later_batch {
+                    return None;
+                }
+                Some(batch)
+            }
+        };
+
+        Some(SavedRole {
+            role: role.clone(),
+            batch: batch.map(|batch| self.save_batch(batch)),
+            is_counted_as_failed: job.phase == Phase::Failed,
+        })
+    }
+
+    fn next_batch(&mut self) -> Option<(QueueNumber, Record)> {
+        let (id, batch) = self.batches.get_min()?.clone();
+        self.batches.remove(&id);
+
+        // Each record belongs to a queue. If the batch's own is deleted, any other will do.
+        let (queue, _) = self.names.get_key_value(&batch.home).or(self.names.first_key_value())?;
+        Some((*queue, Record::Batch(id, Box::new(self.save_batch(&batch)))))
+    }
+
+    fn save_batch(&self, batch: &Batch) -> SavedBatch {
+        SavedBatch {
+            total: batch.total,
+            done: batch.done,
+            failed: batch.failed,
+            is_closed: batch.is_closed,
+            ended_at: batch.has_ended.then(|| self.wall(batch.since)),
+            is_followed: batch.has_ended && batch.follow_up != FollowUp::Missing,
+        }
     }
 
     fn save_job(&self, number: JobNumber, job: &Job) -> SavedJob {
@@ -308,6 +401,7 @@ impl LaterTables {
             jobs: state.jobs.table().clone(),
             options: state.jobs.all_options().clone(),
             retries: state.jobs.all_retries().clone(),
+            batch_turnover: state.batches.turnover,
             forgotten_ids: state.remembered.forgotten(),
             blobs,
         }

@@ -6,8 +6,8 @@
 //! If there are limits, schedules or jobs with options, the first frame is [`EXTENDED`] instead. Lists of the limits and
 //! of the schedules then precede that of the jobs, in which each job is followed by its options, if it has any.
 //!
-//! Format 2 always has those parts, and ends with what [`freeze_format_2`] writes. Format 3 goes on with what
-//! [`freeze_format_3`] writes.
+//! Format 2 always has those parts, and ends with what [`freeze_format_2`] writes. Format 3 has the role of each job
+//! after its options, and goes on with what [`freeze_format_3`] writes.
 
 use std::io::{self, Read, Write};
 
@@ -15,7 +15,7 @@ use dchan_raft::internal::{Frozen, SeqMap};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Job, Options, Queue, QueueNumber, Schedule, ScheduleKey, State, Throttle, Usage, usage,
+    Job, Options, Queue, QueueNumber, Schedule, ScheduleKey, State, Throttle, Usage, topics, usage,
 };
 use crate::entry::{Format, Millis};
 
@@ -45,7 +45,7 @@ pub(super) enum Keep {
 
 /// Takes a copy of the state. The large collections are copy-on-write, so that is quick.
 pub(super) fn freeze(state: &State) -> Frozen {
-    let State { now, entries, next_queue, .. } = *state;
+    let State { format, now, entries, next_queue, .. } = *state;
     let head = Head { now, entries, next_queue, evicted_until: state.sessions.evicted_until };
     let queues = state.queues.clone();
     let jobs = state.jobs.table().clone();
@@ -84,7 +84,7 @@ pub(super) fn freeze(state: &State) -> Frozen {
             write_list(to, throttles.iter())?;
             write_list(to, schedules.iter())?;
         }
-        write_jobs(to, jobs, options, is_extended)?;
+        write_jobs(to, jobs, options, format, is_extended)?;
         write_list(to, outcomes.iter())?;
         write_list(to, remembered.iter())?;
         write_list(to, sessions.iter())?;
@@ -136,10 +136,18 @@ fn freeze_format_2(state: &State) -> Frozen {
 fn freeze_format_3(state: &State) -> Frozen {
     let bounds = state.bounds.clone();
     let spared = state.spared.all();
+    let subscriptions: Vec<_> = state
+        .subscriptions
+        .all()
+        .map(|(pattern, subscription)| (pattern.to_owned(), *subscription))
+        .collect();
+    let batches = state.batches.all().clone();
 
     Box::new(move |to| {
         write_list(to, bounds.iter())?;
-        write_list(to, spared.iter().flatten())
+        write_list(to, spared.iter().flatten())?;
+        write_list(to, subscriptions.iter())?;
+        write_list(to, batches.iter())
     })
 }
 
@@ -177,7 +185,14 @@ pub(super) fn load(from: &mut dyn Read, keep: Keep) -> io::Result<State> {
             state.jobs.insert(number, job, options.unwrap_or_default());
         }
     };
-    if is_extended {
+    if format >= Format::Three {
+        read_list(from, |(number, mut job, options, role): (_, Job, _, _)| {
+            if let Some(role) = role {
+                job.set_role(role);
+            }
+            add_job(number, job, options);
+        })?;
+    } else if is_extended {
         read_list(from, |(number, job, options)| add_job(number, job, options))?;
     } else {
         read_list(from, |(number, job)| add_job(number, job, None))?;
@@ -255,7 +270,11 @@ fn load_format_2(state: &mut State, from: &mut dyn Read, keep: Keep) -> io::Resu
 /// Reads what [`freeze_format_3`] has written.
 fn load_format_3(state: &mut State, from: &mut dyn Read, keep: Keep) -> io::Result<()> {
     read_list(from, |(queue, bound)| _ = state.bounds.insert(queue, bound))?;
-    keep.read_list(from, |ended| state.spared.insert(ended))
+    keep.read_list(from, |ended| state.spared.insert(ended))?;
+    read_list(from, |(pattern, subscription): (String, _)| {
+        topics::insert(state, &pattern, subscription)
+    })?;
+    keep.read_list(from, |(id, batch)| state.batches.insert(id, batch))
 }
 
 impl Keep {
@@ -278,6 +297,7 @@ fn write_jobs(
     to: &mut dyn Write,
     mut jobs: SeqMap<Job>,
     mut options: SeqMap<Options>,
+    format: Format,
     has_options: bool,
 ) -> io::Result<()> {
     let mut last_written = None;
@@ -286,7 +306,12 @@ fn write_jobs(
             .iter_from(last_written.unwrap_or(0))
             .filter(|(number, _)| Some(*number) != last_written);
         let frame: Vec<_> = unwritten.take(ITEMS_PER_FRAME).collect();
-        if has_options {
+        if format >= Format::Three {
+            let with_roles = frame
+                .iter()
+                .map(|&(number, job)| (number, job, options.get(number), job.role()));
+            write_frame(to, &Vec::from_iter(with_roles))?;
+        } else if has_options {
             let extended = frame.iter().map(|&(number, job)| (number, job, options.get(number)));
             write_frame(to, &Vec::from_iter(extended))?;
         } else {

@@ -1,6 +1,7 @@
 //! The *details* of a job, which are the fields that most jobs do not need. Jobs with equal details share them (interning).
 //!
-//! When a whole backlog fails for one reason, its jobs share one copy of that reason and gain no memory.
+//! When a whole backlog fails for one reason, its jobs share one copy of that reason and gain no memory. The
+//! members of a batch share its id in the same way, and the jobs of a topic its name.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -11,7 +12,7 @@ use foldhash::fast::RandomState;
 use serde::{Deserialize, Serialize};
 
 use super::{QueueNumber, history::shrink_if_sparse, usage};
-use crate::entry::Millis;
+use crate::entry::{Millis, Role};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Details {
@@ -19,9 +20,12 @@ pub(super) struct Details {
     /// Why the last attempt failed.
     pub(super) reason: Option<Box<str>>,
     /// The blobs that precede the job's own.
-    pub(super) parts: Vec<u64>,
+    pub(super) parts: Box<[u64]>,
     /// How long the id stays taken after the job is over.
     pub(super) remember: Millis,
+    /// Formats 1 and 2 lack this, so a checkpoint has it beside the job.
+    #[serde(skip)]
+    pub(super) role: Option<Box<Role>>,
 }
 
 /// The details that several jobs of a queue could have, each with the number of those that do.

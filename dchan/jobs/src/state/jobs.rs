@@ -31,7 +31,7 @@ use super::{
 use crate::{
     JobState, Priority,
     base::hash::hash_u64,
-    entry::{JobNumber, Millis},
+    entry::{JobNumber, Millis, Role},
     options::retry::Retries,
 };
 
@@ -113,6 +113,8 @@ pub(crate) struct Jobs {
     collisions: BTreeSet<(QueueNumber, GroupKey)>,
     waits: Waits,
     shared: SharedDetails,
+    /// The number of jobs that stem from events.
+    pub(super) events: usize,
     /// The methods of this type count the memory of the jobs. Their contents and the schedules are counted from outside.
     pub(super) usages: Usages,
 }
@@ -183,6 +185,37 @@ impl Job {
         self.details.as_ref()?.reason.as_deref()
     }
 
+    pub(crate) fn role(&self) -> Option<&Role> {
+        self.details.as_ref()?.role.as_deref()
+    }
+
+    /// Returns the topic of the event that the job stems from.
+    pub(crate) fn topic(&self) -> Option<&str> {
+        self.role()?.topic()
+    }
+
+    /// Returns the batch for whose end this follow-up is still waiting.
+    pub(crate) fn awaited_batch(&self) -> Option<JobId> {
+        // A worker can postpone a job for ever too, but that job has been lent.
+        let is_waiting = self.time == Options::NEVER && !self.was_lent();
+        match self.role()? {
+            Role::FollowUp(batch) if is_waiting => Some(*batch),
+            _ => None,
+        }
+    }
+
+    /// Delays a new follow-up for ever. The end of its batch cuts that short.
+    pub(super) fn wait_for_batch(&mut self) {
+        self.phase = Phase::Delayed;
+        self.time = Options::NEVER;
+        self.loans = 0;
+    }
+
+    /// Gives a role to a job that is not in the tables yet.
+    pub(super) fn set_role(&mut self, role: Role) {
+        Arc::make_mut(self.details.get_or_insert_default()).role = Some(Box::new(role));
+    }
+
     /// Returns whether a worker may ever have had the job.
     pub(crate) fn was_lent(&self) -> bool {
         self.loans > 0
@@ -196,6 +229,11 @@ impl Job {
             Phase::Lent => is_held(),
             Phase::Failed => false,
         }
+    }
+
+    /// Returns whether the id stays taken after the job is over.
+    pub(super) fn will_be_remembered(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.remember > 0)
     }
 
     /// Returns whether the content takes several blobs.
@@ -499,6 +537,7 @@ impl Jobs {
             self.keys.insert((job.queue, key.into()), number);
         }
         self.ids.insert((job.queue, job.id), number);
+        self.events += usize::from(job.topic().is_some());
 
         self.table.insert(number, job);
         if !options.is_default() {
@@ -603,6 +642,7 @@ impl Jobs {
             shrink_if_sparse(&mut self.keys);
         }
         self.ids.remove((job.queue, job.id), number);
+        self.events -= usize::from(job.topic().is_some());
         self.retries.remove(number);
 
         if let Some(group) = &options.group {

@@ -12,6 +12,10 @@
 
 mod apply;
 mod backup;
+mod batch_rules;
+#[cfg(test)]
+mod batch_tests;
+mod batches;
 mod checkpoint;
 mod details;
 #[cfg(test)]
@@ -36,9 +40,11 @@ mod schedules;
 mod sessions;
 mod singletons;
 mod spared;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod tombstones;
+mod topics;
 mod uploads;
 pub(crate) mod usage;
 #[cfg(test)]
@@ -64,12 +70,16 @@ use crate::{
 pub(crate) use self::{
     apply::{Applied, MAX_QUEUES, Tally},
     backup::{LaterTables, Snapshot},
+    batch_rules::MAX_BATCHES_AT_ONCE,
+    batches::{Batch, Batches},
     jobs::{Job, Jobs, Options, Phase},
     paced::PacedState,
     ready::{GroupKey, Ready, UNGROUPED, group_key},
     schedules::{MAX_SCHEDULES, Schedule, ScheduleKey, Schedules},
     sessions::Verdict,
     singletons::{MAX_SINGLETONS, Singletons},
+    subscriptions::{MAX_SUBSCRIPTIONS, Subscription, Subscriptions},
+    topics::Publishes,
     usage::Usage,
 };
 #[cfg(test)]
@@ -117,6 +127,8 @@ pub(crate) struct State {
     restores: BTreeMap<QueueNumber, restore::Mark>,
     /// The number of unfinished jobs at which a queue refuses pushes, for those that have one.
     bounds: BTreeMap<QueueNumber, u64>,
+    subscriptions: Subscriptions,
+    batches: Batches,
 }
 
 /// The limits of a queue.
@@ -185,10 +197,10 @@ impl State {
         limits.join(", ")
     }
 
-    /// Returns what the jobs, schedules and remembered ids of a queue take.
+    /// Returns what the jobs, schedules, subscriptions, batches and remembered ids of a queue take.
     pub(crate) fn usage(&self, queue: QueueNumber) -> Usage {
         let remembered = self.remembered.count(queue) as u64 * usage::REMEMBERED_ID;
-        self.jobs.usages.of(queue) + Usage::memory(remembered)
+        self.jobs.usages.of(queue) + self.batches.usages.of(queue) + Usage::memory(remembered)
     }
 
     /// Returns what all queues take. Outcomes and sessions count only where they outgrow their reserve. The spared
@@ -200,7 +212,7 @@ impl State {
             + self.remembered.len() as u64 * usage::REMEMBERED_ID
             + self.receipts.all().len() as u64 * usage::RECEIPT
             + self.group_rates.recent().len() as u64 * usage::RECENT_GROUP;
-        self.jobs.usages.total() + Usage::memory(others)
+        self.jobs.usages.total() + self.batches.usages.total() + Usage::memory(others)
     }
 
     /// Returns whether this id stays taken although its job is over.
@@ -227,6 +239,14 @@ impl State {
 
     pub(crate) fn singletons(&self) -> &Singletons {
         &self.singletons
+    }
+
+    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+        &self.subscriptions
+    }
+
+    pub(crate) fn batches(&self) -> &Batches {
+        &self.batches
     }
 
     pub(crate) fn schedules(&self) -> &Schedules {
@@ -311,13 +331,18 @@ impl State {
 
     /// Returns the time from which an entry would change the state, even an empty one.
     pub(crate) fn next_due(&self) -> Option<Millis> {
-        // A sweep goes on with each entry.
-        if !self.jobs.tombstones().is_empty() || self.remembered_sweep.is_under_way() {
+        // A sweep goes on with each entry, and so does the resuming of restored batches.
+        if !self.jobs.tombstones().is_empty()
+            || self.remembered_sweep.is_under_way()
+            || batch_rules::next_to_resume(self).is_some()
+        {
             return Some(self.now);
         }
 
         let deadlines = [self.jobs.first_due(), self.jobs.first_expiry(), self.uploads.first_due()];
-        deadlines.into_iter().flatten().map(|(due, _)| due).min()
+        let of_jobs = deadlines.into_iter().flatten().map(|(due, _)| due);
+        let of_batches = self.batches.first_expiry().map(|(due, _)| due);
+        of_jobs.chain(of_batches).min()
     }
 
     /// Returns whether the next entry would apply the steps of this bundle.

@@ -4,18 +4,25 @@
 //! order, however often the restore is repeated. The queue refuses pushes until it is whole. Its schedules do not tick
 //! until a resume removes the mark.
 //!
-//! A *record* is one item of a backup: the settings of a queue, a schedule, a job or a part of it, or a remembered id.
-//! A queue is *whole* once it has all its records.
+//! A *record* is one item of a backup: the settings of a queue, a schedule, a subscription, a batch, a job or a part
+//! of it, or a remembered id. A queue is *whole* once it has all its records.
 
-use dchan_core::Namespace;
+use dchan_core::{JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, Options, Phase, QueueNumber, ScheduleKey, apply::Applier, details::Details};
+use super::{
+    Batch, Job, Options, Phase, QueueNumber, ScheduleKey,
+    apply::Applier,
+    batch_rules,
+    batches::{FollowUp, Progress},
+    details::Details,
+    topics,
+};
 use crate::{
     JobState,
     entry::{
-        LastTick, Millis, Outcome, RestorePosition,
-        backup::{Record, SavedJob, SavedQueue, SavedSchedule},
+        JobNumber, LastTick, Millis, Outcome, RestorePosition, Role,
+        backup::{Record, SavedBatch, SavedJob, SavedQueue, SavedRole, SavedSchedule},
     },
     options::retry::Retries,
 };
@@ -190,7 +197,16 @@ impl Filler<'_, '_> {
                 let part = self.keep(payload)?;
                 self.mark.parts.push(part);
             }
-            Record::Job(saved, _) => self.add_job(*saved, payload)?,
+            Record::Job(saved, _) => self.add_job(*saved, None, payload)?,
+            Record::JobWithRole(saved, _, role) => self.add_job(*saved, Some(*role), payload)?,
+            Record::Batch(id, saved) => self.add_batch(id, &saved),
+            Record::Subscription { pattern, may_miss } => {
+                let outcome =
+                    topics::subscribe(self.applier, self.name.clone(), &pattern, may_miss);
+                if outcome != Outcome::OK {
+                    return Err(outcome);
+                }
+            }
             Record::Remembered(id, end, until) => {
                 let until = self.raft_time(until);
                 let key = (self.queue, id.0.to_le_bytes());
@@ -236,7 +252,12 @@ impl Filler<'_, '_> {
         Ok(())
     }
 
-    fn add_job(&mut self, saved: SavedJob, payload: u32) -> Result<(), Outcome> {
+    fn add_job(
+        &mut self,
+        saved: SavedJob,
+        role: Option<SavedRole>,
+        payload: u32,
+    ) -> Result<(), Outcome> {
         let SavedJob { id, unique, reason, remember, priority, group, .. } = saved;
         let queue = self.queue;
 
@@ -248,6 +269,16 @@ impl Filler<'_, '_> {
             return Err(Outcome::HasJobs);
         }
 
+        // A batch has one follow-up. If another queue has it, that has replaced this one since the backup.
+        if let Some(SavedRole { role: Role::FollowUp(batch), .. }) = role
+            && let FollowUp::Stored(_) = batch_rules::living_follow_up(self.applier, batch)
+        {
+            for part in self.mark.parts.drain(..) {
+                self.applier.blobs.release(part);
+            }
+            return Ok(());
+        }
+
         let number = self.keep(payload)?;
 
         // A job whose delay has passed since the backup is ready. Only a delayed job has a time in the future.
@@ -257,8 +288,8 @@ impl Filler<'_, '_> {
             _ => (Phase::Waiting, saved.time.min(self.wall)),
         };
         let parts = std::mem::take(&mut self.mark.parts);
-        let details = Details { unique, reason, parts, remember };
-        let job = Job {
+        let details = Details { unique, reason, parts: parts.into(), remember, role: None };
+        let mut job = Job {
             id: id.0.to_le_bytes(),
             queue,
             pushed_at: saved.pushed_at,
@@ -270,6 +301,9 @@ impl Filler<'_, '_> {
             loans: saved.attempts,
             details: details.unless_empty(),
         };
+        if let Some(role) = role {
+            self.set_role(number, &mut job, role);
+        }
 
         let expires = saved.expires.map_or(Options::NEVER, |time| self.raft_time(time));
         let is_started = saved.is_started && group.is_some() && phase != Phase::Failed;
@@ -283,6 +317,61 @@ impl Filler<'_, '_> {
         Ok(())
     }
 
+    /// Gives a job its role back, and enters it into its batch.
+    fn set_role(&mut self, number: JobNumber, job: &mut Job, saved: SavedRole) {
+        let (Role::Member(id) | Role::FollowUp(id)) = saved.role else {
+            return job.set_role(saved.role);
+        };
+        let Some(saved_batch) = &saved.batch else {
+            return;
+        };
+
+        self.add_batch(id, saved_batch);
+        let had_ended = saved_batch.ended_at.is_some();
+        let state = &mut *self.applier.state;
+
+        // The cluster may still have the batch, and have ended it since. It goes on with the jobs that come back.
+        if !had_ended {
+            state.batches.update(id, state.now, |batch| {
+                batch.has_ended = false;
+                batch.is_restored = true;
+            });
+        }
+
+        if saved.role == Role::FollowUp(id) {
+            job.set_role(saved.role);
+            batch_rules::on_added(state, number, job);
+        } else if !had_ended {
+            job.set_role(saved.role);
+            state.batches.update(id, state.now, |batch| {
+                take_back(batch, number, job.phase.into(), saved.is_counted_as_failed);
+            });
+        } else if state.batches.get(id).is_some_and(|batch| batch.has_ended) {
+            // The job has outlived its batch. It names that, unless a later batch with the same id would then count it.
+            job.set_role(saved.role);
+        }
+    }
+
+    /// Adds a batch without its jobs, unless the cluster has it.
+    fn add_batch(&mut self, id: JobId, saved: &SavedBatch) {
+        let since = self.raft_time(saved.ended_at.unwrap_or(self.wall));
+        let batch = Batch {
+            total: saved.total,
+            done: saved.done,
+            failed: saved.failed,
+            follow_up: if saved.is_followed {
+                FollowUp::Over
+            } else {
+                FollowUp::Missing
+            },
+            is_closed: saved.is_closed,
+            has_ended: saved.ended_at.is_some(),
+            is_restored: saved.ended_at.is_none(),
+            ..Batch::new(self.queue, since)
+        };
+        self.applier.state.batches.insert(id, batch);
+    }
+
     /// Makes a blob of the entry's payload with this index, and returns its number.
     fn keep(&mut self, payload: u32) -> Result<u64, Outcome> {
         self.applier.blobs.keep(payload as usize).ok_or(Outcome::PartsMissing)
@@ -291,5 +380,26 @@ impl Filler<'_, '_> {
     /// Converts milliseconds since 1970 to a time of the Raft group.
     fn raft_time(&self, wall: Millis) -> Millis {
         wall.saturating_add(self.applier.state.now).saturating_sub(self.wall)
+    }
+}
+
+/// Counts a restored member, which the total of its batch includes already.
+fn take_back(batch: &mut Batch, member: JobNumber, progress: Progress, is_counted_as_failed: bool) {
+    batch.first_member = batch.first_member.min(member);
+    if is_counted_as_failed {
+        return;
+    }
+
+    // A member counts as removed until it is restored. But if the batch has gone on in this cluster since the backup, the
+    // member may have run.
+    let counts = batch.counts();
+    if counts.removed > 0 {
+        batch.count(member, Progress::Removed, progress);
+    } else if counts.done > 0 {
+        batch.count(member, Progress::Done, progress);
+    } else if counts.failed > 0 {
+        batch.count(member, Progress::Failed, progress);
+    } else {
+        batch.add(member, progress);
     }
 }

@@ -4,13 +4,13 @@
 //! are derived from the state, and are no part of the format. A test compares them with those of the allocator.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, HashSet, btree_map::Entry},
     ops::{Add, Sub},
 };
 
 use super::{Job, Options, Phase, QueueNumber, details::Details};
 use crate::entry::{
-    NewJob, PushOptions, Recurring,
+    NewJob, PushOptions, Recurring, Role,
     backup::{Record, SavedJob},
 };
 
@@ -24,6 +24,9 @@ const DETAILS: u64 = 80;
 /// An entry of a hash table, of whose capacity from an eighth to more than half is unused.
 const TABLE_ENTRY: u64 = 72;
 const SCHEDULE: u64 = 512;
+const SUBSCRIPTION: u64 = 220;
+const ROLE: u64 = 48;
+pub(crate) const BATCH: u64 = 250;
 pub(super) const RETRIES: u64 = 56;
 pub(super) const REMEMBERED_ID: u64 = 160;
 pub(super) const RECEIPT: u64 = 280;
@@ -104,8 +107,7 @@ impl Sub for Usage {
 
 /// Returns the memory of a job, without that of its details, which it may share.
 pub(super) fn of_job(job: &Job, options: &Options) -> u64 {
-    let remembers = job.details.as_ref().is_some_and(|details| details.remember > 0);
-    let mut memory = of_id(remembers);
+    let mut memory = of_id(job.will_be_remembered());
     if job.phase == Phase::Delayed {
         memory += DELAY;
     }
@@ -121,14 +123,16 @@ pub(super) fn of_details(details: &Details) -> u64 {
     let reason = details.reason.as_deref().map_or(0, |reason| allocated(reason.len()));
     let parts = details.parts.len() as u64 * JOB / 2;
     let sharing = if details.can_be_shared() { TABLE_ENTRY } else { 0 };
-    DETAILS + key + reason + parts + sharing
+    let role = details.role.as_deref().map_or(0, of_bare_role);
+    DETAILS + key + reason + parts + sharing + role
 }
 
 /// Returns the memory of the details themselves, without that of the indexes which find them.
 pub(super) fn of_unindexed_details(details: &Details) -> u64 {
     let texts = details.unique.iter().chain(&details.reason);
     let of_texts: u64 = texts.map(|text| allocated(text.len())).sum();
-    DETAILS + of_texts + size_of_val(details.parts.as_slice()) as u64
+    let role = details.role.as_deref().map_or(0, of_bare_role);
+    DETAILS + of_texts + role + size_of_val(&*details.parts) as u64
 }
 
 /// Returns what so many outcomes, and sessions of so many bytes, take beyond the memory that is reserved for them.
@@ -139,6 +143,19 @@ pub(super) fn beyond_reserve(outcomes: usize, sessions: u64) -> u64 {
 
 pub(super) fn of_schedule(name: &str, recurring: &Recurring) -> u64 {
     SCHEDULE + 3 * allocated(name.len()) + allocated(recurring.content.len())
+}
+
+pub(super) fn of_subscription(pattern: &str) -> u64 {
+    SUBSCRIPTION + allocated(pattern.len())
+}
+
+/// Returns the memory that a job gains with a role which no other job of its queue has.
+pub(crate) fn of_role(role: &Role) -> u64 {
+    DETAILS + TABLE_ENTRY + of_bare_role(role)
+}
+
+fn of_bare_role(role: &Role) -> u64 {
+    ROLE + role.topic().map_or(0, |topic| allocated(topic.len()))
 }
 
 /// Returns an upper bound for the memory that a push adds.
@@ -162,6 +179,8 @@ pub(crate) struct RestoredMemory {
     total: u64,
     /// The checksums of the reasons that jobs can share.
     reasons: BTreeSet<u32>,
+    /// The roles so far, which jobs share too.
+    roles: HashSet<Role>,
 }
 
 impl RestoredMemory {
@@ -172,12 +191,20 @@ impl RestoredMemory {
                 Record::Schedule(schedule) => of_schedule(&schedule.name, &schedule.recurring),
                 Record::Remembered(..) => REMEMBERED_ID,
                 Record::Job(job, _) => self.of_job(job),
+                Record::JobWithRole(job, _, saved) => self.of_job(job) + self.of_role(&saved.role),
+                Record::Subscription { pattern, .. } => of_subscription(pattern),
+                Record::Batch(..) => BATCH,
             };
         }
     }
 
     pub(crate) fn total(&self) -> u64 {
         self.total
+    }
+
+    fn of_role(&mut self, role: &Role) -> u64 {
+        let is_new = self.roles.insert(role.clone());
+        if is_new { of_role(role) } else { 0 }
     }
 
     fn of_job(&mut self, job: &SavedJob) -> u64 {

@@ -30,6 +30,12 @@ enum Kind {
     OwnReasons,
     /// Two of three jobs are done, which leaves gaps in the tables.
     Sparse,
+    OneBatch,
+    OwnBatches,
+    /// Each job has had a batch of its own, and is done.
+    EmptyBatches,
+    OwnTopics,
+    Subscriptions,
 }
 
 /// Takes as much memory as the index of a group.
@@ -74,6 +80,11 @@ fn the_count_is_close_to_that_of_the_allocator_for_each_kind_of_job() {
         SameReason,
         OwnReasons,
         Sparse,
+        OneBatch,
+        OwnBatches,
+        EmptyBatches,
+        OwnTopics,
+        Subscriptions,
     ];
     let ratios = kinds.map(|kind| (kind, counted_by_allocated(kind)));
     // The allocator counts the bytes that were asked for, and takes up to 31 more for each block.
@@ -93,7 +104,7 @@ fn counted_by_allocated(kind: Kind) -> f64 {
         let mut ops =
             vec![Op::Bundle(BundleId { session: 1, sequence: first + 1, seen: 0 }, steps)];
         ops.extend((first..first + 500).filter_map(|number| outcome(kind, number)));
-        let entry = Entry { format: Format::Two, wall: 0, ops }.encode();
+        let entry = Entry { format: Format::Three, wall: 0, ops }.encode();
         state.apply(&entry, Duration::from_millis(first), &mut blobs).unwrap();
     }
 
@@ -112,6 +123,7 @@ fn push(kind: Kind, number: u64) -> Step {
     let mut job = NewJob::new(JobId(crate::base::hash::hash_u64(number).into()));
     let mut options = PushOptions::default();
     let mut retries = Retries::NONE;
+    let mut role = None;
     match kind {
         Kind::Delayed => job.delay = 1 << 30,
         Kind::Expiring => options.expires_in = Some(1 << 30),
@@ -120,9 +132,30 @@ fn push(kind: Kind, number: u64) -> Step {
         Kind::Grouped => options.group = Some(format!("customer {number:012}").into()),
         Kind::OwnAttempts => retries.attempts = Some(3),
         Kind::Remembered => job.remember = 1 << 30,
+        Kind::OneBatch => role = Some(Role::Member(JobId(1))),
+        Kind::OwnBatches | Kind::EmptyBatches => role = Some(Role::Member(job.id)),
+        Kind::OwnTopics => {
+            role = Some(Role::Event(Namespace::new(&format!("order.{number}")).unwrap()))
+        }
+        Kind::Subscriptions => {
+            let pattern = format!("order.{number}").into();
+            return Step::Subscribe { queue: queue(), pattern, may_miss: false };
+        }
         Kind::Plain | Kind::SameReason | Kind::OwnReasons | Kind::Sparse => {}
     }
     let lend = outcome(kind, number).is_some();
+    if let Some(role) = role.map(Box::new) {
+        return Step::PushWithRole {
+            queue: queue(),
+            job,
+            options,
+            retries: None,
+            role,
+            payload: 0,
+            lend,
+            held: None,
+        };
+    }
     Step::PushWithRetries {
         queue: queue(),
         job,
@@ -136,7 +169,7 @@ fn push(kind: Kind, number: u64) -> Step {
 
 fn outcome(kind: Kind, number: u64) -> Option<Op> {
     let reason = match kind {
-        Kind::Remembered => return Some(Op::Done(number)),
+        Kind::Remembered | Kind::EmptyBatches => return Some(Op::Done(number)),
         Kind::Sparse if !number.is_multiple_of(3) => return Some(Op::Done(number)),
         Kind::SameReason => "x".repeat(1000),
         Kind::OwnReasons => format!("{number:0300}"),

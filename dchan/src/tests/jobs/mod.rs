@@ -2,10 +2,12 @@
 
 mod attempts;
 mod backups;
+mod batches;
 mod dispatch;
 mod ends;
 mod failover;
 mod groups;
+mod long_jobs;
 mod operators;
 mod options;
 mod orphans;
@@ -14,6 +16,7 @@ mod retries;
 mod round_trips;
 mod schedules;
 mod singletons;
+mod topics;
 mod without_faults;
 
 use std::time::Duration;

@@ -12,7 +12,7 @@ use crate::{JobState, PushError, PushOutcome, QueueChange, every, overview::Trou
 const MAX_MEMORY: u64 = 8_000_000;
 
 /// Gives one founder a limit, and waits until all know of it.
-async fn limit_memory(cluster: &Cluster, at: usize) {
+pub(super) async fn limit_memory(cluster: &Cluster, at: usize) {
     let node = cluster.node(at);
     node.set_reserved_tag(MEMORY_TAG, Some(MAX_MEMORY.to_string()));
     let is_known = || {
@@ -28,7 +28,7 @@ fn heavy(queue: &ReplicatedQueue<u32>, job: u32) -> crate::ReplicatedPush<u32> {
 }
 
 /// Pushes until the founders refuse, and returns the number of jobs and the reason.
-async fn fill(queue: &ReplicatedQueue<u32>, first: u32) -> (u32, String) {
+pub(super) async fn fill(queue: &ReplicatedQueue<u32>, first: u32) -> (u32, String) {
     for job in first..1000 {
         match heavy(queue, job).await {
             Ok(_) => {}

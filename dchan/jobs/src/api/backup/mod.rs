@@ -142,9 +142,9 @@ impl BackupSummary {
             match record {
                 Record::Queue(_) => self.queues += 1,
                 Record::Schedule(_) => self.schedules += 1,
-                Record::Job(..) => self.jobs += 1,
+                Record::Job(..) | Record::JobWithRole(..) => self.jobs += 1,
                 Record::Remembered(..) => self.remembered += 1,
-                Record::Part(_) => {}
+                Record::Part(_) | Record::Subscription { .. } | Record::Batch(..) => {}
             }
         }
     }

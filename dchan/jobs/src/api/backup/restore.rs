@@ -57,7 +57,12 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     }
     check_memory(&backup.replicated.node, memory).await?;
 
-    // Bounds need the latest format, which older founders refuse. So they come before all other changes.
+    // Topics, batches and bounds need format 3, which older founders refuse. So that begins before all other changes.
+    if file.additions.has_later_records
+        && let Some(queue) = file.records.keys().next()
+    {
+        client.submit(queue, Action::BeginFormat3).await?;
+    }
     let bounds = file
         .additions
         .bounds

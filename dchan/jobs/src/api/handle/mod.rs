@@ -18,7 +18,7 @@ pub use self::{
 };
 use crate::{
     JobEnd, JobState, JobStatus, PushOutcome, QueueChange, QueueError, QueueJob, ScheduleStatus,
-    Timing, client::Client, entry::Settings, node::replicated::Replicated,
+    SubscriptionStatus, Timing, client::Client, entry::Settings, node::replicated::Replicated,
 };
 
 /// One job queue for the whole cluster, which the founders (Raft voters) replicate on their disks.
@@ -96,8 +96,8 @@ impl<T> ReplicatedQueue<T> {
     ///
     /// This is not atomic: workers can begin the first jobs before the last are added.
     ///
-    /// **It is not safe to repeat**, because each call gives its jobs new ids. Code that can run twice, such as a handler,
-    /// should [`push`](Self::push) each job with its own [`id`](ReplicatedPush::id).
+    /// Each call gives its jobs new ids. Code that can run twice, such as a handler, must set [`ids`](PushAll::ids) and
+    /// [`remember`](PushAll::remember).
     ///
     /// # Errors
     ///
@@ -176,6 +176,17 @@ impl<T> ReplicatedQueue<T> {
         Ok(self.client().schedules(&self.name).await?)
     }
 
+    /// Removes the [subscription](crate::OpenJobs::subscribe) with exactly this pattern, and returns whether the queue had
+    /// it. The jobs of earlier events stay.
+    pub async fn unsubscribe(&self, pattern: &str) -> Result<bool, QueueError> {
+        Ok(self.client().unsubscribe(&self.name, pattern).await?)
+    }
+
+    /// Lists the subscriptions of the queue, in the order of their patterns.
+    pub async fn subscriptions(&self) -> Result<Vec<SubscriptionStatus>, QueueError> {
+        Ok(self.client().subscriptions(&self.name).await?)
+    }
+
     /// Waits until a job is over or has failed for good, and returns how it has ended.
     ///
     /// For a job that is gone, this returns at once. If more than 16 nodes wait, or this one for more than 500 jobs,
@@ -249,7 +260,7 @@ impl<T> ReplicatedQueue<T> {
 
     /// Makes a failed or delayed job ready immediately, and resets its attempt count.
     ///
-    /// Returns `false` if the queue has no failed or delayed job with this id.
+    /// Returns `false` if the queue has no failed or delayed job with this id, or if that waits for the end of a batch.
     pub async fn retry(&self, job: JobId) -> Result<bool, QueueError> {
         Ok(self.change(QueueChange::Retry(Some(job))).await? > 0)
     }

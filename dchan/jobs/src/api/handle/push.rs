@@ -15,10 +15,13 @@ use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
     base::wall_clock::delay_until,
     client::ClientError,
-    entry::{NewJob, Outcome, PushOptions, millis},
+    entry::{NewJob, Outcome, PushOptions, Role, millis},
     options::warnings,
-    protocol::PushExtras,
+    protocol::{FOLLOW_UP_OPTIONS, PushExtras},
 };
+
+/// The id of a follow-up is the child of its batch with this label, so a repeated push can name it even after it is gone.
+const FOLLOW_UP_LABEL: &str = "dchan.follow-up";
 
 /// A builder for one push, returned by [`ReplicatedQueue::push`]. Await it to add the job.
 #[must_use = "a job is added when this is awaited"]
@@ -32,6 +35,7 @@ pub struct ReplicatedPush<T> {
     headers: Headers,
     /// Whether the caller has replaced the random id.
     has_own_id: bool,
+    after_batch: Option<JobId>,
 }
 
 impl<T> ReplicatedPush<T> {
@@ -44,6 +48,7 @@ impl<T> ReplicatedPush<T> {
             extras: None,
             headers: Headers::default(),
             has_own_id: false,
+            after_batch: None,
         }
     }
 
@@ -157,6 +162,28 @@ impl<T> ReplicatedPush<T> {
         self.headers = headers;
         self
     }
+
+    /// Makes the job a member of a [`Batch`](crate::Batch), which begins with its first member.
+    ///
+    /// Members can be added until the batch ends, also after it is closed. After the end, the push fails with
+    /// [`PushError::Refused`]. A push that is [`Known`](PushOutcome::Known) joins nothing, and is not refused.
+    pub fn batch(mut self, batch: JobId) -> Self {
+        self.extras.get_or_insert_default().role = Some(Role::Member(batch));
+        self
+    }
+
+    /// Closes a [`Batch`](crate::Batch), and makes the job its follow-up.
+    ///
+    /// The job is delayed until the batch ends, which is when no member is waiting, delayed or running, whether or not some
+    /// have failed. A batch without members ends at once. A second follow-up is [`Known`](PushOutcome::Known), unless the
+    /// first was removed before the end. The bound of the queue does not refuse a follow-up.
+    ///
+    /// The push fails with [`PushError::Refused`] if it has an id, a unique key, a delay, an expiry or a batch.
+    #[doc(alias = "callback")]
+    pub fn after_batch(mut self, batch: JobId) -> Self {
+        self.after_batch = Some(batch);
+        self
+    }
 }
 
 /// Begins a push at once, and returns the future of its result. Small jobs are added in the order of these calls.
@@ -188,7 +215,7 @@ pub(super) fn begin<T: Serialize + 'static>(
         };
 
         let pushed = pushing.await;
-        span.end(pushed.as_ref().err().map(kind_of));
+        span.end(pushed.as_ref().err().map(ClientError::kind));
 
         match pushed {
             Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),
@@ -207,12 +234,33 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { queue, job, metadata, options, extras, headers, has_own_id } = self;
+        let Self {
+            queue,
+            job,
+            mut metadata,
+            options,
+            mut extras,
+            headers,
+            has_own_id,
+            after_batch,
+        } = self;
         Box::pin(async move {
             if metadata.remember > 0 && !has_own_id {
                 queue.client().warn(queue.name(), warnings::REMEMBERS_RANDOM_ID);
             }
             headers.check().map_err(PushError::Headers)?;
+
+            if let Some(batch) = after_batch {
+                let role = &mut extras.get_or_insert_default().role;
+                if has_own_id || role.is_some() {
+                    return Err(PushError::Refused { job, reason: FOLLOW_UP_OPTIONS.into() });
+                }
+                *role = Some(Role::FollowUp(batch));
+
+                // The batch remembers its follow-up. A remembered id would keep a removed one from being replaced.
+                metadata.id = batch.child(FOLLOW_UP_LABEL);
+                metadata.remember = 0;
+            }
 
             begin(&queue, job, metadata, options, extras, headers).await
         })
@@ -242,17 +290,5 @@ impl ClientError {
             Self::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
             Self::Unable(reason) | Self::Refused(reason) => PushError::Refused { job, reason },
         }
-    }
-}
-
-/// Returns the error kind that is recorded in spans.
-fn kind_of(error: &ClientError) -> &'static str {
-    match error {
-        ClientError::NoQuorum(_) => "NoQuorum",
-        ClientError::Unconfirmed(_) => "Unconfirmed",
-        ClientError::Full(_) => "Disk",
-        ClientError::AtBound(_) => "Full",
-        ClientError::TooLarge { .. } => "TooLarge",
-        ClientError::Unable(_) | ClientError::Refused(_) => "Refused",
     }
 }

@@ -9,16 +9,19 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{Headers, JobId};
+use dchan_core::{Headers, JobId, Namespace};
 use futures::{StreamExt, stream::FuturesOrdered};
 use serde::Serialize;
+use tracing::warn;
 
 use super::push;
 use crate::{
-    Priority, PushError, ReplicatedQueue,
+    Priority, PushError, PushOutcome, ReplicatedQueue,
     base::wall_clock::delay_until,
-    entry::{NewJob, PushOptions, millis},
+    entry::{NewJob, PushOptions, Role, millis},
+    options::warnings,
     protocol::{MAX_BUNDLE_COMMANDS, PushExtras},
+    targets,
 };
 
 /// The number of pushes in flight. One bundle is encoded while another is committed.
@@ -34,12 +37,15 @@ pub struct PushAll<T> {
     delay: Duration,
     options: PushOptions,
     extras: Option<Box<PushExtras>>,
+    /// The id from which those of the jobs are derived.
+    base: Option<JobId>,
+    remember: Duration,
 }
 
 /// The error returned when not all jobs of [`ReplicatedQueue::push_all`] were added. It accounts for each job.
 #[non_exhaustive]
 pub struct PushAllError<T> {
-    /// The ids of the jobs that were added.
+    /// The ids of the jobs that were added, or were [known](PushAll::ids).
     pub added: Vec<JobId>,
     /// The errors of the pushes that have failed, each with its job. There is at least one.
     pub errors: Vec<PushError<T>>,
@@ -49,7 +55,37 @@ pub struct PushAllError<T> {
 
 impl<T> PushAll<T> {
     pub(crate) fn new(queue: ReplicatedQueue<T>, jobs: VecDeque<T>) -> Self {
-        Self { queue, jobs, delay: Duration::ZERO, options: PushOptions::default(), extras: None }
+        Self {
+            queue,
+            jobs,
+            delay: Duration::ZERO,
+            options: PushOptions::default(),
+            extras: None,
+            base: None,
+            remember: Duration::ZERO,
+        }
+    }
+
+    /// Gives the job at position n, from 0, the id `base.child("n")`, with n in decimal.
+    ///
+    /// Together with [`remember`](Self::remember), this makes the push safe to repeat: it adds only the jobs that the queue
+    /// does not know. **Repeat the whole list, never its rest, and give each list its own base.** A job is otherwise taken
+    /// for the one that had its position before, and is not added. A warning counts the jobs that were known.
+    pub fn ids(mut self, base: JobId) -> Self {
+        self.base = Some(base);
+        self
+    }
+
+    /// Has the queue [remember](crate::ReplicatedPush::remember) each of the [`ids`](Self::ids) after its job is over.
+    pub fn remember(mut self, time: Duration) -> Self {
+        self.remember = time;
+        self
+    }
+
+    /// Makes the jobs members of a [batch](crate::ReplicatedPush::batch).
+    pub fn batch(mut self, batch: JobId) -> Self {
+        self.extras.get_or_insert_default().role = Some(Role::Member(batch));
+        self
     }
 
     /// [Delays](crate::ReplicatedPush::after) the jobs.
@@ -102,6 +138,12 @@ impl<T> PushAll<T> {
 
 impl<T: Serialize + Send + 'static> PushAll<T> {
     async fn run(mut self) -> Result<Vec<JobId>, PushAllError<T>> {
+        if !self.remember.is_zero() && self.base.is_none() {
+            self.queue.client().warn(self.queue.name(), warnings::REMEMBERS_RANDOM_ID);
+        }
+
+        let mut position = 0;
+        let mut known = 0;
         let mut added = Vec::new();
         let mut errors = Vec::new();
         let mut in_flight = FuturesOrdered::new();
@@ -111,8 +153,9 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
                 && in_flight.len() < MAX_IN_FLIGHT
                 && let Some(job) = self.jobs.pop_front()
             {
-                let id = JobId(fastrand::u128(..));
-                let metadata = NewJob { delay: millis(self.delay), ..NewJob::new(id) };
+                let metadata = self.metadata_at(position);
+                position += 1;
+
                 let options = self.options.clone();
                 let extras = self.extras.clone();
                 let pushing =
@@ -121,13 +164,40 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
             }
 
             match in_flight.next().await {
-                Some(Ok(outcome)) => added.push(outcome.id()),
+                Some(Ok(outcome)) => {
+                    known += usize::from(matches!(outcome, PushOutcome::Known { .. }));
+                    added.push(outcome.id());
+                }
                 Some(Err(error)) => errors.push(error),
-                None if errors.is_empty() => return Ok(added),
-                None => return Err(PushAllError { added, errors, unsent: self.jobs.into() }),
+                None => break,
             }
         }
+
+        if known > 0 {
+            warn_of_known(self.queue.name(), known, position);
+        }
+        if errors.is_empty() {
+            Ok(added)
+        } else {
+            Err(PushAllError { added, errors, unsent: self.jobs.into() })
+        }
     }
+
+    fn metadata_at(&self, position: usize) -> NewJob {
+        let id = match self.base {
+            Some(base) => base.child(&position.to_string()),
+            None => JobId(fastrand::u128(..)),
+        };
+        NewJob { delay: millis(self.delay), remember: millis(self.remember), ..NewJob::new(id) }
+    }
+}
+
+fn warn_of_known(queue: &Namespace, known: usize, pushed: usize) {
+    warn!(
+        target: targets::REPLICATED, %queue,
+        "{known} of {pushed} jobs were known, and are not added again. That is right for a repeat of the same list, but \
+         any other list needs its own base for `ids`"
+    );
 }
 
 impl<T: Serialize + Send + 'static> IntoFuture for PushAll<T> {

@@ -1,0 +1,106 @@
+//! The commands and queries for topics.
+
+use dchan_core::{
+    Headers, Namespace, StoredMessage,
+    internal::{Erased, QueueHost},
+};
+use tracing::warn;
+
+use super::{Client, ClientError};
+use crate::{
+    Published, SubscriptionStatus,
+    base::content,
+    entry::{Event, NewJob, Outcome},
+    options::topic::MAX_EVENT_LEN,
+    protocol::{Action, Answer, MAX_SUBSCRIBERS, Query},
+    state::MAX_SUBSCRIPTIONS,
+    targets,
+};
+
+const NO_SUBSCRIBER: &str = "an event has reached no queue, because none subscribes to its topic";
+
+impl Client {
+    /// Creates a queue unless it exists, and subscribes it to the topics that match a pattern.
+    pub async fn subscribe(
+        &self,
+        queue: &Namespace,
+        pattern: &str,
+        may_miss: bool,
+    ) -> Result<(), ClientError> {
+        let action = Action::Subscribe { pattern: pattern.into(), may_miss };
+        self.submit(queue, action).await.map(drop)
+    }
+
+    /// Removes a subscription, and returns whether there was one.
+    pub fn unsubscribe<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        pattern: &'a str,
+    ) -> Erased<'a, Result<bool, ClientError>> {
+        Erased::new(self.change_one(queue, Action::Unsubscribe(pattern.into())))
+    }
+
+    /// Returns the subscriptions of a queue, in the order of their patterns.
+    pub fn subscriptions<'a>(
+        &'a self,
+        queue: &'a Namespace,
+    ) -> Erased<'a, Result<Vec<SubscriptionStatus>, ClientError>> {
+        Erased::new(async move {
+            let mut all: Vec<SubscriptionStatus> = Vec::new();
+            // An empty page ends the list. The limit ends it even if the pages never do.
+            while all.len() <= MAX_SUBSCRIPTIONS {
+                let after = all.last().map(|last| last.pattern.as_str().into());
+                match self.query(Query::Subscriptions { queue: queue.clone(), after }).await? {
+                    Answer::Subscriptions(page) if page.is_empty() => break,
+                    Answer::Subscriptions(page) => all.extend(page),
+                    _ => return Err(ClientError::unexpected()),
+                }
+            }
+            Ok(all)
+        })
+    }
+
+    /// Adds the job of an event to each queue that subscribes to its topic.
+    pub(crate) fn publish<'a>(
+        &'a self,
+        topic: &'a Namespace,
+        event: Event,
+        headers: Headers,
+        message: StoredMessage,
+    ) -> Erased<'a, Result<Published, ClientError>> {
+        Erased::new(async move {
+            let id = event.id;
+            let size = (message.schema.len() + message.value.len()) as u64;
+            let limit = QueueHost(&self.node).max_message().min(MAX_EVENT_LEN as u64);
+            if size > limit {
+                return Err(ClientError::TooLarge { size, limit });
+            }
+            self.check_push(topic, &NewJob::from(&event), &event.options, size)?;
+
+            let content = content::encode(&headers, &message);
+            let published = match self
+                .submit(topic, Action::Publish { event, size, content })
+                .await?
+            {
+                Outcome::Published { added, known, missed } => {
+                    Published { id, added, known, missed }
+                }
+                Outcome::TooLarge { limit } => return Err(ClientError::TooLarge { size, limit }),
+                Outcome::TooManySubscribers => {
+                    return Err(ClientError::Refused(format!(
+                        "more than {MAX_SUBSCRIBERS} queues subscribe to the topic {:?}: unsubscribe some",
+                        topic.as_str()
+                    )));
+                }
+                _ => return Err(ClientError::unexpected()),
+            };
+
+            if published.queues() + published.missed() == 0
+                && let Some(held) = self.log.pass(NO_SUBSCRIBER)
+            {
+                warn!(target: targets::REPLICATED, %topic, suppressed = held.lines(), "{NO_SUBSCRIBER}");
+            }
+            Ok(published)
+        })
+    }
+}

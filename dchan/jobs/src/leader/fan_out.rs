@@ -1,0 +1,73 @@
+//! Finds the queues that get the events of one entry, and limits the jobs that these events add.
+//!
+//! The leader looks the subscribers up in the state before the entry. They are those of the publish's place in the log,
+//! because an entry takes no publish after a command that may change a subscription.
+
+use dchan_core::Namespace;
+
+use super::admission::Admission;
+use crate::{
+    entry::{Event, NewJob, Role, Subscriber, Subscribers},
+    protocol::{Action, MAX_SUBSCRIBERS},
+    state::{State, Usage, usage},
+};
+
+/// An entry takes no further publish once its events make so many jobs, or jobs of so many bytes.
+const MAX_JOBS: usize = 8192;
+const MAX_BYTES: usize = 8 << 20;
+
+/// The events of the entry that is being built.
+#[derive(Default)]
+pub(super) struct FanOut {
+    jobs: usize,
+    bytes: usize,
+    has_new_subscriptions: bool,
+}
+
+impl FanOut {
+    /// Returns whether a command must wait for a later entry.
+    pub(super) fn defers(&self, action: &Action) -> bool {
+        let is_closed =
+            self.has_new_subscriptions || self.jobs >= MAX_JOBS || self.bytes >= MAX_BYTES;
+        is_closed && matches!(action, Action::Publish { .. })
+    }
+
+    /// Notes a command that the entry takes.
+    pub(super) fn on_command(&mut self, action: &Action) {
+        self.has_new_subscriptions |= matches!(
+            action,
+            Action::Subscribe { .. }
+                | Action::Unsubscribe(_)
+                | Action::Delete
+                | Action::Restore(..)
+        );
+    }
+
+    /// Returns the queues for an event whose content has `len` bytes, or `None` if they are too many.
+    pub(super) fn route(
+        &mut self,
+        state: &State,
+        admission: &mut Admission<'_>,
+        topic: &Namespace,
+        event: &Event,
+        len: usize,
+    ) -> Option<Subscribers> {
+        let queues = state.subscriptions().subscribers(topic.as_str());
+        self.jobs += queues.len();
+        if queues.len() > MAX_SUBSCRIBERS {
+            return None;
+        }
+        self.bytes += queues.len() * len;
+
+        let role = Role::Event(topic.clone());
+        let memory = usage::of_push(&NewJob::from(event), &event.options) + usage::of_role(&role);
+        let each = Usage { memory, disk: len as u64 };
+
+        let mut subscribers = Subscribers::new();
+        for (queue, may_miss) in queues {
+            let has_room = admission.admit_event(queue, each);
+            subscribers.insert(queue, Subscriber { may_miss, has_room, lend: false });
+        }
+        Some(subscribers)
+    }
+}

@@ -1,0 +1,66 @@
+//! The names of topics, and the patterns to which queues subscribe. Both consist of *parts* between dots.
+
+use dchan_core::Namespace;
+
+/// The part of a pattern that stands for any one part.
+pub(crate) const ANY_PART: &str = "*";
+/// The last part of a pattern that stands for one or more parts.
+pub(crate) const ANY_REST: &str = ">";
+
+/// The maximum size of an encoded event, in bytes.
+pub const MAX_EVENT_LEN: usize = 256 << 10;
+
+/// Returns why a name cannot be that of a topic.
+pub fn check_topic(name: &str) -> Result<(), String> {
+    check_parts("topic", name)?;
+    if has_wildcard(name) {
+        return Err(format!("the topic {name:?} has `*` or `>`, which only patterns may have"));
+    }
+    Ok(())
+}
+
+/// Returns why a pattern is invalid.
+pub fn check_pattern(pattern: &str) -> Result<(), String> {
+    check_parts("pattern", pattern)?;
+
+    let mut parts = pattern.split('.').peekable();
+    while let Some(part) = parts.next() {
+        let is_last = parts.peek().is_none();
+        let is_valid = match part {
+            ANY_PART => true,
+            ANY_REST => is_last,
+            // This is a wildcard in AMQP and MQTT. Taken literally, it would miss all events in silence.
+            "#" => false,
+            _ => !has_wildcard(part),
+        };
+        if !is_valid {
+            return Err(format!(
+                "the pattern {pattern:?} has the part {part:?}: expected a name, `*` for one whole part, or a final `>` \
+                 for one or more"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks what topics and patterns have in common. `kind` says in the error which of them the text is.
+fn check_parts(kind: &str, text: &str) -> Result<(), String> {
+    let len = text.len();
+    if !(1..=Namespace::MAX).contains(&len) {
+        return Err(format!("the {kind} has {len} bytes: expected 1 to {}", Namespace::MAX));
+    }
+    // Commands get the topic in their environment, which cannot hold every character.
+    if text.contains(char::is_control) {
+        return Err(format!("the {kind} {text:?} has a control character"));
+    }
+    if text.split('.').any(str::is_empty) {
+        return Err(format!(
+            "the {kind} {text:?} has an empty part: expected names between dots, as in \"order.placed\""
+        ));
+    }
+    Ok(())
+}
+
+fn has_wildcard(text: &str) -> bool {
+    text.contains(ANY_PART) || text.contains(ANY_REST)
+}

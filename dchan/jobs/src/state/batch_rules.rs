@@ -1,0 +1,173 @@
+//! Keeps the [batches](super::batches) in step with their jobs while an entry is applied, and ends them.
+//!
+//! A job changes the counts of its batch when it is added, fails for good, is retried after that, or is removed. The
+//! [`Applier`] does each of these in one place, from which it calls this module.
+
+use dchan_core::JobId;
+
+use super::{
+    End, Job, Phase, State,
+    apply::{Applier, known},
+    batches::{Batch, FollowUp, Progress, Stage},
+};
+use crate::entry::{JobNumber, Outcome, Role};
+
+/// The number of batches that one entry resumes or forgets, so that none holds the state's lock for long.
+pub(crate) const MAX_BATCHES_AT_ONCE: usize = 10_000;
+
+/// Returns the outcome of a push whose batch does not take it, and `None` if the push goes on.
+pub(super) fn check_push(applier: &mut Applier<'_>, id: JobId, role: &Role) -> Option<Outcome> {
+    match *role {
+        Role::Member(batch) if applier.state.batches.get(batch)?.has_ended => {
+            Some(Outcome::BatchEnded)
+        }
+        Role::FollowUp(batch) => match living_follow_up(applier, batch) {
+            FollowUp::Missing => None,
+            FollowUp::Stored(number) => applier.state.jobs.get(number).map(known),
+            FollowUp::Over => Some(Outcome::Known { id, state: None }),
+        },
+        Role::Member(_) | Role::Event(_) => None,
+    }
+}
+
+/// Enters a new job into its batch, which begins if it has not. A follow-up closes the batch, and waits for its end.
+pub(super) fn on_added(state: &mut State, number: JobNumber, job: &mut Job) {
+    let State { batches, now, .. } = state;
+    match job.role() {
+        Some(&Role::Member(id)) => {
+            batches.insert(id, Batch::new(job.queue, *now));
+            batches.update(id, *now, |batch| batch.add(number, job.phase.into()));
+        }
+        Some(&Role::FollowUp(id)) => {
+            batches.insert(id, Batch::new(job.queue, *now));
+            batches.update(id, *now, |batch| {
+                batch.is_closed = true;
+                batch.follow_up = FollowUp::Stored(number);
+                if !batch.has_ended {
+                    job.wait_for_batch();
+                }
+            });
+        }
+        Some(Role::Event(_)) | None => {}
+    }
+}
+
+/// Counts a job that is about to fail for good, or to be retried. It must still have its old phase.
+pub(super) fn before_change(state: &mut State, number: JobNumber, to: Progress) {
+    if let Some(job) = state.jobs.get(number)
+        && let Some(&Role::Member(id)) = job.role()
+    {
+        state
+            .batches
+            .update(id, state.now, |batch| batch.count(number, job.phase.into(), to));
+    }
+}
+
+/// Counts a job that has left its queue.
+pub(super) fn on_removed(state: &mut State, number: JobNumber, job: &Job, end: End) {
+    match job.role() {
+        Some(&Role::Member(id)) => {
+            // A failed member that is discarded stays failed. But a worker that was considered lost can complete it.
+            let to = match end {
+                End::Done => Progress::Done,
+                _ if job.phase == Phase::Failed => Progress::Failed,
+                End::Cancelled | End::Expired => Progress::Removed,
+            };
+            state
+                .batches
+                .update(id, state.now, |batch| batch.count(number, job.phase.into(), to));
+        }
+        Some(&Role::FollowUp(id)) => {
+            let left = match job.awaited_batch() {
+                Some(_) => FollowUp::Missing,
+                None => FollowUp::Over,
+            };
+            state.batches.update(id, state.now, |batch| batch.follow_up = left);
+        }
+        Some(Role::Event(_)) | None => {}
+    }
+}
+
+/// Ends the batches that are complete, and forgets the old ones. This comes last in an entry, so that a batch does not end
+/// between the removal of a member and the addition of its replacement.
+pub(super) fn conclude(applier: &mut Applier<'_>) {
+    let now = applier.state.now;
+
+    for _ in 0..MAX_BATCHES_AT_ONCE {
+        let Some(id) = next_to_resume(applier.state) else {
+            break;
+        };
+        applier.state.batches.update(id, now, |batch| batch.is_restored = false);
+    }
+
+    while let Some(id) = applier.state.batches.first_in(Stage::Complete) {
+        end(applier, id);
+    }
+
+    for _ in 0..MAX_BATCHES_AT_ONCE {
+        match applier.state.batches.first_expiry() {
+            Some((expires, id)) if expires <= now => applier.state.batches.remove(id),
+            _ => break,
+        }
+    }
+}
+
+/// Returns a restored batch that may go on. Its members can be in any queue, so it waits until all are resumed.
+pub(super) fn next_to_resume(state: &State) -> Option<JobId> {
+    if !state.restores.is_empty() {
+        return None;
+    }
+    state.batches.first_in(Stage::Restored)
+}
+
+fn end(applier: &mut Applier<'_>, id: JobId) {
+    let follow_up = living_follow_up(applier, id);
+    applier.state.batches.update(id, applier.state.now, Batch::end);
+
+    // A batch ends a second time if a restore has brought members back. Its follow-up may have begun by then.
+    if let FollowUp::Stored(number) = follow_up
+        && let Some(job) = applier.state.jobs.get(number)
+        && job.awaited_batch().is_some()
+    {
+        applier.end_delay(job.queue, number);
+    }
+}
+
+/// Returns the follow-up of a batch. If that was cancelled with its group, it is swept first.
+pub(super) fn living_follow_up(applier: &mut Applier<'_>, id: JobId) -> FollowUp {
+    if let FollowUp::Stored(number) = follow_up_of(applier.state, id)
+        && applier.state.jobs.is_dead(number)
+    {
+        applier.finish(number, End::Cancelled);
+    }
+    follow_up_of(applier.state, id)
+}
+
+fn follow_up_of(state: &State, id: JobId) -> FollowUp {
+    state.batches.get(id).map_or(FollowUp::Missing, |batch| batch.follow_up)
+}
+
+/// Forgets a batch, unless a job depends on it.
+pub(super) fn forget(state: &mut State, id: JobId) -> Outcome {
+    match state.batches.get(id).map(Batch::stage) {
+        None => Outcome::OK,
+        Some(Stage::Idle | Stage::Ended) => {
+            state.batches.remove(id);
+            Outcome::Changed { jobs: 1, rest: None }
+        }
+        Some(_) => Outcome::BatchInUse,
+    }
+}
+
+/// Forgets some of the batches that have ended and lost their follow-ups, or are abandoned. The outcome counts them.
+pub(super) fn forget_unused(state: &mut State) -> Outcome {
+    let ended = state.batches.in_stage(Stage::Ended);
+    let abandoned = state.batches.idle().take_while(|(_, batch)| batch.is_abandoned(state.now));
+    let unused: Vec<_> =
+        ended.chain(abandoned).take(MAX_BATCHES_AT_ONCE).map(|(id, _)| id).collect();
+
+    for id in &unused {
+        state.batches.remove(*id);
+    }
+    Outcome::Changed { jobs: unused.len() as u32, rest: None }
+}

@@ -1,0 +1,284 @@
+//! The batches of all queues, with their counts.
+//!
+//! A batch has no list of its *members*. Each member names its batch in its [role](crate::entry::Role), and the batch
+//! counts each change of the member's [`Progress`]. The *follow-up* is the one job that waits for the batch's end.
+
+use std::collections::BTreeSet;
+
+use dchan_core::JobId;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Phase, QueueNumber,
+    usage::{self, Usage, Usages},
+};
+use crate::{
+    BatchCounts,
+    entry::{JobNumber, Millis},
+};
+
+/// How long a batch stays after its end.
+const KEEP_ENDED: Millis = 7 * 24 * 3_600_000;
+/// A batch is *abandoned* once it has been open without unfinished members for this long.
+const ABANDONED_AFTER: Millis = 3_600_000;
+
+#[derive(Default)]
+pub(crate) struct Batches {
+    /// The map is copy-on-write, so a checkpoint can clone it at no cost.
+    all: OrdMap<JobId, Batch>,
+    /// The batches by their stage, and within that by [`Batch::since`].
+    stages: BTreeSet<(Stage, Millis, JobId)>,
+    pub(super) usages: Usages,
+    /// The number of batches that have not ended.
+    unfinished: usize,
+    /// Counts the batches that this process has added or removed. It tells how far a copy of `all` has drifted away.
+    pub(super) turnover: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    /// The queue of its first job, whose memory it counts towards. That queue may be deleted by now.
+    pub(crate) home: QueueNumber,
+    /// When it has ended, or else when it has entered its present stage.
+    pub(crate) since: Millis,
+    /// The number of all members. Those that the next three counts leave over were removed.
+    pub(super) total: u64,
+    pub(super) unfinished: u64,
+    pub(super) done: u64,
+    pub(super) failed: u64,
+    /// Only members from this number on are counted. Failed members outlive the end of their batch, and must change
+    /// neither its counts nor those of a later batch with the same id.
+    pub(super) first_member: JobNumber,
+    pub(super) follow_up: FollowUp,
+    pub(super) is_closed: bool,
+    pub(super) has_ended: bool,
+    /// A restore may still bring members, so the batch must not end.
+    pub(super) is_restored: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum FollowUp {
+    /// The batch has had none, or one that was removed before the end.
+    Missing,
+    Stored(JobNumber),
+    /// It has left its queue after the end.
+    Over,
+}
+
+/// What a member counts as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Unfinished,
+    Done,
+    Failed,
+    Removed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// It waits until all restored queues are resumed.
+    Restored,
+    /// It has unfinished members.
+    Active,
+    /// It is open, and has no unfinished members.
+    Idle,
+    /// It is closed, has no unfinished members, and ends with the entry that is being applied.
+    Complete,
+    /// It has ended, and stays for its follow-up.
+    Followed,
+    /// It has ended, and stays only for its counts.
+    Ended,
+}
+
+impl Batches {
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Returns the number of batches that have not ended.
+    pub(crate) fn unfinished(&self) -> usize {
+        self.unfinished
+    }
+
+    pub(crate) fn get(&self, id: JobId) -> Option<&Batch> {
+        self.all.get(&id)
+    }
+
+    /// Iterates over the batches that have unfinished members, the oldest first.
+    pub(crate) fn active(&self) -> impl Iterator<Item = (JobId, &Batch)> {
+        self.in_stage(Stage::Active)
+    }
+
+    /// Iterates over the open batches without unfinished members, the oldest first.
+    pub(crate) fn idle(&self) -> impl Iterator<Item = (JobId, &Batch)> {
+        self.in_stage(Stage::Idle)
+    }
+
+    /// Iterates over the batches that wait until all restored queues are resumed.
+    pub(crate) fn restored(&self) -> impl Iterator<Item = (JobId, &Batch)> {
+        self.in_stage(Stage::Restored)
+    }
+
+    pub(super) fn in_stage(&self, stage: Stage) -> impl Iterator<Item = (JobId, &Batch)> {
+        self.stages
+            .range((stage, 0, JobId(0))..=(stage, Millis::MAX, JobId(u128::MAX)))
+            .filter_map(|(_, _, id)| Some((*id, self.get(*id)?)))
+    }
+
+    pub(super) fn first_in(&self, stage: Stage) -> Option<JobId> {
+        self.in_stage(stage).next().map(|(id, _)| id)
+    }
+
+    /// Returns the batch that is forgotten next, and when.
+    pub(super) fn first_expiry(&self) -> Option<(Millis, JobId)> {
+        let (id, batch) = self.in_stage(Stage::Ended).next()?;
+        Some((batch.since.saturating_add(KEEP_ENDED), id))
+    }
+
+    pub(super) fn all(&self) -> &OrdMap<JobId, Batch> {
+        &self.all
+    }
+
+    /// Adds a batch, unless there is one with this id.
+    pub(super) fn insert(&mut self, id: JobId, batch: Batch) {
+        if self.all.contains_key(&id) {
+            return;
+        }
+
+        self.stages.insert((batch.stage(), batch.since, id));
+        self.usages.add(batch.home, Usage::memory(usage::BATCH));
+        self.turnover += 1;
+        self.unfinished += usize::from(!batch.has_ended);
+        self.all.insert(id, batch);
+    }
+
+    pub(super) fn update(&mut self, id: JobId, now: Millis, change: impl FnOnce(&mut Batch)) {
+        let Some(batch) = self.all.get_mut(&id) else {
+            return;
+        };
+        let old_stage = batch.stage();
+        let had_ended = batch.has_ended;
+
+        change(batch);
+        if batch.stage() == old_stage {
+            return;
+        }
+
+        self.unfinished += usize::from(had_ended);
+        self.unfinished -= usize::from(batch.has_ended);
+
+        self.stages.remove(&(old_stage, batch.since, id));
+        if !had_ended {
+            batch.since = now;
+        }
+        self.stages.insert((batch.stage(), batch.since, id));
+    }
+
+    pub(super) fn remove(&mut self, id: JobId) {
+        if let Some(batch) = self.all.remove(&id) {
+            self.stages.remove(&(batch.stage(), batch.since, id));
+            self.usages.subtract(batch.home, Usage::memory(usage::BATCH));
+            self.unfinished -= usize::from(!batch.has_ended);
+            self.turnover += 1;
+        }
+    }
+}
+
+impl Batch {
+    /// Returns an open batch without members.
+    pub(super) fn new(home: QueueNumber, now: Millis) -> Self {
+        Self {
+            home,
+            since: now,
+            total: 0,
+            unfinished: 0,
+            done: 0,
+            failed: 0,
+            first_member: JobNumber::MAX,
+            follow_up: FollowUp::Missing,
+            is_closed: false,
+            has_ended: false,
+            is_restored: false,
+        }
+    }
+
+    pub(crate) fn counts(&self) -> BatchCounts {
+        let Self { total, done, failed, is_closed, has_ended, .. } = *self;
+        let removed = total
+            .saturating_sub(self.unfinished)
+            .saturating_sub(done)
+            .saturating_sub(failed);
+        BatchCounts { total, done, failed, removed, is_closed, has_ended }
+    }
+
+    pub(crate) fn is_abandoned(&self, now: Millis) -> bool {
+        self.stage() == Stage::Idle && now.saturating_sub(self.since) >= ABANDONED_AFTER
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        if self.has_ended {
+            return match self.follow_up {
+                FollowUp::Stored(_) => Stage::Followed,
+                FollowUp::Missing | FollowUp::Over => Stage::Ended,
+            };
+        }
+
+        if self.is_restored {
+            Stage::Restored
+        } else if self.unfinished > 0 {
+            Stage::Active
+        } else if self.is_closed {
+            Stage::Complete
+        } else {
+            Stage::Idle
+        }
+    }
+
+    /// Counts a new member.
+    pub(super) fn add(&mut self, member: JobNumber, progress: Progress) {
+        self.first_member = self.first_member.min(member);
+
+        // What only the total counts is removed, so the member starts from there.
+        self.total = self.total.saturating_add(1);
+        self.count(member, Progress::Removed, progress);
+    }
+
+    /// Moves a member from one count to another.
+    pub(super) fn count(&mut self, member: JobNumber, from: Progress, to: Progress) {
+        if member < self.first_member {
+            return;
+        }
+
+        if let Some(count) = self.count_of(from) {
+            *count = count.saturating_sub(1);
+        }
+        if let Some(count) = self.count_of(to) {
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Ends the batch, which fixes its counts.
+    pub(super) fn end(&mut self) {
+        self.has_ended = true;
+        self.first_member = JobNumber::MAX;
+    }
+
+    fn count_of(&mut self, progress: Progress) -> Option<&mut u64> {
+        match progress {
+            Progress::Unfinished => Some(&mut self.unfinished),
+            Progress::Done => Some(&mut self.done),
+            Progress::Failed => Some(&mut self.failed),
+            Progress::Removed => None,
+        }
+    }
+}
+
+impl From<Phase> for Progress {
+    fn from(phase: Phase) -> Self {
+        match phase {
+            Phase::Waiting | Phase::Delayed | Phase::Lent => Self::Unfinished,
+            Phase::Failed => Self::Failed,
+        }
+    }
+}

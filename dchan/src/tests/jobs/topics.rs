@@ -1,0 +1,149 @@
+//! Events for several queues.
+
+use dchan_core::{JobId, Namespace};
+use futures::future::{join_all, try_join_all};
+
+use super::*;
+use crate::{JobState, OpenQueueError, PushError, Topic};
+
+async fn subscribe(node: &Node, queue: &str, pattern: &str) -> ReplicatedQueue<u32> {
+    node.jobs(queue).subscribe(pattern).await.unwrap()
+}
+
+async fn topic(node: &Node, name: &str) -> Topic<u32> {
+    node.topic(name).await.unwrap()
+}
+
+async fn waiting(queue: &ReplicatedQueue<u32>) -> Vec<JobId> {
+    let jobs = queue.jobs(JobState::Waiting, None, 1000).await.unwrap();
+    jobs.iter().map(|job| job.id).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_reaches_each_matching_queue_once() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    assert_eq!(topic(&node, "a").await.publish(0).await.unwrap().queues(), 0);
+
+    let cases = [
+        ("a", vec!["a"]),
+        ("*", vec!["a"]),
+        ("a.*", vec!["a.b"]),
+        ("*.b", vec!["a.b", "ab.b"]),
+        ("a.>", vec!["a.b", "a.b.c"]),
+        ("*.*.>", vec!["a.b.c"]),
+        ("a.b a.* >", vec!["a", "a.b", "ab.b", "a.b.c"]),
+    ];
+    for (queue, (patterns, _)) in cases.iter().enumerate() {
+        for pattern in patterns.split(' ') {
+            subscribe(&node, &queue.to_string(), pattern).await;
+        }
+    }
+    for name in ["a", "a.b", "ab.b", "a.b.c"] {
+        topic(&node, name).await.publish(1).id(JobId(7)).await.unwrap();
+    }
+    for (queue, (patterns, topics)) in cases.iter().enumerate() {
+        let expected: Vec<_> = topics.iter().map(|topic| JobId(7).child(topic)).collect();
+        assert_eq!(
+            waiting(&node.jobs(&queue.to_string()).await.unwrap()).await,
+            expected,
+            "{patterns}"
+        );
+    }
+
+    // Of the three subscribers of "a", one unsubscribes and one is deleted. A repeat serves only the new one.
+    assert!(node.jobs::<u32>("0").await.unwrap().unsubscribe("a").await.unwrap());
+    node.replicated().client().delete(&Namespace::new("1").unwrap()).await.unwrap();
+    subscribe(&node, "late", "a").await;
+    let repeat = topic(&node, "a").await.publish(1).id(JobId(7)).await.unwrap();
+    assert_eq!((repeat.queues(), repeat.known()), (2, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_subscriber_refuses_the_event_for_all_unless_it_may_miss() {
+    let (cluster, large) = start().await;
+    let node = cluster.node(CLIENT);
+    let open = subscribe(&node, "open", "t").await;
+    let bounded = node.jobs::<u32>("bounded").at_most(1).subscribe("t").await.unwrap();
+    let topic = topic(&node, "t").await;
+    topic.publish(1).id(JobId(1)).await.unwrap();
+
+    let error = topic.publish(2).await.unwrap_err();
+    assert!(
+        matches!(&error, PushError::Full { reason, .. } if reason.contains("\"bounded\"")),
+        "{error}"
+    );
+    assert_eq!(topic.publish(1).id(JobId(1)).await.unwrap().known(), 2);
+    assert_eq!(waiting(&open).await.len(), 1);
+
+    node.jobs::<u32>("bounded").subscribe("t").may_miss().await.unwrap();
+    let published = topic.publish(3).await.unwrap();
+    assert_eq!((published.queues(), published.missed()), (1, 1));
+
+    subscribe(&node, "q", "t").await;
+    overload::limit_memory(&cluster, 0).await;
+    overload::fill(&large, 0).await;
+    subscribe(&node, "q", "t").await;
+    let error = topic.publish(4).await.unwrap_err();
+    assert!(
+        matches!(&error, PushError::Disk { reason, .. } if reason.contains("subscriber \"q\"")),
+        "{error}"
+    );
+    assert_eq!(waiting(&open).await.len(), 2);
+    assert_eq!(bounded.subscriptions().await.unwrap()[0].missed, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_of_one_bundle_keep_their_order_around_changes_of_subscriptions() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    let first = subscribe(&node, "first", "t").await;
+    let second = node.jobs("second").await.unwrap();
+    let topic = topic(&node, "t").await;
+    let publish = async |id| topic.publish(0).id(JobId(id)).await.unwrap().id();
+
+    let (one, subscribed, two, unsubscribed, three, pushed) = tokio::join!(
+        biased;
+        publish(1),
+        node.replicated().client().subscribe(second.name(), "t", false),
+        publish(2),
+        first.unsubscribe("t"),
+        publish(3),
+        second.push(0).into_future(),
+    );
+    assert_eq!((subscribed, unsubscribed), (Ok(()), Ok(true)));
+    assert_eq!(waiting(&first).await, [one, two]);
+    assert_eq!(waiting(&second).await, [two, three, pushed.unwrap().id()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_exceeds_a_limit_is_refused_and_adds_nothing() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    for pattern in ["", "a..b", "a.", "a*", ">.a", "a.#", "a\r", &"a".repeat(256)] {
+        let opened = node.jobs::<u32>("bad").subscribe("t").subscribe(pattern).await;
+        assert!(matches!(opened, Err(OpenQueueError::Limit(_))), "{pattern:?}");
+    }
+    assert!(node.jobs::<u32>("bad").may_miss().subscribe("t").await.is_err());
+    assert!(node.topic::<u32>("a.*").await.is_err());
+    assert_eq!(node.replicated().client().queues().await.unwrap().len(), 1);
+
+    // These events make more jobs than one entry takes.
+    let names: Vec<_> = (0..256).map(|queue| queue.to_string()).collect();
+    let queues = join_all(names.iter().map(|name| subscribe(&node, name, "t"))).await;
+    let topic = node.topic::<String>("t").await.unwrap();
+    let publishes = (0..3).map(|_| topic.publish("x".repeat(20_000)).into_future());
+    let published = try_join_all(publishes).await.unwrap();
+
+    let large = topic.publish("x".repeat(256 << 10)).await;
+    assert!(matches!(large, Err(PushError::TooLarge { limit: 262_144, .. })));
+    subscribe(&node, "another", "*").await;
+    let error = topic.publish("x".into()).await.unwrap_err();
+    assert!(
+        matches!(&error, PushError::Refused { reason, .. } if reason.contains("256 queues")),
+        "{error}"
+    );
+
+    let ids: Vec<_> = published.iter().map(|event| event.id()).collect();
+    assert_eq!(waiting(&queues[255]).await, ids);
+}
