@@ -42,7 +42,7 @@ impl Builder {
     /// | `/ready/replica` | Like `/ready`, but a founder also waits until its replica of the queues has caught up. |
     /// | `/metrics` | The [metrics](dchan_core::Node::metrics) in the Prometheus format, at most one second old. |
     /// | `/` | A page that shows the state of the cluster and can modify its queues. |
-    /// | `/queues/…`, `/channels/…`, `/calls/…`, `/openapi.json` | The API, which needs a [token](Self::http_token). |
+    /// | `/queues/…`, `/topics/…`, `/batches/…`, `/channels/…`, `/calls/…`, `/openapi.json` | The API, which needs a [token](Self::http_token). |
     ///
     /// The probes and metrics require no certificate on any address. On a loopback address, the page is open to every
     /// program on the machine. On other addresses, it requires `https` and, like a node, a client certificate from the

@@ -1,6 +1,7 @@
-//! Listed jobs as JSON. Fields are never renamed or removed, as programs read them.
+//! Listed jobs and batches as JSON. Fields are never renamed or removed, as programs read them.
 
-use dchan_jobs::{JobState, QueueJob};
+use dchan_core::JobId;
+use dchan_jobs::{BatchCounts, JobState, QueueJob};
 use serde_json::{Value, json};
 
 pub(super) fn describe(job: &QueueJob) -> Value {
@@ -15,6 +16,23 @@ pub(super) fn describe(job: &QueueJob) -> Value {
         "group": job.group,
         "unique": job.unique,
         "reason": job.reason,
+        "topic": job.topic,
+        "batch": job.batch.map(|id| id.to_string()),
+        "after_batch": job.after_batch.map(|id| id.to_string()),
+    })
+}
+
+/// Describes a batch, for the API and the command line.
+pub fn describe_batch(id: JobId, counts: &BatchCounts) -> Value {
+    json!({
+        "id": id.to_string(),
+        "total": counts.total,
+        "done": counts.done,
+        "failed": counts.failed,
+        "removed": counts.removed,
+        "unfinished": counts.unfinished(),
+        "closed": counts.is_closed,
+        "ended": counts.has_ended,
     })
 }
 

@@ -20,6 +20,8 @@ mod socket;
 mod token;
 
 pub use self::dashboard::{Dashboard, DashboardBody};
+#[cfg(feature = "queue")]
+pub use self::job_json::describe_batch;
 pub(crate) use self::{
     api::Backend,
     server::Server,

@@ -16,5 +16,7 @@ pub use dchan_local_queue::internal::other_owner;
 pub use self::queues::{
     copies, find_job, has_replicated_queues, import, own_queues, queue_client, read_job, unopened,
 };
+#[cfg(all(feature = "http", feature = "queue"))]
+pub use crate::http::describe_batch;
 #[cfg(feature = "http")]
 pub use crate::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};

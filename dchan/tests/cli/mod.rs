@@ -59,6 +59,8 @@ mod secure;
 mod stopping;
 mod timeouts;
 mod top;
+#[cfg(unix)]
+mod topics_and_batches;
 mod usage;
 mod version;
 mod votes;

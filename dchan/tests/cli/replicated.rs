@@ -48,7 +48,7 @@ pub(super) fn each(array: &Value, field: &str) -> Value {
     array.as_array().unwrap().iter().map(|one| one[field].clone()).collect()
 }
 
-fn three() -> (Cluster, [Process; 3]) {
+pub(super) fn three() -> (Cluster, [Process; 3]) {
     let cluster = Cluster::of::<3>();
     let nodes = [0, 1, 2].map(|at| cluster.node(at)).map(Process::ready);
     (cluster, nodes)
@@ -67,7 +67,7 @@ pub(super) fn work(cluster: &Cluster, args: &[&str], stdout: Stdio) -> Process {
     cluster.spawn_with(command.args(args), Stdio::null(), stdout).ready()
 }
 
-fn leader(cluster: &Cluster) -> usize {
+pub(super) fn leader(cluster: &Cluster) -> usize {
     let queues = json(cluster, "jobs --json");
     cluster.founders.iter().position(|addr| queues[0]["addr"] == *addr).unwrap()
 }

@@ -67,6 +67,7 @@ fn help_tells_of_commands_options_and_exit_codes() {
 /// None of these gets as far as to look for a cluster.
 #[test]
 fn wrong_usage_is_named() {
+    const ID: &str = "00000000000000000000000000000007";
     let many: Vec<_> = (1..=16).map(|port| format!("127.0.0.1:{port}")).collect();
     for (args, said) in [
         (&["recv"][..], "<NAME>"),
@@ -79,6 +80,16 @@ fn wrong_usage_is_named() {
         (&["node", "--cluster", "", "--peers", "127.0.0.1:1"], "--cluster"),
         (&["node", "--round-trip", "100"], "--round-trip"),
         (&["push", "q", "--unique", &"k".repeat(4097)], "--unique"),
+        (&["push", "q", "--batch", ID, "--copies", "1"], "--copies"),
+        (&["push", "q", "--ids", ID, "--id", ID], "--ids"),
+        (&["push", "q", "--after-batch", ID, "--after", "1s"], "--after <TIME>"),
+        (&["push", "q", "--after-batch", ID], "the input has none"),
+        (&["publish", "order.*"], "<TOPIC>"),
+        (&["publish", "t", "--remember", "1h"], "--ids"),
+        (&["jobs", "q", "--subscribe", "a.>.b"], "--subscribe"),
+        (&["jobs", "q", "--unsubscribe", "a", "--may-miss"], "needs --subscribe"),
+        (&["batch", "--forget"], "<ID>"),
+        (&["batch", ID, "--forget-all"], "--forget-all"),
         (&["node", "--listen", "0.0.0.0:0", "--insecure"], "--advertise is missing"),
         (&["node", "--listen", "127.0.0.1:0", "--peers", &many.join(",")], "--peers is 16"),
         (

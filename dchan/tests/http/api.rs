@@ -534,6 +534,64 @@ async fn a_schedule_is_listed_paused_run_and_resumed() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_is_published_once_or_refused_with_the_reason() {
+    const PUBLISH: &str = "POST /topics/order.placed";
+    let served = Served::start().await;
+    assert_refused(parsed(&served.ask(PUBLISH, &[JSON], "1")), 401, "Authorization");
+    let (status, unrouted) = served.json(PUBLISH, "1");
+    assert_eq!(status, 200);
+    assert!(unrouted["warning"].as_str().unwrap().contains("no queue subscribes"));
+
+    let stock = served
+        .node
+        .jobs::<Order>("stock")
+        .subscribe("order.*")
+        .at_most(1)
+        .await
+        .unwrap();
+    let body = json!(order()).to_string();
+    for (status, known) in [(201, 0), (200, 1)] {
+        let answer = served.ask(PUBLISH, &[BEARER, JSON, "idempotency-key: a"], &body);
+        let id = stock.jobs(dchan::JobState::Waiting, None, 1).await.unwrap()[0].id;
+        let expected = json!({"id": id.to_string(), "queues": 1, "known": known, "missed": 0});
+        assert_eq!(parsed(&answer), (status, expected));
+        assert_eq!(answer.header("dchan-warning"), None);
+        assert_eq!(stock.read(id).await.unwrap(), Some(order()));
+    }
+
+    assert_refused(served.json(PUBLISH, "1"), 503, "stock");
+    assert_refused(served.json(PUBLISH, &json!("x".repeat(300_000)).to_string()), 413, "262144");
+    assert_refused(served.json("POST /topics/order..placed", "1"), 400, "empty");
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_is_filled_closed_and_counted() {
+    let served = Served::start().await;
+    let id = dchan::JobId(7).to_string();
+    let count = format!("GET /batches/{id}");
+    assert_refused(parsed(&served.ask(&count, &[], "")), 401, "Authorization");
+    assert_refused(served.json(&count, ""), 404, "no such batch");
+
+    let join = format!("POST /queues/rows/jobs?batch={id}");
+    let (_, member) = served.json(&join, "1");
+    let close = format!("POST /queues/mails/jobs?after-batch={id}");
+    for status in [201, 200] {
+        assert_eq!(served.ask(&close, &[BEARER, JSON, "idempotency-key: a"], "1").status, status);
+    }
+    assert_eq!(served.json(&count, "").1["ended"], false);
+
+    let cancel = format!("DELETE /queues/rows/jobs/{}", member["id"].as_str().unwrap());
+    assert_eq!(served.json(&cancel, "").0, 200);
+    let expected = json!({
+        "id": id, "total": 1, "done": 0, "failed": 0, "removed": 1, "unfinished": 0, "closed": true, "ended": true,
+    });
+    assert_eq!(served.json(&count, ""), (200, expected));
+    assert_refused(served.json(&join, "1"), 422, "ended");
+    served.node.shutdown().await.unwrap();
+}
+
 /// The refusal of a method or a parameter lists those that exist. A test beside the routes compares the paths.
 #[tokio::test(flavor = "multi_thread")]
 async fn openapi_json_has_exactly_the_methods_and_parameters_that_exist() {

@@ -4,14 +4,17 @@
 
 mod addr;
 mod backup;
+mod batch;
 mod call;
 mod capacity;
 mod forms;
 mod founders;
 mod help;
+mod input;
 mod limit;
 mod node;
 mod path;
+mod publish;
 mod queue;
 mod schedule;
 #[cfg(unix)]
@@ -34,12 +37,15 @@ use self::timeout::TimeoutArgs;
 pub(crate) use self::{addr::trimmed, serve::ServeArgs, work::WorkArgs};
 pub(crate) use self::{
     backup::{BackupArgs, RestoreArgs},
+    batch::BatchArgs,
     call::CallArgs,
     capacity::CAPACITY,
     forms::FormArgs,
     founders::FoundersArgs,
+    input::InputArgs,
     node::{DEFAULT_CLUSTER, NodeArgs, cluster_name},
     path::{path, resolve as resolve_path},
+    publish::PublishArgs,
     queue::{
         Cancelled, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, ShownState, WhichJobs,
         short_name,
@@ -82,6 +88,18 @@ pub(crate) enum Command {
     /// lines that were read but not pushed.
     #[command(after_help = help::PUSH, override_usage = "dchan push <NAME> [OPTIONS]")]
     Push(PushArgs),
+    /// Publish each line of stdin as an event, which becomes a job in each queue that subscribes to its topic
+    ///
+    /// An event reaches all subscribed queues or none, and is not kept for later subscribers. It may have 256 KiB. The
+    /// last line on stderr is a summary:
+    ///
+    /// published=N known=N returned=N unrouted=N missed=N
+    ///
+    /// `known` counts events whose id all subscribers had already, and `returned` lines that were read but not published.
+    /// `unrouted` counts the published events that had no subscriber, and `missed` the jobs that full queues with
+    /// --may-miss did not get.
+    #[command(after_help = help::PUBLISH, override_usage = "dchan publish <TOPIC> [OPTIONS]")]
+    Publish(PublishArgs),
     /// Run a worker that executes a command for each job of a channel or queue
     ///
     /// The command receives the job unchanged on stdin, and in place of `{}` in its arguments. Typed values from Rust
@@ -91,9 +109,16 @@ pub(crate) enum Command {
     #[cfg(unix)]
     #[command(after_help = help::WORK, override_usage = "dchan work <NAME> [OPTIONS] -- <COMMAND>...")]
     Work(WorkArgs),
-    /// List queues and their jobs, retry, cancel or export jobs, and pause, limit, replicate or delete a queue
+    /// List queues and their jobs, retry, cancel or export jobs, and pause, limit, subscribe, replicate or delete a queue
     #[command(after_help = help::JOBS, override_usage = "dchan jobs [NAME] [ID] [OPTIONS]")]
     Jobs(JobsArgs),
+    /// Show the progress of a batch of jobs, wait for its end, or forget it
+    ///
+    /// `dchan push --batch` adds members, and `dchan push --after-batch` closes the batch. It ends when it is closed and
+    /// no member is waiting, delayed or running, and is kept for 7 days after that. `removed` counts the members that were
+    /// cancelled, discarded, replaced or expired.
+    #[command(after_help = help::BATCH, override_usage = "dchan batch <ID | --forget-all> [OPTIONS]")]
+    Batch(BatchArgs),
     /// Add a job to a replicated queue at fixed times, or list or remove such schedules
     ///
     /// The job is one line of stdin. The founders store the schedule, so the command exits at once, and is safe to repeat.
@@ -172,8 +197,8 @@ pub(crate) enum Command {
     Founders(FoundersArgs),
     /// Write all queues to a file, as of one moment, while work goes on
     ///
-    /// The file has the jobs, settings, limits, pauses, schedules and remembered ids of all replicated queues. An existing
-    /// file is replaced only by a whole backup.
+    /// The file has the jobs, settings, limits, pauses, schedules, subscriptions, batches and remembered ids of all
+    /// replicated queues. An existing file is replaced only by a whole backup.
     #[command(after_help = help::BACKUP, override_usage = "dchan backup <FILE> [OPTIONS]")]
     Backup(BackupArgs),
 
@@ -429,6 +454,8 @@ impl Command {
         match self {
             Self::Send(args) => args.timeout.timeout,
             Self::Push(args) => args.timeout.timeout,
+            Self::Publish(args) => args.timeout.timeout,
+            Self::Batch(args) => args.timeout.timeout,
             Self::Jobs(args) => args.timeout.timeout,
             Self::Schedule(args) => args.timeout.timeout,
             Self::Backup(args) => args.timeout.timeout,

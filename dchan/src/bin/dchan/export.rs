@@ -9,7 +9,7 @@ use dchan::{
 };
 use futures::StreamExt;
 use tokio::{sync::mpsc, task::spawn_blocking};
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::{
     escape::{Escaped, Quoted},
@@ -35,12 +35,24 @@ pub(crate) struct Exporter<'a> {
     written: usize,
     /// The number of jobs that could not be read.
     skipped: usize,
+    /// The number of written jobs that belong to a batch.
+    members: usize,
+    /// The number of jobs that were left out, because they wait for the end of a batch.
+    follow_ups: usize,
 }
 
 impl<'a> Exporter<'a> {
     pub(crate) fn new(state: Option<JobState>, stop: &'a Stop) -> Self {
         warn_if_stdout_is_public();
-        Self { state, stop, buffer: String::new(), written: 0, skipped: 0 }
+        Self {
+            state,
+            stop,
+            buffer: String::new(),
+            written: 0,
+            skipped: 0,
+            members: 0,
+            follow_ups: 0,
+        }
     }
 
     /// Writes the jobs of one queue. The outer error is a failure of stdout, which ends the command. The inner error is
@@ -119,6 +131,13 @@ impl<'a> Exporter<'a> {
     pub(crate) async fn finish(mut self, is_complete: bool) -> Result<(), Failure> {
         self.flush().await?;
 
+        if self.members > 0 {
+            warn!(target: TARGET, "the export has {} from batches, but not the batches: `dchan backup` keeps those", count_jobs(self.members));
+        }
+        if self.follow_ups > 0 {
+            warn!(target: TARGET, "the export leaves out {} waiting for the end of a batch: `dchan backup` keeps such follow-ups", count_jobs(self.follow_ups));
+        }
+
         let note = if is_complete && self.skipped == 0 {
             ""
         } else {
@@ -138,6 +157,15 @@ impl<'a> Exporter<'a> {
     }
 
     async fn write(&mut self, job: ExportedJob) -> Result<(), Failure> {
+        // Without its batch, an imported follow-up would begin at once.
+        if job.after_batch.is_some() {
+            self.follow_ups += 1;
+            return Ok(());
+        }
+        if job.batch.is_some() {
+            self.members += 1;
+        }
+
         self.buffer += &job_line::write(job);
         self.buffer.push('\n');
         self.written += 1;

@@ -29,8 +29,8 @@ use crate::{
 const BUFFER_SIZE: usize = 1 << 20;
 /// A buffer with fewer bytes left than this is replaced by a new one.
 const MIN_BUFFER: usize = 64 << 10;
-/// How many batches of messages from stdin may wait for the command to take them.
-const MAX_BATCHES: usize = 4;
+/// How many chunks of messages from stdin may wait for the command to take them.
+const MAX_CHUNKS: usize = 4;
 
 /// Where messages come from.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ impl Format {
 /// name, the `Line` holds the whole message, even if that is a file or a JSON value of several lines.
 pub(crate) type Message = (u64, Line);
 
-/// Messages, in batches.
+/// Messages, in chunks.
 pub(crate) type Input = mpsc::Receiver<anyhow::Result<Vec<Message>>>;
 
 impl Source {
@@ -81,7 +81,7 @@ impl Source {
     }
 
     /// Starts a thread that reads the messages, because reading blocks. Of a message with more than `limit` bytes, only
-    /// the length is kept. Calls `count` with the number of messages in each batch.
+    /// the length is kept. Calls `count` with the number of messages in each chunk.
     pub(crate) fn read(
         self,
         format: Format,
@@ -89,8 +89,8 @@ impl Source {
         count: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Input> {
         let capacity = match self {
-            Self::Stdin { .. } => MAX_BATCHES,
-            // Each batch holds a whole file in memory.
+            Self::Stdin { .. } => MAX_CHUNKS,
+            // Each chunk holds a whole file in memory.
             Self::Files(_) => 1,
         };
         let (sender, input) = mpsc::channel(capacity);

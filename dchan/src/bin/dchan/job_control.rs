@@ -1,5 +1,5 @@
 //! The options of `dchan jobs` that only a replicated queue has: changing a group, showing, cancelling or waiting for a job,
-//! and limits.
+//! limits and subscriptions.
 //!
 //! A *group* is the jobs that were pushed with one `--group`, such as those of a tenant. The functions reach the queue
 //! through `internal::unopened`, a handle that does not create it as opening would.
@@ -16,6 +16,7 @@ use crate::{
     job_view,
     jobs::count_jobs,
     queue_store::QueueStore,
+    subscriptions,
     wait_report::report_while_waiting,
 };
 
@@ -27,10 +28,15 @@ const UNKNOWN_JOB: &str =
 /// arguments, because they have none of these options, or only list a group.
 pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, Failure>> {
     let queue = args.queue.as_ref()?;
+    if let Some(pattern) = &args.subscribe {
+        return Some(subscriptions::subscribe(node, queue, pattern, args.may_miss).await);
+    }
+
     let needs_replicated_queue = args.group.is_some()
         || args.cancel.is_some()
         || args.job.is_some()
         || args.wait.is_some()
+        || args.unsubscribe.is_some()
         || args.limits.is_set();
     if !needs_replicated_queue {
         return None;
@@ -52,6 +58,9 @@ pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, F
     }
     if let Some(job) = args.wait {
         return Some(wait(node, queue, job).await);
+    }
+    if let Some(pattern) = &args.unsubscribe {
+        return Some(subscriptions::unsubscribe(node, queue, pattern).await);
     }
     Some(set_limits(node, queue, &args.limits).await)
 }

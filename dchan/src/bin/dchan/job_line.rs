@@ -12,7 +12,7 @@ use dchan::{
     core::StoredMessage,
     internal::{ExportedJob, job_id},
 };
-use dchan_jobs::internal::{MAX_TEXT_LEN, Retries};
+use dchan_jobs::internal::{MAX_TEXT_LEN, Retries, check_topic};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::{
@@ -40,7 +40,7 @@ struct JobLine {
     /// The rest of the delay, in milliseconds.
     due_in_ms: u64,
     unique: Option<String>,
-    /// This and the next four fields are left out where they have their defaults.
+    /// This and the next five fields are left out where they have their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     priority: Option<PriorityArg>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,6 +52,8 @@ struct JobLine {
     /// The first and the longest delay of the job's own backoff.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
     /// The time of the push, in RFC 3339.
     pushed_at: String,
     headers: BTreeMap<String, String>,
@@ -94,6 +96,7 @@ pub(crate) fn write(job: ExportedJob) -> String {
         expires_in_ms: job.expires_in.map(to_millis),
         max_attempts: job.retries.attempts,
         retry_after_ms,
+        topic: job.topic,
         pushed_at: humantime::format_rfc3339_seconds(pushed_at).to_string(),
         headers: job.headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
         schema: BASE64_STANDARD.encode(job.message.schema),
@@ -135,6 +138,9 @@ pub(crate) fn read(text: &[u8]) -> Result<ExportedJob, String> {
     if let Some(group) = &line.group {
         short_name(group).map_err(|why| format!("`group`: {why}"))?;
     }
+    if let Some(topic) = &line.topic {
+        check_topic(topic).map_err(|why| format!("`topic`: {why}"))?;
+    }
 
     let headers: Headers = line.headers.into_iter().collect();
     headers.check().map_err(|error| format!("`headers`: {error}"))?;
@@ -159,6 +165,9 @@ pub(crate) fn read(text: &[u8]) -> Result<ExportedJob, String> {
         priority: line.priority.map(Into::into).unwrap_or_default(),
         group: line.group,
         expires_in: line.expires_in_ms.map(Duration::from_millis),
+        topic: line.topic,
+        batch: None,
+        after_batch: None,
         retries,
         headers,
         message,

@@ -34,6 +34,14 @@ struct Details {
     priority: String,
     group: Option<String>,
     unique: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    /// The batch of which the job is a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch: Option<String>,
+    /// The batch for whose end the job waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after_batch: Option<String>,
     age: u64,
     due_in: u64,
     runtime: Option<u64>,
@@ -108,6 +116,15 @@ impl Details {
         if let Some(key) = &self.unique {
             rows.push(row("unique key", key));
         }
+        if let Some(topic) = &self.topic {
+            rows.push(row("topic", topic));
+        }
+        if let Some(batch) = &self.batch {
+            rows.push(row("batch", batch));
+        }
+        if let Some(batch) = &self.after_batch {
+            rows.push(row("waits for", &format!("the end of batch {batch}")));
+        }
 
         rows.push(row("pushed", &format!("{} ago", format_seconds(self.age))));
         if self.due_in > 0 {
@@ -138,6 +155,9 @@ impl From<JobView> for Details {
             priority: job.priority.to_string(),
             group: job.group,
             unique: job.unique,
+            topic: job.topic,
+            batch: job.batch.map(|id| id.to_string()),
+            after_batch: job.after_batch.map(|id| id.to_string()),
             age: seconds_since(job.pushed_at),
             due_in: job.due_in.as_secs(),
             runtime: runtime.map(|time| time.as_secs()),

@@ -21,7 +21,11 @@ use dchan::{
     QueueJob, QueueStatus, StrandedJobs, internal,
 };
 use dchan_report::internal::{Style, Text};
-use futures::future::{join, join_all};
+use futures::{
+    StreamExt,
+    future::{join, join_all},
+    stream,
+};
 use serde::Serialize;
 use tracing::warn;
 
@@ -38,12 +42,15 @@ use crate::{
     queue_store::QueueStore,
     schedule::change_failure,
     stop::Stop,
-    table::table,
+    subscriptions::{self, SubscriptionRow},
+    table::{table, table_of_columns},
     wait_report::report_while_waiting,
 };
 
 /// The beginning of the reason that a queue gives for a job that no worker could read.
 const UNREADABLE_REASON: &str = "no free worker can read it";
+/// How many queues are asked for their subscriptions at a time.
+const MAX_QUERIES: usize = 16;
 
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
@@ -128,6 +135,8 @@ struct QueueRow {
     memory: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     disk: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscriptions: Vec<SubscriptionRow>,
     #[serde(flatten)]
     jobs: JobCounts,
 }
@@ -145,13 +154,21 @@ struct JobRow {
     due_in: u64,
     reason: Option<String>,
     unique: Option<String>,
-    /// This and the next two fields are left out where they have their defaults.
+    /// This and the next five fields are left out where they have their defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     priority: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_in: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    /// The batch of which the job is a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch: Option<String>,
+    /// The batch for whose end the job waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after_batch: Option<String>,
     /// The job: a text as it is, and any other value as JSON.
     text: Option<String>,
 }
@@ -183,7 +200,7 @@ impl<'a> QueueQuery<'a> {
         self.judge_absent_nodes(args, &found).await;
 
         let Some(name) = &args.queue else {
-            return Ok(self.overview(&found, args.json));
+            return Ok(self.overview(&found, args.json).await);
         };
         if found.is_empty() {
             return Err(self.not_found(name));
@@ -334,16 +351,19 @@ impl<'a> QueueQuery<'a> {
         self.errors.is_empty() && self.faults.is_empty()
     }
 
-    /// Lists the queues that were found and those that are stranded, with their job counts.
-    fn overview(&self, found: &[FoundQueue], as_json: bool) -> String {
-        let stranded = self.stranded.iter().map(QueueRow::from);
-        let mut rows: Vec<_> = found.iter().map(QueueRow::from).chain(stranded).collect();
+    /// Lists the queues that were found and those that are stranded, with their job counts and subscriptions.
+    async fn overview(&mut self, found: &[FoundQueue], as_json: bool) -> String {
+        let mut rows: Vec<_> = found.iter().map(QueueRow::from).collect();
+        let listed = add_subscriptions(self.node, found, &mut rows).await;
+        self.record_replicated(listed);
+
+        rows.extend(self.stranded.iter().map(QueueRow::from));
         rows.sort_by(|a, b| (&a.queue, &a.addr).cmp(&(&b.queue, &b.addr)));
 
         if as_json {
             to_json(&rows)
         } else if !rows.is_empty() {
-            queues_table(&rows)
+            queues_table(&rows) + &subscriptions_table(&rows)
         } else if self.is_complete() {
             "No node has a queue.\n".into()
         } else {
@@ -382,7 +402,7 @@ impl<'a> QueueQuery<'a> {
         if args.json {
             return Ok(to_json(&rows));
         }
-        let mut text = self.overview(&found, false);
+        let mut text = self.overview(&found, false).await;
         if !rows.is_empty() {
             text.push('\n');
             text += &jobs_table(&rows);
@@ -515,7 +535,11 @@ impl<'a> QueueQuery<'a> {
     /// Says what a change of `changed` jobs has done. Fails if the change was for one job, and did not find it.
     fn describe_change(&self, change: &QueueChange, changed: usize) -> Result<String, Failure> {
         let done = match change {
-            QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
+            QueueChange::Retry(Some(_)) if changed == 0 => {
+                let error = anyhow!("no such job, or the job is running or waits for a batch");
+                return Err(Failure::new(Exit::Incomplete, error));
+            }
+            QueueChange::Discard(Some(_)) if changed == 0 => {
                 let error = anyhow!("no such job, or the job is running");
                 return Err(Failure::new(Exit::Incomplete, error));
             }
@@ -647,6 +671,26 @@ fn includes_replicated(found: &[FoundQueue]) -> bool {
     found.iter().any(|queue| queue.status.is_replicated)
 }
 
+/// Fills in the subscriptions of the queues that have any. `rows` has a row for each of `found`, in the same order.
+async fn add_subscriptions(
+    node: &Node,
+    found: &[FoundQueue],
+    rows: &mut [QueueRow],
+) -> Result<(), QueueError> {
+    let mut asking = Vec::new();
+    for (queue, row) in found.iter().zip(rows) {
+        if queue.status.subscriptions > 0 {
+            asking.push(async move { (row, subscriptions::list(node, &queue.status.name).await) });
+        }
+    }
+
+    let mut answers = stream::iter(asking).buffer_unordered(MAX_QUERIES);
+    while let Some((row, answer)) = answers.next().await {
+        row.subscriptions = answer?;
+    }
+    Ok(())
+}
+
 /// Reads the whole payload of a job as text. Returns `None` if the job is gone, or cannot be shown as text.
 async fn read_payload(
     store: &QueueStore<'_>,
@@ -739,6 +783,7 @@ impl From<&FoundQueue> for QueueRow {
             at_most: found.status.at_most,
             memory: found.status.is_replicated.then_some(found.status.memory),
             disk: found.status.is_replicated.then_some(found.status.disk),
+            subscriptions: Vec::new(),
             jobs: found.status.jobs,
         }
     }
@@ -758,6 +803,7 @@ impl From<&StrandedJobs> for QueueRow {
             at_most: None,
             memory: None,
             disk: None,
+            subscriptions: Vec::new(),
             jobs: stranded.jobs,
         }
     }
@@ -803,6 +849,19 @@ fn queues_table(queues: &[QueueRow]) -> String {
     table(&rows)
 }
 
+/// Returns the table of subscriptions after an empty line, or nothing if no queue has any.
+fn subscriptions_table(queues: &[QueueRow]) -> String {
+    if queues.iter().all(|queue| queue.subscriptions.is_empty()) {
+        return String::new();
+    }
+
+    let mut rows = vec![subscriptions::HEAD.map(str::to_owned)];
+    for queue in queues {
+        rows.extend(queue.subscriptions.iter().map(|row| row.cells(&queue.queue)));
+    }
+    format!("\n{}", table(&rows))
+}
+
 impl JobRow {
     fn new(queue: &FoundQueue, job: QueueJob, text: Option<String>) -> Self {
         let priority = match job.priority {
@@ -824,13 +883,17 @@ impl JobRow {
             priority,
             group: job.group,
             expires_in: job.expires_in.map(|time| time.as_secs()),
+            topic: job.topic,
+            batch: job.batch.map(|id| id.to_string()),
+            after_batch: job.after_batch.map(|id| id.to_string()),
             text,
         }
     }
 
     /// Returns the cells of this job's row in [`jobs_table`].
-    fn cells(&self) -> [String; 8] {
+    fn cells(&self) -> [String; 10] {
         let state = match self.state {
+            _ if self.after_batch.is_some() => "after batch".into(),
             JobState::Delayed => format!("in {}", format_seconds(self.due_in)),
             state => format!("{state:?}").to_lowercase(),
         };
@@ -844,6 +907,8 @@ impl JobRow {
             state,
             Escaped(self.priority.as_deref().unwrap_or("normal")).to_string(),
             Escaped(self.group.as_deref().unwrap_or_default()).to_string(),
+            Escaped(self.topic.as_deref().unwrap_or_default()).to_string(),
+            self.batch.as_ref().or(self.after_batch.as_ref()).cloned().unwrap_or_default(),
             self.attempts.to_string(),
             format_seconds(self.age),
             payload,
@@ -853,19 +918,22 @@ impl JobRow {
 }
 
 fn jobs_table(jobs: &[JobRow]) -> String {
-    let head = ["JOB", "STATE", "PRIORITY", "GROUP", "ATTEMPTS", "AGE", "PAYLOAD", "REASON"];
+    let head = [
+        "JOB", "STATE", "PRIORITY", "GROUP", "TOPIC", "BATCH", "ATTEMPTS", "AGE", "PAYLOAD",
+        "REASON",
+    ];
     let mut rows = vec![head.map(str::to_owned)];
     rows.extend(jobs.iter().map(JobRow::cells));
-    if jobs.iter().any(|job| job.priority.is_some() || job.group.is_some()) {
-        return table(&rows);
-    }
 
-    // No job has a priority or a group, so those two columns are left out.
-    let mut narrow_rows = Vec::new();
-    for [id, state, _priority, _group, attempts, age, payload, reason] in rows {
-        narrow_rows.push([id, state, attempts, age, payload, reason]);
-    }
-    table(&narrow_rows)
+    let is_shown = head.map(|column| match column {
+        "PRIORITY" | "GROUP" => {
+            jobs.iter().any(|job| job.priority.is_some() || job.group.is_some())
+        }
+        "TOPIC" => jobs.iter().any(|job| job.topic.is_some()),
+        "BATCH" => jobs.iter().any(|job| job.batch.is_some() || job.after_batch.is_some()),
+        _ => true,
+    });
+    table_of_columns(&rows, is_shown)
 }
 
 /// Returns the seconds since `then`, or 0 if that is in the future.

@@ -3,6 +3,7 @@
 
 mod args;
 mod backup;
+mod batch;
 mod call;
 mod certs;
 #[cfg(unix)]
@@ -34,7 +35,10 @@ mod payload;
 mod pipe;
 mod plural;
 mod progress;
+mod publish;
 mod push;
+mod push_input;
+mod push_session;
 mod queue_store;
 mod received;
 mod recover;
@@ -54,6 +58,7 @@ mod stderr;
 mod stop;
 #[cfg(unix)]
 mod subprocess;
+mod subscriptions;
 mod table;
 mod terminal;
 mod top;
@@ -162,6 +167,8 @@ async fn dispatch(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
         Command::Tap(args) => recv::run(args.into(), stop).await,
         Command::Send(args) => send::run(args, stop).await,
         Command::Push(args) => push::run(args, stop).await,
+        Command::Publish(args) => publish::run(args, stop).await,
+        Command::Batch(args) => batch::run(args, stop).await,
         Command::Jobs(args) => jobs::run(args, stop).await,
         Command::Schedule(args) => schedule::run(*args, stop).await,
         #[cfg(unix)]

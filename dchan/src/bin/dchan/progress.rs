@@ -77,7 +77,7 @@ impl Progress {
         if !may_show {
             return Self::hidden();
         }
-        Self::with_line(MESSAGES, StatusLine::Inline { is_shown: false }, None)
+        Self::hidden().shown_in(MESSAGES, StatusLine::Inline { is_shown: false }, None)
     }
 
     /// Shows how much of the input is sent, and how long the rest takes, unless messages are typed on the terminal.
@@ -85,7 +85,7 @@ impl Progress {
         if source.is_typed() {
             return Self::hidden();
         }
-        Self::with_line(MESSAGES, StatusLine::Inline { is_shown: false }, source.size())
+        Self::hidden().shown_in(MESSAGES, StatusLine::Inline { is_shown: false }, source.size())
     }
 
     /// Shows how many jobs are done, below what their commands write.
@@ -94,12 +94,23 @@ impl Progress {
         if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
             return Self::hidden();
         }
-        Self::with_line(["job done", "jobs done"], StatusLine::Last { shown: None }, None)
+        Self::hidden().shown_in(["job done", "jobs done"], StatusLine::Last { shown: None }, None)
     }
 
     /// Shows a bar for the jobs of a backup.
     pub(crate) fn of_backup() -> Self {
-        Self::with_line(["job", "jobs"], StatusLine::Inline { is_shown: false }, None)
+        Self::hidden().shown_in(["job", "jobs"], StatusLine::Inline { is_shown: false }, None)
+    }
+
+    /// Shows a bar for the members of a batch. Those that are `finished` already do not count towards the rate.
+    pub(crate) fn of_batch(finished: u64, total: u64) -> Self {
+        let progress = Self::hidden();
+        progress.set(finished, total);
+        progress.shown_in(
+            ["job finished", "jobs finished"],
+            StatusLine::Inline { is_shown: false },
+            None,
+        )
     }
 
     /// Counts without showing a line.
@@ -108,17 +119,16 @@ impl Progress {
     }
 
     /// Starts the task that updates `line`, if stderr can show such a line.
-    fn with_line(unit: Unit, line: StatusLine, total_bytes: Option<u64>) -> Self {
+    fn shown_in(mut self, unit: Unit, line: StatusLine, total_bytes: Option<u64>) -> Self {
         if !terminal::understands_escapes() {
-            return Self::hidden();
+            return self;
         }
 
-        let counts = Arc::new(Counts::default());
         let line = Arc::new(Mutex::new(Some(line)));
         let meter = Meter { unit, total_bytes, recent: VecDeque::new() };
-        let updates = tokio::spawn(show(counts.clone(), line.clone(), meter));
-        let shown = Shown { line, _updates: AbortOnDropHandle::new(updates) };
-        Self { counts, shown: Some(shown) }
+        let updates = tokio::spawn(show(self.counts.clone(), line.clone(), meter));
+        self.shown = Some(Shown { line, _updates: AbortOnDropHandle::new(updates) });
+        self
     }
 
     /// Sets the number of messages so far, and the number at which the bar is full.
@@ -181,7 +191,7 @@ async fn show(counts: Arc<Counts>, line: Arc<Mutex<Option<StatusLine>>>, mut met
 }
 
 /// Draws the bar and its percentage. Returns `None` if `total` is 0.
-fn bar(done: u64, total: u64) -> Option<String> {
+pub(crate) fn bar(done: u64, total: u64) -> Option<String> {
     let percent = done.saturating_mul(100).checked_div(total)?.min(100);
     let filled = "#".repeat(percent as usize * BAR_WIDTH / 100);
     Some(format!("[{filled:<BAR_WIDTH$}] {percent:3}%  "))

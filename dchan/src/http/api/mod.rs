@@ -1,5 +1,8 @@
-//! The API for programs in other languages: pushing, sending, calling and listening. `openapi.json` describes it.
+//! The API for programs in other languages: pushing, publishing, sending, calling and listening.
+//! `openapi.json` describes it.
 
+#[cfg(feature = "queue")]
+mod batches;
 mod body;
 mod calls;
 mod channels;
@@ -12,6 +15,8 @@ mod queues;
 mod route;
 #[cfg(feature = "queue")]
 mod schedules;
+#[cfg(feature = "queue")]
+mod topics;
 
 use std::sync::{Arc, OnceLock};
 
@@ -40,7 +45,7 @@ use super::{
 const DESCRIPTION: &str = include_str!("openapi.json");
 const DESCRIPTION_PATH: &str = "/openapi.json";
 /// All other paths of the API begin with one of these.
-const PATH_PREFIXES: [&str; 3] = ["/queues/", "/channels/", "/calls/"];
+const PATH_PREFIXES: [&str; 5] = ["/queues/", "/topics/", "/batches/", "/channels/", "/calls/"];
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const JSON: &str = "application/json";
 /// The maximum number of listeners, which are the clients that stream the events of a channel. It leaves most
@@ -94,7 +99,8 @@ impl Api {
         // A client that relies on a key which has no effect could repeat its request unsafely, so it gets a warning.
         let ignores_key = request.headers().contains_key(IDEMPOTENCY_KEY)
             && request.method() == Method::POST
-            && !Target::of(request.uri().path()).is_ok_and(|target| target.route == Route::Jobs);
+            && !Target::of(request.uri().path())
+                .is_ok_and(|target| matches!(target.route, Route::Jobs | Route::Publish));
 
         let mut answer = self
             .try_answer(request, access, exchange)
@@ -103,7 +109,7 @@ impl Api {
 
         if ignores_key {
             let warning =
-                "`Idempotency-Key` has no effect here: only a push to a queue is deduplicated";
+                "`Idempotency-Key` has no effect here: only a push or a publish is deduplicated";
             answer.headers_mut().insert("dchan-warning", HeaderValue::from_static(warning));
         }
         answer
@@ -178,13 +184,23 @@ impl Api {
             }
             #[cfg(feature = "queue")]
             Route::Limits => queues::set_limits(backend, &name, params).await,
-            #[cfg(not(feature = "queue"))]
-            Route::Jobs | Route::Job | Route::Group(_) | Route::Schedule(_) | Route::Limits => {
-                Err(Problem::new(
-                    StatusCode::NOT_FOUND,
-                    "this program lacks the feature `queue` of dchan",
-                ))
+            #[cfg(feature = "queue")]
+            Route::Publish => {
+                topics::publish(backend, name, params, &head.headers, body.await?).await
             }
+            #[cfg(feature = "queue")]
+            Route::Batch => batches::counts(backend, name.as_str(), params).await,
+            #[cfg(not(feature = "queue"))]
+            Route::Jobs
+            | Route::Job
+            | Route::Group(_)
+            | Route::Schedule(_)
+            | Route::Limits
+            | Route::Publish
+            | Route::Batch => Err(Problem::new(
+                StatusCode::NOT_FOUND,
+                "this program lacks the feature `queue` of dchan",
+            )),
             Route::Send => channels::send(node, &name, params, body.await?).await,
             Route::Broadcast => channels::broadcast(node, &name, params, body.await?).await,
             // The response to `HEAD` has no body, so it needs no receiver.
@@ -211,7 +227,7 @@ fn check_access(auth: Auth, access: &Access, headers: &HeaderMap) -> Result<(), 
         .map_err(|why| Problem::new(StatusCode::UNAUTHORIZED, why))
 }
 
-/// Parses the percent-encoded name of a queue, a channel or a service.
+/// Parses the percent-encoded name of a queue, a topic, a batch, a channel or a service.
 fn parse_name(encoded: &str) -> Result<Namespace, Problem> {
     let name = percent_decode_str(encoded).decode_utf8();
     let name = name.map_err(|_| Problem::invalid("the name is not UTF-8"))?;

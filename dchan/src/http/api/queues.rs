@@ -111,11 +111,22 @@ pub(super) async fn push(
     headers: &HeaderMap,
     job: JsonBody,
 ) -> Result<Answer, Problem> {
-    let key_id = id_of_key(&name, headers)?;
+    let mut key_id = id_of_key(&name, headers)?;
     let queues = queues(backend)?;
 
     let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated.clone());
-    let push = with_id(queue.push(job), &mut params, key_id)?;
+    let mut push = queue.push(job);
+    if let Some(batch) = params.take("batch", job_id)? {
+        push = push.batch(batch);
+    }
+    if let Some(batch) = params.take("after-batch", job_id)? {
+        push = push.after_batch(batch);
+        // A follow-up takes no id. It needs none to be safe to repeat, because a batch has only one.
+        key_id = None;
+    }
+    if let Some((id, remember)) = take_id(&mut params, key_id)? {
+        push = push.id(id).remember(remember);
+    }
     let (push, warnings) = with_options(push, params)?;
 
     // An operator may have paused this name on all nodes before it had a replicated queue. `inherit_pause` then creates
@@ -145,7 +156,7 @@ pub(super) fn push_answer(outcome: PushOutcome, warnings: &[&str]) -> Answer {
 
 /// Derives the id of a job from the request's `Idempotency-Key`, if it has one. A repeated request then has the same id
 /// on every node, and the queue adds its job only once.
-fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Problem> {
+pub(super) fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Problem> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(key) = keys.next() else {
         return Ok(None);
@@ -161,13 +172,12 @@ fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Pr
     Ok(Some(JobId(u128::from_be_bytes(id))))
 }
 
-/// Applies the parameters `id` and `remember`, which is how long the id stays taken after its job is over. `key_id` is
+/// Takes the parameters `id` and `remember`, which is how long the id stays taken after its job is over. `key_id` is
 /// the id that was derived from an `Idempotency-Key`.
-fn with_id(
-    push: ReplicatedPush<JsonBody>,
+pub(super) fn take_id(
     params: &mut Params,
     key_id: Option<JobId>,
-) -> Result<ReplicatedPush<JsonBody>, Problem> {
+) -> Result<Option<(JobId, Duration)>, Problem> {
     let given_id = params.take("id", job_id)?;
     let remember = params.take("remember", delay)?;
 
@@ -175,12 +185,12 @@ fn with_id(
         (Some(_), Some(_), _) => {
             Err(Problem::invalid("expected `id` or `Idempotency-Key`, not both"))
         }
-        (Some(id), None, time) => Ok(push.id(id).remember(time.unwrap_or_default())),
-        (None, Some(id), time) => Ok(push.id(id).remember(time.unwrap_or(REMEMBER_KEYS))),
-        (None, None, Some(_)) => {
-            Err(Problem::invalid("`remember` needs `id` or `Idempotency-Key`"))
-        }
-        (None, None, None) => Ok(push),
+        (Some(id), None, time) => Ok(Some((id, time.unwrap_or_default()))),
+        (None, Some(id), time) => Ok(Some((id, time.unwrap_or(REMEMBER_KEYS)))),
+        (None, None, Some(_)) => Err(Problem::invalid(
+            "`remember` needs `id` or `Idempotency-Key`, and no `after-batch`",
+        )),
+        (None, None, None) => Ok(None),
     }
 }
 
@@ -238,11 +248,11 @@ fn with_options(
 }
 
 /// The parser of a parameter that may have any value.
-fn any_text(text: &str) -> Result<String, Infallible> {
+pub(super) fn any_text(text: &str) -> Result<String, Infallible> {
     Ok(text.to_owned())
 }
 
-fn parse_priority(text: &str) -> Result<Priority, &'static str> {
+pub(super) fn parse_priority(text: &str) -> Result<Priority, &'static str> {
     Priority::ALL
         .into_iter()
         .find(|priority| priority.to_string() == text)

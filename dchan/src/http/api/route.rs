@@ -16,6 +16,8 @@ const ROUTES: &[(&str, Route)] = &[
     ("/queues/{name}/schedules/{schedule}/pause", Route::Schedule(ScheduleRoute::Pause)),
     ("/queues/{name}/schedules/{schedule}/resume", Route::Schedule(ScheduleRoute::Resume)),
     ("/queues/{name}/schedules/{schedule}/run", Route::Schedule(ScheduleRoute::Run)),
+    ("/topics/{name}", Route::Publish),
+    ("/batches/{id}", Route::Batch),
     ("/channels/{name}", Route::Send),
     ("/channels/{name}/broadcast", Route::Broadcast),
     ("/channels/{name}/events", Route::Events),
@@ -25,7 +27,7 @@ const ROUTES: &[(&str, Route)] = &[
 /// What the path of a request means. Its parts are still percent-encoded.
 pub(super) struct Target<'a> {
     pub(super) route: Route,
-    /// The queue, channel or service.
+    /// The queue, topic, batch, channel or service.
     pub(super) name: &'a str,
     /// The job, group or schedule. Empty if the route has none.
     pub(super) item: &'a str,
@@ -38,6 +40,8 @@ pub(super) enum Route {
     Group(GroupRoute),
     Schedule(ScheduleRoute),
     Limits,
+    Publish,
+    Batch,
     Send,
     Broadcast,
     Events,
@@ -79,7 +83,8 @@ impl<'a> Target<'a> {
         let mut parts = path.split('/');
         for expected in pattern.split('/') {
             let part = parts.next()?;
-            if expected == "{name}" {
+            // A batch is named by its id.
+            if expected == "{name}" || (route == Route::Batch && expected == "{id}") {
                 target.name = part;
             } else if expected.starts_with('{') {
                 target.item = part;
@@ -99,10 +104,12 @@ impl Route {
             Self::Job | Self::Group(GroupRoute::Whole) => {
                 &[Method::GET, Method::HEAD, Method::DELETE]
             }
-            Self::Events | Self::Schedule(ScheduleRoute::List) | Self::Group(GroupRoute::Jobs) => {
-                &[Method::GET, Method::HEAD]
-            }
+            Self::Events
+            | Self::Batch
+            | Self::Schedule(ScheduleRoute::List)
+            | Self::Group(GroupRoute::Jobs) => &[Method::GET, Method::HEAD],
             Self::Jobs
+            | Self::Publish
             | Self::Send
             | Self::Broadcast
             | Self::Call

@@ -138,6 +138,7 @@ Examples:
   echo 17 | dchan push invoices --replicated --id \"$uuid\" --remember 1d
   echo v7.mp4 | dchan push videos --replicated --group \"$tenant\" --priority high --expires-after 1h
   echo 17 | dchan push index --replicated --unique 'page 17' --replace --after 10s
+  dchan push rows --ids \"$uuid\" --remember 1w --batch \"$uuid\" < rows.txt
   dchan push pictures --import < pictures.jsonl
 
 Use --replicated unless you have a reason not to. It gives the cluster one queue, which loses nothing when one of three
@@ -151,6 +152,37 @@ If a push fails, stderr lists the input lines that were not enqueued, and the li
     3: "the queue could not be opened",
     4: "the queue could not store a job, or a local one has not confirmed it",
     higher: [7: "a replicated queue has not confirmed some jobs and may have them, or the --timeout has passed"]
+);
+
+pub(super) const PUBLISH: &str = with_exit_codes!(
+    "\
+Examples:
+  dchan jobs stock --subscribe 'order.*'
+  echo '{\"id\": 17}' | dchan publish order.placed --json
+  dchan publish order.placed --json --ids \"$uuid\" --remember 1d < orders.jsonl
+      is safe to repeat for a day
+
+If a publish fails, stderr lists the input lines that were not published, and the lines whose outcome is unknown.
+
+",
+    1: "some events were invalid or too large",
+    4: "an event was refused, for example because a subscriber is full",
+    higher: [7: "some events are not confirmed and may be published, or the --timeout has passed"]
+);
+
+pub(super) const BATCH: &str = with_exit_codes!(
+    "\
+Examples:
+  uuid=$(uuidgen)
+  dchan push rows --ids \"$uuid\" --remember 1w --batch \"$uuid\" < rows.txt
+  echo \"$uuid\" | dchan push summaries --after-batch \"$uuid\"
+  dchan batch \"$uuid\" --wait
+  dchan batch \"$uuid\" --json | jq .failed
+
+",
+    1: "the batch does not exist, --forget was refused, or (with --wait) a member has failed or was removed",
+    4: "the queues have no leader",
+    higher: [7: "the --timeout has passed"]
 );
 
 pub(super) const SCHEDULE: &str = with_exit_codes!(
@@ -183,6 +215,7 @@ Examples:
   dchan jobs pictures --group acme --cancel all
   dchan jobs pictures --at-once 8 --at-once-per-group 2 --rate 10/s
   dchan jobs pictures --at-most 1000000
+  dchan jobs stock --subscribe 'order.*'
   dchan jobs pictures --export > pictures.jsonl
   dchan jobs pictures --replicate
       moves the jobs from the disks of single nodes into one replicated queue
@@ -215,7 +248,7 @@ Examples:
   dchan work pictures --keep-running -- python3 thumbs.py
 
 With --keep-running, the command reads one line for each job, and writes and flushes one line for it:
-  {\"id\": ID, \"attempt\": 1, \"headers\": {}, \"job\": VALUE}
+  {\"id\": ID, \"attempt\": 1, \"headers\": {}, \"job\": VALUE}, with a \"topic\" if it was published
   {\"id\": ID, \"outcome\": \"done\"}, or \"fail\" or \"refuse\" with a \"reason\", or \"snooze\" with \"seconds\"
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that job. If it ends, it is started again.
 
@@ -231,6 +264,7 @@ The command gets these environment variables:
   DCHAN_CHANNEL  the name of the channel
   DCHAN_ATTEMPT  the attempt number, starting at 1
   DCHAN_JOB_ID   the job's unique id, which is the same in every attempt; use it as an idempotency key
+  DCHAN_TOPIC    the topic of a published job; empty for any other job
 
 A `dchan` that the command starts finds the same cluster through the inherited DCHAN_* variables, but listens on its
 own port. The command has no terminal, so it cannot prompt for a password.

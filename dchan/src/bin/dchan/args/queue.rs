@@ -11,11 +11,12 @@ use dchan::{
     Addr, JobId, JobState, Namespace, Priority,
     internal::{backoff, delay, duration, job_id, positive, rate, timestamp},
 };
-use dchan_jobs::internal::MAX_TEXT_LEN;
+use dchan_jobs::internal::{MAX_TEXT_LEN, check_pattern};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    HttpArgs, NodeArgs, addr::trimmed, header, limit::Limit, path::path, timeout::TimeoutArgs,
+    HttpArgs, InputArgs, NodeArgs, addr::trimmed, header, limit::Limit, path::path,
+    timeout::TimeoutArgs,
 };
 
 #[derive(Debug, clap::Args)]
@@ -34,31 +35,52 @@ pub(crate) struct PushArgs {
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,
     /// Delay the jobs until this time in RFC 3339, such as 2027-01-31T12:00:00Z. A time in the past is now
-    #[arg(long, value_name = "TIME", value_parser = timestamp, requires = "replicated", conflicts_with_all = ["after", "import"])]
+    #[arg(long, value_name = "TIME", value_parser = timestamp, requires = "replicating", conflicts_with_all = ["after", "import"])]
     pub(crate) at: Option<SystemTime>,
 
     /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
     #[arg(long, value_name = "KEY", value_parser = unique_key)]
     pub(crate) unique: Option<String>,
     /// Replace the waiting or delayed job that has the --unique key. With --after, this debounces
-    #[arg(long, requires = "unique", requires = "replicated")]
+    #[arg(long, requires = "unique", requires = "replicating")]
     pub(crate) replace: bool,
     /// No job begins while one of a higher priority could [default: normal]
-    #[arg(long, value_enum, value_name = "PRIORITY", requires = "replicated")]
+    #[arg(long, value_enum, value_name = "PRIORITY", requires = "replicating")]
     pub(crate) priority: Option<PriorityArg>,
     /// Put the jobs into a group, such as a tenant. Within a priority, the groups take turns
-    #[arg(long, value_name = "GROUP", value_parser = short_name, requires = "replicated")]
+    #[arg(long, value_name = "GROUP", value_parser = short_name, requires = "replicating")]
     pub(crate) group: Option<String>,
     /// Remove each job that is still waiting or delayed at this time after its push
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "replicated")]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "replicating")]
     pub(crate) expires_after: Option<Duration>,
     /// The id of the job, as 32 hexadecimal digits or a uuid: skip the push while a job with this id is in the queue
-    #[arg(long, value_name = "ID", value_parser = job_id, group = "ids")]
+    #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) id: Option<JobId>,
-    /// Keep the --id taken for this long after its job is over, which makes the push safe to repeat (an idempotency key)
+    /// Derive the id of each job from this ID and its position in the input; implies --replicated
+    ///
+    /// With --remember, the command is then safe to repeat. Repeat the whole input, never its rest, and give each input
+    /// its own ID. The ids are those of `push_all(…).ids(ID)` in Rust.
+    #[arg(long, value_name = "ID", value_parser = job_id, groups = ["identified", "replicating"], conflicts_with = "copies")]
+    pub(crate) ids: Option<JobId>,
+    /// Add the jobs to this batch, which begins with its first job; implies --replicated. See `dchan help batch`
+    #[arg(long, value_name = "ID", value_parser = job_id, group = "replicating", conflicts_with_all = ["copies", "import"])]
+    pub(crate) batch: Option<JobId>,
+    /// Close this batch, and add the one job of the input, which begins when the batch has ended; implies --replicated
+    ///
+    /// A batch has one such follow-up, so this is safe to repeat.
+    #[arg(
+        long,
+        value_name = "ID",
+        value_parser = job_id,
+        group = "replicating",
+        conflicts_with_all = ["copies", "import", "batch", "id", "ids", "remember", "unique", "replace"],
+        conflicts_with_all = ["after", "at", "expires_after"]
+    )]
+    pub(crate) after_batch: Option<JobId>,
+    /// Keep each id taken for this long after its job is over, which makes the push safe to repeat (an idempotency key)
     ///
     /// This needs a replicated queue. With --import, it applies to the id of each job, and the default is 1h.
-    #[arg(long, value_name = "TIME", value_parser = delay, requires = "ids", requires = "replicating")]
+    #[arg(long, value_name = "TIME", value_parser = delay, requires = "identified", requires = "replicating")]
     pub(crate) remember: Option<Duration>,
     /// The maximum number of attempts per job; at most 15 without --replicated [default: 15, or the value last set]
     ///
@@ -68,11 +90,11 @@ pub(crate) struct PushArgs {
     pub(crate) attempts: Option<u32>,
 
     /// The maximum number of attempts for only these jobs, in place of the queue's
-    #[arg(long, value_name = "N", value_parser = positive, requires = "replicated", conflicts_with = "import")]
+    #[arg(long, value_name = "N", value_parser = positive, requires = "replicating", conflicts_with = "import")]
     pub(crate) job_attempts: Option<u32>,
 
     /// The backoff for only these jobs: its first and its longest delay, such as 1m..1d
-    #[arg(long, value_name = "TIME..TIME", value_parser = backoff, requires = "replicated", conflicts_with = "import")]
+    #[arg(long, value_name = "TIME..TIME", value_parser = backoff, requires = "replicating", conflicts_with = "import")]
     pub(crate) retry_after: Option<RangeInclusive<Duration>>,
     /// Deprecated, use --replicated. Store a copy of each job on N other keepers, for failover if the first keeper is
     /// lost [default: 0, or the value last set on the keeper]
@@ -84,28 +106,14 @@ pub(crate) struct PushArgs {
     /// Add a header to each job; may be repeated
     #[arg(long = "header", value_name = "KEY=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
-    /// Parse the input as JSON values, which a Rust worker deserializes into its own type as `serde_json` would
-    ///
-    /// Values may be pretty-printed or one per line (JSON Lines). Blank lines and byte order marks are skipped, and
-    /// UTF-16 is converted. Invalid JSON is not pushed, and counts as returned.
-    #[arg(long)]
-    pub(crate) json: bool,
-    /// Normalize text input, such as files from Windows: convert UTF-16, strip byte order marks and the CR of CRLF,
-    /// skip blank lines
-    #[arg(long, conflicts_with_all = ["null", "files"])]
-    pub(crate) text: bool,
-    /// Split stdin at NUL bytes instead of newlines
-    #[arg(short = '0', long)]
-    pub(crate) null: bool,
-    /// Push each of these files unchanged as one job, instead of reading lines; `-` is all of stdin
-    #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with = "null")]
-    pub(crate) files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) input: InputArgs,
     /// Read the output of `dchan jobs NAME --export` from stdin, and add its jobs with their states to the replicated queue
     ///
     /// A repeated import skips the jobs that are still in the queue, and those that have ended within --remember.
     #[arg(
         long,
-        groups = ["replicating", "ids"],
+        groups = ["replicating", "identified"],
         conflicts_with_all = ["after", "unique", "id", "copies", "headers", "json", "text", "null", "files"],
         conflicts_with_all = ["replace", "priority", "group", "expires_after"]
     )]
@@ -118,9 +126,20 @@ pub(crate) struct PushArgs {
     pub(crate) timeout: TimeoutArgs,
 }
 
+impl PushArgs {
+    /// Whether `--replicated` is given, or an option that implies it.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.replicated
+            || self.import
+            || self.ids.is_some()
+            || self.batch.is_some()
+            || self.after_batch.is_some()
+    }
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobsArgs {
-    /// The queue whose jobs to list; without it, all queues are listed with their job counts
+    /// The queue whose jobs to list; without it, all queues are listed with their job counts and subscriptions
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Option<Namespace>,
     /// Show this job of a replicated queue, with its content, headers, attempts and last error
@@ -158,6 +177,17 @@ pub(crate) struct JobsArgs {
     pub(crate) wait: Option<JobId>,
     #[command(flatten)]
     pub(crate) limits: LimitArgs,
+    /// Give the queue a job for each event whose topic matches, and create it as a replicated queue if necessary
+    ///
+    /// In a PATTERN, `*` stands for one part between dots, and a final `>` for one or more. Quote it for the shell.
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"])]
+    pub(crate) subscribe: Option<String>,
+    /// With --subscribe: while the queue is full, it misses events instead of making their publish fail
+    #[arg(long)]
+    pub(crate) may_miss: bool,
+    /// Remove the subscription with exactly this pattern. Its jobs stay
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"])]
+    pub(crate) unsubscribe: Option<String>,
     /// Delete the queue permanently, with all of its jobs and settings
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) delete: bool,
@@ -198,6 +228,11 @@ impl JobsArgs {
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.cancel == Some(Cancelled::Group) && self.group.is_none() {
             return Err("`--cancel all` needs --group. `--discard all` empties a whole queue");
+        }
+
+        // clap would waive this requirement beside any option that conflicts with `--subscribe`.
+        if self.may_miss && self.subscribe.is_none() {
+            return Err("--may-miss needs --subscribe");
         }
 
         let names_one_job = matches!(self.cancel, Some(Cancelled::One(_)))
@@ -264,6 +299,12 @@ pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
     } else {
         Err("expected 1 to 256 bytes")
     }
+}
+
+/// Checks the pattern of a subscription.
+fn pattern(text: &str) -> Result<String, String> {
+    check_pattern(text)?;
+    Ok(text.into())
 }
 
 /// Checks the value of `--unique`.
