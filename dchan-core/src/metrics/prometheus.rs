@@ -39,6 +39,8 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.job_counts(metrics);
     text.queue_activity(metrics);
     text.replicated_queue_activity(metrics);
+    text.topics(metrics);
+    text.batches(metrics);
     text.replica(metrics.replica.as_ref());
     text.all_replicas(metrics);
     text.workers(&metrics.workers);

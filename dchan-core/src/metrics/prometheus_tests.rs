@@ -154,7 +154,8 @@ fn metrics() -> Metrics {
     let (id, namespace) =
         (ReceiverId { boot: Boot(1), counter: 7 }, Namespace::new("mails").unwrap());
     let activity = QueueActivity { waits: durations(), ..QueueActivity::default() };
-    let bounded = QueueActivity { at_most: Some(26), ..QueueActivity::default() };
+    let bounded =
+        QueueActivity { at_most: Some(26), subscriptions: 28, ..QueueActivity::default() };
     let runs = Some(durations());
     let worker =
         WorkerMetrics { id, namespace, slots: 4, running: 3, done: 2, attempts_failed: 1, runs };
@@ -185,6 +186,8 @@ fn metrics() -> Metrics {
             leader: Some(crate::QueueLeaderMetrics {
                 queue_activity: [(Namespace::new("videos").unwrap(), bounded)].into(),
                 memory_capacity: Some(27),
+                publishes: [("order.placed".into(), 30)].into(),
+                unrouted_publishes: [("order.placed".into(), 29)].into(),
                 ..Default::default()
             }),
             ..Default::default()

@@ -49,6 +49,10 @@ pub struct QueueActivity {
     pub disk: u64,
     /// The number of unfinished jobs at which it refuses pushes, if it has such a bound.
     pub at_most: Option<u64>,
+    /// The number of its subscriptions.
+    pub subscriptions: usize,
+    /// The number of events that its present subscriptions have missed. A change of the leader does not reset it.
+    pub missed_events: u64,
 }
 
 /// The metrics of a node that has a copy of the replicated queues.
@@ -91,6 +95,17 @@ pub struct QueueLeaderMetrics {
     pub queues: BTreeMap<Namespace, JobCounts>,
     /// The throughput and the latencies of every replicated queue.
     pub queue_activity: BTreeMap<Namespace, QueueActivity>,
+    /// The number of accepted publishes to each topic. Up to 200 topics are named, and the others are summed under `*`.
+    /// A topic that has been unused for an hour may give its place to another.
+    pub publishes: BTreeMap<String, u64>,
+    /// How many of `publishes` had no subscriber.
+    pub unrouted_publishes: BTreeMap<String, u64>,
+    /// The number of batches that have not ended.
+    pub unfinished_batches: usize,
+    /// The number of batches that have ended, and are still remembered.
+    pub ended_batches: usize,
+    /// The longest time for which a batch has now been open without unfinished members, or zero if there is none.
+    pub oldest_idle_batch: Duration,
 }
 
 /// The metrics of one worker on this node. Its counters start at 0 when it is opened.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job_row::JobRow;
 
-/// The limits, priorities, groups and schedules of a replicated queue. It is empty for any other channel.
+/// The limits, priorities, groups, schedules and subscriptions of a replicated queue. Empty for any other channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -31,6 +31,10 @@ pub struct Dispatch {
     pub memory: u64,
     /// The size of its jobs on the disk of each founder, in bytes.
     pub disk: u64,
+    /// Up to 20 subscriptions, by pattern. Those that have missed the most events are among them.
+    pub subscriptions: Vec<SubscriptionRow>,
+    /// The number of all its subscriptions.
+    pub subscription_count: usize,
 }
 
 /// The waiting jobs with one priority.
@@ -78,4 +82,17 @@ pub struct ScheduleRow {
     pub last_job: String,
     /// What has become of that job, such as `running`, `done` or `failed`. Empty if that is unknown.
     pub last_status: String,
+}
+
+/// A subscription to topics.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SubscriptionRow {
+    /// The pattern that the topics match.
+    pub pattern: String,
+    /// Whether a publish skips the queue when it is full.
+    pub may_miss: bool,
+    /// The number of events that it has missed in this way.
+    pub missed: u64,
 }

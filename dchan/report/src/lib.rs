@@ -4,6 +4,7 @@
 //! `dchan::overview`. What this page does not list is shared with the other dchan crates only, and can change in any
 //! release.
 
+mod batch_row;
 mod bytes;
 mod copies;
 mod dispatch;
@@ -16,8 +17,11 @@ mod reasons;
 #[allow(missing_docs, reason = "only `internal` exports its items")]
 mod report;
 mod singleton_row;
+mod topic_row;
 
+pub use batch_row::BatchRow;
 pub use copies::{CopyRow, CopyState};
-pub use dispatch::{Dispatch, GroupRow, PriorityRow, ScheduleRow};
+pub use dispatch::{Dispatch, GroupRow, PriorityRow, ScheduleRow, SubscriptionRow};
 pub use job_row::JobRow;
 pub use singleton_row::SingletonRow;
+pub use topic_row::TopicRow;

@@ -77,6 +77,11 @@ pub struct LeaderReport {
     pub memory: Option<ShortageReport>,
     /// Set if the queues take more than half of the disk space that they may.
     pub disk: Option<ShortageReport>,
+    pub topics: Vec<crate::TopicRow>,
+    /// Some of the batches that have not ended.
+    pub batches: Vec<crate::BatchRow>,
+    /// The number of all batches that have not ended.
+    pub batch_count: usize,
 }
 
 /// The founders' memory or disks, when they get short.

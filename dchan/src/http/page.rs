@@ -32,7 +32,7 @@ const MAX_ACTION_SIZE: usize = 128 << 10;
 /// Allows the script and the style of the page by their hashes, which a test checks, its icon, and requests to this server.
 /// Markup in the name of a job could do nothing, even if the page did not show it as text.
 const POLICY: &str = "default-src 'none'; \
-    script-src 'sha256-RmRG0zSgXe47UV9shqV3ZdbR9GcI9+cu52n3EQqZilg='; \
+    script-src 'sha256-FhbF4Gm1lT506uCOPExNNjlgWC670P7G72mDGrn2Cfs='; \
     style-src 'sha256-QFYoV0cCQtjIRehz/3CF3h5n23bptFrzE5cO3yygKoc='; \
     img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";

@@ -181,7 +181,9 @@ mod queues {
         if was_delayed {
             Ok("The job is ready.".into())
         } else {
-            Err(ActError::NotFound("no such delayed job: it may have begun already".into()))
+            Err(ActError::NotFound(
+                "no such delayed job: it may have begun already, or wait for a batch".into(),
+            ))
         }
     }
 

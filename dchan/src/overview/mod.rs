@@ -25,7 +25,8 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use dchan_core::{Node, NodeId, NotReady, View, internal::Erased};
 pub use dchan_report::{
-    CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow, SingletonRow,
+    BatchRow, CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow,
+    SingletonRow, SubscriptionRow, TopicRow,
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -127,6 +128,9 @@ impl Overview {
                 services: services::rows(&parts),
                 copies: leader.map(|leader| leader.copies.clone()).unwrap_or_default(),
                 singletons: leader.map(|leader| leader.singletons.clone()).unwrap_or_default(),
+                topics: leader.map(|leader| leader.topics.clone()).unwrap_or_default(),
+                batches: leader.map(|leader| leader.batches.clone()).unwrap_or_default(),
+                batch_count: leader.map_or(0, |leader| leader.batch_count),
                 hints: troubles::hints(&parts),
             };
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CopyRow, Dispatch, JobRow, SingletonRow};
+use super::{BatchRow, CopyRow, Dispatch, JobRow, SingletonRow, TopicRow};
 
 /// The state of a cluster at one moment.
 ///
@@ -34,6 +34,13 @@ pub struct Snapshot {
     pub hints: Vec<Trouble>,
     /// The singletons that have a holder, sorted by name. Empty if the leader of the replicated queues does not respond.
     pub singletons: Vec<SingletonRow>,
+    /// Up to 200 topics that have had publishes, sorted by name, and then the sum of any others. Like the batches, they
+    /// are missing if the leader of the replicated queues does not respond.
+    pub topics: Vec<TopicRow>,
+    /// Batches that have not ended: the 20 oldest each of the active, the idle and the restored ones, in this order.
+    pub batches: Vec<BatchRow>,
+    /// The number of all batches that have not ended.
+    pub batch_count: usize,
 }
 
 /// A problem in the cluster, with advice on how to fix it.
@@ -127,8 +134,8 @@ pub struct ChannelRow {
     pub oldest: Option<f64>,
     /// The number of jobs that workers are processing, or `None` for a channel with neither workers nor a queue.
     pub running: Option<u64>,
-    /// The number of delayed jobs, which are waiting for a retry or were pushed with a delay. `None` if this is not a
-    /// queue.
+    /// The number of delayed jobs, which are waiting for a retry or a batch, or were pushed with a delay. `None` if
+    /// this is not a queue.
     pub later: Option<u64>,
     /// The number of jobs that have exhausted their attempts. For a channel without a queue, it covers the last hour.
     pub failed: u64,
@@ -136,7 +143,7 @@ pub struct ChannelRow {
     pub workers: Vec<WorkerRow>,
     /// The failed jobs of a queue, grouped by failure reason.
     pub reasons: Vec<ReasonRow>,
-    /// The limits, priorities, groups and schedules of a replicated queue.
+    /// The limits, priorities, groups, schedules and subscriptions of a replicated queue.
     pub dispatch: Dispatch,
 }
 

@@ -2,6 +2,7 @@
 
 mod absent;
 mod failures;
+mod topics_and_batches;
 
 use std::time::Duration;
 

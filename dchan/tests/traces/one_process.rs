@@ -83,6 +83,38 @@ async fn a_queued_job_belongs_to_the_trace_of_its_push() {
     follows(one(&spans, "process mails", SpanKind::Consumer), push);
 }
 
+#[cfg(feature = "queue")]
+#[tokio::test]
+async fn the_job_of_each_subscriber_belongs_to_the_trace_of_the_publish() {
+    const QUEUES: [&str; 2] = ["stock", "mails"];
+    let recording = Recording::begin(everything()).await;
+    let cluster = Cluster::start(2).founders(1).await;
+    for queue in QUEUES {
+        cluster.node(0).jobs::<u64>(queue).subscribe("order.*").await.unwrap();
+    }
+
+    let placed = cluster.node(1).topic::<u64>("order.placed").await.unwrap();
+    let publishing = placed.publish(7).into_future();
+    let published = publishing.instrument(info_span!("request")).await.unwrap();
+    for queue in QUEUES {
+        let mut worker = cluster.node(0).worker::<u64>(queue).await.unwrap();
+        let job = worker.recv().await.unwrap().unwrap();
+        drop(job.span());
+        assert!(job.done().await);
+    }
+
+    let spans = recording.end().await;
+    let publish = one(&spans, "publish order.placed", SpanKind::Producer);
+    has(publish, &[("messaging.message.id", &published.id().to_string())]);
+    assert_eq!(
+        publish.span.parent_span_id,
+        one(&spans, "request", SpanKind::Internal).span.span_id
+    );
+    for queue in QUEUES {
+        follows(one(&spans, &format!("process {queue}"), SpanKind::Consumer), publish);
+    }
+}
+
 #[tokio::test]
 async fn each_receiver_of_a_broadcast_has_a_span() {
     let (recording, cluster) = (Recording::begin(everything()).await, Cluster::start(2).await);

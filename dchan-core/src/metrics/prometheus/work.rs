@@ -152,6 +152,58 @@ impl Text {
         }
     }
 
+    /// Writes the publishes to each topic, and the subscriptions of each queue that has any.
+    pub(super) fn topics(&mut self, metrics: &Metrics) {
+        let nothing = QueueLeaderMetrics::default();
+        let leader = leader(metrics).unwrap_or(&nothing);
+
+        let family = counter(
+            "dchan_publishes_total",
+            "Events that were published to the topic. Topics beyond 200 are summed under *.",
+        );
+        self.values(family, &labelled_topics(&leader.publishes), |count| *count);
+
+        let family = counter(
+            "dchan_publishes_unrouted_total",
+            "Events that reached no queue, because the topic had no subscriber.",
+        );
+        self.values(family, &labelled_topics(&leader.unrouted_publishes), |count| *count);
+
+        let mut subscribers = replicated_queues(&leader.queue_activity);
+        subscribers.retain(|queue| queue.metrics.subscriptions > 0);
+
+        let family = gauge("dchan_subscriptions", "Patterns that the queue is subscribed to.");
+        self.values(family, &subscribers, |queue| queue.subscriptions);
+
+        // This is no counter, because it decreases when a subscription is removed.
+        let family = gauge(
+            "dchan_missed_events",
+            "Events that the queue's present subscriptions have missed because it was full.",
+        );
+        self.values(family, &subscribers, |queue| queue.missed_events);
+    }
+
+    /// Writes the number of batches. Their ids are no labels, because there is no end to them.
+    pub(super) fn batches(&mut self, metrics: &Metrics) {
+        let leader = leader(metrics);
+
+        let family = gauge("dchan_batches", "Batches that the founders store, by state.");
+        self.begin(family);
+        if let Some(leader) = leader {
+            self.sample(family.name, &[label("state", &"unfinished")], leader.unfinished_batches);
+            self.sample(family.name, &[label("state", &"ended")], leader.ended_batches);
+        }
+
+        let family = gauge(
+            "dchan_oldest_idle_batch_seconds",
+            "Longest time for which a batch has been open without unfinished members, or 0.",
+        );
+        self.begin(family);
+        if let Some(leader) = leader {
+            self.sample(family.name, &[], leader.oldest_idle_batch.as_secs_f64());
+        }
+    }
+
     /// Writes the state of this node's copy of the replicated queues. Without a copy, the families have no samples.
     pub(super) fn replica(&mut self, replica: Option<&ReplicaMetrics>) {
         let replica = replica.map(Labelled::bare);
@@ -317,6 +369,16 @@ fn replicated_queues<T>(queues: &BTreeMap<Namespace, T>) -> Vec<Labelled<'_, T>>
     let mut labelled = Vec::new();
     for (name, metrics) in queues {
         let labels = vec![label("namespace", name), label("replicated", &true)];
+        labelled.push(Labelled { labels, metrics });
+    }
+    labelled
+}
+
+/// Labels each count with its topic.
+fn labelled_topics(counts: &BTreeMap<String, u64>) -> Vec<Labelled<'_, u64>> {
+    let mut labelled = Vec::new();
+    for (name, metrics) in counts {
+        let labels = vec![label("topic", name)];
         labelled.push(Labelled { labels, metrics });
     }
     labelled

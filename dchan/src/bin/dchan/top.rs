@@ -8,6 +8,7 @@
 //! - A *page* has troubles, and tables below them. The first page lists all entities, and `Enter` opens the page of one.
 //! - The *selected* line is the trouble or row that the keys apply to.
 
+mod batches;
 mod body;
 mod chart;
 mod clock;
@@ -30,6 +31,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod text;
+mod topics;
 mod troubles;
 
 use std::io::IsTerminal;

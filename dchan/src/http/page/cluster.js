@@ -9,7 +9,7 @@ function levelsOf({ target, within = target }) {
 
 function showTroubles(list, troubles) {
   sync(list, troubles, (trouble) => `${trouble.kind} ${trouble.on}`, ({ on }) =>
-    create("li", create("span.mark"), create("span", link(on[0])), create("span.todo"), create("span.why")),
+    create("li", create("span.mark"), create("span", on.length ? link(on[0]) : create("a")), create("span.todo"), create("span.why")),
   (li, { level, what, why, todo }) => {
     li.className = `level${level}`;
     setText(find(".mark", li), "!".repeat(level) || "i");

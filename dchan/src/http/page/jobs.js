@@ -41,11 +41,12 @@ const runtime = (job) => job.runtime === null ? "unknown" : time(job.runtime);
 const dateIn = (seconds) => date(loaded.at + seconds * 1000);
 
 /** What can be done with a job: { label, action, question }. */
-function jobActions({ channel, id, state }) {
+function jobActions({ channel, id, state, after_batch }) {
   const offer = (label, act, question) => ({ label, action: { act, channel, id }, question });
   const cancel = offer("Cancel", "cancel", "Confirm");
   if (state === "failed") return [offer("Retry", "retry"), offer("Discard", "discard", "Confirm")];
-  if (state === "delayed") return [offer("Run now", "run-now"), cancel];
+  // Only the end of its batch releases a follow-up.
+  if (state === "delayed" && !after_batch) return [offer("Run now", "run-now"), cancel];
   return STATES.includes(state) ? [cancel] : [];
 }
 
@@ -72,7 +73,8 @@ Object.assign(columns, {
   "waiting jobs": listColumns("buttons one", { head: "priority", css: "number from480", text: (job) => job.priority },
     when("pushed", (job) => ago(age(job)))),
   "delayed jobs": listColumns("buttons", attemptsColumn,
-    { head: "due at", css: "number date from900", text: (job) => dateIn(job.due_in) }, when("due in", (job) => time(job.due_in))),
+    { head: "due at", css: "number date from900", text: (job) => job.after_batch ? `end of …${job.after_batch.slice(-8)}` : dateIn(job.due_in) },
+    when("due in", (job) => job.after_batch ? "batch" : time(job.due_in))),
   "running jobs": listColumns("buttons one", attemptsColumn, when("runtime", runtime)),
   "failed jobs": listColumns("buttons", { head: "last error", css: "from480", text: (job) => (job.reason ?? "").replace(/\s+/g, " "),
     title: (job) => visibleLines(job.reason ?? "") }, when("failed", (job) => ago(job.failed_ago))),
@@ -142,8 +144,11 @@ const factsOf = (job) => [
   ["priority", job.priority],
   ["group", job.group, listAddress(job)],
   ["unique key", job.unique],
+  ["topic", job.topic],
+  ["batch", job.batch],
   ["pushed", date(job.pushed_at)],
-  ["due", job.state === "delayed" && `${dateIn(job.due_in)}, in ${time(job.due_in)}`],
+  ["waits for batch", job.after_batch],
+  ["due", job.state === "delayed" && !job.after_batch && `${dateIn(job.due_in)}, in ${time(job.due_in)}`],
   ["runtime", job.state === "running" && runtime(job)],
   ["failed", job.state === "failed" && ago(job.failed_ago)],
   ["expires", job.expires_in !== null && `in ${time(job.expires_in)}`],

@@ -4,6 +4,7 @@
 //! the affected rows of the display, and `cells` the columns to highlight in them.
 
 mod absent;
+mod batches;
 mod channels;
 mod clocks;
 mod cluster;
@@ -14,6 +15,7 @@ mod replicated;
 mod services;
 #[cfg(test)]
 mod tests;
+mod topics;
 
 #[cfg(feature = "queue")]
 pub(super) use self::absent::{stranded_unknown, with_stranded};
@@ -52,6 +54,7 @@ const KINDS: &[&str] = &[
     "stranded",
     "stranded-unknown",
     "lost",
+    "no-subscriber",
     "field-names",
     "jobs-fail",
     "failed",
@@ -60,6 +63,7 @@ const KINDS: &[&str] = &[
     "later",
     "stuck",
     "skips",
+    "batch-open",
     "slow-relay",
     "link",
     "clock",
@@ -81,6 +85,8 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     troubles.extend(replicated::find(snapshot, parts));
     troubles.extend(clocks::find(parts));
     troubles.extend(receivers::find(parts));
+    troubles.extend(topics::find(&snapshot.topics));
+    troubles.extend(batches::find(&snapshot.batches));
     for row in &snapshot.channels {
         troubles.extend(channels::find(row, parts.channels.get(&*row.name)));
     }

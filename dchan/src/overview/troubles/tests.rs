@@ -285,3 +285,20 @@ fn a_clock_that_differs_from_most_is_named() {
         matches!(&of(&[1400.0, 5000.0])[..], [one] if one.contains("a:1") && one.ends_with("behind"))
     );
 }
+
+#[test]
+fn topics_without_a_subscriber_are_one_problem_for_ten_minutes() {
+    let snapshot = serde_json::json!({ "topics": [
+        { "name": "long.ago", "unrouted": 100, "unrouted_ago": 600.0 },
+        { "name": "order.paid", "unrouted": 2, "unrouted_ago": 599.0 },
+        { "name": "order.placed" },
+        { "name": "*", "unrouted": 3, "unrouted_ago": 7.0 },
+    ] });
+    let found = found(&serde_json::from_value(snapshot).unwrap(), &Parts::default());
+
+    let [[_, what, why, _]] = &found[..] else {
+        panic!("{found:?}")
+    };
+    assert_eq!(what, "5 events of order.paid and unlisted topics had no subscriber");
+    assert!(why.ends_with(" 7 s ago."), "{why}");
+}

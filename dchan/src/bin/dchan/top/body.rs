@@ -16,8 +16,10 @@ use super::{
     troubles::Form,
 };
 
-/// From this height on, the first page has all three tables.
+/// From this height on, the first page has all its tables, provided that the troubles leave enough lines.
 const ALL_TABLES_HEIGHT: usize = 28;
+/// What each of them needs then: a gap, its head, a row, and the number of the other rows.
+const MIN_TABLE_HEIGHT: usize = 4;
 /// From this height on, empty lines separate the parts of a page.
 const SPACED_HEIGHT: usize = 14;
 /// The columns that the chart of the last hour leaves for its label and for its highest value.
@@ -132,7 +134,9 @@ impl<'a> Body<'a> {
     fn tables(&self, max_lines: usize) -> Vec<Line<'static>> {
         // The active tables are those that the selection moves through: on the first page the one that `Tab` has
         // chosen, and on the page of an entity all of them.
-        let shows_all = self.state.opened().is_none() && self.height >= ALL_TABLES_HEIGHT;
+        let shows_all = self.state.opened().is_none()
+            && self.height >= ALL_TABLES_HEIGHT
+            && max_lines >= self.page.grids.len() * MIN_TABLE_HEIGHT;
         let shown = if shows_all {
             0..self.page.grids.len()
         } else {

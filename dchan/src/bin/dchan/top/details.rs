@@ -18,6 +18,7 @@ use super::{
     row::{Cell, FailedJob, Row, Target, highlight},
     tables::{SERVICES, busy, job_count, number_or_dash, role, state},
     text::escaped,
+    topics::subscriptions,
 };
 
 // The arguments of a column are its head, the snapshot's field by which troubles highlight it, its width, and its rank.
@@ -216,6 +217,7 @@ fn grids_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<Grid> {
     let mut grids = vec![consumers];
     grids.extend(channel.reasons.iter().map(|reason| failed_jobs(reason, terminal)));
     grids.extend(dispatch::grids(&channel.dispatch, terminal));
+    grids.push(subscriptions(std::slice::from_ref(channel), terminal));
     grids
 }
 

@@ -69,11 +69,18 @@ fn hints(state: &State) -> Vec<KeyHint> {
 }
 
 fn first_page_hints(state: &State) -> Vec<KeyHint> {
-    let other_tables: Vec<_> = Table::ALL
+    let other_tables: Vec<_> = state
+        .tables()
         .into_iter()
         .filter(|table| *table != state.list.table)
         .map(Table::title)
         .collect();
+    // With more than two names, the hint would not fit into 80 columns.
+    let tab = if other_tables.len() > 2 {
+        "next table".to_owned()
+    } else {
+        other_tables.join(", ")
+    };
     let filter = match state.list.filter.as_str() {
         "" => "filter".to_owned(),
         filter => format!("{}  Esc clear", escaped(filter, state.terminal)),
@@ -81,7 +88,7 @@ fn first_page_hints(state: &State) -> Vec<KeyHint> {
     let freeze = if state.is_frozen() { "resume" } else { "freeze" };
 
     vec![
-        KeyHint::new("Tab", other_tables.join(", ")),
+        KeyHint::new("Tab", tab),
         KeyHint::new("↑↓ Enter", "open"),
         KeyHint::new("/", filter),
         KeyHint::new("s", "sort"),

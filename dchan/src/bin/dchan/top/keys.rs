@@ -103,8 +103,9 @@ impl State {
 
     /// Shows the next table, and selects its first row.
     fn next_table(&mut self) {
-        let next = (self.list.table as usize + 1) % Table::ALL.len();
-        self.list.table = Table::ALL[next];
+        let mut from_current =
+            self.tables().into_iter().skip_while(|table| *table != self.list.table);
+        self.list.table = from_current.nth(1).unwrap_or(Table::Channels);
 
         // The rows follow the troubles.
         let first_row = self.page().troubles.len();

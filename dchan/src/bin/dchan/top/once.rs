@@ -16,6 +16,7 @@ use super::{
     state::TimedSnapshot,
     tables::Table,
     text::escaped,
+    topics::subscriptions,
     troubles::{Form, summary},
 };
 use crate::{
@@ -101,9 +102,10 @@ pub(super) fn report(timed: &TimedSnapshot, terminal: Capabilities) -> Vec<Line<
         lines.extend(Form::Whole.lines(trouble, false, terminal));
     }
 
-    for table in Table::ALL {
-        // The empty filter matches all rows.
-        let grid = table.grid(snapshot, "", terminal);
+    // The empty filter matches all rows.
+    let mut grids = Vec::from(Table::ALL.map(|table| table.grid(snapshot, "", terminal)));
+    grids.push(subscriptions(&snapshot.channels, terminal));
+    for grid in grids {
         if !grid.rows.is_empty() {
             lines.push(Line::default());
             lines.extend(grid.report_lines(terminal));

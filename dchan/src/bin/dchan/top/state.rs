@@ -49,7 +49,7 @@ pub(super) struct List {
     pub(super) table: Table,
     pub(super) filter: String,
     /// How each table is sorted, in the order of [`Table::ALL`].
-    sorting: [Sorting; 3],
+    sorting: [Sorting; Table::ALL.len()],
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -163,14 +163,21 @@ impl State {
         let troubles = all_troubles
             .filter(|trouble| matches_filter(trouble, &self.list.filter))
             .collect();
-        let grids = Table::ALL
+        let tables = self.tables();
+        let grids = tables
             .iter()
             .map(|table| self.list.grid(*table, snapshot, self.terminal))
             .collect();
 
-        // A table as a number is its index in `Table::ALL`, and so in `grids`.
-        let active = self.list.table as usize;
+        let active = tables.iter().take_while(|table| **table != self.list.table).count();
         Page { troubles, grids, active: active..active + 1, path: "" }
+    }
+
+    /// The tables of the first page. The one that the keys apply to stays, even when its last row has gone.
+    pub(super) fn tables(&self) -> Vec<Table> {
+        let mut tables = Table::ALL.to_vec();
+        tables.retain(|table| *table == self.list.table || table.is_used(&self.shown().snapshot));
+        tables
     }
 
     /// The index of the selected line among the `selectables` of the current page.

@@ -1,6 +1,6 @@
-//! The tables of the first page: channels, services and nodes.
+//! The tables of the first page: channels, services and nodes, and topics and batches if there are any.
 //!
-//! A `Table` only names one of the three. Its `grid` is the content: the columns, and the rows of one snapshot. A row
+//! A `Table` only names one of them. Its `grid` is the content: the columns, and the rows of one snapshot. A row
 //! is highlighted by the *level* of the worst *trouble*, or problem, that the snapshot reports for it: 2 is critical,
 //! and 1 a warning.
 
@@ -12,11 +12,13 @@ use dchan::overview::{
 };
 
 use super::{
+    batches::{BATCHES, batch_row},
     chart::chart,
     grid::{CHART_RANK, Column, Grid},
     look::Capabilities,
     row::{Cell, Row, highlight},
     text::escaped,
+    topics::{TOPICS, topic_row},
 };
 
 /// How wide a chart in a table is.
@@ -58,22 +60,36 @@ const NODES: [Column; 7] = [
     Column::text("singletons", "singletons", 16, 1),
 ];
 
-/// One of the three tables.
+/// One of the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
     Channels,
     Services,
     Nodes,
+    Topics,
+    Batches,
 }
 
 impl Table {
-    pub(super) const ALL: [Self; 3] = [Self::Channels, Self::Services, Self::Nodes];
+    pub(super) const ALL: [Self; 5] =
+        [Self::Channels, Self::Services, Self::Nodes, Self::Topics, Self::Batches];
+
+    /// Whether the table takes room on the screen. Many clusters have neither topics nor batches.
+    pub(super) fn is_used(self, snapshot: &Snapshot) -> bool {
+        match self {
+            Self::Channels | Self::Services | Self::Nodes => true,
+            Self::Topics => !snapshot.topics.is_empty(),
+            Self::Batches => !snapshot.batches.is_empty(),
+        }
+    }
 
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Channels => "channels",
             Self::Services => "services",
             Self::Nodes => "nodes",
+            Self::Topics => "topics",
+            Self::Batches => "batches",
         }
     }
 
@@ -84,6 +100,8 @@ impl Table {
             Self::Nodes if snapshot.copies.is_empty() => &NODES[..NODES.len() - 2],
             Self::Nodes if snapshot.singletons.is_empty() => &NODES[..NODES.len() - 1],
             Self::Nodes => &NODES,
+            Self::Topics => &TOPICS,
+            Self::Batches => &BATCHES,
         }
     }
 
@@ -105,6 +123,16 @@ impl Table {
                 .iter()
                 .map(|row| (node(snapshot, row, terminal), row.name.clone()))
                 .collect(),
+            Self::Topics => snapshot
+                .topics
+                .iter()
+                .map(|row| (topic_row(row, terminal), row.name.clone()))
+                .collect(),
+            Self::Batches => snapshot
+                .batches
+                .iter()
+                .map(|row| (batch_row(row, terminal), [&*row.id, &*row.queue].join(WORD_SEPARATOR)))
+                .collect(),
         }
     }
 
@@ -112,7 +140,11 @@ impl Table {
     pub(super) fn grid(self, snapshot: &Snapshot, filter: &str, terminal: Capabilities) -> Grid {
         let columns = self.columns(snapshot);
         let all_rows = self.rows(snapshot, terminal);
-        let total = all_rows.len();
+        let total = match self {
+            // A snapshot lists only the oldest batches.
+            Self::Batches => snapshot.batch_count,
+            _ => all_rows.len(),
+        };
 
         let mut rows = Vec::new();
         for (mut row, words) in all_rows {
@@ -125,13 +157,17 @@ impl Table {
         // The snapshot is sorted by name, and this stable sort keeps that order within a level.
         rows.sort_by_key(|row| Reverse(row.level));
 
-        let name = self.title().to_uppercase();
-        let title = if rows.len() < total {
-            format!("{name} {} of {total}", rows.len())
-        } else {
-            format!("{name} {total}")
-        };
+        let title = counted_title(&self.title().to_uppercase(), rows.len(), total);
         Grid::new(title, columns, rows)
+    }
+}
+
+/// `NODES 8`, or `NODES 3 of 8` if rows are left out.
+pub(super) fn counted_title(name: &str, shown: usize, total: usize) -> String {
+    if shown < total {
+        format!("{name} {shown} of {total}")
+    } else {
+        format!("{name} {shown}")
     }
 }
 

@@ -3,6 +3,7 @@
 mod keys;
 mod picture;
 mod sizes;
+mod topics_and_batches;
 
 use dchan::overview::Snapshot;
 use ratatui::{

@@ -3,7 +3,7 @@ use ratatui::{crossterm::event::KeyCode, style::Modifier};
 use super::{super::state::State, screen, shop, text};
 
 /// Whether a line is marked.
-fn has_mark(state: &State, columns: u16, lines: u16) -> bool {
+pub(super) fn has_mark(state: &State, columns: u16, lines: u16) -> bool {
     let shown = screen(state, columns, lines);
     shown.content.iter().any(|cell| cell.modifier.contains(Modifier::REVERSED))
 }

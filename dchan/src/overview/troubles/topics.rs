@@ -1,0 +1,39 @@
+//! Detects events that have reached no queue.
+
+use super::{Trouble, WARNING, count, list};
+use crate::overview::{TopicRow, units::time};
+
+/// For how many seconds a topic is reported after its last publish without a subscriber. A new subscriber does not end
+/// that, because the events stay lost.
+const RECENT_SECONDS: f64 = 600.0;
+
+/// Reports all such topics as one problem, because one missing subscription can affect any number of them.
+pub(super) fn find(topics: &[TopicRow]) -> Option<Trouble> {
+    let mut names = Vec::new();
+    let mut events: u64 = 0;
+    let mut last_ago = RECENT_SECONDS;
+    for topic in topics {
+        if let Some(ago) = topic.unrouted_ago
+            && ago < RECENT_SECONDS
+        {
+            names.push(if topic.name == "*" {
+                "unlisted topics"
+            } else {
+                &*topic.name
+            });
+            events = events.saturating_add(topic.unrouted);
+            last_ago = last_ago.min(ago);
+        }
+    }
+    if names.is_empty() {
+        return None;
+    }
+
+    let what = format!("{} of {} had no subscriber", count(events, "event"), list(&names));
+    let why =
+        format!("Such events are not stored. The last one was published {} ago.", time(last_ago));
+    let trouble = Trouble::new(WARNING, "no-subscriber", what)
+        .why(why)
+        .todo("Check the topic's name, or run `dchan jobs NAME --subscribe PATTERN`.");
+    Some(trouble)
+}
