@@ -152,6 +152,30 @@ pub(crate) struct Plan {
     pub(crate) tasks: Option<TaskPlan>,
     /// The founders have little memory, which a runaway producer fills. Another queue has a bound.
     pub(crate) has_overload: bool,
+    pub(crate) has_topics: bool,
+    pub(crate) has_batches: bool,
+}
+
+/// The queues, topics and patterns of a plan with topics.
+pub(crate) mod topics {
+    /// It subscribes to the first pattern for the whole run.
+    pub(crate) const STEADY: &str = "audit";
+    pub(crate) const CHANGING: &str = "stock";
+    /// Its subscriptions change too, and some of them may miss.
+    pub(crate) const BOUNDED: &str = "stats";
+    pub(crate) const BOUND: usize = 4;
+    pub(crate) const QUEUES: [&str; 3] = [STEADY, CHANGING, BOUNDED];
+
+    pub(crate) const TOPICS: [&str; 3] = ["order.paid", "order.paid.late", "fee.paid"];
+    /// Each pattern, with the topics that it matches.
+    pub(crate) const PATTERNS: [(&str, [&str; 2]); 2] =
+        [("order.>", ["order.paid", "order.paid.late"]), ("*.paid", ["order.paid", "fee.paid"])];
+}
+
+/// The queues of a plan with batches.
+pub(crate) mod batches {
+    pub(crate) const MEMBERS: &str = "members";
+    pub(crate) const FOLLOW_UPS: &str = "follow-ups";
 }
 
 /// The queues and the limits of a plan with overload.
@@ -354,6 +378,8 @@ impl Plan {
             channels: channels.map(|names| ChannelPlan::draw(*names, &features)).collect(),
             tasks: None,
             has_overload: false,
+            has_topics: false,
+            has_batches: false,
             features,
         };
         match (clock, fastrand::u8(..100)) {
@@ -536,6 +562,8 @@ impl Plan {
             self.channels[0].attempts = pick(&[Some(1), Some(1), Some(2)]);
             self.channels[0].attempts_from = Some(self.active.mul_f64(fastrand::f64() * 0.6));
         }
+        self.has_topics = chance(0.4) && !self.has_old_founder();
+        self.has_batches = chance(0.4) && !self.has_old_founder();
     }
 
     /// Turns a series of failovers into one of handovers, which no job may fail of.

@@ -311,13 +311,27 @@ async fn shut_down(process: &Arc<Process>, may_be_hasty: bool) {
     let Some(node) = process.node.lock().take() else {
         return;
     };
-    let (exiting, began) = (process.clone(), Instant::now());
     let within = Duration::from_millis(if may_be_hasty {
         pick(&[300, 10_000, 10_000])
     } else {
         10_000
     });
     process.record(Event::ShuttingDown(within));
+
+    // A service stops its workers first, and goes on pushing while it finishes its requests.
+    if chance(0.4) {
+        let stopping = process.clone();
+        let node = node.clone();
+        let stop = async move {
+            node.stop_workers();
+            stopping.record(Event::WorkersStopped);
+            sleep(Duration::from_millis(fastrand::u64(..500))).await;
+        };
+        process.run(stop).await;
+    }
+
+    let exiting = process.clone();
+    let began = Instant::now();
     process.spawn(async move {
         let is_ok = node.shutdown_within(within).await.is_ok();
         // Jobs and handlers are cut off after 80 % of the time.

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
-use super::{SingletonEvent, TaskEvent};
+use super::{BatchEvent, SingletonEvent, TaskEvent, TopicEvent};
 use crate::plan::FaultKind;
 
 /// Something that happened.
@@ -25,6 +25,8 @@ pub(crate) enum Event {
     Started(NodeId),
     /// A graceful shutdown begins, which may take this long.
     ShuttingDown(Duration),
+    /// `stop_workers` has returned, some time before the call of `shutdown`.
+    WorkersStopped,
     Ended(Ending),
     /// A line of the library's log.
     Logged(String),
@@ -66,6 +68,14 @@ pub(crate) enum Event {
     /// `take_missed` has returned this count.
     Missed(EndId, u64),
     Began(EndId, Content, Attempt),
+    /// `recv_many` has returned this number of jobs.
+    TookMany(usize),
+    /// A long job has waited for `Job::stopping`, until that has completed or the job's time was over.
+    AwaitedStop {
+        worker: EndId,
+        since: Duration,
+        is_told: bool,
+    },
     Settled(EndId, MessageId, Outcome),
     /// Awaiting `done` has returned `true`.
     DoneCounted(MessageId),
@@ -107,7 +117,11 @@ pub(crate) enum Event {
     CopyGivenUp(Disposal),
     /// A change of the founders, which began at the given time, has returned.
     Commanded(Duration, Seats, Effect),
+    /// A backup that began at this time is written to this file.
+    BackedUp(Duration, BackupFile),
     Task(TaskEvent),
+    Topic(TopicEvent),
+    Batch(u64, BatchEvent),
     Singleton(SingletonEvent),
     /// A push of this job to one of the queues of overload begins.
     OverloadOffered(&'static str, JobId),
@@ -144,6 +158,8 @@ pub(crate) struct EndId(pub(crate) u64);
 /// A message, job or request. Numbers grow in the order in which messages are made.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MessageId(pub(crate) u64);
+
+pub(crate) struct BackupFile(pub(crate) Vec<u8>);
 
 /// A fault, which lasts from its `FaultBegan` to its `FaultEnded`.
 #[derive(Clone, Debug)]
@@ -424,6 +440,12 @@ impl fmt::Debug for EndId {
 impl fmt::Debug for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "m{}", self.0)
+    }
+}
+
+impl fmt::Debug for BackupFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
     }
 }
 

@@ -1,7 +1,9 @@
 //! The history of a run: everything that the program and the faults did and saw, in order.
 
+mod batch;
 mod event;
 mod task;
+mod topic;
 
 use std::{
     fmt,
@@ -12,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::{event::*, task::*};
+pub(crate) use self::{batch::*, event::*, task::*, topic::*};
 
 /// Collects the entries of a run.
 pub(crate) struct History {

@@ -1,6 +1,6 @@
 //! What happens to *tasks*: the jobs of a replicated queue with handlers, priorities, groups, limits and schedules.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use dchan::{JobEnd, JobId, JobStatus, NodeId, Priority};
 
@@ -28,18 +28,8 @@ pub(crate) enum TaskEvent {
     AddedFor(JobId, Duration),
     /// A schedule was paused from this time on, and was then run by hand. Says whether it has ticked meanwhile.
     RanPaused(Duration, JobId, bool),
-    /// A backup that began at this time is written to this file.
-    BackedUp(Duration, BackupFile),
     /// All outcomes are known, and the failed tasks are retried.
     Retrying,
-}
-
-pub(crate) struct BackupFile(pub(crate) Vec<u8>);
-
-impl fmt::Debug for BackupFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -4,11 +4,13 @@
 //! [`timeline`] knows the faults, and the [`facts`] know what happened to each message.
 
 mod accounting;
+mod batches;
 mod broadcasts;
 mod calls;
 mod delays;
 mod facts;
 mod health;
+mod long_jobs;
 mod memory;
 mod order;
 mod overload;
@@ -19,9 +21,10 @@ mod restore;
 mod singleton;
 mod tasks;
 mod timeline;
+mod topics;
 mod values;
 
-use self::{facts::Facts, timeline::Timeline};
+use self::{facts::Facts, restore::Restored, timeline::Timeline};
 use crate::{history::Entry, plan::Plan};
 
 /// Everything that the checks know about a run.
@@ -30,6 +33,7 @@ struct Run<'a> {
     history: &'a [Entry],
     facts: Facts<'a>,
     timeline: Timeline,
+    backups: Vec<Restored>,
     /// Whether all work has ended. Otherwise, what has not happened yet is no violation.
     is_complete: bool,
 }
@@ -51,6 +55,9 @@ const PROMISES: &[Promise] = &[
     ("handlers, limits and schedules", tasks::check),
     ("one holder of a singleton", singleton::check),
     ("no queue sinks the cluster", overload::check),
+    ("topics", topics::check),
+    ("batches", batches::check),
+    ("long jobs", long_jobs::check),
     ("calls", calls::check),
     ("memory within its limits", memory::check),
     ("failover in time", delays::check),
@@ -59,7 +66,12 @@ const PROMISES: &[Promise] = &[
 /// Returns the first violation of each promise that the history breaks.
 pub(crate) fn check(plan: &Plan, history: &[Entry], is_complete: bool) -> Vec<String> {
     let (facts, timeline) = (Facts::of(plan, history), Timeline::of(plan, history));
-    let run = Run { plan, history, facts, timeline, is_complete };
+    let backups = match restore::restore_all(history) {
+        Ok(backups) => backups,
+        Err(error) => return vec![format!("a backup can be restored: {error}")],
+    };
+
+    let run = Run { plan, history, facts, timeline, backups, is_complete };
     let broken = |(promise, check): &Promise| Some(format!("{promise}: {}", check(&run).err()?));
     PROMISES.iter().filter_map(broken).collect()
 }

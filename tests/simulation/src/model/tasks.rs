@@ -10,11 +10,11 @@ use super::{
     Run, Verdict,
     replicated::may_skip_time,
     require,
-    restore::restored_tasks,
+    restore::Restored,
     timeline::{FOREVER, TRANSIT},
 };
 use crate::{
-    history::{BackupFile, Entry, Event, ProcessId, TaskEnding, TaskEvent, TaskOptions, Tick},
+    history::{Entry, Event, ProcessId, TaskEnding, TaskEvent, TaskOptions, Tick},
     plan::{FaultKind, Format2, TaskPlan},
     world::WALL_CLOCK_START,
 };
@@ -97,6 +97,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             .try_for_each(|group| tasks.check_rate(most, Some(group)))?;
     }
     run.history.iter().try_for_each(|entry| tasks.check_event(entry))?;
+    run.backups.iter().try_for_each(|backup| tasks.check_backup(backup))?;
     tasks.check_ticks()?;
     tasks.check_missed_ticks()?;
     tasks.check_cron_clock()?;
@@ -137,7 +138,7 @@ impl<'a> Tasks<'a> {
                         task.cancelled.get_or_insert((at, JobStatus::Running));
                     }
                 }
-                TaskEvent::AddedFor(..) | TaskEvent::RanPaused(..) | TaskEvent::BackedUp(..) => {}
+                TaskEvent::AddedFor(..) | TaskEvent::RanPaused(..) => {}
                 TaskEvent::Opening => _ = openings.insert(process, at),
                 TaskEvent::Offered(job, options) => _ = jobs.insert(job, task(at, options)),
                 TaskEvent::AddedAll(offered, options, ref all) => {
@@ -256,17 +257,15 @@ impl<'a> Tasks<'a> {
                 );
                 require!(!is_lost(job), "the task {job} is added by hand, and never begins");
             }
-            Event::Task(TaskEvent::BackedUp(began, ref file)) => {
-                self.check_backup(began..entry.at, file)?
-            }
             _ => {}
         }
         Ok(())
     }
 
     /// Checks that a backup has each task that was in the queue throughout, and none that was cancelled before.
-    fn check_backup(&self, period: Range<Duration>, file: &BackupFile) -> Verdict {
-        let restored = restored_tasks(file)?;
+    fn check_backup(&self, backup: &Restored) -> Verdict {
+        let period = &backup.period;
+        let restored = &backup.jobs[TaskPlan::QUEUE];
         for (id, task) in self.jobs.iter().filter(|(id, _)| !self.may_be_rewound(**id, FOREVER)) {
             let Some(options) = task.options else {
                 continue;

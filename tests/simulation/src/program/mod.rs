@@ -3,6 +3,8 @@
 //! Each module is one feature. While the run is active, its ends open and close all the time. After that, *steady*
 //! consumers that behave well stay open in every process, so that all work can end.
 
+mod backups;
+mod batches;
 mod calls;
 mod conversions;
 mod message;
@@ -18,6 +20,7 @@ mod streams;
 mod subscriptions;
 mod tags;
 mod tasks;
+mod topics;
 mod troubles;
 mod workers;
 
@@ -31,7 +34,9 @@ use crate::{
     history::{End, EndId, Event, MessageId},
     plan::{
         ChannelPlan, Feature, Pauses, Plan, TaskPlan,
+        batches::{FOLLOW_UPS, MEMBERS},
         overload::{BOUNDED, RUNAWAY},
+        topics::QUEUES as SUBSCRIBERS,
     },
     random::chance,
     world::{Process, World},
@@ -58,6 +63,9 @@ pub(crate) fn start(app: &App) {
     tasks::start(app);
     singleton::start(app);
     overload::start(app);
+    topics::start(app);
+    batches::start(app);
+    backups::start(app);
 }
 
 fn start_queue(channel: Channel) {
@@ -87,7 +95,8 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
     }
     // The last inspection waits for the jobs of a replicated queue, as it may have to resume it.
     let is_replicated = |name: &str| {
-        [TaskPlan::QUEUE, RUNAWAY, BOUNDED].contains(&name)
+        [TaskPlan::QUEUE, RUNAWAY, BOUNDED, MEMBERS, FOLLOW_UPS].contains(&name)
+            || SUBSCRIBERS.contains(&name)
             || plan.channel(name).is_some_and(|it| it.has_replicated)
     };
     let queues = node.metrics().queues.into_iter();
@@ -102,6 +111,8 @@ pub(crate) fn conclude(app: App) {
     tasks::conclude(&app);
     singleton::conclude(&app);
     overload::conclude(&app);
+    topics::conclude(&app);
+    batches::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
         if !channel.own().is_moving {

@@ -6,9 +6,9 @@ use dchan::{Cron, Job, JobId, JobState, Priority, ReplicatedQueue, every};
 use dchan_core::internal::environment::wall_clock;
 use tokio::time::sleep;
 
-use super::{App, troubles::despite_full_disks};
+use super::{App, backups::back_up, troubles::despite_full_disks};
 use crate::{
-    history::{BackupFile, Event, TaskEnding, TaskEvent, TaskOptions, Tick},
+    history::{Event, TaskEnding, TaskEvent, TaskOptions, Tick},
     plan::{BACKOFF, FaultKind, Format2, TaskPlan},
     random::{chance, pick},
 };
@@ -17,7 +17,7 @@ const INTERVAL: &str = "interval";
 const CRON: &str = "cron";
 const SERIAL: &str = "serial";
 /// Longer than any run, and than what its clocks jump.
-const KEEP_OUTCOMES: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(super) const KEEP_OUTCOMES: Duration = Duration::from_secs(365 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn start(app: &App) {
@@ -160,25 +160,6 @@ async fn session(app: App) -> Option<()> {
         3 if app.plan().format_2().is_some() => run_paused(&app, &queue).await,
         _ => Some(()),
     }
-}
-
-async fn back_up(app: &App) -> Option<()> {
-    // Another thread draws the name, as other runs may have the same seed.
-    let dir =
-        app.expect("creating a directory", std::thread::spawn(tempfile::tempdir).join().ok()?)?;
-    let file = dir.path().join("backup");
-    let began = app.world.history.now();
-    let written = app.node.backup(&file).await;
-    if let Err(dchan::BackupError::Queues(
-        dchan::QueueError::NoQuorum(_) | dchan::QueueError::Refused(_),
-    )) = written
-    {
-        return None;
-    }
-    app.expect("a backup", written)?;
-    let bytes = app.expect("reading a backup", std::fs::read(&file))?;
-    record(app, TaskEvent::BackedUp(began, BackupFile(bytes)));
-    Some(())
 }
 
 async fn push_for_later(app: &App, queue: &ReplicatedQueue<()>) -> Option<()> {

@@ -18,8 +18,8 @@ use crate::{
 
 /// How long the overview may take to show a problem, or to drop it.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// These problems describe the last hour rather than the present, so they rightly outlast the faults.
-const PAST_TROUBLES: [&str; 2] = ["failed", "field-names"];
+/// These problems describe the recent past rather than the present, so they rightly outlast the faults.
+const PAST_TROUBLES: [&str; 3] = ["failed", "field-names", "no-subscriber"];
 const SEND_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Serialize, Deserialize)]

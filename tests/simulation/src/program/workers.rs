@@ -16,6 +16,9 @@ use crate::{
 /// A steady worker on a prompt channel has so many slots that it always has a free one.
 const AMPLE_SLOTS: usize = 1000;
 
+/// The limit of `recv_many`.
+const MANY: usize = 3;
+
 /// The longest time for which a long job runs before it hands itself back.
 const LONG_JOB_MILLIS: u64 = 20_000;
 
@@ -125,10 +128,31 @@ impl<T: Message> Session<T> {
         Some(())
     }
 
-    /// Starts a task for the next job. Returns `None` at the end. Cancel-safe.
+    /// Starts a task for each of the next jobs. Returns `None` at the end. Cancel-safe.
     async fn begin_next(&mut self) -> Option<()> {
         let channel = &self.style.channel;
-        let job = channel.expect("recv", self.worker.recv().await)??;
+        if chance(0.7) {
+            let job = channel.expect("recv", self.worker.recv().await)??;
+            self.begin(job);
+            return Some(());
+        }
+
+        let mut jobs = Vec::new();
+        let count = channel.expect("recv_many", self.worker.recv_many(&mut jobs, MANY).await)?;
+        assert!(count == jobs.len() && count <= MANY, "`recv_many` returns {count}");
+        if count == 0 {
+            return None;
+        }
+
+        channel.record(Event::TookMany(count));
+        for job in jobs {
+            self.begin(job);
+        }
+        Some(())
+    }
+
+    fn begin(&self, job: Job<T>) {
+        let channel = &self.style.channel;
         let content = job.content(job.headers());
         let attempt = Attempt { from: job.from(), number: job.attempt(), job: Some(job.id()) };
         channel.record(Event::Began(self.style.id, content, attempt));
@@ -137,14 +161,18 @@ impl<T: Message> Session<T> {
         }
         let what = format!("the job {:?}", content.id);
         channel.process.spawn_work(what, self.style.clone().process(job));
-        Some(())
     }
 }
 
 impl Style {
     /// Works like a long job, which stops early if its node begins to shut down.
-    async fn outlast_leaders(&self) {
+    async fn outlast_leaders(&self, stopping: impl Future<Output = ()>) {
         let deadline = self.channel.deadline(LONG_JOB_MILLIS);
+        let since = self.channel.world.history.now();
+        let is_told = timeout_at(deadline, stopping).await.is_ok();
+        self.channel.record(Event::AwaitedStop { worker: self.id, since, is_told });
+
+        // If only its worker has closed, the job goes on, so that new leaders also find jobs at closing workers.
         while Instant::now() < deadline && self.channel.process.node.lock().is_some() {
             tokio::time::sleep(BACKOFF.0).await;
         }
@@ -157,7 +185,7 @@ impl Style {
         }
         let settle = |outcome| channel.record(Event::Settled(self.id, id, outcome));
         if channel.plan().has_failovers && channel.is_active() && chance(0.05) {
-            self.outlast_leaders().await;
+            self.outlast_leaders(Job::stopping(&job)).await;
             settle(Outcome::HandedBack);
             return job.hand_back();
         }

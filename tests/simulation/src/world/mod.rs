@@ -6,6 +6,7 @@ mod process;
 mod scheduler;
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -44,6 +45,8 @@ pub(crate) struct World {
     pub(crate) replicated_jobs: Mutex<Vec<(&'static str, JobId)>>,
     /// The tasks whose pushes have succeeded.
     pub(crate) tasks: Mutex<Vec<JobId>>,
+    /// The numbers of all batches, each with the process of a producer that has not finished.
+    pub(crate) batches: Mutex<BTreeMap<u64, Option<Arc<Process>>>>,
     /// All leases of the singleton so far.
     pub(crate) leases: Mutex<Vec<Lease>>,
     /// A process has set the limits of the queue of tasks.
@@ -111,6 +114,7 @@ impl World {
             ),
             replicated_jobs: Mutex::default(),
             tasks: Mutex::default(),
+            batches: Mutex::default(),
             leases: Mutex::default(),
             has_task_limits: AtomicBool::new(false),
             replicated_bytes: AtomicUsize::new(0),

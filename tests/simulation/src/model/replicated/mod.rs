@@ -117,6 +117,26 @@ fn fate(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
     Ok(())
 }
 
+/// Whether a fault explains why the push of a small job has failed.
+pub(super) fn may_fail(
+    run: &Run<'_>,
+    process: ProcessId,
+    period: &Period,
+    result: &PushResult,
+) -> bool {
+    match result {
+        PushResult::Full(why) => may_be_full(run, period, why),
+        // The first use of a format needs all founders.
+        PushResult::Refused(why) if why.contains("all founders must be up") => {
+            let mut machines = 0..run.plan.machines.len();
+            !run.timeline.is_calm(period.clone())
+                || !machines.all(|at| run.timeline.is_up(at, period.clone()))
+        }
+        PushResult::Refused(_) | PushResult::Unconfirmed => !must_answer(run, process, period),
+        _ => false,
+    }
+}
+
 /// Whether a request of this process must succeed: there is no fault, or only one machine fails, and it is not the
 /// only founder.
 fn must_answer(run: &Run<'_>, process: ProcessId, period: &Period) -> bool {
@@ -159,7 +179,7 @@ fn waits_for_room(run: &Run<'_>, period: &Period) -> bool {
 }
 
 /// Whether a disk was really about as full as the refusal `why` says.
-fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
+pub(super) fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
     let recently = period.start.saturating_sub(RECOVERY)..period.end + TRANSIT;
     // The leader goes by the last report of a member that it cannot reach.
     let since = if run.timeline.is_calm(recently.clone()) {

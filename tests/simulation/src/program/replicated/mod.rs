@@ -142,7 +142,7 @@ async fn push<T: Message>(
     Some(outcome)
 }
 
-fn result_of<T>(outcome: &Result<PushOutcome, PushError<T>>) -> PushResult {
+pub(super) fn result_of<T>(outcome: &Result<PushOutcome, PushError<T>>) -> PushResult {
     match outcome {
         Ok(PushOutcome::Added(id)) => PushResult::Added(*id),
         Ok(PushOutcome::Known { id, .. }) => PushResult::Known(*id),
