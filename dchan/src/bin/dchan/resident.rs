@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use dchan::{Headers, JobId, Namespace};
+use dchan::{Headers, Job, JobId, Namespace};
 use dchan_report::internal::{Style, Text};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -113,7 +113,28 @@ impl Resident {
         job: &[u8],
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
-        let line = protocol::job_line(id, attempt, headers, job);
+        let line = protocol::job_line(id, attempt, None, headers, job);
+        self.submit(id, line, cancelled).await
+    }
+
+    /// Like [`run`](Self::run), for the job of a worker, which may have been published to a `topic`.
+    pub(crate) async fn run_job(
+        &self,
+        job: &Job<Text>,
+        topic: Option<&str>,
+        cancelled: impl Future<Output = String>,
+    ) -> Outcome {
+        let line = protocol::job_line(job.id(), job.attempt(), topic, job.headers(), job);
+        self.submit(job.id(), line, cancelled).await
+    }
+
+    /// Passes the line of a task to the supervisor, and waits until the task is settled.
+    async fn submit(
+        &self,
+        id: JobId,
+        line: Bytes,
+        cancelled: impl Future<Output = String>,
+    ) -> Outcome {
         let (cancel_sender, cancel_receiver) = oneshot::channel();
         let (outcome_sender, mut outcome_receiver) = oneshot::channel();
         let task = Task { id, line, cancelled: cancel_receiver, outcome: outcome_sender };

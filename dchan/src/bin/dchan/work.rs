@@ -214,15 +214,16 @@ impl WorkLoop<'_> {
             let cancelled = job
                 .cancelled()
                 .map(|()| "its job was cancelled, or has gone to another worker".into());
+            let topic = Job::info(&job).and_then(|info| info.topic);
             let outcome = match resident {
-                Some(resident) => {
-                    resident.run(job.id(), job.attempt(), job.headers(), &job, cancelled).await
-                }
+                Some(resident) => resident.run_job(&job, topic.as_deref(), cancelled).await,
                 None => {
                     let variables = [
                         ("DCHAN_CHANNEL", channel.as_str()),
                         ("DCHAN_ATTEMPT", &job.attempt().to_string()),
                         ("DCHAN_JOB_ID", &job.id().to_string()),
+                        // It is set for every job, so that no command inherits the topic of another.
+                        ("DCHAN_TOPIC", topic.as_deref().unwrap_or_default()),
                     ];
                     // Without the box, the tasks of a resident command would have the size of this future, too.
                     Box::pin(runner.run(&job, &variables, closed.cancelled(), cancelled)).await

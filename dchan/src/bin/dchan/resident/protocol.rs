@@ -33,15 +33,26 @@ pub(super) enum OutputLine {
     Output,
 }
 
-/// Returns the line for a job, which is JSON on one line.
-pub(super) fn job_line(id: JobId, attempt: u32, headers: &Headers, job: &[u8]) -> Bytes {
+/// Returns the line for a job, which is JSON on one line. Only a job that was published has the key `topic`.
+pub(super) fn job_line(
+    id: JobId,
+    attempt: u32,
+    topic: Option<&str>,
+    headers: &Headers,
+    job: &[u8],
+) -> Bytes {
     let headers: Vec<_> = headers
         .iter()
         .map(|(key, value)| format!("{}:{}", JsonText(key), JsonText(value)))
         .collect();
     let headers = headers.join(",");
+    let topic = match topic {
+        Some(topic) => format!(r#""topic":{},"#, JsonText(topic)),
+        None => String::new(),
+    };
 
-    let start = format!(r#"{{"id":"{id}","attempt":{attempt},"headers":{{{headers}}},"job":"#);
+    let start =
+        format!(r#"{{"id":"{id}","attempt":{attempt},{topic}"headers":{{{headers}}},"job":"#);
     [start.as_bytes(), job, b"}\n"].concat().into()
 }
 
@@ -190,12 +201,19 @@ mod tests {
 
     #[test]
     fn a_job_is_one_line_whatever_its_headers_have() {
-        let line = job_line(JobId(7), 2, &Headers::from_iter([("a\"", "b\n"), ("c", "")]), b"[1]");
+        let line =
+            job_line(JobId(7), 2, None, &Headers::from_iter([("a\"", "b\n"), ("c", "")]), b"[1]");
         assert_eq!(memchr::memchr(b'\n', &line), Some(line.len() - 1));
         let headers = json!({"a\"": "b\n", "c": ""});
         let expected =
             json!({"id": JobId(7).to_string(), "attempt": 2, "headers": headers, "job": [1]});
         assert_eq!(serde_json::from_slice::<Value>(&line).unwrap(), expected);
+    }
+
+    #[test]
+    fn an_event_has_its_topic() {
+        let line = job_line(JobId(7), 1, Some("a.\"b"), &Headers::default(), b"1");
+        assert_eq!(serde_json::from_slice::<Value>(&line).unwrap()["topic"], "a.\"b");
     }
 
     #[test]
