@@ -226,6 +226,12 @@ async fn an_operator_uses_it_by_keyboard_behind_a_login() {
     browser.back();
     browser.until("dialog.open");
 
+    queue.push("row".into()).batch(JobId(7)).await.unwrap();
+    let follow_up = queue.push("summary".into()).after_batch(JobId(7)).await.unwrap().id();
+    browser.open(&format!("{site}/admin/jobs#job/a%2Fb%3F?id={follow_up}"));
+    browser.shows(&format!("waits for batch\n{}", JobId(7)));
+    assert_eq!(browser.value("find('#actions').textContent"), "Cancel");
+
     browser.open(&format!("{site}/support#job/?id={id}"));
     browser.shows(&format!("Job {id}"));
     let buttons = "stops(dialog).filter((one) => one.matches('button')).map((one) => one.id)";
