@@ -87,6 +87,7 @@ pub(crate) struct SavedBatch {
     pub(crate) total: u64,
     pub(crate) done: u64,
     pub(crate) failed: u64,
+    pub(crate) removed: u64,
     pub(crate) is_closed: bool,
     pub(crate) ended_at: Option<Millis>,
     /// Its follow-up has become ready.

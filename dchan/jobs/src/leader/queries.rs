@@ -32,6 +32,10 @@ const MAX_LISTED: usize = 250;
 const CUT_SHORT: &str =
     "its last attempt was handed out when the job was exported, and may have succeeded";
 
+/// The delay of a waiting follow-up in an export: a century. The command leaves such a job out, but that of release 0.5
+/// exports it as a delayed one, which must not run after an import.
+const EXPORTED_FOLLOW_UP_DELAY: Duration = Duration::from_secs(100 * 365 * 86_400);
+
 /// Answers a query. Returns `None` if this member cannot read its files, or has lost its majority while it held the query.
 pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
     let now = raft_time(leader.raft.now());
@@ -390,6 +394,9 @@ pub(crate) fn describe_for_export(
     if shown == JobState::Running && state.is_last_loan(number, job) {
         described.state = JobState::Failed;
         described.reason = Some(CUT_SHORT.into());
+    }
+    if described.after_batch.is_some() {
+        described.due_in = EXPORTED_FOLLOW_UP_DELAY;
     }
     described
 }

@@ -339,6 +339,7 @@ impl Snapshot {
             total: batch.total,
             done: batch.done,
             failed: batch.failed,
+            removed: batch.counts().removed,
             is_closed: batch.is_closed,
             ended_at: batch.has_ended.then(|| self.wall(batch.since)),
             is_followed: batch.has_ended && batch.follow_up != FollowUp::Missing,

@@ -36,7 +36,7 @@ pub(super) fn on_added(state: &mut State, number: JobNumber, job: &mut Job) {
     match job.role() {
         Some(&Role::Member(id)) => {
             batches.insert(id, Batch::new(job.queue, *now));
-            batches.update(id, *now, |batch| batch.add(number, job.phase.into()));
+            batches.update(id, *now, |batch| batch.add(number, None, job.phase.into()));
         }
         Some(&Role::FollowUp(id)) => {
             batches.insert(id, Batch::new(job.queue, *now));
@@ -124,7 +124,6 @@ fn end(applier: &mut Applier<'_>, id: JobId) {
     let follow_up = living_follow_up(applier, id);
     applier.state.batches.update(id, applier.state.now, Batch::end);
 
-    // A batch ends a second time if a restore has brought members back. Its follow-up may have begun by then.
     if let FollowUp::Stored(number) = follow_up
         && let Some(job) = applier.state.jobs.get(number)
         && job.awaited_batch().is_some()

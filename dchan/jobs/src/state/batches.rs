@@ -235,13 +235,20 @@ impl Batch {
         }
     }
 
-    /// Counts a new member.
-    pub(super) fn add(&mut self, member: JobNumber, progress: Progress) {
+    /// Counts a member that has entered its queue. A restored one can be `counted_as` something already.
+    pub(super) fn add(
+        &mut self,
+        member: JobNumber,
+        counted_as: Option<Progress>,
+        progress: Progress,
+    ) {
         self.first_member = self.first_member.min(member);
+        if counted_as.is_none() {
+            self.total = self.total.saturating_add(1);
+        }
 
-        // What only the total counts is removed, so the member starts from there.
-        self.total = self.total.saturating_add(1);
-        self.count(member, Progress::Removed, progress);
+        // What only the total counts is removed, so a new member starts from there.
+        self.count(member, counted_as.unwrap_or(Progress::Removed), progress);
     }
 
     /// Moves a member from one count to another.

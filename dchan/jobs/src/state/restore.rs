@@ -14,7 +14,7 @@ use super::{
     Batch, Job, Options, Phase, QueueNumber, ScheduleKey,
     apply::Applier,
     batch_rules,
-    batches::{FollowUp, Progress},
+    batches::{FollowUp, Progress, Stage},
     details::Details,
     topics,
 };
@@ -327,11 +327,13 @@ impl Filler<'_, '_> {
         };
 
         self.add_batch(id, saved_batch);
-        let had_ended = saved_batch.ended_at.is_some();
         let state = &mut *self.applier.state;
 
-        // The cluster may still have the batch, and have ended it since. It goes on with the jobs that come back.
-        if !had_ended {
+        // The cluster may still have the batch, and have ended it since. It goes on with the jobs that come back, unless
+        // its follow-up is ready by now, and may be reading the final counts.
+        let is_followed = state.batches.get(id).map(Batch::stage) == Some(Stage::Followed);
+        let goes_on = saved_batch.ended_at.is_none() && !is_followed;
+        if goes_on {
             state.batches.update(id, state.now, |batch| {
                 batch.has_ended = false;
                 batch.is_restored = true;
@@ -341,10 +343,11 @@ impl Filler<'_, '_> {
         if saved.role == Role::FollowUp(id) {
             job.set_role(saved.role);
             batch_rules::on_added(state, number, job);
-        } else if !had_ended {
+        } else if goes_on {
             job.set_role(saved.role);
             state.batches.update(id, state.now, |batch| {
-                take_back(batch, number, job.phase.into(), saved.is_counted_as_failed);
+                let counted_as = present_count(batch, saved_batch, saved.is_counted_as_failed);
+                batch.add(number, counted_as, job.phase.into());
             });
         } else if state.batches.get(id).is_some_and(|batch| batch.has_ended) {
             // The job has outlived its batch. It names that, unless a later batch with the same id would then count it.
@@ -383,23 +386,21 @@ impl Filler<'_, '_> {
     }
 }
 
-/// Counts a restored member, which the total of its batch includes already.
-fn take_back(batch: &mut Batch, member: JobNumber, progress: Progress, is_counted_as_failed: bool) {
-    batch.first_member = batch.first_member.min(member);
-    if is_counted_as_failed {
-        return;
-    }
-
-    // A member counts as removed until it is restored. But if the batch has gone on in this cluster since the backup, the
-    // member may have run.
+/// Returns what a member that is being restored counts as so far, if its batch counts it at all.
+///
+/// In a new cluster, an unfinished member counts as removed. If the batch has gone on since the backup, the member is in
+/// one of the counts that have grown.
+fn present_count(batch: &Batch, saved: &SavedBatch, had_failed: bool) -> Option<Progress> {
     let counts = batch.counts();
-    if counts.removed > 0 {
-        batch.count(member, Progress::Removed, progress);
-    } else if counts.done > 0 {
-        batch.count(member, Progress::Done, progress);
-    } else if counts.failed > 0 {
-        batch.count(member, Progress::Failed, progress);
+    if had_failed && counts.failed >= saved.failed {
+        Some(Progress::Failed)
+    } else if counts.removed > saved.removed {
+        Some(Progress::Removed)
+    } else if counts.failed > saved.failed {
+        Some(Progress::Failed)
+    } else if counts.done > saved.done {
+        Some(Progress::Done)
     } else {
-        batch.add(member, progress);
+        None
     }
 }

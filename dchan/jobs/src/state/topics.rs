@@ -114,13 +114,17 @@ pub(super) fn publish(
             applier.lend(number, false);
         }
     }
-    for &queue in &missing {
-        applier.state.subscriptions.count_miss(queue, topic.as_str());
-    }
 
-    let publishes = applier.applied.publishes.entry(topic).or_default();
-    publishes.all += 1;
-    publishes.unrouted += u64::from(subscribers.is_empty());
+    // If a queue knows the id, this is a repeat, and the event was counted before.
+    if known == 0 {
+        for &queue in &missing {
+            applier.state.subscriptions.count_miss(queue, topic.as_str());
+        }
+
+        let publishes = applier.applied.publishes.entry(topic).or_default();
+        publishes.all += 1;
+        publishes.unrouted += u64::from(subscribers.is_empty());
+    }
     Outcome::Published { added: taking.len() as u32, known, missed: missing.len() as u32 }
 }
 

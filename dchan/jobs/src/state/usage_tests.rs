@@ -98,7 +98,12 @@ fn counted_by_allocated(kind: Kind) -> f64 {
 
     // Outcomes have a limit of their own, and are not counted.
     let settings = Settings { keep_outcomes: Some(Duration::ZERO), ..Settings::default() };
-    for first in (0..JOBS).step_by(500) {
+    let jobs = match kind {
+        // These have no large tables whose slack must even out.
+        Kind::EmptyBatches | Kind::OwnBatches | Kind::OwnTopics | Kind::Subscriptions => JOBS / 4,
+        _ => JOBS,
+    };
+    for first in (0..jobs).step_by(500) {
         let mut steps = vec![Step::Open(queue(), settings.clone())];
         steps.extend((first..first + 500).map(|number| push(kind, number)));
         let mut ops =

@@ -104,7 +104,7 @@ async fn a_drain_waits_for_a_follow_up_and_names_a_batch_that_is_open() {
     let error = cluster.drain_within(SECOND).await.unwrap_err().to_string();
     assert!(error.contains(&format!("{BATCH} was never closed")), "{error}");
 
-    queue.push(2).batch(BATCH).after(HOUR).await.unwrap();
+    queue.push(2).batch(BATCH).after(HOUR / 2).await.unwrap();
     let follow_up = queue.push(3).after_batch(BATCH).await.unwrap().id();
     let of_empty = queue.push(4).after_batch(JobId(1)).await.unwrap().id();
     cluster.drain().await.unwrap();
@@ -155,4 +155,32 @@ async fn a_restore_brings_back_batches_and_topics() {
     assert!(stock.subscriptions().await.unwrap()[0].may_miss);
     let event = next(&mut node.worker::<u32>("stock").await.unwrap()).await;
     assert_eq!(Job::info(&event).unwrap().topic.as_deref(), Some("order.placed"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_into_the_same_cluster_takes_the_counts_back_unless_the_follow_up_is_ready() {
+    let (cluster, rows) = start().await;
+    let node = cluster.node(CLIENT);
+    rows.push_all(0..4).ids(BATCH).batch(BATCH).await.unwrap();
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    next(&mut worker).await.done();
+    reaches(&rows, BATCH.child("0"), JobStatus::Done).await;
+    let file = NamedTempFile::new().unwrap().into_temp_path();
+    node.backup(&file).await.unwrap();
+
+    next(&mut worker).await.done();
+    next(&mut worker).await.refuse("no");
+    next(&mut worker).await.done();
+    reaches(&rows, BATCH.child("3"), JobStatus::Done).await;
+
+    let client = node.replicated().client();
+    client.delete(rows.name()).await.unwrap();
+    node.restore(&file).await.unwrap();
+    assert_eq!(counts(&node).await, [4, 1, 0, 0]);
+
+    // This deletion ends the batch.
+    mails(&node).await.push(99).after_batch(BATCH).await.unwrap();
+    client.delete(rows.name()).await.unwrap();
+    node.restore(&file).await.unwrap();
+    assert_eq!(counts(&node).await, [4, 1, 0, 3]);
 }

@@ -77,8 +77,9 @@ async fn a_full_subscriber_refuses_the_event_for_all_unless_it_may_miss() {
     assert_eq!(waiting(&open).await.len(), 1);
 
     node.jobs::<u32>("bounded").subscribe("t").may_miss().await.unwrap();
-    let published = topic.publish(3).await.unwrap();
+    let published = topic.publish(3).id(JobId(3)).await.unwrap();
     assert_eq!((published.queues(), published.missed()), (1, 1));
+    assert_eq!(topic.publish(3).id(JobId(3)).await.unwrap().known(), 1);
 
     subscribe(&node, "q", "t").await;
     overload::limit_memory(&cluster, 0).await;
