@@ -101,11 +101,22 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Returns whether a queue has room for the job of an event, and if so counts that against the rest of this entry.
-    pub(super) fn admit_event(&mut self, queue: QueueNumber, job: Usage) -> bool {
-        if !self.admits(Some(queue)) {
-            if let Some(queue) = self.state.queue(queue) {
-                self.note_refusal(&queue.name);
+    /// Returns whether a queue, as one of so many `subscribers`, has room for the job of an event. If so, that counts against
+    /// the rest of this entry.
+    pub(super) fn admit_event(
+        &mut self,
+        queue: QueueNumber,
+        subscribers: usize,
+        job: Usage,
+    ) -> bool {
+        let mut capacities = self.memory.iter().chain(&self.disk);
+        let lacking = capacities.find(|capacity| !capacity.admits_event(queue, subscribers));
+        if self.full.is_some() || lacking.is_some() {
+            if let Some(queue) = self.state.queue(queue)
+                && !self.reasons.contains_key(&queue.name)
+            {
+                let reason = self.explain(&queue.name, lacking);
+                self.reasons.insert(queue.name.clone(), reason);
             }
             return false;
         }
@@ -153,17 +164,17 @@ impl<'a> Admission<'a> {
             return;
         }
 
+        let lacking = self.lacking(self.state.number_of(name));
+        let reason = self.explain(name, lacking);
+        self.reasons.insert(name.clone(), reason);
+    }
+
+    fn explain(&self, queue: &Namespace, lacking: Option<&Capacity<'a>>) -> String {
         let cause = match self.full {
             Some(reason) => reason.into(),
-            None => {
-                let queue = self.state.number_of(name);
-                self.lacking(queue).map(Capacity::explain).unwrap_or_default()
-            }
+            None => lacking.map(Capacity::explain).unwrap_or_default(),
         };
-        self.reasons.insert(
-            name.clone(),
-            format!("there is no room for jobs of {:?}: {cause}", name.as_str()),
-        );
+        format!("there is no room for jobs of {:?}: {cause}", queue.as_str())
     }
 
     /// Replaces the reason of a failed attempt unless there is memory for it. The outcome itself is never refused.

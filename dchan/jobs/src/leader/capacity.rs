@@ -79,6 +79,17 @@ impl<'a> Capacity<'a> {
         self.admits_with(queue, 0)
     }
 
+    /// Returns whether a queue may get an event that goes to so many `subscribers`. Together they may hold only as much as
+    /// one small queue, or else a runaway publisher could fill the reserve through many of them.
+    pub(super) fn admits_event(&self, queue: QueueNumber, subscribers: usize) -> bool {
+        if !self.is_short() {
+            return true;
+        }
+
+        let share = self.size / LARGE_QUEUE_DIVISOR / subscribers.max(1) as u64;
+        self.used_by(queue) <= share && self.admits(Some(queue))
+    }
+
     /// Returns whether a job of a queue may gain a reason. Reasons get a little more space than pushes, because the reasons
     /// in a full queue are those that an operator needs most.
     pub(super) fn admits_reason(&self, queue: QueueNumber) -> bool {

@@ -64,8 +64,8 @@ impl FanOut {
         let each = Usage { memory, disk: len as u64 };
 
         let mut subscribers = Subscribers::new();
-        for (queue, may_miss) in queues {
-            let has_room = admission.admit_event(queue, each);
+        for (&queue, &may_miss) in &queues {
+            let has_room = admission.admit_event(queue, queues.len(), each);
             subscribers.insert(queue, Subscriber { may_miss, has_room, lend: false });
         }
         Some(subscribers)

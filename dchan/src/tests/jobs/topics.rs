@@ -95,6 +95,26 @@ async fn a_full_subscriber_refuses_the_event_for_all_unless_it_may_miss() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_runaway_topic_with_many_subscribers_leaves_room_for_other_queues() {
+    let (cluster, mails) = start().await;
+    let node = cluster.node(CLIENT);
+    for queue in 0..30 {
+        subscribe(&node, &queue.to_string(), "t").await;
+    }
+    overload::limit_memory(&cluster, 0).await;
+
+    let topic = topic(&node, "t").await;
+    let mut published = 0;
+    while topic.publish(0).group("g".repeat(256)).await.is_ok() {
+        published += 1;
+        assert!(published < 200, "no event was refused");
+    }
+
+    let (pushed, _) = overload::fill(&mails, 0).await;
+    assert!(pushed > 5, "only {pushed} jobs had room after {published} events");
+}
+
+#[tokio::test(start_paused = true)]
 async fn commands_of_one_bundle_keep_their_order_around_changes_of_subscriptions() {
     let (cluster, _) = start().await;
     let node = cluster.node(CLIENT);
