@@ -22,8 +22,8 @@ const ID_WINDOW: Duration = Duration::from_secs(11);
 /// How long a job that a worker cannot decode stays running, while it waits for another worker.
 const UNREADABLE_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a queue may take to fsync the watermark that covers a job.
-const WATERMARK_DELAY: Duration = Duration::from_secs(3);
+/// How long the watermark that covers a job may take to reach the disk. An open queue leaves that to the operating system.
+const WATERMARK_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for job in run.facts.pushed() {
