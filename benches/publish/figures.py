@@ -32,6 +32,7 @@ SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
 
 NAMES = {
     "dchan-3": "dchan",
+    "dchan-subscribed": "dchan with 9,970 other subscriptions",
     "rabbitmq-3": "RabbitMQ",
     "nats-3": "NATS JetStream",
     "apalis": "apalis (one copy)",

@@ -20,6 +20,8 @@ class Effort:
 
 
 FULL = Effort(reps=5, secs=0.5, waiting_jobs=1_000_000)
+# RabbitMQ confirms few events for 30 queues in half a second.
+TOPICS = Effort(reps=5, secs=1.5, waiting_jobs=1_000_000)
 QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000)
 
 
@@ -37,6 +39,21 @@ def slow_queues(effort):
 
 def backlog(effort):
     return durable_figures(run(DURABLE, *effort.options(), "backlog", "--jobs", effort.waiting_jobs))
+
+
+def topics(effort):
+    selection = ["--workloads", "publish-3,publish-30", "--contenders", "dchan-3,dchan-subscribed,rabbitmq-3"]
+    return durable_figures(run(DURABLE, *effort.options(), *selection))
+
+
+def batches(effort):
+    """Returns the figures of each shape, by its title. A shape runs once, because it can take a minute."""
+    jobs = effort.waiting_jobs
+    shapes = {}
+    for count, members in [(1, jobs // 10), (1, jobs), (jobs // 100, 10), (jobs // 10, 10)]:
+        output = run(DURABLE, "--json", "--reps", 1, "batches", "--batches", count, "--members", members)
+        shapes[f"{count:,} × {members:,}"] = durable_figures(output)
+    return shapes
 
 
 def throughput(effort):
@@ -86,3 +103,4 @@ PARTS = {
     "queues": queues,
     "slow-queues": slow_queues,
 }
+TOPIC_PARTS = {"topics": topics, "batches": batches}

@@ -32,6 +32,11 @@ def write(results):
         (ROOT / "docs/pictures" / name).write_text(picture, encoding="utf-8")
 
 
+def write_topics(results):
+    blocks = [tables.setup(results["setup"]), tables.topics(results["topics"]), tables.batches(results["batches"])]
+    fill(ROOT / "benches/README.md", {"topics": "\n\n".join(blocks)})
+
+
 def fill(page, blocks):
     text = page.read_text(encoding="utf-8")
     for name, block in blocks.items():

@@ -11,11 +11,12 @@ from pathlib import Path
 
 from programs import DATA, PEERS, run
 
-SERVERS = ["nats-server", "rabbitmq-server", "epmd", "postgres", "initdb"]
+RABBITMQ = ["rabbitmq-server", "epmd"]
+SERVERS = ["nats-server", *RABBITMQ, "postgres", "initdb"]
 
 
-def describe(effort):
-    missing = [program for program in SERVERS if not shutil.which(program)]
+def describe(effort, servers, versions):
+    missing = [program for program in servers if not shutil.which(program)]
     if missing:
         sys.exit(f"these programs are not on the PATH: {', '.join(missing)}")
     return {"effort": dataclasses.asdict(effort), "machine": machine(), "commit": commit(), "versions": versions()}
@@ -36,18 +37,27 @@ def commit():
     return run("git", "rev-parse", "--short=8", "HEAD") + ("-dirty" if changes else "")
 
 
-def versions():
-    lock = tomllib.loads((PEERS / "Cargo.lock").read_text())
-    crates = {package["name"]: package["version"] for package in lock["package"]}
+def topic_versions():
     return {
-        "dchan": crates["dchan"],
+        "dchan": crate_versions()["dchan"],
         "Rust": version_in(run("rustc", "--version")),
         "RabbitMQ": rabbitmq_version(),
+    }
+
+
+def all_versions():
+    crates = crate_versions()
+    return topic_versions() | {
         "NATS": version_in(run("nats-server", "--version")),
         "PostgreSQL": version_in(run("postgres", "--version")),
         "ZeroMQ": crates["zeromq-src"].split("+")[1],
         **{name: crates[name] for name in ["apalis", "tonic", "quinn", "tarpc"]},
     }
+
+
+def crate_versions():
+    lock = tomllib.loads((PEERS / "Cargo.lock").read_text())
+    return {package["name"]: package["version"] for package in lock["package"]}
 
 
 def rabbitmq_version():

@@ -70,6 +70,24 @@ def backlog(figures, jobs):
     return table(["Measurement", "Result"], [[title, spread(figures[name][DCHAN])] for name, title in titles.items()])
 
 
+def topics(figures):
+    rows = {f"To {queues} queues, events/s": figures[f"publish-{queues}"] for queues in [3, 30]}
+    return beside_others("64 tasks publish", rows, DCHAN, ["rabbitmq-3", "dchan-subscribed"])
+
+
+def batches(shapes):
+    titles = {
+        "fill": "Pushing all jobs, s",
+        "drain": "Running them, s",
+        "memory": "Growth of a founder's resident memory by the pushes, MB",
+        "counts": "`counts` after the pushes, median, ms",
+        "follow-up": "From the last member's handler to the follow-up's, median, ms",
+        "follow-up-longest": "The longest such time, ms",
+    }
+    rows = [[title, *(middle(figures[name][DCHAN]) for figures in shapes.values())] for name, title in titles.items()]
+    return table(["Batches × members, one run each", *shapes], rows)
+
+
 def throughput(figures):
     rows = []
     for size, title in SIZES.items():

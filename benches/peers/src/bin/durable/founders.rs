@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use async_trait::async_trait;
-use dchan::{JobEnd, Node, QueueChange, ReplicatedQueue};
+use dchan::{JobEnd, Node, QueueChange, ReplicatedQueue, Topic};
+use futures::future::try_join_all;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -19,6 +20,10 @@ use crate::{
 
 /// How long a job runs whose outcome is awaited, so that the wait begins before the job ends.
 const JOB_TIME: Duration = Duration::from_millis(30);
+/// With the 30 of the largest workload, these are the most subscriptions that a cluster can have.
+const OTHER_SUBSCRIPTIONS: usize = 9970;
+/// How many queues share the other subscriptions.
+const OTHER_QUEUES: usize = 100;
 
 /// A node that pushes, one that works, and the founders that keep their queues.
 pub(crate) struct Founders {
@@ -53,6 +58,31 @@ impl Founders {
         let working = cluster.join().await?;
         Ok(Self { pushing, working, storage: Storage::Apart(cluster) })
     }
+
+    /// Starts three founders with many subscriptions that match no topic of the workloads.
+    pub(crate) async fn three_with_subscriptions() -> anyhow::Result<Self> {
+        let founders = Self::three().await?;
+        let queues = (0..OTHER_QUEUES).map(|queue| subscribe_to_others(&founders.pushing, queue));
+        try_join_all(queues).await?;
+        Ok(founders)
+    }
+}
+
+/// Opens the queue with this number, with its share of the other subscriptions.
+async fn subscribe_to_others(node: &Node, queue: usize) -> anyhow::Result<()> {
+    let name = format!("other-{queue}");
+    let mut open = node.jobs::<Mail>(&name);
+    for number in (queue..OTHER_SUBSCRIPTIONS).step_by(OTHER_QUEUES) {
+        // Two of three patterns match the first part of the workloads' topic.
+        let pattern = match number % 3 {
+            0 => format!("order.other-{number}"),
+            1 => format!("*.other-{number}"),
+            _ => format!("other-{number}.>"),
+        };
+        open = open.subscribe(&pattern);
+    }
+    open.await?;
+    Ok(())
 }
 
 #[async_trait]
@@ -70,6 +100,21 @@ impl system::System for Founders {
             Some(at) => Arc::new(http::Pusher::new(at, name, mails)),
             None => mails,
         })
+    }
+
+    async fn topic(
+        &self,
+        name: &str,
+        pattern: &str,
+        queues: &[String],
+    ) -> anyhow::Result<Box<dyn system::Topic>> {
+        let mut subscribers = Vec::new();
+        for queue in queues {
+            subscribers.push(self.pushing.jobs(queue).subscribe(pattern).await?);
+        }
+
+        let topic = self.pushing.topic(name).await?;
+        Ok(Box::new(Events { topic, pattern: pattern.into(), subscribers }))
     }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
@@ -140,6 +185,29 @@ impl system::Queue for Mails {
 
     async fn clear(&self) -> anyhow::Result<()> {
         self.queue.change(QueueChange::DiscardAll(None)).await?;
+        Ok(())
+    }
+}
+
+struct Events {
+    topic: Topic<Mail>,
+    pattern: String,
+    subscribers: Vec<ReplicatedQueue<Mail>>,
+}
+
+#[async_trait]
+impl system::Topic for Events {
+    async fn publish(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        let reached = self.topic.publish(Mail::new(number, size)).await?.queues();
+        let expected = self.subscribers.len();
+        anyhow::ensure!(reached == expected, "an event is in {reached} queues, not {expected}");
+        Ok(())
+    }
+
+    async fn unsubscribe_all(&self) -> anyhow::Result<()> {
+        for queue in &self.subscribers {
+            anyhow::ensure!(queue.unsubscribe(&self.pattern).await?, "a subscription is lost");
+        }
         Ok(())
     }
 }

@@ -6,8 +6,10 @@
 
 mod apalis;
 mod backlog;
+mod batches;
 mod cluster;
 mod dchan;
+mod fan_out;
 mod floor;
 mod founders;
 mod http;
@@ -26,12 +28,12 @@ mod workload;
 
 use std::time::Duration;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use tokio::time::{Instant, sleep};
 
 use self::{
-    backlog::Backlog, cluster::Found, measure::Running, report::Report, system::Name,
-    workload::Workload,
+    backlog::Backlog, batches::Batches, cluster::Found, measure::Running, report::Report,
+    system::Name, workload::Workload,
 };
 
 /// How long a system may clean up before the next one is measured.
@@ -44,7 +46,7 @@ struct Args {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Name::DEFAULT)]
     contenders: Vec<Name>,
     /// What is measured of each system that has a counterpart of it
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::value_variants().to_vec())]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::of_one_queue())]
     workloads: Vec<Workload>,
     /// How many times all are measured, one after the other
     #[arg(long, default_value_t = 5, global = true)]
@@ -63,6 +65,8 @@ struct Args {
 enum Command {
     /// Measures the memory and the restart of three founders with many waiting jobs
     Backlog(Backlog),
+    /// Measures the time, the memory and the follow-ups of batches on three founders
+    Batches(Batches),
     #[command(hide = true)]
     Found(Found),
 }
@@ -73,6 +77,7 @@ async fn main() -> anyhow::Result<()> {
     let report = match args.command {
         Some(Command::Found(found)) => return found.run().await,
         Some(Command::Backlog(backlog)) => backlog.measure(args.reps).await?,
+        Some(Command::Batches(batches)) => batches.measure(args.reps).await?,
         None => compare(&args).await?,
     };
     match args.json {

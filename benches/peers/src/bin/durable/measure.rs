@@ -1,11 +1,12 @@
 //! Runs the workloads on one system, each with as many jobs as fit in the time.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use tokio::time::timeout;
 
 use crate::{
+    fan_out::FanOut,
     report::Report,
     system::{Name, System},
     workload::{Run, Workload},
@@ -71,7 +72,10 @@ impl Running {
     async fn run(&mut self, workload: Workload, jobs: u64) -> anyhow::Result<Run> {
         self.queues_made += 1;
         let name = format!("{workload}-{}", self.queues_made);
-        let queue = self.system.queue(&name, workload.policy()).await?;
+        let queue = match workload.subscribers() {
+            None => self.system.queue(&name, workload.policy()).await?,
+            Some(subscribers) => Arc::new(FanOut::open(&*self.system, &name, subscribers).await?),
+        };
         let limit = self.time + OVERTIME;
         // The main thread is none of the runtime's, so each wake-up there would cost a context switch.
         let task = tokio::spawn(async move {

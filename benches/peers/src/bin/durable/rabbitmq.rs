@@ -4,10 +4,11 @@ use anyhow::Context;
 use async_trait::async_trait;
 use futures::StreamExt;
 use lapin::{
-    BasicProperties, Channel, Connection, ConnectionProperties,
+    BasicProperties, Channel, Connection, ConnectionProperties, ExchangeKind,
     options::{
         BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-        ConfirmSelectOptions, QueueDeclareOptions, QueueDeleteOptions,
+        ConfirmSelectOptions, ExchangeDeclareOptions, ExchangeDeleteOptions, QueueBindOptions,
+        QueueDeclareOptions, QueueDeleteOptions,
     },
     types::{AMQPValue, FieldTable},
 };
@@ -21,6 +22,9 @@ use crate::{
 
 /// The delivery mode of messages that are stored.
 const PERSISTENT: u8 = 2;
+/// Routes a message to the queue that its key names.
+const DEFAULT_EXCHANGE: &str = "";
+const TOPIC_EXCHANGE: &str = "events";
 
 pub(crate) struct Broker {
     server: RabbitMqServer,
@@ -54,6 +58,15 @@ async fn confirming_channel(connection: &Connection) -> lapin::Result<Channel> {
     Ok(channel)
 }
 
+/// Returns once all queues that get the message have stored it.
+async fn publish(channel: &Channel, exchange: &str, key: &str, job: &[u8]) -> anyhow::Result<()> {
+    let options = BasicPublishOptions::default();
+    let how = BasicProperties::default().with_delivery_mode(PERSISTENT);
+    let confirm = channel.basic_publish(exchange.into(), key.into(), options, job, how).await?;
+    anyhow::ensure!(confirm.await?.is_ack(), "the server did not store a message");
+    Ok(())
+}
+
 #[async_trait]
 impl system::System for Broker {
     async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
@@ -69,6 +82,30 @@ impl system::System for Broker {
         Ok(Arc::new(Queue { pushing, working, name: name.into(), policy }))
     }
 
+    async fn topic(
+        &self,
+        name: &str,
+        pattern: &str,
+        queues: &[String],
+    ) -> anyhow::Result<Box<dyn system::Topic>> {
+        let channel = confirming_channel(&self.pushing).await?;
+        let options = ExchangeDeclareOptions { durable: true, ..Default::default() };
+        let arguments = FieldTable::default();
+        channel
+            .exchange_declare(TOPIC_EXCHANGE.into(), ExchangeKind::Topic, options, arguments)
+            .await?;
+
+        for queue in queues {
+            let queue = queue.as_str().into();
+            let options = QueueBindOptions::default();
+            let arguments = FieldTable::default();
+            channel
+                .queue_bind(queue, TOPIC_EXCHANGE.into(), pattern.into(), options, arguments)
+                .await?;
+        }
+        Ok(Box::new(Topic { channel, name: name.into() }))
+    }
+
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
         self.server.stop().await
     }
@@ -81,21 +118,10 @@ struct Queue {
     policy: Policy,
 }
 
-impl Queue {
-    async fn publish(&self, channel: &Channel, job: &[u8]) -> anyhow::Result<()> {
-        let options = BasicPublishOptions::default();
-        let how = BasicProperties::default().with_delivery_mode(PERSISTENT);
-        let name = self.name.as_str().into();
-        let confirm = channel.basic_publish("".into(), name, options, job, how).await?.await?;
-        anyhow::ensure!(confirm.is_ack(), "the server did not store a message");
-        Ok(())
-    }
-}
-
 #[async_trait]
 impl system::Queue for Queue {
     async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
-        self.publish(&self.pushing, &to_bytes(number, size)).await
+        publish(&self.pushing, DEFAULT_EXCHANGE, &self.name, &to_bytes(number, size)).await
     }
 
     /// Without the jobs that workers have in hand.
@@ -124,7 +150,7 @@ impl system::Queue for Queue {
             }
         }
         // AMQP confirms no acknowledgement. It confirms this message, which follows them in the queue's log.
-        self.publish(&self.working, &[0; SMALL]).await
+        publish(&self.working, DEFAULT_EXCHANGE, &self.name, &[0; SMALL]).await
     }
 
     async fn clear(&self) -> anyhow::Result<()> {
@@ -133,5 +159,23 @@ impl system::Queue for Queue {
             .await?;
         self.working.close(200, "done".into()).await?;
         Ok(self.pushing.close(200, "done".into()).await?)
+    }
+}
+
+struct Topic {
+    channel: Channel,
+    name: String,
+}
+
+#[async_trait]
+impl system::Topic for Topic {
+    async fn publish(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        publish(&self.channel, TOPIC_EXCHANGE, &self.name, &to_bytes(number, size)).await
+    }
+
+    async fn unsubscribe_all(&self) -> anyhow::Result<()> {
+        let options = ExchangeDeleteOptions::default();
+        self.channel.exchange_delete(TOPIC_EXCHANGE.into(), options).await?;
+        Ok(self.channel.close(200, "done".into()).await?)
     }
 }

@@ -24,9 +24,19 @@ const PIPELINE: usize = 4096;
 /// A server that runs, or a node with a disk.
 #[async_trait]
 pub(crate) trait System: Send + Sync {
-    /// Makes a queue. The previous one has been cleared, and the policy is that of a workload which the system
-    /// [has](Name::has).
+    /// Makes a queue. Those of the previous run have been cleared, and the policy is that of a workload which the
+    /// system [has](Name::has).
     async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn Queue>>;
+
+    /// Makes a topic, and subscribes existing queues to a pattern that matches it.
+    async fn topic(
+        &self,
+        _name: &str,
+        _pattern: &str,
+        _queues: &[String],
+    ) -> anyhow::Result<Box<dyn Topic>> {
+        anyhow::bail!("the system has no topics")
+    }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()>;
 }
@@ -65,6 +75,15 @@ pub(crate) trait Queue: Send + Sync {
 
     /// Removes the jobs, so that they do not burden later runs. The queue is not used again.
     async fn clear(&self) -> anyhow::Result<()>;
+}
+
+#[async_trait]
+pub(crate) trait Topic: Send + Sync {
+    /// Returns once all subscribed queues have stored the event.
+    async fn publish(&self, number: u64, size: usize) -> anyhow::Result<()>;
+
+    /// The topic is not used again.
+    async fn unsubscribe_all(&self) -> anyhow::Result<()>;
 }
 
 /// Runs an endless worker until it has had all jobs and the queue has none left.
@@ -109,6 +128,8 @@ pub(crate) enum Name {
     /// A replicated queue with three founders
     #[value(name = "dchan-3")]
     Dchan3,
+    /// The same, with 9,970 subscriptions to other topics
+    DchanSubscribed,
     /// A quorum queue with three members
     #[value(name = "rabbitmq-3")]
     Rabbitmq3,
@@ -126,7 +147,10 @@ impl Name {
     /// Whether it has a counterpart of a workload.
     pub(crate) fn has(self, workload: Workload) -> bool {
         match self {
-            Self::Dchan1 | Self::Dchan3 => true,
+            Self::Dchan1 | Self::Dchan3 | Self::DchanSubscribed => true,
+            _ if workload.subscribers().is_some() => {
+                matches!(self, Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3)
+            }
             _ if workload == Workload::Outcome => false,
             Self::RabbitmqQuorum | Self::Rabbitmq3 | Self::Nats | Self::Nats3 => true,
             Self::Rabbitmq => workload.policy() != Policy::OneAttempt,
@@ -149,7 +173,9 @@ impl Name {
         let missing =
             |server| (!is_on_path(server)).then(|| format!("there is no {server} on the PATH"));
         match self {
-            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 => None,
+            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 | Self::DchanSubscribed => {
+                None
+            }
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
             Self::Nats | Self::Nats3 => missing(nats::SERVER),
             Self::Redis => missing(redis::SERVER),
@@ -168,6 +194,7 @@ impl Name {
             Self::Dchan1 => Box::new(Founders::one(None).await?),
             Self::DchanHttp => Box::new(Founders::one(Some(http::TOKEN)).await?),
             Self::Dchan3 => Box::new(Founders::three().await?),
+            Self::DchanSubscribed => Box::new(Founders::three_with_subscriptions().await?),
             Self::Redis => Box::new(redis::Server::start().await?),
             Self::Apalis => Box::new(apalis::Database::start().await?),
         })

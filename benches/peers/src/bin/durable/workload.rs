@@ -50,13 +50,35 @@ pub(crate) enum Workload {
     PushAll,
     /// 64 tasks push jobs of 16 KiB
     PushLarge,
+    /// 64 tasks publish to a topic with 3 queues
+    #[value(name = "publish-3")]
+    Publish3,
+    /// 64 tasks publish to a topic with 30 queues
+    #[value(name = "publish-30")]
+    Publish30,
 }
 
 impl Workload {
+    /// All that need no topic.
+    pub(crate) fn of_one_queue() -> Vec<Self> {
+        let all = Self::value_variants().iter().copied();
+        all.filter(|workload| workload.subscribers().is_none()).collect()
+    }
+
+    /// How many queues get each event, if the workload publishes to a topic.
+    pub(crate) fn subscribers(self) -> Option<usize> {
+        match self {
+            Self::Publish3 => Some(3),
+            Self::Publish30 => Some(30),
+            _ => None,
+        }
+    }
+
     pub(crate) fn unit(self) -> &'static str {
         match self {
             Self::Push1 | Self::Begin | Self::Outcome => "ms",
             Self::PushLarge => "MB/s",
+            Self::Publish3 | Self::Publish30 => "events/s",
             _ => "jobs/s",
         }
     }
@@ -88,7 +110,9 @@ impl Workload {
             Self::Drain16 => drain(queue, jobs, 16).await,
             Self::Drain1000 => drain(queue, jobs, 1000).await,
             Self::Through => through(queue, jobs).await,
-            Self::Push64 => fill(queue, jobs, push_at_once(queue, jobs, 64, SMALL)).await,
+            Self::Push64 | Self::Publish3 | Self::Publish30 => {
+                fill(queue, jobs, push_at_once(queue, jobs, 64, SMALL)).await
+            }
             Self::Push1024 => fill(queue, jobs, push_at_once(queue, jobs, 1024, SMALL)).await,
             Self::PushAll => fill(queue, jobs, queue.push_all(jobs)).await,
             Self::PushLarge => {
