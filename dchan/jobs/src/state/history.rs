@@ -6,10 +6,9 @@ use std::{
 };
 
 use dchan_core::JobId;
-use foldhash::fast::RandomState;
 use imbl::OrdMap;
 
-use super::QueueNumber;
+use super::{QueueNumber, sharded_map::ShardedMap};
 use crate::{
     JobStatus,
     entry::{End, Millis},
@@ -39,7 +38,7 @@ impl From<End> for JobStatus {
 pub(super) struct History {
     ends: Ends,
     /// When the end of each job is forgotten, which finds it in `ends`.
-    expiries: HashMap<Key, Millis, RandomState>,
+    expiries: ShardedMap<Key, Millis>,
     /// The number of ends of each queue that has any.
     counts: BTreeMap<QueueNumber, usize>,
     /// The number of ends that were forgotten since the history was created or loaded.
@@ -78,7 +77,7 @@ impl History {
 
     pub(super) fn remove(&mut self, key: Key) {
         // This is called for each job that ends, mostly on an empty history. The key then need not be hashed.
-        if self.expiries.is_empty() {
+        if self.ends.is_empty() {
             return;
         }
         let Some(until) = self.expiries.remove(&key) else {
@@ -138,7 +137,6 @@ impl History {
     /// Notes that so many ends of a queue have left both tables.
     fn on_forgotten(&mut self, queue: QueueNumber, ends: usize) {
         self.forgotten += ends as u64;
-        shrink_if_sparse(&mut self.expiries);
 
         if let Entry::Occupied(mut count) = self.counts.entry(queue) {
             *count.get_mut() = count.get().saturating_sub(ends);

@@ -38,6 +38,7 @@ mod remembered_sweep;
 mod restore;
 mod schedules;
 mod sessions;
+mod sharded_map;
 mod singletons;
 mod spared;
 mod subscriptions;
