@@ -74,6 +74,10 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
         let (runtime, scheduler) = (runtime.expect("a runtime"), Scheduler::new());
         let world = runtime.block_on(async {
             let mut plan = Plan::draw(Clock::Virtual);
+            // The operator's plan has no channels, which the focus on restores expects.
+            while focus == Some(Focus::Restores) && plan.focus == Some(Focus::Operator) {
+                plan = Plan::draw(Clock::Virtual);
+            }
             if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
                 plan.focus_on(focus);
             }
