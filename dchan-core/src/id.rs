@@ -164,7 +164,7 @@ impl fmt::Display for ReceiverId {
 /// queue name.
 ///
 /// A name is 1 to [`Namespace::MAX`] bytes of UTF-8. The characters `*` and `>` are reserved.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Eq, PartialOrd, Ord)]
 #[doc(alias = "topic")]
 #[doc(alias = "queue")]
 #[doc(alias = "subject")]
@@ -282,6 +282,20 @@ pub enum NamespaceError {
 impl Serialize for Namespace {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
+    }
+}
+
+impl PartialEq for Namespace {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        // The names of consecutive jobs mostly share their allocation, so their bytes need not be compared.
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
+}
+
+impl std::hash::Hash for Namespace {
+    fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
+        self.0.hash(hasher);
     }
 }
 

@@ -73,7 +73,13 @@ impl<T: Clone> SeqMap<T> {
 
     /// Returns the value of a key.
     pub fn get(&self, key: u64) -> Option<&T> {
-        let chunk = self.chunks.get(&(key >> LOW_BITS))?;
+        let high = key >> LOW_BITS;
+
+        // A search compares the keys of each level from the lowest on, so it is slowest for the newest entries.
+        let chunk = match self.chunks.last_key_value()? {
+            (last_high, last) if *last_high == high => last,
+            _ => self.chunks.get(&high)?,
+        };
         let position = chunk.find(key).ok()?;
         Some(&chunk.values[position])
     }
@@ -89,28 +95,23 @@ impl<T: Clone> SeqMap<T> {
     pub fn insert(&mut self, key: u64, value: T) -> Option<T> {
         let high = key >> LOW_BITS;
 
-        // After a full chunk, the next one probably fills up too.
-        let follows_full_chunk = self
-            .chunks
-            .last_key_value()
-            .is_some_and(|(last_high, last)| last_high + 1 == high && last.keys.len() == CHUNK_LEN);
-        let capacity = if follows_full_chunk { CHUNK_LEN } else { 0 };
-
         // Most keys belong to the last chunk, which is found without a search.
         let shared = match self.chunks.last_entry() {
             Some(last) if *last.key() == high => last.into_mut(),
-            _ => self
-                .chunks
-                .entry(high)
-                .or_insert_with(|| Arc::new(Chunk::with_capacity(capacity))),
+            last => {
+                // After a full chunk, the next one probably fills up too.
+                let follows_full_chunk = last
+                    .is_some_and(|last| last.key() + 1 == high && last.get().keys.len() == CHUNK_LEN);
+                let capacity = if follows_full_chunk { CHUNK_LEN } else { 0 };
+                self.chunks.entry(high).or_insert_with(|| Arc::new(Chunk::with_capacity(capacity)))
+            }
         };
         let chunk = Arc::make_mut(shared);
 
         match chunk.find(key) {
             Ok(position) => Some(std::mem::replace(&mut chunk.values[position], value)),
             Err(position) => {
-                chunk.keys.insert(position, key as u8);
-                chunk.values.insert(position, value);
+                chunk.insert(position, key, value);
                 self.len += 1;
                 None
             }
@@ -125,8 +126,7 @@ impl<T: Clone> SeqMap<T> {
 
         // A chunk that a clone shares is copied here, which a missing key must not cause.
         let chunk = Arc::make_mut(shared);
-        chunk.keys.remove(position);
-        let value = chunk.values.remove(position);
+        let value = chunk.remove(position);
 
         if chunk.keys.is_empty() {
             self.chunks.remove(&high);
@@ -169,6 +169,28 @@ impl<T: Clone> SeqMap<T> {
 impl<T> Chunk<T> {
     fn with_capacity(capacity: usize) -> Self {
         Self { keys: VecDeque::with_capacity(capacity), values: VecDeque::with_capacity(capacity) }
+    }
+
+    fn insert(&mut self, position: usize, key: u64, value: T) {
+        // `VecDeque::insert` is much slower, even if it has nothing to move.
+        if position == self.keys.len() {
+            self.keys.push_back(key as u8);
+            self.values.push_back(value);
+        } else {
+            self.keys.insert(position, key as u8);
+            self.values.insert(position, value);
+        }
+    }
+
+    fn remove(&mut self, position: usize) -> Option<T> {
+        // `VecDeque::remove` is much slower, even if it has nothing to move.
+        if position == 0 {
+            self.keys.pop_front();
+            self.values.pop_front()
+        } else {
+            self.keys.remove(position);
+            self.values.remove(position)
+        }
     }
 
     /// Returns the position of a key, or else the one at which it belongs.

@@ -83,6 +83,13 @@ pub trait Blobs {
     /// Releases a blob, so that compaction frees its space. Unknown numbers are ignored.
     fn release(&mut self, blob: u64);
 
+    /// Releases a blob, and returns the [size](Self::size) that it had.
+    fn release_sized(&mut self, blob: u64) -> u64 {
+        let size = self.size(blob);
+        self.release(blob);
+        size
+    }
+
     /// Returns the space that a blob takes on the disk, in bytes, or 0 if it is unknown. It serves for statistics, so
     /// what a checkpoint contains must not depend on it.
     fn size(&self, _blob: u64) -> u64 {

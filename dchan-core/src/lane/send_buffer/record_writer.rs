@@ -89,10 +89,32 @@ impl<'a> RecordWriter<'a> {
         self.max = self.max.saturating_add(bytes);
     }
 
-    /// The slow path of [`write`](Self::write), for bytes that do not fit into the writable area. It extends that area,
-    /// or spills the message if the message is large.
+    /// The slow path of [`write`](Self::write), for bytes that do not fit into the writable area.
     #[inline(never)]
     fn write_slowly(&mut self, bytes: &[u8]) {
+        // A large message of many small values, such as a list of jobs, gets here for each value. Nearly all fit into its
+        // last chunk.
+        let added = bytes.len() as u64;
+        if self.large_len > 0
+            && self.len() + added <= self.max
+            && let Some(frame) = self.buffer.spilled.last_mut()
+            && frame.bytes + added <= CHUNK as u64
+        {
+            match bytes {
+                // A copy of constant length needs no call.
+                [byte] => frame.buf.extend_from_slice(&[*byte]),
+                _ => frame.buf.extend_from_slice(bytes),
+            }
+            frame.bytes += added;
+            self.large_len += added;
+        } else {
+            self.grow(bytes);
+        }
+    }
+
+    /// Writes bytes that need more space: extends the writable area, or spills the message if the message is large.
+    #[inline(never)]
+    fn grow(&mut self, bytes: &[u8]) {
         let len = self.len() + bytes.len() as u64;
         let stays_small = self.large_len == 0 && len <= CHUNK as u64;
         if stays_small {

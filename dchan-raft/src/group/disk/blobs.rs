@@ -78,10 +78,14 @@ impl BlobIndex {
         }
     }
 
-    pub(crate) fn remove(&mut self, blob: u64) {
-        if let Some(place) = self.places.remove(blob) {
-            self.subtract(place);
-        }
+    /// Removes a blob, and returns the [size](Self::size) that it had.
+    pub(crate) fn remove(&mut self, blob: u64) -> u64 {
+        let Some(place) = self.places.remove(blob) else {
+            return 0;
+        };
+
+        self.subtract(place);
+        place.len.into()
     }
 
     /// Takes a blob out of the usage of its file.

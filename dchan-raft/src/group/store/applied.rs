@@ -150,6 +150,10 @@ impl Blobs for EntryBlobs<'_> {
         self.index.remove(blob);
     }
 
+    fn release_sized(&mut self, blob: u64) -> u64 {
+        self.index.remove(blob)
+    }
+
     fn size(&self, blob: u64) -> u64 {
         self.index.size(blob)
     }

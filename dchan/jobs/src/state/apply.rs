@@ -96,6 +96,8 @@ pub(super) struct Applier<'a> {
     pub(super) blobs: &'a mut dyn Blobs,
     /// The [time on the leader's wall clock](Entry::wall), which new jobs get as the time of their push.
     wall: u32,
+    /// The queue that was opened last. Most pushes go to the same one as the push before them.
+    last_opened: Option<(Namespace, QueueNumber)>,
     pub(super) applied: Applied,
 }
 
@@ -127,7 +129,7 @@ pub(super) fn apply(
     state.entries = state.entries.saturating_add(1);
 
     let applied = Applied { entries: state.entries, ..Applied::default() };
-    let mut applier = Applier { state, blobs, wall: entry.wall, applied };
+    let mut applier = Applier { state, blobs, wall: entry.wall, last_opened: None, applied };
 
     // An entry begins with the outcomes of workers, most of which are `Done`. Finishing those together is quicker.
     let done: Vec<_> = entry
@@ -285,8 +287,15 @@ impl Applier<'_> {
 
     /// Returns the number of a queue, which is created if necessary. Returns `None` if there are too many.
     pub(super) fn open(&mut self, name: Namespace) -> Option<QueueNumber> {
+        if let Some((last_name, number)) = &self.last_opened
+            && *last_name == name
+        {
+            return Some(*number);
+        }
+
         let state = &mut *self.state;
         if let Some(number) = state.number_of(&name) {
+            self.last_opened = Some((name, number));
             return Some(number);
         }
         if state.queues.len() >= MAX_QUEUES {
@@ -427,6 +436,7 @@ impl Applier<'_> {
         let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
         self.state.receipts.release(pause, self.state.now, 0);
 
+        self.last_opened = None;
         self.state.names.remove(name);
         self.state.queues.remove(&number);
         self.state.jobs.forget_queue(number);
@@ -794,14 +804,9 @@ impl Applier<'_> {
 
     /// Puts a job into the tables, and counts its content.
     pub(super) fn insert(&mut self, number: JobNumber, job: Job, options: Options) {
-        let content = self.content_of(number, &job);
-        self.state.jobs.usages.add(job.queue, content);
+        let size = job.blobs(number).map(|blob| self.blobs.size(blob)).sum();
+        self.state.jobs.usages.add(job.queue, Usage::disk(size));
         self.state.jobs.insert(number, job, options);
-    }
-
-    /// Returns what the blobs of a job take on the disk.
-    fn content_of(&self, number: JobNumber, job: &Job) -> Usage {
-        Usage::disk(job.blobs(number).map(|blob| self.blobs.size(blob)).sum())
     }
 
     /// Returns whether adding a job removes the one that has its key.
@@ -1059,12 +1064,9 @@ impl Applier<'_> {
         self.applied.ended.push(number);
         batch_rules::on_removed(self.state, number, &job, end);
 
-        let content = self.content_of(number, &job);
+        let freed = job.blobs(number).map(|blob| self.blobs.release_sized(blob)).sum();
         let state = &mut *self.state;
-        state.jobs.usages.subtract(job.queue, content);
-        for blob in job.blobs(number) {
-            self.blobs.release(blob);
-        }
+        state.jobs.usages.subtract(job.queue, Usage::disk(freed));
 
         if let Some(last_end) = state.last_jobs.get_mut(&(job.queue, job.id())) {
             *last_end = Some(end);
