@@ -124,8 +124,8 @@ pub struct WorkerMetrics {
     pub done: u64,
     /// The number of failed attempts.
     pub attempts_failed: u64,
-    /// How long the application took for each completed or failed attempt. `None` for a worker with more than 64
-    /// slots, which does not time its jobs.
+    /// How long the application took for each completed or failed attempt. A worker with more than 64 slots times at most
+    /// one in 17 jobs.
     pub runs: Option<Durations>,
 }
 

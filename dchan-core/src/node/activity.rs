@@ -58,7 +58,7 @@ pub struct WorkerActivity {
     pub places: u64,
     /// The number of jobs that the application is processing.
     pub running: u64,
-    /// The id and running time of the longest-running job. Always `None` for workers with more than 64 slots.
+    /// The id and running time of the longest-running job. A worker with more than 64 slots knows only a sample.
     pub oldest: Option<(JobId, Duration)>,
     /// The number of completed jobs.
     pub done: u64,

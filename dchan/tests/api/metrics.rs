@@ -182,3 +182,19 @@ fn every_rule_has_a_test_and_passes_it() {
     promtool(&["check", "rules", "rules.yml"], Stdio::null());
     promtool(&["test", "rules", "tests.yml"], Stdio::null());
 }
+
+#[tokio::test]
+async fn a_worker_with_many_slots_times_a_sample_of_its_jobs() {
+    let cluster = Cluster::start(1).await;
+    let node = cluster.node(0);
+    let mut worker = node.worker::<u32>("mails").at_once(1000).await.unwrap();
+    let sender = node.sender::<u32>("mails").await.unwrap();
+
+    for job in 0..170 {
+        sender.send(job).await.unwrap();
+        soon("a job", worker.recv()).await.unwrap().unwrap().done();
+    }
+
+    until("all jobs are counted", || value(&node, "dchan_worker_jobs_done_total") == 170.0).await;
+    assert_eq!(value(&node, "dchan_worker_job_seconds_count"), 10.0);
+}

@@ -7,9 +7,11 @@ use tokio::time::Instant;
 use super::{Arrived, Core, InboxJobId};
 use crate::{base::retry::SNOOZED, metrics::Durations, wire::NackReason};
 
-/// Start times are recorded only for workers with at most this many slots. Workers with more are assumed to run short
-/// jobs, for which the cost outweighs the benefit.
-const MAX_TIMED_SLOTS: u64 = 64;
+/// The most jobs that a worker times at once. A worker with more slots is assumed to run short jobs, for which reading the
+/// clock is too costly, so it times only a sample.
+const MAX_TIMED_JOBS: usize = 64;
+/// That sample has one in so many jobs. A prime hardly falls into step with a pattern in the jobs.
+const SAMPLE_PERIOD: u64 = 17;
 /// The number of failed attempts that a worker remembers.
 const MAX_RECENT_FAILURES: usize = 16;
 
@@ -24,8 +26,10 @@ pub(crate) struct Activity {
     pub(crate) recent_failures: VecDeque<FailedAttempt>,
     /// The last logged reason why a job did not fit the type of the worker.
     pub(crate) unreadable: Option<Arc<str>>,
-    /// The jobs that the application has, in any order. `None` if start times are not recorded.
+    /// The timed jobs that the application has, in any order. `None` if start times are not recorded.
     begun: Option<Vec<Begun>>,
+    /// Only a sample of the jobs is timed.
+    is_sampling: bool,
     /// How long the completed and failed attempts took. It is allocated on first use, because every plain receiver has
     /// this struct too.
     runs: Option<Box<Durations>>,
@@ -34,7 +38,7 @@ pub(crate) struct Activity {
 /// An attempt that has failed at a worker.
 #[derive(Clone, Debug)]
 pub struct FailedAttempt {
-    /// `None` for a worker with more than 64 slots, which does not track its jobs.
+    /// `None` for most jobs of a worker with more than 64 slots, which tracks only a sample of them.
     pub job: Option<crate::JobId>,
     /// The reason that the worker gave.
     pub reason: Arc<str>,
@@ -51,13 +55,10 @@ pub(crate) struct Begun {
 }
 
 impl Activity {
-    /// Starts recording the start times of jobs, unless the worker has many slots.
+    /// Starts recording the start times of jobs.
     pub(super) fn track_start_times(&mut self, slots: u64) {
-        self.begun = if slots <= MAX_TIMED_SLOTS {
-            Some(Vec::new())
-        } else {
-            None
-        };
+        self.begun = Some(Vec::new());
+        self.is_sampling = slots > MAX_TIMED_JOBS as u64;
     }
 
     /// Stops recording the start times of jobs.
@@ -67,9 +68,15 @@ impl Activity {
 
     /// Records that the application gets a job.
     pub(super) fn on_begun(&mut self, job: &Arrived) {
+        if !self.is_in_sample(job.id) {
+            return;
+        }
         let Some(begun) = &mut self.begun else {
             return;
         };
+        if self.is_sampling && begun.len() >= MAX_TIMED_JOBS {
+            return;
+        }
 
         let id = job.body.meta().and_then(|meta| meta.job).unwrap_or(job.first_id);
         begun.push(Begun { inbox_id: job.id, id, at: Instant::now() });
@@ -111,11 +118,19 @@ impl Activity {
         }
     }
 
-    /// Removes the record of a job's start. `None` if the job has not begun, or if start times are not recorded.
+    /// Removes the record of a job's start. `None` if the job has not begun, or is not timed.
     fn remove_begun(&mut self, job: InboxJobId) -> Option<Begun> {
+        if !self.is_in_sample(job) {
+            return None;
+        }
+
         let begun = self.begun.as_mut()?;
         let index = begun.iter().position(|begun| begun.inbox_id == job)?;
         Some(begun.swap_remove(index))
+    }
+
+    fn is_in_sample(&self, job: InboxJobId) -> bool {
+        !self.is_sampling || job.number.is_multiple_of(SAMPLE_PERIOD)
     }
 
     /// Returns how long the completed and failed attempts took, or `None` if jobs are not timed.
@@ -123,7 +138,7 @@ impl Activity {
         self.begun.is_some().then(|| self.runs.as_deref().cloned().unwrap_or_default())
     }
 
-    /// The job that the application has had for longest.
+    /// The timed job that the application has had for longest.
     pub(crate) fn oldest(&self) -> Option<Begun> {
         self.begun.iter().flatten().min_by_key(|begun| begun.at).copied()
     }

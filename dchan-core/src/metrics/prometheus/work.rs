@@ -313,7 +313,7 @@ impl Text {
 
         let family = histogram(
             "dchan_worker_job_seconds",
-            "Time that the worker took for an attempt, unless it has more than 64 slots.",
+            "Time that the worker took for an attempt. With more than 64 slots, only a sample.",
         );
         self.histograms(family, &workers, |worker| worker.runs.as_ref());
     }
