@@ -180,6 +180,8 @@ impl Leader {
 
     /// Handles a request. Returns `None`, and has changed nothing, unless a majority follows this leader.
     pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
+        search::wait_for_unclaimed(self, &request).await;
+
         match request {
             Request::Query(query) => {
                 // A leader that has been replaced without knowing it would answer from an outdated state.
@@ -194,8 +196,6 @@ impl Leader {
 
     /// Puts a request on the agenda, and waits for its entry. Returns `None` like [`answer`](Self::answer).
     async fn commit(&self, request: Request) -> Option<Answer> {
-        // Early in a term, a discard waits up to 3 s for the search, as it would miss the jobs that are still sought.
-        search::wait_before_discarding(self, request.commands()).await;
         if !self.term.has_lease() {
             return None;
         }

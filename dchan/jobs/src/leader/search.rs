@@ -32,9 +32,9 @@ use tracing::info;
 
 use super::{Leader, agenda::Agenda, loans::LoanId};
 use crate::{
-    QueueChange,
+    JobState, QueueChange,
     entry::{JobNumber, Return},
-    protocol::{Action, Command},
+    protocol::{Action, Query, Request},
     state::{Phase, State},
     targets,
 };
@@ -44,10 +44,10 @@ const ROUND_PERIOD: Duration = Duration::from_millis(200);
 /// How long a job waits for the answer of a bystander, which has the job only if its worker is closing.
 const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For how long after the start of the term a discard waits for the search. It covers [`BYSTANDER_TIMEOUT`] and a commit.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a discard that waits looks at the search.
-const DISCARD_PERIOD: Duration = Duration::from_millis(20);
+/// For how long after the start of the term a request waits for the search. It covers [`BYSTANDER_TIMEOUT`] and a commit.
+const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a request that waits looks at the search.
+const UNCLAIMED_PERIOD: Duration = Duration::from_millis(20);
 
 /// A node, and one run of its program.
 type ProcessId = (NodeId, Boot);
@@ -108,31 +108,41 @@ pub(super) async fn run(leader: &Leader) {
     }
 }
 
-/// Holds commands back while any of them is a discard that would miss jobs which no worker is known to have.
+/// Holds a request back while it would miss jobs which no worker is known to have.
 ///
-/// All jobs of earlier leaders count as running until they are accounted for, so they cannot be discarded. But most of
-/// them were only lent ahead.
-pub(super) async fn wait_before_discarding(leader: &Leader, commands: &[Command]) {
-    while leader.began.elapsed() < DISCARD_TIMEOUT && leader.term.has_lease() {
-        let must_wait = leader.with(|agenda, state| {
-            commands.iter().any(|command| is_premature(agenda, state, command))
-        });
-        if !must_wait {
+/// All jobs of earlier leaders count as running until they are accounted for, so they are neither discarded nor listed as
+/// waiting. But most of them were only lent ahead.
+pub(super) async fn wait_for_unclaimed(leader: &Leader, request: &Request) {
+    while leader.began.elapsed() < UNCLAIMED_TIMEOUT && leader.term.has_lease() {
+        if !leader.with(|agenda, state| is_premature(agenda, state, request)) {
             return;
         }
-        sleep(DISCARD_PERIOD).await;
+        sleep(UNCLAIMED_PERIOD).await;
     }
 }
 
-/// Returns whether a command can discard waiting jobs, while its queue has sought jobs that no worker has said it has.
-fn is_premature(agenda: &Agenda, state: &State, command: &Command) -> bool {
-    let Action::Change(QueueChange::Discard(Some(_)) | QueueChange::DiscardAll(_), _) =
-        command.action
-    else {
-        return false;
-    };
+/// Returns whether a request lists or can discard the waiting jobs of a queue that [has unclaimed ones](has_unclaimed).
+fn is_premature(agenda: &Agenda, state: &State, request: &Request) -> bool {
+    if let Request::Query(
+        Query::Jobs { queue, state: JobState::Waiting, .. }
+        | Query::GroupJobs { queue, state: JobState::Waiting, .. },
+    ) = request
+    {
+        return has_unclaimed(agenda, state, queue);
+    }
 
-    let lending = state.number_of(&command.queue).and_then(|queue| agenda.queues.get(&queue));
+    request.commands().iter().any(|command| {
+        let discards = matches!(
+            command.action,
+            Action::Change(QueueChange::Discard(Some(_)) | QueueChange::DiscardAll(_), _)
+        );
+        discards && has_unclaimed(agenda, state, &command.queue)
+    })
+}
+
+/// Returns whether a queue has sought jobs that no worker has said it has.
+fn has_unclaimed(agenda: &Agenda, state: &State, queue: &Namespace) -> bool {
+    let lending = state.number_of(queue).and_then(|queue| agenda.queues.get(&queue));
     lending.is_some_and(|lending| lending.loans.has_unclaimed())
 }
 

@@ -724,7 +724,12 @@ impl Applier<'_> {
     /// Returns the outcome for a job whose id or unique key is taken.
     fn find_duplicate(&self, queue: QueueNumber, new: &NewJob, replaces: bool) -> Option<Outcome> {
         let State { jobs, remembered, now, .. } = &*self.state;
-        if let Some((_, job)) = jobs.by_id(queue, new.id) {
+        if let Some((number, job)) = jobs.by_id(queue, new.id) {
+            // A cancelled job is over for users. If its id stays taken, the push need not wait until it has stopped.
+            let is_cancelled = jobs.options(number).is_cancelled;
+            if is_cancelled && job.will_be_remembered() && self.state.format >= Format::Three {
+                return Some(Outcome::Known { id: new.id, state: None });
+            }
             return Some(known(job));
         }
         if remembered.get(queue, new.id, *now).is_some() {

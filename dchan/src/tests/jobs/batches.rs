@@ -184,3 +184,16 @@ async fn a_restore_into_the_same_cluster_takes_the_counts_back_unless_the_follow
     node.restore(&file).await.unwrap();
     assert_eq!(counts(&node).await, [4, 1, 0, 3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repeat_does_not_wait_for_a_cancelled_member_that_still_runs() {
+    let (cluster, rows) = start().await;
+    let node = cluster.node(CLIENT);
+    import(&node).await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let running = next(&mut worker).await;
+    rows.cancel(running.id()).await.unwrap();
+
+    import(&node).await;
+    assert_eq!(counts(&node).await, [4, 0, 0, 0]);
+}

@@ -191,3 +191,18 @@ async fn pushes_do_not_wait_for_the_silence_of_a_leader_that_is_cut_off() {
     pauses.sort();
     assert!(pauses[2] <= Duration::from_millis(2500), "{pauses:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_lists_the_jobs_that_were_lent_ahead_as_waiting() {
+    let (cluster, queue) = start().await;
+    for job in 0..5 {
+        queue.push(job).await.unwrap();
+    }
+
+    // The new leader waits for the answer of this node, which might have had a worker.
+    let old_leader = leader(&cluster, &queue).await;
+    cluster.cut_off(WORKER);
+    cluster.cut_off(old_leader);
+
+    assert_eq!(queue.jobs(crate::JobState::Waiting, None, 10).await.unwrap().len(), 5);
+}
