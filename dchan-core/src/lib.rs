@@ -69,8 +69,8 @@ pub use membership::{
 pub use memory::{Faults, MemoryNetwork};
 pub use metrics::{
     BroadcastMetrics, CallCounts, Durations, Histogram, JobCounts, ListMetrics, Metrics,
-    NamespaceMetrics, PeerMetrics, QueueActivity, QueueLeaderMetrics, QueueMetrics, ReplicaMetrics,
-    RetainedMetrics, RoundTrips, ServerMetrics, Traffic, WorkerMetrics,
+    NamespaceMetrics, OutboxMetrics, PeerMetrics, QueueActivity, QueueLeaderMetrics, QueueMetrics,
+    ReplicaMetrics, RetainedMetrics, RoundTrips, ServerMetrics, Traffic, WorkerMetrics,
 };
 pub use node::{
     ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenReceiver, OpenSender,

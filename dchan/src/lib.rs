@@ -37,6 +37,8 @@
 //! | The delay, key, priority and group of one job | [`ReplicatedPush`], [`PushError`] |
 //! | Handlers, their concurrency and their time limit | [`OpenWorker`], [`Job`] |
 //! | Recurring jobs | [`ReplicatedQueue::schedule`], [`Cron`], [`every`] |
+//! | An event for several queues, and a job after many others | [`Node::topic`], [`Node::batch`] |
+//! | A job in a transaction of PostgreSQL | [`Node::outbox`] |
 //! | The jobs of one tenant | [`JobGroup`] |
 //! | A task that runs on one node at a time | [`Node::singleton`] |
 //!
@@ -95,8 +97,9 @@
 //! | `queue` | yes | Durable job [queues](Node::jobs) on disk. |
 //! | `cron` | yes | Schedules by cron expression, with time zones. It includes `queue`. |
 //! | `http` | yes | An HTTP server for health probes, Prometheus metrics, a status page, and programs in other languages. |
-//! | `cli` | yes | The `dchan` binary, and the features `grpc`, `raft`, `queue`, `cron` and `http`. The binary supports QUIC if `quic` is enabled as well. |
-//! | `full` | yes | The features `grpc`, `quic`, `raft`, `queue`, `cron`, `http` and `cli`. |
+//! | `postgres` | yes | The relay of an [outbox](Node::outbox) in PostgreSQL. It includes `queue`. |
+//! | `cli` | yes | The `dchan` binary, and the features `grpc`, `raft`, `queue`, `cron`, `http` and `postgres`. The binary supports QUIC if `quic` is enabled as well. |
+//! | `full` | yes | The features `grpc`, `quic`, `raft`, `queue`, `cron`, `http`, `postgres` and `cli`. |
 //! | `opentelemetry` | no | Spans for messages, jobs and calls, which continue the traces of `tracing-opentelemetry` across processes. |
 //!
 //! If both `grpc` and `quic` are disabled, you must pass a [`Transport`] to the builder. If `raft` is disabled, you
@@ -150,6 +153,8 @@ pub use dchan_jobs::{Cron, CronError};
 pub use dchan_local_queue::{
     OpenQueue, OpenReplicatedQueue, Push, Queue, QueueAt, StrandedJobs, salvage,
 };
+#[cfg(feature = "postgres")]
+pub use dchan_outbox::{Outbox, OutboxError};
 pub use error::StartError;
 #[cfg(feature = "http")]
 pub use http::{Dashboard, DashboardBody};
@@ -187,6 +192,9 @@ mod pages {
     #[cfg(feature = "http")]
     #[doc = include_str!("../../docs/monitoring.md")]
     struct Monitoring;
+    #[cfg(feature = "postgres")]
+    #[doc = include_str!("../../docs/outbox.md")]
+    struct Outbox;
     #[doc = include_str!("../../docs/publish-subscribe.md")]
     struct PublishSubscribe;
     #[doc = include_str!("../../docs/schedules.md")]

@@ -209,6 +209,20 @@ impl Node {
         Batch::new(self.core.clone(), self.replicated.clone(), id)
     }
 
+    /// Returns a relay for the outbox in the PostgreSQL database at this URL. With it, inserting a row adds a job or an
+    /// event if and only if the transaction commits. [`Outbox::schema`](crate::Outbox::schema) has the table.
+    ///
+    /// ```
+    /// # fn example(node: dchan::Node) {
+    /// tokio::spawn(node.outbox("postgres://shop@localhost/shop").run()); // in each instance of the service
+    /// # }
+    /// ```
+    #[cfg(feature = "postgres")]
+    #[doc(alias = "transaction")]
+    pub fn outbox(&self, url: impl AsRef<str>) -> crate::Outbox {
+        crate::Outbox::new(&self.core, self.replicated.clone(), url.as_ref())
+    }
+
     /// Returns a task that runs on one node of the cluster at a time. Each node that can do it calls
     /// [`run`](crate::Singleton::run) with the same name, which has 1 to 256 bytes.
     ///

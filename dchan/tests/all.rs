@@ -7,5 +7,7 @@
 mod api;
 mod cli;
 mod http;
+#[cfg(unix)]
+mod outbox;
 mod overview;
 mod ports;

@@ -317,3 +317,32 @@ tests:
             exp_annotations:
               summary: "a cannot decode messages of orders."
               description: "Sender and receiver have incompatible types. The log of the receiver describes the mismatch."
+
+  - interval: 1m
+    input_series:
+      - {series: 'dchan_outbox_fault{instance="a",outbox="down"}', values: 1x60}
+      - {series: 'dchan_outbox_fault{instance="a",outbox="late"}', values: 0x60}
+      - {series: 'dchan_outbox_oldest_row_seconds{instance="a",outbox="late"}', values: 0+60x60}
+      - {series: 'dchan_outbox_fault{instance="a",outbox="well"}', values: 1x60}
+      - {series: 'dchan_outbox_oldest_row_seconds{instance="a",outbox="well"}', values: 90x60}
+      - {series: 'dchan_outbox_fault{instance="b",outbox="well"}', values: 0x60}
+      - {series: 'dchan_outbox_failed_rows{instance="b",outbox="well"}', values: 2x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanOutboxStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, outbox: down}
+            exp_annotations:
+              summary: "Rows of the outbox down do not reach their queues."
+              description: "dchan top names the cause. The rows stay in the table."
+          - exp_labels: {severity: critical, outbox: late}
+            exp_annotations:
+              summary: "Rows of the outbox late do not reach their queues."
+              description: "dchan top names the cause. The rows stay in the table."
+      - eval_time: 30m
+        alertname: DchanOutboxErrors
+        exp_alerts:
+          - exp_labels: {severity: warning, outbox: well}
+            exp_annotations:
+              summary: "The outbox well has rows that cannot be pushed."
+              description: "Their column error says why. Correct them and set it to NULL, or delete them."

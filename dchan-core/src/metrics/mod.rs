@@ -4,6 +4,7 @@
 mod call_times;
 mod counters;
 mod durations;
+mod outbox;
 mod prometheus;
 mod round_trips;
 mod work;
@@ -18,6 +19,7 @@ pub use call_times::CallCounts;
 pub(crate) use call_times::CallTimes;
 pub(crate) use counters::{NodeCounters, PeerCounters, StreamCounters, Tally};
 pub use durations::Durations;
+pub use outbox::OutboxMetrics;
 pub use round_trips::{Histogram, RoundTrips};
 pub use work::{QueueActivity, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics};
 
@@ -57,6 +59,8 @@ pub struct Metrics {
     pub queue_faults: BTreeMap<Namespace, String>,
     /// The node's part in the replicated queues, with their jobs if it is their leader. `None` if it has no copy.
     pub replica: Option<ReplicaMetrics>,
+    /// The outboxes that this node relays, in the order of their names.
+    pub outboxes: Vec<OutboxMetrics>,
     /// The workers on this node, in the order in which they were opened.
     pub workers: Vec<WorkerMetrics>,
     /// The servers on this node, in the order in which they were opened.

@@ -4,6 +4,7 @@
 //! `docs/metrics.md` lists all families with their help texts, in the order in which they are written.
 
 mod broadcasts;
+mod outboxes;
 mod text;
 mod work;
 
@@ -43,6 +44,7 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.batches(metrics);
     text.replica(metrics.replica.as_ref());
     text.all_replicas(metrics);
+    text.outboxes(&metrics.outboxes);
     text.workers(&metrics.workers);
     text.servers(&metrics.servers);
 

@@ -162,6 +162,7 @@ fn metrics() -> Metrics {
     let (service, answered) = ("price".into(), durations());
     Metrics {
         queue_activity: [(worker.namespace.clone(), activity)].into(),
+        outboxes: vec![crate::OutboxMetrics::default()],
         workers: vec![worker],
         servers: vec![ServerMetrics { id, service, slots: 4, running: 3, failed: 2, answered }],
         node: NodeId(1),

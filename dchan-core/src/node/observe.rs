@@ -64,6 +64,7 @@ impl Inner {
             queue_activity: self.queue_metrics.activity(),
             queue_faults: self.queue_metrics.faults(),
             replica: self.queue_metrics.replica(),
+            outboxes: self.queue_metrics.outboxes(),
             workers,
             servers,
             retained: self.shared.budget.metrics(),

@@ -9,7 +9,7 @@ mod sender;
 
 use std::{
     collections::BTreeMap,
-    sync::{OnceLock, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock, Weak, atomic::Ordering::Relaxed},
 };
 
 use parking_lot::Mutex;
@@ -21,7 +21,8 @@ pub use self::{
 };
 use super::Node;
 use crate::{
-    Held, JobCounts, Namespace, QueueActivity, ReplicaMetrics, channel::OpenError, router::Choice,
+    Held, JobCounts, Namespace, OutboxMetrics, QueueActivity, ReplicaMetrics, channel::OpenError,
+    router::Choice,
 };
 
 /// A node, as a durable queue uses it: to send jobs, to find them again after a restart, and to publish metrics.
@@ -38,6 +39,8 @@ pub(super) struct QueueMetricSources {
     faults: Mutex<BTreeMap<Namespace, String>>,
     /// The callback for this node's replica of the replicated queues.
     replica: OnceLock<Source<ReplicaMetrics>>,
+    /// The metrics of each outbox by its name, which its relays own.
+    outboxes: Mutex<BTreeMap<String, Weak<Mutex<OutboxMetrics>>>>,
 }
 
 /// For each queue, a function that reads some of its metrics, and returns `None` if the queue is closed.
@@ -104,6 +107,21 @@ impl QueueHost<'_> {
         self.0.inner().queue_metrics.replica.get_or_init(|| Box::new(read));
     }
 
+    /// Returns the [metrics of an outbox](crate::Metrics::outboxes), which the node reports until they are dropped. Relays
+    /// of the same table share them.
+    pub fn outbox_metrics(self, name: &str) -> Arc<Mutex<OutboxMetrics>> {
+        let mut outboxes = self.0.inner().queue_metrics.outboxes.lock();
+        outboxes.retain(|_, metrics| metrics.strong_count() > 0);
+        if let Some(shared) = outboxes.get(name).and_then(Weak::upgrade) {
+            return shared;
+        }
+
+        let metrics = OutboxMetrics { name: name.into(), ..OutboxMetrics::default() };
+        let metrics = Arc::new(Mutex::new(metrics));
+        outboxes.insert(name.into(), Arc::downgrade(&metrics));
+        metrics
+    }
+
     /// Applies the node's [rate limit](crate::LogLimit::pass) to a warning. The node logs how many it has suppressed.
     pub fn may_log(self, kind: &'static str) -> Option<Held> {
         self.0.inner().shared.log.pass(kind)
@@ -134,6 +152,12 @@ impl QueueMetricSources {
     pub(super) fn replica(&self) -> Option<ReplicaMetrics> {
         let read = self.replica.get()?;
         read()
+    }
+
+    pub(super) fn outboxes(&self) -> Vec<OutboxMetrics> {
+        let outboxes = self.outboxes.lock();
+        let running = outboxes.values().filter_map(Weak::upgrade);
+        running.map(|metrics| metrics.lock().clone()).collect()
     }
 
     pub(super) fn faults(&self) -> BTreeMap<Namespace, String> {

@@ -100,10 +100,13 @@ impl<T: Clone> SeqMap<T> {
             Some(last) if *last.key() == high => last.into_mut(),
             last => {
                 // After a full chunk, the next one probably fills up too.
-                let follows_full_chunk = last
-                    .is_some_and(|last| last.key() + 1 == high && last.get().keys.len() == CHUNK_LEN);
+                let follows_full_chunk = last.is_some_and(|last| {
+                    last.key() + 1 == high && last.get().keys.len() == CHUNK_LEN
+                });
                 let capacity = if follows_full_chunk { CHUNK_LEN } else { 0 };
-                self.chunks.entry(high).or_insert_with(|| Arc::new(Chunk::with_capacity(capacity)))
+                self.chunks
+                    .entry(high)
+                    .or_insert_with(|| Arc::new(Chunk::with_capacity(capacity)))
             }
         };
         let chunk = Arc::make_mut(shared);

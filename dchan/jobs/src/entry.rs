@@ -37,7 +37,7 @@ pub(crate) enum Format {
     /// Adds retry options for single jobs, more than 15 attempts, operations on groups and schedules, singletons,
     /// and restores.
     Two = 2,
-    /// Adds the bounds of queues, topics and batches, and ends the delay of a job without a retry.
+    /// Adds the bounds of queues, topics, batches and runs, and ends the delay of a job without a retry.
     Three = 3,
 }
 
@@ -274,6 +274,9 @@ pub(crate) enum Step {
     ForgetBatch(JobId),
     /// Removes some of the batches that have ended or are abandoned, and on which no job depends.
     ForgetUnusedBatches,
+    /// Begins a *run* of pushes to this queue, or of publishes to this topic, which lasts until the next one or the end of
+    /// the bundle. The steps after its first refusal are not applied.
+    BeginRun(Namespace),
 }
 
 /// What a job belongs to besides its queue. Most jobs have no role.
@@ -460,7 +463,7 @@ pub enum Outcome {
     },
     /// The job has moved before.
     Moved,
-    /// The job that must move before this one has not.
+    /// The job that must move before this one has not, or an earlier step of its run was refused.
     OutOfTurn,
     NoQueue,
     /// The queue is not deleted, because it has jobs.
@@ -547,6 +550,7 @@ impl Step {
             | Self::Unsubscribe(..)
             | Self::Publish { .. }
             | Self::ForgetBatch(_)
+            | Self::BeginRun(_)
             | Self::ForgetUnusedBatches => Format::Three,
             Self::Restore { records, .. } => backup::format_of(records),
             Self::PushWithRetries { .. }
@@ -620,6 +624,8 @@ impl Settings {
 impl Outcome {
     /// The outcome of a command that has succeeded, and concerns no jobs.
     pub(crate) const OK: Self = Self::Changed { jobs: 0, rest: None };
+    /// The outcome of a publish to a topic without a subscriber.
+    pub(crate) const UNROUTED: Self = Self::Published { added: 0, known: 0, missed: 0 };
 }
 
 impl Format {

@@ -13,7 +13,11 @@ pub use crate::{
         redeliveries::Redeliveries,
         wall_clock::{WallClock, delay_until},
     },
-    client::{Client, ClientError, time_limit},
+    client::{
+        Client, ClientError,
+        ordered::{Destination, Fate, Item, ItemOptions, OrderedPusher},
+        time_limit,
+    },
     entry::{Arrival, Millis, NewJob, Origin, Outcome, Past, Settings, millis},
     info::{
         JobPage,

@@ -217,6 +217,8 @@ pub(crate) enum Action {
     /// Changes no queue. It goes before several commands of which a later one needs format 3, so that older founders refuse
     /// before anything has changed.
     BeginFormat3,
+    /// Begins a [run](crate::entry::Step::BeginRun).
+    BeginRun,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -571,6 +573,7 @@ impl Action {
             | Self::Publish { .. }
             | Self::ForgetBatch(_)
             | Self::ForgetUnusedBatches
+            | Self::BeginRun
             | Self::BeginFormat3 => Format::Three,
             _ => Format::One,
         }
@@ -763,6 +766,7 @@ impl Command {
             | Action::ResumeRestored
             | Action::ForgetBatch(_)
             | Action::ForgetUnusedBatches
+            | Action::BeginRun
             | Action::BeginFormat3 => 0,
         };
         COMMAND_WEIGHT + self.queue.as_str().len() + variable

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use dchan_core::{JobCounts, JobId, NodeId, internal::environment};
+use dchan_core::{JobCounts, JobId, NodeId, OutboxMetrics, internal::environment};
 use serde::{Deserialize, Serialize};
 
 use crate::{copies::CopyRow, dispatch::Dispatch};
@@ -42,6 +42,7 @@ pub struct Report {
     pub copies: Vec<CopyReport>,
     /// `None` if the node cannot keep replicated queues.
     pub replica: Option<ReplicaReport>,
+    pub outboxes: Vec<OutboxMetrics>,
 }
 
 /// A node's part in the replicated queues.

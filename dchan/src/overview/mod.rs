@@ -9,6 +9,7 @@ mod gather;
 mod jitter;
 mod losses;
 mod nodes;
+mod outboxes;
 mod parts;
 #[cfg(test)]
 mod recorded_tests;
@@ -30,6 +31,7 @@ pub use dchan_report::{
 };
 use tokio::time::{Instant, sleep_until};
 
+pub use self::outboxes::OutboxRow;
 pub(crate) use self::service::{ReportedQueues, offer};
 pub use self::snapshot::{
     Act, Action, ChannelRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot, Trouble,
@@ -131,6 +133,7 @@ impl Overview {
                 topics: leader.map(|leader| leader.topics.clone()).unwrap_or_default(),
                 batches: leader.map(|leader| leader.batches.clone()).unwrap_or_default(),
                 batch_count: leader.map_or(0, |leader| leader.batch_count),
+                outboxes: outboxes::rows(&parts),
                 hints: troubles::hints(&parts),
             };
 

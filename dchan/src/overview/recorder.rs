@@ -125,6 +125,7 @@ impl Recorder {
             links: self.links(now, &metrics, &outages, &detours),
             senders: self.senders(now, &metrics),
             queues: self.queues(now, queues),
+            outboxes: metrics.outboxes.clone(),
             queue_faults: (metrics.queue_faults.iter())
                 .map(|(queue, fault)| (queue.as_str().into(), fault.clone()))
                 .collect(),

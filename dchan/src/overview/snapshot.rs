@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BatchRow, CopyRow, Dispatch, JobRow, SingletonRow, TopicRow};
+use super::{BatchRow, CopyRow, Dispatch, JobRow, OutboxRow, SingletonRow, TopicRow};
 
 /// The state of a cluster at one moment.
 ///
@@ -41,6 +41,8 @@ pub struct Snapshot {
     pub batches: Vec<BatchRow>,
     /// The number of all batches that have not ended.
     pub batch_count: usize,
+    /// The outboxes that have a relay, sorted by name.
+    pub outboxes: Vec<OutboxRow>,
 }
 
 /// A problem in the cluster, with advice on how to fix it.
@@ -52,7 +54,7 @@ pub struct Trouble {
     pub level: u8,
     /// A stable identifier of the kind of problem, such as `no-workers`. `docs/troubleshooting.md` lists all kinds.
     pub kind: String,
-    /// The affected rows, each as `channel/NAME`, `service/NAME` or `node/NAME`.
+    /// The affected rows, each as `channel/NAME`, `service/NAME`, `outbox/NAME` or `node/NAME`.
     pub on: Vec<String>,
     /// The field names of the columns to highlight in those rows.
     pub cells: Vec<String>,

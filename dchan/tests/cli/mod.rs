@@ -37,6 +37,8 @@ mod membership;
 #[cfg(target_os = "linux")]
 mod open_files;
 #[cfg(unix)]
+mod outbox;
+#[cfg(unix)]
 mod paths;
 mod process;
 #[cfg(target_os = "linux")]

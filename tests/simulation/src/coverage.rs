@@ -5,11 +5,13 @@ use std::{collections::BTreeMap, fmt};
 
 use dchan::{CallError, JobStatus, ReceiptError};
 
+use dchan_jobs::internal::Fate;
+
 use crate::{
     history::{
         Admitted, Answer, BatchEvent, CallMode, Change, Disposal, Effect, End, Ending, Entry,
-        Event, Offer, Outcome, PushResult, ReceiverOptions, SenderOptions, SingletonEvent,
-        StreamEnd, TaskEnding, TaskEvent, Tick, TopicEvent,
+        Event, Offer, OutboxEvent, Outcome, PushResult, ReceiverOptions, SenderOptions,
+        SingletonEvent, StreamEnd, TaskEnding, TaskEvent, Tick, TopicEvent,
     },
     plan::FaultKind,
 };
@@ -114,6 +116,8 @@ goals! {
     "topic: known": Event::Topic(TopicEvent::Published(_, routed)) if routed.known > 0,
     "topic: missed": Event::Topic(TopicEvent::Published(_, routed)) if routed.missed > 0,
     "topic: at the bound": Event::Topic(TopicEvent::AtBound(..)),
+    "outbox: run stopped": Event::Outbox(OutboxEvent::Pushed(_, fates)) if fates.contains(&Fate::Untried),
+    "outbox: finished": Event::Outbox(OutboxEvent::Finished),
     "batch: producer killed": Event::Batch(_, BatchEvent::Producing(true)),
     "batch: closed again": Event::Batch(_, BatchEvent::Closed(.., PushResult::Known(_))),
     "batch: empty": Event::Batch(_, BatchEvent::Counted(_, Some(counts))) if counts.total == 0,

@@ -156,6 +156,18 @@ pub(crate) struct Plan {
     pub(crate) has_batches: bool,
 }
 
+/// The queue and the rows of a plan with an outbox.
+pub(crate) mod outbox {
+    pub(crate) const QUEUE: &str = "relayed";
+    pub(crate) const BOUND: u64 = 5;
+    pub(crate) const ROWS: usize = 30;
+
+    /// Whether a row has the one unique key, which the first row takes.
+    pub(crate) fn has_key(row: usize) -> bool {
+        row.is_multiple_of(7)
+    }
+}
+
 /// The queues, topics and patterns of a plan with topics.
 pub(crate) mod topics {
     /// It subscribes to the first pattern for the whole run.
@@ -586,6 +598,11 @@ impl Plan {
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.is_keeper = machine.has_disk && (at == 0 || chance(0.6));
         }
+    }
+
+    /// A recovery could undo the jobs of rows that are deleted already.
+    pub(crate) fn has_outbox(&self) -> bool {
+        self.has_topics && !self.faults.contains(&FaultKind::Disaster)
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {

@@ -11,6 +11,7 @@ mod batches;
 mod ends;
 mod inspect;
 mod leader_search;
+pub(crate) mod ordered;
 mod orphans;
 mod session;
 mod topics;
@@ -41,8 +42,8 @@ use crate::{
         warnings,
     },
     protocol::{
-        Action, Answer, Command, ContentPart, LeaseRequest, MAX_TEXT_LEN, PushExtras, Query,
-        Request, check_name,
+        Action, Answer, Command, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN,
+        PushExtras, Query, Request, check_name,
     },
     state::{MAX_QUEUES, MAX_SCHEDULES, MAX_SUBSCRIPTIONS},
     targets,
@@ -208,11 +209,7 @@ impl Client {
         }
 
         Either::Right(Erased::new(async move {
-            // The last part stays in `content`, and travels with the push. It has at least one byte.
-            let whole_parts = (content.len() - 1) / PART_LEN;
-            let first_parts = content.split_to(whole_parts * PART_LEN);
-            job.upload = Some(self.upload(first_parts).await?);
-
+            job.upload = Some(self.upload(split_first_parts(&mut content)).await?);
             self.submit(queue, Action::Push { job, size, content, options, extras }).await
         }))
     }
@@ -501,25 +498,7 @@ impl Client {
             Err(reason) => Err(ClientError::Refused(reason)),
         };
 
-        async move {
-            match submitted?.await? {
-                Outcome::TooManySchedules => Err(ClientError::Refused(format!(
-                    "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"
-                ))),
-                Outcome::TooManySubscriptions => Err(ClientError::Refused(format!(
-                    "the cluster has {MAX_SUBSCRIPTIONS} subscriptions already: use patterns with `*` or `>`"
-                ))),
-                Outcome::UnknownTiming => Err(ClientError::Refused(
-                    "the leader of the founders cannot follow this cron expression or time zone: its program lacks the \
-                     feature `cron` of dchan, or is older"
-                        .into(),
-                )),
-                Outcome::TooManyQueues => Err(ClientError::Refused(format!(
-                    "the cluster has {MAX_QUEUES} replicated queues already: use one for several kinds of jobs"
-                ))),
-                outcome => Ok(outcome),
-            }
-        }
+        async move { check_limits(submitted?.await?) }
     }
 
     /// Sends the first parts of a large job. They have no effect until its push follows.
@@ -764,6 +743,36 @@ impl Client {
             }
         })
     }
+}
+
+/// Turns an outcome into an error if it says that the command exceeds what the cluster can do.
+fn check_limits(outcome: Outcome) -> Result<Outcome, ClientError> {
+    match outcome {
+        Outcome::TooManySchedules => Err(ClientError::Refused(format!(
+            "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"
+        ))),
+        Outcome::TooManySubscriptions => Err(ClientError::Refused(format!(
+            "the cluster has {MAX_SUBSCRIPTIONS} subscriptions already: use patterns with `*` or `>`"
+        ))),
+        Outcome::UnknownTiming => Err(ClientError::Refused(
+            "the leader of the founders cannot follow this cron expression or time zone: its program lacks the \
+             feature `cron` of dchan, or is older"
+                .into(),
+        )),
+        Outcome::TooManyQueues => Err(ClientError::Refused(format!(
+            "the cluster has {MAX_QUEUES} replicated queues already: use one for several kinds of jobs"
+        ))),
+        Outcome::TooManySubscribers => Err(ClientError::Refused(format!(
+            "more than {MAX_SUBSCRIBERS} queues subscribe to the topic: unsubscribe some"
+        ))),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Splits off the first parts of a large job. The last part stays, and travels with the push. It has at least one byte.
+fn split_first_parts(content: &mut Bytes) -> Bytes {
+    let whole_parts = (content.len() - 1) / PART_LEN;
+    content.split_to(whole_parts * PART_LEN)
 }
 
 impl ClientError {

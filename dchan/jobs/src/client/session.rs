@@ -121,9 +121,29 @@ impl Waiting {
 impl Session {
     /// Call it in the node's runtime.
     pub(super) fn new(search: Arc<LeaderSearch>) -> Arc<Self> {
-        let id = BundleId { session: environment::unpredictable(), sequence: 0, seen: 0 };
-        let waiting = Waiting { commands: VecDeque::new(), last_id: Some(id), format: Format::One };
+        let last_id = Some(Self::first_id());
+        let waiting = Waiting { commands: VecDeque::new(), last_id, format: Format::One };
         Arc::new(Self { search, runtime: Handle::current(), waiting: Mutex::new(waiting) })
+    }
+
+    /// Returns the id that precedes the first bundle of a new session.
+    pub(super) fn first_id() -> BundleId {
+        BundleId { session: environment::unpredictable(), sequence: 0, seen: 0 }
+    }
+
+    /// Sends the next bundle of another session, whose last one had this id. Returns the result of each command.
+    pub(super) async fn send_apart(
+        &self,
+        id: &mut BundleId,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
+        id.sequence += 1;
+        let mut request = Request::bundle(*id, commands);
+        let mut attempts = Attempts::since(Instant::now());
+
+        let sent = self.send(id, &mut request, &mut attempts).await;
+        let results = sent.map_err(|error| attempts.final_error(error))?;
+        Ok(results.into_iter().map(|result| result.map_err(Refused::into_error)).collect())
     }
 
     /// Adds a command to the next bundle at once. It is not sent if the future is dropped before that bundle is taken.

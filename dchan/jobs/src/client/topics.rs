@@ -12,7 +12,7 @@ use crate::{
     base::content,
     entry::{Event, NewJob, Outcome},
     options::topic::MAX_EVENT_LEN,
-    protocol::{Action, Answer, MAX_SUBSCRIBERS, Query},
+    protocol::{Action, Answer, Query},
     state::MAX_SUBSCRIPTIONS,
     targets,
 };
@@ -86,12 +86,6 @@ impl Client {
                     Published { id, added, known, missed }
                 }
                 Outcome::TooLarge { limit } => return Err(ClientError::TooLarge { size, limit }),
-                Outcome::TooManySubscribers => {
-                    return Err(ClientError::Refused(format!(
-                        "more than {MAX_SUBSCRIBERS} queues subscribe to the topic {:?}: unsubscribe some",
-                        topic.as_str()
-                    )));
-                }
                 _ => return Err(ClientError::unexpected()),
             };
 

@@ -115,6 +115,8 @@ struct Builder<'a> {
     scanned: usize,
     /// How much of [`MAX_TICK_BYTES`] is used.
     tick_bytes: usize,
+    /// The bundle that is being resolved has begun a run.
+    is_in_run: bool,
 }
 
 impl Proposal {
@@ -139,6 +141,7 @@ impl Proposal {
             freed_keys: BTreeSet::new(),
             scanned: 0,
             tick_bytes: 0,
+            is_in_run: false,
         };
         builder.proposal.entry.format = state.format();
 
@@ -348,6 +351,8 @@ impl Builder<'_> {
     /// Turns the commands of a bundle into steps. From a publish on that this entry cannot take, all are deferred, so that
     /// they keep their order.
     fn resolve_all(&mut self, commands: Vec<Command>) -> Vec<Step> {
+        self.is_in_run = false;
+
         let count = commands.len();
         let mut steps = Vec::with_capacity(count);
         for command in commands {
@@ -389,6 +394,10 @@ impl Builder<'_> {
             (Action::ForgetBatch(id), _) => Step::ForgetBatch(id),
             (Action::ForgetUnusedBatches, _) => Step::ForgetUnusedBatches,
             (Action::BeginFormat3, _) => Step::Answer(Outcome::OK),
+            (Action::BeginRun, _) => {
+                self.is_in_run = true;
+                Step::BeginRun(name)
+            }
             (Action::Cancel(id), queue) => {
                 // A running job is only marked as cancelled, until its worker has stopped it. Any other is removed at
                 // once.
@@ -501,6 +510,10 @@ impl Builder<'_> {
         let Some(mut subscribers) = routed else {
             return Step::Answer(Outcome::TooManySubscribers);
         };
+        // The client of a run keeps the event until there is a subscriber, so it must not be counted as lost.
+        if self.is_in_run && subscribers.is_empty() {
+            return Step::Answer(Outcome::UNROUTED);
+        }
 
         let job = NewJob::from(&event);
         for (&queue, subscriber) in &mut subscribers {

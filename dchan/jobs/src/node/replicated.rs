@@ -59,6 +59,11 @@ impl Replicated {
         &self.client
     }
 
+    /// Returns a receiver that turns `true` when a graceful shutdown begins. That waits a while for it to be dropped.
+    pub fn stopping(&self) -> watch::Receiver<bool> {
+        self.is_stopping.subscribe()
+    }
+
     /// Returns this node as the leader, if a majority follows it.
     pub fn leader(&self) -> Option<Arc<Leader>> {
         self.member.get()?.leader().filter(|leader| leader.has_majority())
@@ -105,7 +110,7 @@ impl Replicated {
                 debug!(target: targets::REPLICATED, %error, "the last outcomes of replicated jobs are not confirmed");
             }
 
-            // Each singleton keeps a receiver until it has released its lease.
+            // Each singleton keeps a receiver until it has released its lease, and each relay until its pass is over.
             this.is_stopping.closed().await;
         });
 

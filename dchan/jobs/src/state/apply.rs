@@ -26,7 +26,7 @@ use dchan_raft::internal::Blobs;
 use super::{
     End, Job, MAX_SCHEDULES, Options, Phase, Publishes, Queue, QueueNumber, Schedule, ScheduleKey,
     State, Usage, Verdict, batch_rules, batches::Progress, details::Details, history::Ended,
-    restore, topics, usage,
+    restore, runs::Run, topics, usage,
 };
 use crate::{
     JobStatus,
@@ -183,8 +183,16 @@ impl Applier<'_> {
         }
 
         let mut outcomes = Vec::with_capacity(steps.len());
+        let mut run = Run::None;
         for step in steps {
-            outcomes.push(self.apply_step(step));
+            if let Some(outcome) = run.intercept(&step) {
+                outcomes.push(outcome);
+                continue;
+            }
+
+            let outcome = self.apply_step(step);
+            run.on_applied(self.state, &outcome);
+            outcomes.push(outcome);
         }
 
         self.state.sessions.record(bundle, self.state.entries, outcomes.clone());
@@ -245,6 +253,7 @@ impl Applier<'_> {
             Step::RunNow(queue, id) => self.run_now(&queue, id),
             Step::Delete(name) => self.delete(&name),
             Step::Answer(outcome) => outcome,
+            Step::BeginRun(_) => Outcome::OK,
             Step::Adopt(name, settings, pause) => self.adopt(name, settings, pause),
             Step::Release(jobs, keep) => {
                 for job in jobs {

@@ -36,6 +36,7 @@ mod recorded_log_tests;
 mod recorded_tests;
 mod remembered_sweep;
 mod restore;
+mod runs;
 mod schedules;
 mod sessions;
 mod sharded_map;

@@ -13,6 +13,7 @@ mod help;
 mod input;
 mod limit;
 mod node;
+mod outbox;
 mod path;
 mod publish;
 mod queue;
@@ -44,6 +45,7 @@ pub(crate) use self::{
     founders::FoundersArgs,
     input::InputArgs,
     node::{DEFAULT_CLUSTER, NodeArgs, cluster_name},
+    outbox::OutboxArgs,
     path::{path, resolve as resolve_path},
     publish::PublishArgs,
     queue::{
@@ -100,6 +102,12 @@ pub(crate) enum Command {
     /// --may-miss did not get.
     #[command(after_help = help::PUBLISH, override_usage = "dchan publish <TOPIC> [OPTIONS]")]
     Publish(PublishArgs),
+    /// Relay the rows of a table in PostgreSQL as jobs and events, so that they are part of your transactions
+    ///
+    /// Each committed row is pushed once, and then deleted. Several relays of one table take turns. After any fault of the
+    /// database or the founders, the command logs the cause and keeps trying.
+    #[command(after_help = help::OUTBOX)]
+    Outbox(OutboxArgs),
     /// Run a worker that executes a command for each job of a channel or queue
     ///
     /// The command receives the job unchanged on stdin, and in place of `{}` in its arguments. Typed values from Rust

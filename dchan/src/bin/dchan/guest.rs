@@ -29,6 +29,7 @@ pub(crate) async fn leave_founder_alone(command: &mut Command) {
         Command::Top(args) => adapt_viewer(&mut args.node).await,
         Command::Web(args) => adapt_viewer(&mut args.node).await,
         Command::Call(args) => adapt_sender(&mut args.node).await,
+        Command::Outbox(args) if !args.schema => adapt_sender(&mut args.node).await,
         Command::Publish(args) => adapt_sender(&mut args.node).await,
         Command::Push(args) => adapt_sender(&mut args.node).await,
         Command::Send(args) => adapt_sender(&mut args.node).await,

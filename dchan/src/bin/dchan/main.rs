@@ -30,6 +30,7 @@ mod missed;
 mod node;
 #[cfg(unix)]
 mod open_files;
+mod outbox;
 mod output;
 mod payload;
 mod pipe;
@@ -168,6 +169,7 @@ async fn dispatch(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
         Command::Send(args) => send::run(args, stop).await,
         Command::Push(args) => push::run(args, stop).await,
         Command::Publish(args) => publish::run(args, stop).await,
+        Command::Outbox(args) => outbox::run(args, stop).await,
         Command::Batch(args) => batch::run(args, stop).await,
         Command::Jobs(args) => jobs::run(args, stop).await,
         Command::Schedule(args) => schedule::run(*args, stop).await,

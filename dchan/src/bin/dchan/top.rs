@@ -22,6 +22,7 @@ mod keys;
 mod layout;
 mod look;
 mod once;
+mod outboxes;
 mod page;
 mod row;
 mod screen;

@@ -10,6 +10,7 @@ mod clocks;
 mod cluster;
 mod failures;
 mod lasting;
+mod outboxes;
 mod receivers;
 mod replicated;
 mod services;
@@ -38,6 +39,7 @@ const KINDS: &[&str] = &[
     "disk-full",
     "memory-full",
     "queue-full",
+    "outbox-fault",
     "restore",
     "unreadable",
     "all-fail",
@@ -54,6 +56,8 @@ const KINDS: &[&str] = &[
     "stranded",
     "stranded-unknown",
     "lost",
+    "outbox-waits",
+    "outbox-errors",
     "no-subscriber",
     "field-names",
     "jobs-fail",
@@ -87,6 +91,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     troubles.extend(receivers::find(parts));
     troubles.extend(topics::find(&snapshot.topics));
     troubles.extend(batches::find(&snapshot.batches));
+    troubles.extend(snapshot.outboxes.iter().flat_map(outboxes::find));
     for row in &snapshot.channels {
         troubles.extend(channels::find(row, parts.channels.get(&*row.name)));
     }
@@ -112,7 +117,7 @@ impl Trouble {
         Self { level, kind: kind.into(), what, ..Self::default() }
     }
 
-    /// Adds an affected row. `table` is `channel`, `service` or `node`.
+    /// Adds an affected row. `table` is `channel`, `service`, `outbox` or `node`.
     fn on(mut self, table: &str, row: &str) -> Self {
         self.on.push(format!("{table}/{row}"));
         self

@@ -201,8 +201,8 @@ async fn a_new_leader_lists_the_jobs_that_were_lent_ahead_as_waiting() {
 
     // The new leader waits for the answer of this node, which might have had a worker.
     let old_leader = leader(&cluster, &queue).await;
-    cluster.cut_off(WORKER);
-    cluster.cut_off(old_leader);
+    cluster.isolate(WORKER);
+    cluster.isolate(old_leader);
 
     assert_eq!(queue.jobs(crate::JobState::Waiting, None, 10).await.unwrap().len(), 5);
 }

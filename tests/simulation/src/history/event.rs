@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
-use super::{BatchEvent, SingletonEvent, TaskEvent, TopicEvent};
+use super::{BatchEvent, OutboxEvent, SingletonEvent, TaskEvent, TopicEvent};
 use crate::plan::FaultKind;
 
 /// Something that happened.
@@ -122,6 +122,7 @@ pub(crate) enum Event {
     Task(TaskEvent),
     Topic(TopicEvent),
     Batch(u64, BatchEvent),
+    Outbox(OutboxEvent),
     Singleton(SingletonEvent),
     /// A push of this job to one of the queues of overload begins.
     OverloadOffered(&'static str, JobId),

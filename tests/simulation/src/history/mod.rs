@@ -2,6 +2,7 @@
 
 mod batch;
 mod event;
+mod outbox;
 mod task;
 mod topic;
 
@@ -14,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::{batch::*, event::*, task::*, topic::*};
+pub(crate) use self::{batch::*, event::*, outbox::*, task::*, topic::*};
 
 /// Collects the entries of a run.
 pub(crate) struct History {

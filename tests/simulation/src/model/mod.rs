@@ -13,6 +13,7 @@ mod health;
 mod long_jobs;
 mod memory;
 mod order;
+mod outbox;
 mod overload;
 mod queues;
 mod repeats;
@@ -57,6 +58,7 @@ const PROMISES: &[Promise] = &[
     ("no queue sinks the cluster", overload::check),
     ("topics", topics::check),
     ("batches", batches::check),
+    ("outbox", outbox::check),
     ("long jobs", long_jobs::check),
     ("calls", calls::check),
     ("memory within its limits", memory::check),

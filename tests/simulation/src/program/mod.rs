@@ -9,6 +9,7 @@ mod calls;
 mod conversions;
 mod message;
 mod monitor;
+mod outbox;
 mod overload;
 mod queue_admin;
 mod queues;
@@ -35,6 +36,7 @@ use crate::{
     plan::{
         ChannelPlan, Feature, Pauses, Plan, TaskPlan,
         batches::{FOLLOW_UPS, MEMBERS},
+        outbox::QUEUE as RELAYED,
         overload::{BOUNDED, RUNAWAY},
         topics::QUEUES as SUBSCRIBERS,
     },
@@ -65,6 +67,7 @@ pub(crate) fn start(app: &App) {
     overload::start(app);
     topics::start(app);
     batches::start(app);
+    outbox::start(app);
     backups::start(app);
 }
 
@@ -95,7 +98,7 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
     }
     // The last inspection waits for the jobs of a replicated queue, as it may have to resume it.
     let is_replicated = |name: &str| {
-        [TaskPlan::QUEUE, RUNAWAY, BOUNDED, MEMBERS, FOLLOW_UPS].contains(&name)
+        [TaskPlan::QUEUE, RUNAWAY, BOUNDED, MEMBERS, FOLLOW_UPS, RELAYED].contains(&name)
             || SUBSCRIBERS.contains(&name)
             || plan.channel(name).is_some_and(|it| it.has_replicated)
     };
@@ -113,6 +116,7 @@ pub(crate) fn conclude(app: App) {
     overload::conclude(&app);
     topics::conclude(&app);
     batches::conclude(&app);
+    outbox::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
         if !channel.own().is_moving {

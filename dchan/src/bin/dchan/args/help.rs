@@ -170,6 +170,17 @@ If a publish fails, stderr lists the input lines that were not published, and th
     higher: [7: "some events are not confirmed and may be published, or the --timeout has passed"]
 );
 
+pub(super) const OUTBOX: &str = with_exit_codes!(
+    "\
+Examples:
+  export DCHAN_OUTBOX_URL=postgres://shop@localhost/shop
+  dchan outbox --schema | psql \"$DCHAN_OUTBOX_URL\"
+  psql \"$DCHAN_OUTBOX_URL\" -c \"INSERT INTO dchan_outbox (queue, job) VALUES ('numbers', '17')\"
+  dchan outbox
+
+"
+);
+
 pub(super) const BATCH: &str = with_exit_codes!(
     "\
 Examples:

@@ -1,4 +1,4 @@
-//! The tables of the first page: channels, services and nodes, and topics and batches if there are any.
+//! The tables of the first page: channels, services and nodes, and topics, batches and outboxes if there are any.
 //!
 //! A `Table` only names one of them. Its `grid` is the content: the columns, and the rows of one snapshot. A row
 //! is highlighted by the *level* of the worst *trouble*, or problem, that the snapshot reports for it: 2 is critical,
@@ -16,6 +16,7 @@ use super::{
     chart::chart,
     grid::{CHART_RANK, Column, Grid},
     look::Capabilities,
+    outboxes::{OUTBOXES, outbox_row},
     row::{Cell, Row, highlight},
     text::escaped,
     topics::{TOPICS, topic_row},
@@ -68,18 +69,20 @@ pub(super) enum Table {
     Nodes,
     Topics,
     Batches,
+    Outboxes,
 }
 
 impl Table {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Channels, Self::Services, Self::Nodes, Self::Topics, Self::Batches];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Channels, Self::Services, Self::Nodes, Self::Topics, Self::Batches, Self::Outboxes];
 
-    /// Whether the table takes room on the screen. Many clusters have neither topics nor batches.
+    /// Whether the table takes room on the screen. Many clusters have no topics, batches or outboxes.
     pub(super) fn is_used(self, snapshot: &Snapshot) -> bool {
         match self {
             Self::Channels | Self::Services | Self::Nodes => true,
             Self::Topics => !snapshot.topics.is_empty(),
             Self::Batches => !snapshot.batches.is_empty(),
+            Self::Outboxes => !snapshot.outboxes.is_empty(),
         }
     }
 
@@ -90,6 +93,7 @@ impl Table {
             Self::Nodes => "nodes",
             Self::Topics => "topics",
             Self::Batches => "batches",
+            Self::Outboxes => "outboxes",
         }
     }
 
@@ -102,6 +106,7 @@ impl Table {
             Self::Nodes => &NODES,
             Self::Topics => &TOPICS,
             Self::Batches => &BATCHES,
+            Self::Outboxes => &OUTBOXES,
         }
     }
 
@@ -132,6 +137,11 @@ impl Table {
                 .batches
                 .iter()
                 .map(|row| (batch_row(row, terminal), [&*row.id, &*row.queue].join(WORD_SEPARATOR)))
+                .collect(),
+            Self::Outboxes => snapshot
+                .outboxes
+                .iter()
+                .map(|row| (outbox_row(row, terminal), row.name.clone()))
                 .collect(),
         }
     }

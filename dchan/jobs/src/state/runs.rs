@@ -1,0 +1,55 @@
+//! Keeps the order within a *run*: the steps of a bundle from a [`Step::BeginRun`] up to the next one.
+//!
+//! Without it, a later push could be added although an earlier one is refused, for example because a cancelled job still
+//! has the id of the earlier one.
+
+use dchan_core::Namespace;
+
+use super::State;
+use crate::entry::{Outcome, Step};
+
+/// How far the present run of a bundle is.
+pub(super) enum Run {
+    /// The bundle has had none, so its steps do not depend on each other.
+    None,
+    /// All pushes to this queue, or publishes to this topic, were accepted so far.
+    Going(Namespace),
+    Stopped,
+}
+
+impl Run {
+    /// Returns the outcome of a step that is not to be applied, and `None` for any other.
+    pub(super) fn intercept(&mut self, step: &Step) -> Option<Outcome> {
+        if let Step::BeginRun(name) = step {
+            *self = Self::Going(name.clone());
+            return Some(Outcome::OK);
+        }
+
+        match self {
+            Self::Stopped => Some(Outcome::OutOfTurn),
+            Self::None | Self::Going(_) => None,
+        }
+    }
+
+    /// Stops the run if its last step was refused.
+    pub(super) fn on_applied(&mut self, state: &State, outcome: &Outcome) {
+        if let Self::Going(name) = self
+            && !is_accepted(state, name, outcome)
+        {
+            *self = Self::Stopped;
+        }
+    }
+}
+
+fn is_accepted(state: &State, name: &Namespace, outcome: &Outcome) -> bool {
+    match *outcome {
+        Outcome::UNROUTED => false,
+        Outcome::Added | Outcome::Published { .. } | Outcome::Known { state: None, .. } => true,
+        Outcome::Known { id, state: Some(_) } => {
+            // If the known job is cancelled, the leader tells the client to push again later.
+            let known = state.number_of(name).and_then(|queue| state.jobs.by_id(queue, id));
+            known.is_some_and(|(number, _)| !state.jobs.options(number).is_cancelled)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,46 @@
+//! Why a relay cannot work, in words for an operator.
+
+use std::error::Error;
+
+use dchan_jobs::internal::ClientError;
+use tokio_postgres::error::SqlState;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    #[error("{0}")]
+    Database(String),
+    #[error("cannot push: {0}")]
+    Founders(#[from] ClientError),
+    #[error("this relay has been so slow that another one may have taken over its rows")]
+    Overtaken,
+}
+
+impl From<tokio_postgres::Error> for Fault {
+    fn from(error: tokio_postgres::Error) -> Self {
+        let Some(refusal) = error.as_db_error() else {
+            return Self::Database(format!("cannot use the database: {}", with_causes(&error)));
+        };
+
+        let advice = match *refusal.code() {
+            SqlState::UNDEFINED_TABLE
+            | SqlState::UNDEFINED_COLUMN
+            | SqlState::UNDEFINED_FUNCTION => {
+                " (`dchan outbox --schema` prints the table that the relay needs)"
+            }
+            SqlState::READ_ONLY_SQL_TRANSACTION => " (the relay needs the primary, not a standby)",
+            SqlState::INSUFFICIENT_PRIVILEGE => {
+                " (the relay needs SELECT, UPDATE and DELETE on all rows)"
+            }
+            _ => "",
+        };
+        Self::Database(format!("the database says: {}{advice}", refusal.message()))
+    }
+}
+
+/// Describes an error with its causes. By themselves, the driver's errors name only the step that has failed.
+pub(crate) fn with_causes(error: &dyn Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {}", with_causes(cause)),
+        None => error.to_string(),
+    }
+}

@@ -1,0 +1,30 @@
+//! Relays the rows of a table in PostgreSQL to the queues and topics of dchan (the transactional outbox pattern).
+//!
+//! Applications use this crate through `dchan::Node::outbox`.
+//!
+//! # The path of a row
+//!
+//! 1. `relay` polls the table, and reconnects after any fault. `url` and `tls` say how to connect.
+//! 2. Each `pass` is one transaction, under a lock that keeps other relays out. `database` has its statements.
+//! 3. The pass reads the first rows of each queue and topic, and `row` turns them into jobs and events.
+//! 4. It pushes them in their order, and deletes those that the founders have confirmed.
+//! 5. `holds` slows down the rows of a queue or topic that has refused one.
+//!
+//! There is no cursor over the rows, because one with a lower number can commit later. A relay that dies between a push
+//! and its commit leaves the rows in the table. The next one pushes them again, and the queues know their ids.
+
+mod database;
+mod fault;
+mod holds;
+mod outbox;
+mod pass;
+mod relay;
+mod row;
+mod table;
+mod tls;
+mod url;
+
+pub use outbox::{Outbox, OutboxError};
+
+/// The target of all log lines.
+const TARGET: &str = "dchan::outbox";

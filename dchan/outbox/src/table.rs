@@ -1,0 +1,33 @@
+//! The name and the definition of an outbox's table.
+
+/// PostgreSQL would cut a longer name, in bytes.
+const MAX_NAME_LEN: usize = 63;
+
+pub(crate) struct Table {
+    /// As the user has given it.
+    pub(crate) name: String,
+    /// As it stands in statements.
+    pub(crate) quoted: String,
+}
+
+impl Table {
+    /// Parses `TABLE` or `SCHEMA.TABLE`. Any further dot belongs to the table's name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let quoted = match name.split_once('.') {
+            Some((schema, table)) => format!("{}.{}", quote(schema)?, quote(table)?),
+            None => quote(name)?,
+        };
+        Some(Self { name: name.into(), quoted })
+    }
+
+    pub(crate) fn schema(&self) -> String {
+        include_str!("schema.sql").replace("{table}", &self.quoted)
+    }
+}
+
+fn quote(name: &str) -> Option<String> {
+    if name.is_empty() || name.len() > MAX_NAME_LEN || name.contains('\0') {
+        return None;
+    }
+    Some(format!("\"{}\"", name.replace('"', "\"\"")))
+}

@@ -1,0 +1,59 @@
+//! Detects outboxes whose rows do not reach their queues.
+
+use super::{CRITICAL, Trouble, WARNING, count, list};
+use crate::overview::{OutboxRow, units::time};
+
+/// The age in seconds from which a row is late, even if no relay knows why.
+const LATE_SECONDS: f64 = 30.0;
+
+pub(super) fn find(outbox: &OutboxRow) -> impl Iterator<Item = Trouble> {
+    let troubles = [fault(outbox), waiting(outbox), failed(outbox)];
+    troubles.into_iter().flatten().map(|trouble| trouble.on("outbox", &outbox.name))
+}
+
+fn fault(outbox: &OutboxRow) -> Option<Trouble> {
+    let (node, fault) = outbox.faults.first_key_value()?;
+    let name = &outbox.name;
+    let trouble = if outbox.faults.len() == outbox.relays.len() {
+        Trouble::new(CRITICAL, "outbox-fault", format!("The outbox {name} is not relayed"))
+    } else {
+        let relays = count(outbox.faults.len() as u64, "relay");
+        Trouble::new(WARNING, "outbox-fault", format!("{relays} of the outbox {name} cannot work"))
+    };
+
+    let trouble = trouble
+        .cells(&["relays"])
+        .why(format!("On {node}, {fault}."))
+        .todo("Remove that cause. The rows stay in the table, and the relay keeps trying.");
+    Some(trouble)
+}
+
+fn waiting(outbox: &OutboxRow) -> Option<Trouble> {
+    let name = &outbox.name;
+    let trouble = if let Some((first, reason)) = outbox.held.first_key_value() {
+        let held: Vec<_> = outbox.held.keys().map(String::as_str).collect();
+        let what = format!("Rows for {} wait in the outbox {name}", list(&held));
+        Trouble::new(WARNING, "outbox-waits", what)
+            .why(format!("The {first} takes none: {}.", reason.trim_end_matches('.')))
+            .todo("Make room in the queue, or subscribe one to the topic. The rows then follow in their order.")
+    } else if outbox.oldest >= LATE_SECONDS && outbox.faults.len() < outbox.relays.len() {
+        let what = format!("The outbox {name} is {} behind", time(outbox.oldest));
+        Trouble::new(WARNING, "outbox-waits", what)
+            .why("No queue or topic refuses its rows.")
+            .todo("Unless it is catching up, look for a frozen relay, or for an old transaction in the database.")
+    } else {
+        return None;
+    };
+    Some(trouble.cells(&["oldest"]))
+}
+
+fn failed(outbox: &OutboxRow) -> Option<Trouble> {
+    let failure = outbox.failure.as_ref()?;
+    let what =
+        format!("{} of the outbox {} cannot be pushed", count(outbox.failed, "row"), outbox.name);
+    let trouble = Trouble::new(WARNING, "outbox-errors", what)
+        .cells(&["failed"])
+        .why(format!("The first has the error: {failure}."))
+        .todo("Correct the rows and set their column `error` to NULL, or delete them.");
+    Some(trouble)
+}

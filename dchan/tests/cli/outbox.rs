@@ -1,0 +1,63 @@
+//! `dchan outbox`.
+
+use std::process::Stdio;
+
+use dchan::Outbox;
+
+use crate::{
+    cli::{
+        process::until,
+        replicated::{json, ok, one, run},
+    },
+    outbox::{
+        insert,
+        servers::{PASSWORD, Postgres},
+        until_left,
+    },
+};
+
+#[tokio::test]
+async fn a_relay_that_is_killed_between_its_push_and_its_deletion_adds_no_job_twice() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (cluster, _node) = one();
+    let args = ["outbox", "--url", &server.url()];
+
+    // These locks hold up the deletion.
+    insert(&database, "queue", "q", 1, 5).await;
+    database
+        .batch_execute("BEGIN; SELECT FROM dchan_outbox FOR UPDATE")
+        .await
+        .unwrap();
+    let mut first = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
+    until("the rows are pushed", || json(&cluster, "jobs --json")[0]["waiting"] == 5);
+    first.kill();
+    ok(&cluster, "jobs q --discard waiting", "");
+    database.batch_execute("ROLLBACK").await.unwrap();
+
+    let mut second = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
+    until_left(&database, 0).await;
+    assert_eq!(json(&cluster, "jobs --json")[0]["waiting"], 0);
+    assert_eq!(json(&cluster, "top --json")["outboxes"][0]["duplicates"], 5);
+
+    second.signal("-TERM");
+    second.ends_with(0);
+}
+
+#[test]
+fn the_schema_and_wrong_options_need_no_cluster() {
+    let cluster = crate::cli::process::Cluster::of::<1>();
+    assert_eq!(ok(&cluster, "outbox --schema --table a.b", "").out, Outbox::schema("a.b").unwrap());
+
+    for (args, expected) in [
+        ("outbox".into(), "DCHAN_OUTBOX_URL"),
+        ("outbox --schema --table a.".into(), "SCHEMA.TABLE"),
+        (format!("outbox --url mysql://shop:{PASSWORD}@127.0.0.1"), "postgres://"),
+        (format!("outbox postgres://shop:{PASSWORD}@127.0.0.1"), "unexpected argument"),
+    ] {
+        let ended = run(&cluster, &args, "");
+        assert!(ended.code == 2 && ended.err.contains(expected), "{ended:?}");
+        assert!(!ended.err.contains(PASSWORD), "{ended:?}");
+    }
+}
