@@ -146,24 +146,6 @@ groups:
           summary: "A worker of {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} fails most of its attempts."
           description: "The log of that worker and dchan top show the reasons."
 
-  - name: dchan-outboxes
-    rules:
-      - alert: DchanOutboxStalled
-        expr: min by (outbox) (dchan_outbox_fault) == 1 or max by (outbox) (dchan_outbox_oldest_row_seconds and dchan_outbox_fault == 0) > 60
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "Rows of the outbox {{ $labels.outbox }} do not reach their queues."
-          description: "dchan top names the cause. The rows stay in the table."
-
-      - alert: DchanOutboxErrors
-        expr: max by (outbox) (dchan_outbox_failed_rows) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The outbox {{ $labels.outbox }} has rows that cannot be pushed."
-          description: "Their column error says why. Correct them and set it to NULL, or delete them."
-
   - name: dchan-messages
     rules:
       - alert: DchanCallsFailing
@@ -203,3 +185,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot decode messages of {{ or $labels.exported_namespace $labels.namespace }}."
           description: "Sender and receiver have incompatible types. The log of the receiver describes the mismatch."
+
+  - name: dchan-outboxes
+    rules:
+      - alert: DchanOutboxStalled
+        expr: min by (outbox) (dchan_outbox_fault) == 1 or max by (outbox) (dchan_outbox_oldest_row_seconds and dchan_outbox_fault == 0) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Rows of the outbox {{ $labels.outbox }} do not reach their queues."
+          description: "dchan top names the cause. The rows stay in the table."
+
+      - alert: DchanOutboxErrors
+        expr: max by (outbox) (dchan_outbox_failed_rows) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox {{ $labels.outbox }} has rows that cannot be pushed."
+          description: "Their column error says why. Correct them and set it to NULL, or delete them."

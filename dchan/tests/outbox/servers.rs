@@ -182,8 +182,8 @@ fn find(program: &str) -> Option<PathBuf> {
     let found = dirs.into_iter().map(|dir| dir.join(program)).find(|path| path.is_file());
     if found.is_none() {
         // Unlike `eprintln!`, this is shown for a test that passes.
-        writeln!(std::io::stderr(), "\nnot tested: the outbox, as there is no program `{program}`")
-            .unwrap();
+        let notice = format!("\nnot tested: the outbox, as there is no program `{program}`\n");
+        std::io::stderr().write_all(notice.as_bytes()).unwrap();
     }
     found
 }
