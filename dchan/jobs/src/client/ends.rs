@@ -123,7 +123,7 @@ impl EndWatcher {
             return None;
         }
 
-        let request = Request::Query(Query::NextEnds(jobs_of(waiters)));
+        let request = Arc::new(Request::Query(Query::NextEnds(jobs_of(waiters))));
         // Each founder is asked only once. It is the next poll that waits for a failover, and reports errors.
         let mut attempts = Attempts::until(Instant::now());
         let answer = tokio::select! {
@@ -177,7 +177,7 @@ impl EndWatcher {
         while !jobs.as_slice().is_empty() {
             let chunk: Vec<_> = jobs.by_ref().take(MAX_ENDS).collect();
             let count = chunk.len();
-            let request = Request::Query(Query::Ends(chunk));
+            let request = Arc::new(Request::Query(Query::Ends(chunk)));
             match self.search.ask(&request, &mut Attempts::since(Instant::now())).await? {
                 Answer::Ends(ends) if ends.len() == count => all.extend(ends),
                 _ => return Err(ClientError::unexpected()),

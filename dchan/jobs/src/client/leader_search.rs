@@ -6,7 +6,7 @@
 //! The nodes that may lead are the *founders* (the Raft voters) and the *members*, which the view shows with a copy of
 //! the queues. A *process* is one run of a node's program, and is named by its `Boot`.
 
-use std::{collections::BTreeMap, future::pending, time::Duration};
+use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use dchan_core::{Boot, CallError, Founder, MembershipError, Node, NodeId};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -90,7 +90,7 @@ impl LeaderSearch {
     /// Returns the leader's answer to a request that is safe to repeat.
     pub(super) async fn ask(
         &self,
-        request: &Request,
+        request: &Arc<Request>,
         attempts: &mut Attempts,
     ) -> Result<Answer, ClientError> {
         let mut likely_leader = *self.leader.lock();
@@ -109,11 +109,10 @@ impl LeaderSearch {
 
             // A failure counts against the process that is asked, even if the node restarts meanwhile.
             let process = self.process_of(at);
-            let service = request.service();
             let within = time_limit(request.weight() as u64);
             let answer = tokio::select! {
                 biased;
-                answer = self.node.ask_live_node(at, service, request.clone(), SILENCE_TIMEOUT, within) => answer,
+                answer = self.send(at, request.clone(), within) => answer,
                 successor = self.successor_of(at) => {
                     // The old leader may have committed the request before it fell silent.
                     attempts.may_have_run = true;
@@ -236,9 +235,23 @@ impl LeaderSearch {
     /// Sends a query that each release with replicated queues knows. Only a leader answers it with [`Answer::Generation`].
     async fn ask_if_leader(&self, at: NodeId) -> Result<Answer, CallError> {
         let request = Request::Query(Query::Generation);
-        self.node
-            .ask_live_node(at, request.service(), request, SILENCE_TIMEOUT, SILENCE_TIMEOUT)
-            .await
+        self.send(at, Arc::new(request), SILENCE_TIMEOUT).await
+    }
+
+    /// Sends a request once. For another node it is encoded, so only this one needs a copy.
+    async fn send(
+        &self,
+        at: NodeId,
+        request: Arc<Request>,
+        within: Duration,
+    ) -> Result<Answer, CallError> {
+        let service = request.service();
+        if at == self.node.id() {
+            let request = Arc::unwrap_or_clone(request);
+            self.node.ask_live_node(at, service, request, SILENCE_TIMEOUT, within).await
+        } else {
+            self.node.ask_live_node(at, service, request, SILENCE_TIMEOUT, within).await
+        }
     }
 
     /// Returns why a node has not answered, or an error if asking others is of no use.

@@ -725,7 +725,7 @@ impl Client {
     pub(crate) fn ask(&self, request: Request) -> Erased<'_, Result<Answer, ClientError>> {
         Erased::new(async move {
             let mut attempts = Attempts::since(Instant::now());
-            self.search.ask(&request, &mut attempts).await
+            self.search.ask(&Arc::new(request), &mut attempts).await
         })
     }
 
@@ -736,7 +736,7 @@ impl Client {
     ) -> Erased<'_, Result<Option<Answer>, ClientError>> {
         Erased::new(async move {
             let mut attempts = Attempts::since(Instant::now());
-            match self.search.ask(&request, &mut attempts).await {
+            match self.search.ask(&Arc::new(request), &mut attempts).await {
                 Ok(answer) => Ok(Some(answer)),
                 Err(_) if attempts.is_leader_too_old => Ok(None),
                 Err(error) => Err(error),

@@ -82,7 +82,7 @@ async fn stop_void(
     log: &LogLimit,
 ) -> Result<(), ClientError> {
     let loans = orphans.iter().map(|job| (job.queue.clone(), job.id, job.stamp)).collect();
-    let request = Request::Query(Query::Loans(loans));
+    let request = Arc::new(Request::Query(Query::Loans(loans)));
     let mut attempts = Attempts::since(Instant::now());
     let Answer::Loans(verdicts) = search.ask(&request, &mut attempts).await? else {
         return Err(ClientError::unexpected());

@@ -138,7 +138,7 @@ impl Session {
         commands: Vec<Command>,
     ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
         id.sequence += 1;
-        let mut request = Request::bundle(*id, commands);
+        let mut request = Arc::new(Request::bundle(*id, commands));
         let mut attempts = Attempts::since(Instant::now());
 
         let sent = self.send(id, &mut request, &mut attempts).await;
@@ -183,7 +183,7 @@ impl Session {
             let mut attempts = Attempts::since(since);
 
             id.sequence += 1;
-            let mut request = Request::bundle(id, commands);
+            let mut request = Arc::new(Request::bundle(id, commands));
             let sent = self.send(&mut id, &mut request, &mut attempts).await;
 
             // Each caller that is about to get its answer may well submit another command.
@@ -290,7 +290,7 @@ impl Session {
     async fn send(
         &self,
         id: &mut BundleId,
-        request: &mut Request,
+        request: &mut Arc<Request>,
         attempts: &mut Attempts,
     ) -> Result<Vec<Result<Outcome, Refused>>, ClientError> {
         let count = request.commands().len();
@@ -311,7 +311,7 @@ impl Session {
 
                     // The founders do not know this session, and cannot tell whether the bundle is a repeat. If no
                     // attempt can have run, it is none, and the leader's `seen` lets them accept it as a new one.
-                    match request {
+                    match Arc::make_mut(request) {
                         Request::Bundle(sent_id, _)
                         | Request::Bundle2(sent_id, _)
                         | Request::Bundle3(sent_id, _)

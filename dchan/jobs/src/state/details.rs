@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::{QueueNumber, history::shrink_if_sparse, usage};
 use crate::entry::{Millis, Role};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::derived_hash_with_manual_eq, reason = "both look at all fields")]
 pub(super) struct Details {
     pub(super) unique: Option<Box<str>>,
     /// Why the last attempt failed.
@@ -45,6 +46,20 @@ impl Details {
     /// Returns whether another job could have equal details. No two jobs have the same key or the same parts.
     pub(super) fn can_be_shared(&self) -> bool {
         self.unique.is_none() && self.parts.is_empty()
+    }
+}
+
+impl PartialEq for Details {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { unique, reason, parts, remember, role } = self;
+
+        // With `==`, the parts would go to `memcmp`, which some processors run very slowly for the dangling pointer of an
+        // empty slice.
+        parts.iter().eq(other.parts.iter())
+            && *remember == other.remember
+            && *unique == other.unique
+            && *reason == other.reason
+            && *role == other.role
     }
 }
 

@@ -47,6 +47,11 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn get(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
+        // Each push looks for a remembered id, and many clusters have none.
+        if self.ends.is_empty() {
+            return None;
+        }
+
         let key = (queue, id.0.to_le_bytes());
         let until = *self.expiries.get(&key).filter(|until| **until > now)?;
         self.ends.get(&(until, key)).copied()

@@ -10,7 +10,7 @@ use std::{
 };
 
 use dchan_core::{Headers, JobId, Namespace};
-use futures::{StreamExt, stream::FuturesOrdered};
+use futures::{StreamExt, future::join_all, stream::FuturesOrdered};
 use serde::Serialize;
 use tracing::warn;
 
@@ -26,6 +26,8 @@ use crate::{
 
 /// The number of pushes in flight. One bundle is encoded while another is committed.
 const MAX_IN_FLIGHT: usize = 2 * MAX_BUNDLE_COMMANDS;
+/// So many pushes are awaited together, and share an allocation and a waker.
+const CHUNK_LEN: usize = 16;
 
 /// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
 ///
@@ -142,6 +144,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
             self.queue.client().warn(self.queue.name(), warnings::REMEMBERS_RANDOM_ID);
         }
 
+        let mut jobs = std::mem::take(&mut self.jobs);
         let mut position = 0;
         let mut known = 0;
         let mut added = Vec::new();
@@ -150,26 +153,31 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         loop {
             // After an error, no push begins. Those in flight are still awaited, so that each job is accounted for.
             while errors.is_empty()
-                && in_flight.len() < MAX_IN_FLIGHT
-                && let Some(job) = self.jobs.pop_front()
+                && in_flight.len() * CHUNK_LEN < MAX_IN_FLIGHT
+                && !jobs.is_empty()
             {
-                let metadata = self.metadata_at(position);
-                position += 1;
+                let chunk = jobs.drain(..CHUNK_LEN.min(jobs.len())).map(|job| {
+                    let metadata = self.metadata_at(position);
+                    position += 1;
 
-                let options = self.options.clone();
-                let extras = self.extras.clone();
-                let pushing =
-                    push::begin(&self.queue, job, metadata, options, extras, Headers::default());
-                in_flight.push_back(pushing);
+                    let options = self.options.clone();
+                    let extras = self.extras.clone();
+                    push::begin(&self.queue, job, metadata, options, extras, Headers::default())
+                });
+                in_flight.push_back(join_all(chunk));
             }
 
-            match in_flight.next().await {
-                Some(Ok(outcome)) => {
-                    known += usize::from(matches!(outcome, PushOutcome::Known { .. }));
-                    added.push(outcome.id());
+            let Some(results) = in_flight.next().await else {
+                break;
+            };
+            for result in results {
+                match result {
+                    Ok(outcome) => {
+                        known += usize::from(matches!(outcome, PushOutcome::Known { .. }));
+                        added.push(outcome.id());
+                    }
+                    Err(error) => errors.push(error),
                 }
-                Some(Err(error)) => errors.push(error),
-                None => break,
             }
         }
 
@@ -179,7 +187,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         if errors.is_empty() {
             Ok(added)
         } else {
-            Err(PushAllError { added, errors, unsent: self.jobs.into() })
+            Err(PushAllError { added, errors, unsent: jobs.into() })
         }
     }
 
