@@ -20,6 +20,7 @@ use self::addrs::CheckedAddrs;
 use crate::transport_choice::{BuiltInTransport, TransportSecurity};
 use crate::{
     Node, StartError,
+    node_name::{NAME_TAG, check_node_name, default_name},
     prebound::{Prebound, PreboundTransport},
     transport_choice::TransportChoice,
 };
@@ -53,6 +54,7 @@ pub struct Builder {
     #[cfg(any(feature = "grpc", feature = "quic"))]
     security: TransportSecurity,
     data_dir: Option<PathBuf>,
+    name: Option<String>,
     tags: Vec<(String, String)>,
     #[cfg(feature = "queue")]
     keeps_queues: bool,
@@ -124,6 +126,7 @@ impl Builder {
             #[cfg(any(feature = "grpc", feature = "quic"))]
             security: TransportSecurity::default(),
             data_dir: None,
+            name: None,
             tags: Vec::new(),
             #[cfg(feature = "queue")]
             keeps_queues: false,
@@ -243,6 +246,16 @@ impl Builder {
     #[doc(hidden)]
     pub fn replica_format(mut self, format: u32) -> Self {
         self.replica_format = Some(format);
+        self
+    }
+
+    /// Sets the name that the dashboard, `dchan top` and `dchan list` show beside the node's address. It has 1 to 255
+    /// bytes and no control characters, and need not be unique.
+    ///
+    /// The default is the name of the host and that of the program, such as `web-2/shop`. On systems other than Linux
+    /// and Windows, the host is known only from the variable `HOSTNAME`.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
         self
     }
 
@@ -400,6 +413,7 @@ impl Builder {
     fn listen_and_start(mut self) -> Erased<'static, Result<Node, StartError>> {
         Erased::new(async move {
             self.config.check()?;
+            self.add_name_tag()?;
             self.find_listen_addr().await?;
             let addrs = self.check_addrs()?;
             #[cfg(feature = "queue")]
@@ -418,6 +432,14 @@ impl Builder {
             let starting = http.serve_from_start(starting);
             starting.await
         })
+    }
+
+    fn add_name_tag(&mut self) -> Result<(), StartError> {
+        if let Some(name) = self.name.take().or_else(default_name) {
+            check_node_name(&name)?;
+            self.tags.push((NAME_TAG.into(), name));
+        }
+        Ok(())
     }
 
     /// Adds the tags from which other nodes learn that this node has a disk for queues. Fails if it has none, but is to

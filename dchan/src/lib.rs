@@ -113,6 +113,7 @@ mod http;
 #[doc(hidden)]
 pub mod internal;
 mod node;
+mod node_name;
 pub mod overview;
 #[cfg(feature = "http")]
 mod parse;

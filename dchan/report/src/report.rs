@@ -117,6 +117,8 @@ pub struct LossReport {
     pub addr: String,
     /// The time since its removal, in seconds.
     pub age: f64,
+    /// The node's name. Empty if it had none.
+    pub name: String,
 }
 
 /// A receiver that holds up broadcasts of the node.
@@ -272,6 +274,10 @@ pub struct QueueReport {
     /// Whether this is a local queue whose jobs have copies on other keepers.
     pub has_copies: bool,
     pub dispatch: Dispatch,
+    /// The jobs that were completed in each minute of the last hour. Releases before 0.6 do not tell.
+    pub past_done: Option<Vec<u64>>,
+    /// The same for the jobs that have failed permanently.
+    pub past_failed: Option<Vec<u64>>,
 }
 
 /// A queue on disk, with counters since it was opened.

@@ -18,5 +18,6 @@ pub use self::queues::{
 };
 #[cfg(all(feature = "http", feature = "queue"))]
 pub use crate::http::describe_batch;
+pub use crate::node_name::{check_node_name, name_with_addr, node_name};
 #[cfg(feature = "http")]
 pub use crate::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};

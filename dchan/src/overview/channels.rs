@@ -117,6 +117,8 @@ fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
         done: all().map(|queue| queue.done).sum(),
         waiting: sum(|queue| queue.counts.waiting),
         past: sum_of_minutes(all().map(|queue| &queue.past[..])),
+        past_done: sum_if_known(all().map(|queue| queue.past_done.as_deref())),
+        past_failed: sum_if_known(all().map(|queue| queue.past_failed.as_deref())),
         oldest: Some(all().filter_map(|queue| queue.oldest).fold(0.0, f64::max)),
         running: Some(sum(|queue| queue.counts.running)),
         later: Some(sum(|queue| queue.counts.delayed)),
@@ -155,6 +157,12 @@ pub(super) fn sum_of_rates(rates: impl Iterator<Item = f64>) -> f64 {
 /// Adds histories that have one value for each minute. See [`by_minute`].
 fn sum_of_minutes<'a>(all: impl Iterator<Item = &'a [u64]> + Clone) -> Vec<f64> {
     by_minute(all, |a, b| a + b)
+}
+
+/// Like [`sum_of_minutes`], but returns `None` if one of the histories is unknown.
+fn sum_if_known<'a>(all: impl Iterator<Item = Option<&'a [u64]>>) -> Option<Vec<f64>> {
+    let known: Vec<_> = all.collect::<Option<_>>()?;
+    Some(sum_of_minutes(known.into_iter()))
 }
 
 /// Combines histories that have one value for each minute. They may differ in length, and are aligned at their ends,

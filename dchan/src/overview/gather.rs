@@ -18,6 +18,7 @@ use super::{
     losses::{LOSS_RETENTION, MIN_LOSS_SILENCE},
     service::ask,
 };
+use crate::node_name::node_name;
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,6 +35,8 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(super) struct KnownNode {
     pub(super) addr: String,
+    /// Empty if the node has no name.
+    pub(super) name: String,
     /// The node's last report. `None` if the node has never answered, or runs without the service.
     pub(super) report: Option<Report>,
     /// When the node last answered or, if it never has, when it was first asked.
@@ -47,13 +50,20 @@ pub(super) struct KnownNode {
 impl KnownNode {
     fn new(entry: &NodeEntry, now: Instant) -> Self {
         let addr = entry.addr.to_string();
-        Self { addr, report: None, heard: now, is_silent: true, seems_failed: false }
+        Self {
+            addr,
+            name: String::new(),
+            report: None,
+            heard: now,
+            is_silent: true,
+            seems_failed: false,
+        }
     }
 
     #[cfg(test)]
     pub(super) fn answering(report: Report) -> Self {
         let (addr, report, heard) = (String::new(), Some(report), Instant::now());
-        Self { addr, report, heard, is_silent: false, seems_failed: false }
+        Self { addr, name: String::new(), report, heard, is_silent: false, seems_failed: false }
     }
 
     /// Returns for how many seconds the node has not answered, or 0 if it has answered the last question.
@@ -146,7 +156,9 @@ impl Known {
     /// Updates the set of nodes from the view. Nodes that shut down gracefully are forgotten.
     fn follow_view(&mut self, view: &View, now: Instant) {
         for (id, entry) in &view.nodes {
-            self.nodes.entry(*id).or_insert_with(|| KnownNode::new(entry, now));
+            let known = self.nodes.entry(*id).or_insert_with(|| KnownNode::new(entry, now));
+            // A node with a data directory keeps its id when it restarts under another name.
+            known.name = node_name(entry).into();
         }
 
         self.nodes.retain(|id, known| {

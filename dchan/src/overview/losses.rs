@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::SHOWS_TAG;
+use crate::node_name::node_name;
 
 /// How long a lost node is shown.
 pub(super) const LOSS_RETENTION: Duration = Duration::from_secs(600);
@@ -32,6 +33,7 @@ pub(super) struct Losses(Mutex<VecDeque<Loss>>);
 struct Loss {
     node: NodeId,
     addr: Addr,
+    name: String,
     at: Instant,
 }
 
@@ -68,6 +70,7 @@ impl Losses {
             .map(|loss| LossReport {
                 node: loss.node,
                 addr: loss.addr.to_string(),
+                name: loss.name.clone(),
                 age: loss.at.elapsed().as_secs_f64(),
             })
             .collect()
@@ -89,6 +92,7 @@ impl Losses {
                 losses.push_back(Loss {
                     node: *node,
                     addr: entry.addr.clone(),
+                    name: node_name(entry).into(),
                     at: Instant::now(),
                 });
             }

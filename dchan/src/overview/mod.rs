@@ -6,8 +6,12 @@
 mod act;
 mod channels;
 mod gather;
+mod history;
+#[cfg(feature = "queue")]
+mod history_sync;
 mod jitter;
 mod losses;
+mod names;
 mod nodes;
 mod outboxes;
 mod parts;
@@ -37,7 +41,9 @@ pub use self::snapshot::{
     Act, Action, ChannelRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot, Trouble,
     WorkerRow,
 };
-use self::{gather::Known, parts::Parts, replicated::Replicated, troubles::Debouncer};
+use self::{
+    gather::Known, names::Names, parts::Parts, replicated::Replicated, troubles::Debouncer,
+};
 
 /// The tag of nodes that exist only to monitor the cluster. Snapshots omit them.
 #[doc(hidden)]
@@ -52,6 +58,7 @@ pub struct Overview {
     node: Node,
     /// The nodes with their last reports, including those that have stopped answering.
     known: Known,
+    names: Names,
     /// What the leader of the replicated queues has last reported.
     replicated: Replicated,
     /// The jobs that are *stranded* on the disks of nodes that have left the cluster, as last reported by the nodes
@@ -82,6 +89,7 @@ impl Overview {
         Self {
             node: node.that_lets_stop(),
             known: Known::default(),
+            names: Names::default(),
             replicated: Replicated::default(),
             #[cfg(feature = "queue")]
             stranded: Vec::new(),
@@ -140,7 +148,12 @@ impl Overview {
             let mut found = troubles::find(&snapshot, &parts);
             found.extend(stranded_unknown);
             #[cfg(feature = "queue")]
-            let found = troubles::with_stranded(found, &self.stranded);
+            let mut found = troubles::with_stranded(found, &self.stranded);
+
+            self.names.update(&self.known, &parts);
+            for trouble in &mut found {
+                self.names.add_to(trouble);
+            }
 
             // The debouncer shows a problem only once it has lasted for some seconds, and keeps it for a moment after
             // its end. In the first snapshots, the warm-up, it shows problems at once. The warm-up waits for the
@@ -163,6 +176,14 @@ impl Overview {
     /// This ends a few seconds after the first snapshot at the latest.
     pub fn is_warming_up(&self) -> bool {
         self.debouncer.is_warming_up()
+    }
+
+    /// Begins anew after a time without snapshots. Otherwise the problems that have arisen meanwhile would be held back
+    /// as new, and a node that misses one question would seem to have been silent all that time.
+    #[cfg(feature = "http")]
+    pub(crate) fn warm_up_again(&mut self) {
+        self.debouncer = Debouncer::default();
+        self.known = Known::default();
     }
 
     /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.

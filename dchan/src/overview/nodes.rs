@@ -65,6 +65,7 @@ fn row(
 
     NodeRow {
         name: node.addr.clone(),
+        display_name: node.name.clone(),
         silent,
         up: report.map_or(0.0, |report| report.uptime),
         version: report.map_or_else(String::new, |report| report.version.clone()),

@@ -17,6 +17,7 @@ use dchan_report::internal::{
 use tokio::time::Instant;
 
 use super::{
+    history::History,
     jitter::Jitter,
     series::{Counter, Hour},
 };
@@ -44,6 +45,8 @@ pub(super) struct Recorder {
     senders: BTreeMap<SendersKey, SendersSeries>,
     receivers: BTreeMap<ReceiverId, ReceiverSeries>,
     queues: BTreeMap<QueueKey, QueueSeries>,
+    local_history: History,
+    pub(super) replicated_history: History,
 }
 
 /// Identifies the senders of a channel, or the clients of a service.
@@ -79,7 +82,6 @@ struct ReceiverSeries {
 struct QueueSeries {
     pushed: Counter,
     done: Counter,
-    waiting: Hour,
 }
 
 /// The latencies of a server's calls.
@@ -103,6 +105,8 @@ impl Recorder {
             senders: BTreeMap::new(),
             receivers: BTreeMap::new(),
             queues: BTreeMap::new(),
+            local_history: History::new(now),
+            replicated_history: History::new(now),
         }
     }
 
@@ -116,6 +120,8 @@ impl Recorder {
     /// Records what the node sees, and returns the part of its report that follows from that.
     pub(super) fn report(&mut self, now: Instant, seen: Seen) -> Report {
         let Seen { metrics, outages, detours, activity, queues } = seen;
+        self.record_history(now, &metrics);
+
         let mut report = Report {
             version: env!("CARGO_PKG_VERSION").into(),
             uptime: metrics.uptime.as_secs_f64(),
@@ -140,6 +146,18 @@ impl Recorder {
 
         self.last_sample = now;
         report
+    }
+
+    /// Brings the last hour of the queues up to date.
+    pub(super) fn record_history(&mut self, now: Instant, metrics: &Metrics) {
+        self.local_history.record(now, &metrics.queues, &metrics.queue_activity);
+
+        match metrics.replica.as_ref().and_then(|replica| replica.leader.as_ref()) {
+            Some(leader) => {
+                self.replicated_history.record(now, &leader.queues, &leader.queue_activity)
+            }
+            None => self.replicated_history.advance(now),
+        }
     }
 
     fn links(
@@ -271,24 +289,22 @@ impl Recorder {
 
         let since = self.last_sample;
         let mut reports = Vec::new();
-        for SeenQueue { report, pushed, done } in queues {
+        for SeenQueue { mut report, pushed, done } in queues {
             let series = self.queues.entry(QueueKey::of(&report)).or_insert_with(|| QueueSeries {
                 pushed: Counter::new(since),
                 done: Counter::new(since),
-                waiting: Hour::default(),
             });
             series.pushed.record(now, pushed);
             series.done.record(now, done);
-            if self.ends_minute {
-                series.waiting.end_minute(report.counts.waiting as u64);
-            }
+            report.pushed = series.pushed.per_second();
+            report.done = series.done.per_second();
 
-            reports.push(QueueReport {
-                pushed: series.pushed.per_second(),
-                done: series.done.per_second(),
-                past: series.waiting.values(),
-                ..report
-            });
+            if report.is_replicated {
+                self.replicated_history.add_to(&mut report);
+            } else {
+                self.local_history.add_to(&mut report);
+            }
+            reports.push(report);
         }
         reports
     }

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 /// How many minutes are remembered.
-const HISTORY_MINUTES: usize = 60;
+pub(super) const HISTORY_MINUTES: usize = 60;
 /// The minimum time between two retained samples.
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A rate is measured over at least this time, provided that the counter has existed for that long.

@@ -42,7 +42,8 @@ pub(crate) struct ReportedQueues {
 /// Samples one node, and builds its reports.
 struct Reporter {
     node: Node,
-    recorder: Mutex<Recorder>,
+    /// Locked before the counters are read. If samples overtook each other, a counter would seem to have restarted.
+    recorder: Arc<Mutex<Recorder>>,
     losses: Losses,
     /// Held while excerpts are read, so that a disk that hangs takes only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
@@ -54,7 +55,7 @@ struct Reporter {
 pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError> {
     let reporter = Arc::new(Reporter {
         node: node.that_lets_stop(),
-        recorder: Mutex::new(Recorder::new(Instant::now())),
+        recorder: Arc::new(Mutex::new(Recorder::new(Instant::now()))),
         losses: Losses::default(),
         reading: Arc::default(),
         queues,
@@ -81,8 +82,9 @@ pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Rep
 impl Reporter {
     async fn report(self: Arc<Self>) -> Report {
         let queues = self.detailed_queues().await;
-        let seen = self.see(queues);
-        let report = self.recorder.lock().report(Instant::now(), seen);
+        let mut recorder = self.recorder.lock();
+        let report = recorder.report(Instant::now(), self.see(queues));
+        drop(recorder);
 
         // The recorder fills only a part of the report. The other fields need no history of samples.
         let losses = self.losses.report();
@@ -159,10 +161,14 @@ impl Reporter {
 
     /// Records what the node sees, until it stops.
     async fn observe(self: Arc<Self>) {
+        let observing = join(self.sample(), self.losses.watch(&self.node));
+        #[cfg(feature = "queue")]
+        let observing = join(observing, super::history_sync::run(&self.node, &self.recorder));
+
         tokio::select! {
             biased;
             () = self.node.closing() => {}
-            _ = join(self.sample(), self.losses.watch(&self.node)) => {}
+            _ = observing => {}
         }
     }
 
@@ -171,10 +177,10 @@ impl Reporter {
         let begin = Instant::now();
         for step in 1.. {
             sleep_until(begin + SAMPLE_INTERVAL * step).await;
+            let mut recorder = self.recorder.lock();
             let seen = self.see(self.queues(false));
             let now = Instant::now();
 
-            let mut recorder = self.recorder.lock();
             if step % SAMPLES_PER_MINUTE == 0 {
                 recorder.end_minute(now, seen);
             } else {

@@ -21,7 +21,7 @@ pub struct Snapshot {
     pub from: String,
     /// The problems that were detected, the most severe first.
     pub troubles: Vec<Trouble>,
-    /// The nodes, sorted by name.
+    /// The nodes, sorted by address.
     pub nodes: Vec<NodeRow>,
     /// The channels and queues, sorted by name.
     pub channels: Vec<ChannelRow>,
@@ -91,6 +91,9 @@ pub struct NodeRow {
     pub of: usize,
     /// The node's faulty connections.
     pub links: Vec<LinkRow>,
+    /// The node's [name](crate::Builder::name), such as `web-2/shop`, which need not be unique. Empty if it has none, as
+    /// before release 0.6.
+    pub display_name: String,
 }
 
 /// A connection that is down, keeps dropping, or has fallen back to a relay.
@@ -139,7 +142,7 @@ pub struct ChannelRow {
     /// The number of delayed jobs, which are waiting for a retry or a batch, or were pushed with a delay. `None` if
     /// this is not a queue.
     pub later: Option<u64>,
-    /// The number of jobs that have exhausted their attempts. For a channel without a queue, it covers the last hour.
+    /// The number of jobs that get no further attempt. For a channel without a queue, it covers the last hour.
     pub failed: u64,
     /// The channel's workers and plain receivers.
     pub workers: Vec<WorkerRow>,
@@ -147,6 +150,11 @@ pub struct ChannelRow {
     pub reasons: Vec<ReasonRow>,
     /// The limits, priorities, groups, schedules and subscriptions of a replicated queue.
     pub dispatch: Dispatch,
+    /// The jobs that were completed in each minute of the last hour, from the first minute with any to the present one.
+    /// A failover can lose the counts of about 10 s. `None` if this is not a queue, or if a release before 0.6 keeps it.
+    pub past_done: Option<Vec<f64>>,
+    /// Like `past_done`, for the jobs that have failed permanently.
+    pub past_failed: Option<Vec<f64>>,
 }
 
 /// The statistics of a worker or a plain receiver.

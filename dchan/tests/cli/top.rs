@@ -46,6 +46,20 @@ fn a_cluster_is_shown_without_the_node_that_looks_at_it() {
 }
 
 #[test]
+fn nodes_have_names_beside_their_addresses() {
+    let cluster = Cluster::start();
+    let _named = cluster
+        .run(&["recv", "a", "--name", "web-2/shop"], Stdio::null(), Stdio::null())
+        .ready();
+
+    let shown = top(&cluster, &["--once"], 0);
+    assert!(shown.contains(" web-2/shop (127.0.0.1:"), "{shown}");
+    assert!(shown.contains(&format!("dchan ({})", cluster.founder)), "{shown}");
+    assert!(output(&cluster, &["list"], 0).contains(" web-2/shop"));
+    output(&cluster, &["list", "--name", "a\x1b[2J"], 2);
+}
+
+#[test]
 fn a_script_does_not_wait_for_ever_for_a_node() {
     let mut cluster = Cluster::start();
     cluster.stop_founder();
@@ -59,13 +73,14 @@ fn a_founder_that_has_stopped_before_the_look_is_missed() {
     let mut nodes: Vec<_> = nodes.into_iter().map(Process::ready).collect();
     nodes[2].signal("-TERM");
     nodes[2].ends_with(0);
-    let (to, expected) =
-        (cluster.path("top"), format!("the founder {} is down", cluster.founders[2]));
+    let (to, expected) = (cluster.path("top"), format!("{} is down", cluster.founders[2]));
     // It may be in the view for a while, if the others had to elect a leader when it left.
     until("it is missed", || {
         let shown = File::create(&to).unwrap().into();
         let status = cluster.run(&["top", "--once"], Stdio::null(), shown).wait();
-        status.code() == Some(1) && fs::read_to_string(&to).unwrap().contains(&expected)
+        // If its name is still known, the address is in parentheses.
+        let text = fs::read_to_string(&to).unwrap().replace(')', "");
+        status.code() == Some(1) && text.contains(&expected)
     });
 }
 

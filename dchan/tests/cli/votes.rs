@@ -243,10 +243,10 @@ fn top_names_a_node_that_has_yielded_to_a_copy_of_its_directory() {
     for file in files.filter(|file| file.path().is_file()) {
         fs::copy(file.path(), copied.join(file.file_name())).unwrap();
     }
-    let args = ["node", "--data", copied.to_str().unwrap()];
+    let args = ["node", "--name", "copy", "--data", copied.to_str().unwrap()];
     let _copy = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
     original.signal("-CONT");
-    let expected = format!("{} is shut out, because 127.0.0.1:", cluster.founders[2]);
+    let expected = format!("{} is shut out, because copy (127.0.0.1:", cluster.founders[2]);
     until("it is named", || {
         let (code, text) = run(&cluster, &["top", "--once"]);
         code == 1 && text.contains(&expected)

@@ -138,14 +138,18 @@ async fn the_jobs_of_a_killed_keeper_are_critical_until_another_node_has_its_dir
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_lost_before_the_first_snapshot_is_named_for_a_while() {
     let cluster = Cluster::start(4).await;
-    // This connects the first node to all others.
-    cluster.node(0).overview().next().await;
+    cluster.node(2).set_reserved_tag("dchan.name", Some("shop".into()));
+    // This also connects the first node to all others.
+    let mut overview = cluster.node(0).overview();
+    until(&mut overview, |seen| seen.nodes.iter().position(|node| node.display_name == "shop"))
+        .await;
     cluster.node(1).shutdown().await.unwrap();
     cluster.kill(2).await;
     cluster.node(0).view().wait_for(|view| view.nodes.len() == 2).await.unwrap();
 
     let lost = trouble(&mut cluster.node(3).overview(), "lost").await;
-    assert_eq!(lost.what, "node-2:7001 stopped responding without a graceful shutdown");
+    assert_eq!(lost.what, "shop (node-2:7001) stopped responding without a graceful shutdown");
+    assert_eq!(lost.on, ["node/node-2:7001"]);
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(cluster.node(3).overview().next().await.troubles, []);
 }

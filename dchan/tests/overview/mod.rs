@@ -2,6 +2,7 @@
 
 mod absent;
 mod failures;
+mod history;
 mod topics_and_batches;
 
 use std::time::Duration;
@@ -63,6 +64,7 @@ async fn a_queue_shows_what_waits_runs_and_has_failed() {
     };
     let row = until(&mut overview, is_there).await;
     assert!(row.queue && !row.paused);
+    assert_eq!(row.past_failed.iter().flatten().sum::<f64>(), 3.0);
     assert_eq!((row.waiting, row.later), (1, Some(0)));
     let [seen] = &row.workers[..] else {
         panic!("{row:?}")

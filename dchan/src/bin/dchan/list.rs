@@ -12,6 +12,7 @@ use std::{
 
 use dchan::{
     NodeEntry, NodeId, View,
+    internal::node_name,
     overview::{ChannelRow, CopyRow, ServiceRow, Snapshot, Trouble},
 };
 use serde::Serialize;
@@ -98,6 +99,8 @@ impl From<Snapshot> for Statistics {
 struct Node {
     id: String,
     addr: String,
+    /// Empty if the node has no name.
+    display_name: String,
     leader: bool,
     votes: bool,
     tags: BTreeMap<String, String>,
@@ -146,6 +149,7 @@ impl Cluster {
             nodes.push(Node {
                 id: id.to_string(),
                 addr: entry.addr.to_string(),
+                display_name: node_name(entry).into(),
                 leader: view.leader == Some(*id),
                 votes: founders.contains(id),
                 tags: shown_tags(entry),
@@ -229,7 +233,7 @@ impl fmt::Display for Cluster {
 
 /// The nodes as a table, with their roles and tags in the last column.
 fn nodes_table(nodes: &[Node]) -> String {
-    let mut rows = vec![["NODE", "ID", ""].map(str::to_owned)];
+    let mut rows = vec![["NODE", "ID", "NAME", ""].map(str::to_owned)];
     for node in nodes {
         let mut notes = Vec::new();
         if node.leader {
@@ -241,7 +245,8 @@ fn nodes_table(nodes: &[Node]) -> String {
             notes.push(format!("{}={}", Escaped(key), Escaped(value)));
         }
 
-        rows.push([node.addr.clone(), node.id.clone(), notes.join(" ")]);
+        let name = Escaped(&node.display_name).to_string();
+        rows.push([node.addr.clone(), node.id.clone(), name, notes.join(" ")]);
     }
     table(&rows)
 }

@@ -164,7 +164,7 @@ fn all_fail(row: &ChannelRow, failing: &[Worker<'_>]) -> Trouble {
     Trouble::new(CRITICAL, "all-fail", format!("all jobs of {} are failing", row.name))
         .on("channel", &row.name)
         .cells(&["failed", "later", "fails"])
-        .why(describe_streaks(failing) + &describe_exhausted(row))
+        .why(describe_streaks(failing) + &describe_failed(row))
         .todo(format!("Fix the reported error{}.", then_retry(row)))
 }
 
@@ -176,7 +176,7 @@ fn worker_fails(row: &ChannelRow, node: &str, workers: &[Worker<'_>]) -> Trouble
         .why(format!(
             "Other workers succeed. {}{}",
             describe_streaks(workers),
-            describe_exhausted(row)
+            describe_failed(row)
         ))
         .todo(format!("Fix or restart that worker{}.", then_retry(row)))
 }
@@ -265,26 +265,22 @@ fn then_retry(row: &ChannelRow) -> &'static str {
     }
 }
 
-fn describe_exhausted(row: &ChannelRow) -> String {
+fn describe_failed(row: &ChannelRow) -> String {
     match row.failed {
         0 => String::new(),
-        1 => " 1 job has exhausted its attempts.".into(),
-        failed => format!(" {} jobs have exhausted their attempts.", short(failed as f64)),
+        1 => " 1 job has failed.".into(),
+        failed => format!(" {} jobs have failed.", short(failed as f64)),
     }
 }
 
-/// Reports the jobs that have exhausted their attempts.
+/// Reports the jobs that get no further attempt.
 fn failed(row: &ChannelRow) -> Option<Trouble> {
     if row.failed == 0 {
         return None;
     }
 
-    let verb = if row.failed == 1 {
-        "has exhausted its"
-    } else {
-        "have exhausted their"
-    };
-    let what = format!("{} of {} {verb} attempts", count(row.failed, "job"), row.name);
+    let verb = if row.failed == 1 { "has" } else { "have" };
+    let what = format!("{} of {} {verb} failed", count(row.failed, "job"), row.name);
     let trouble = Trouble::new(WARNING, "failed", what)
         .on("channel", &row.name)
         .cells(&["failed"]);

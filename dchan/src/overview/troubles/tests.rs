@@ -103,10 +103,7 @@ fn if_all_workers_fail_it_is_not_their_fault() {
     let row = queue(vec![worker("a", 0.0, 20), worker("b", 0.0, 12)]);
     let found = of_channel(ChannelRow { failed: 1, ..row });
     assert_eq!(kinds(&found), ["all-fail"]);
-    assert_eq!(
-        found[0][2],
-        "32 failures in a row: “out of memory”. 1 job has exhausted its attempts."
-    );
+    assert_eq!(found[0][2], "32 failures in a row: “out of memory”. 1 job has failed.");
     assert!(of_channel(queue(vec![worker("a", 0.0, 2)])).is_empty(), "it may be a single job");
 }
 
@@ -115,7 +112,7 @@ fn jobs_without_workers_and_failed_ones_are_told() {
     let found = of_channel(ChannelRow { waiting: 1, failed: 38, ..queue(Vec::new()) });
     assert_eq!(kinds(&found), ["no-workers", "failed"]);
     assert_eq!(found[0][1], "1 job of pictures is waiting, but there is no worker");
-    assert_eq!(found[1][1], "38 jobs of pictures have exhausted their attempts");
+    assert_eq!(found[1][1], "38 jobs of pictures have failed");
     // Plain receivers get no jobs of a queue.
     let receiver = WorkerRow { places: 0, ..worker("a", 9.0, 0) };
     let found = of_channel(ChannelRow { waiting: 2, ..queue(vec![receiver.clone()]) });

@@ -63,6 +63,9 @@ pub(crate) struct NodeArgs {
     /// The timeouts of leader elections and membership requests grow in proportion.
     #[arg(long, env = "DCHAN_ROUND_TRIP", value_name = "TIME", value_parser = round_trip)]
     round_trip: Option<Duration>,
+    /// The name of this node in `dchan top`, `dchan list` and the dashboard [default: HOST/dchan]
+    #[arg(long = "name", env = "DCHAN_NAME", value_name = "NAME", value_parser = node_name)]
+    node_name: Option<String>,
     /// Tag this node; `dchan list` shows tags, and senders can select receivers by them. May be repeated
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = super::tag::parse_own)]
     tags: Vec<(String, String)>,
@@ -215,6 +218,9 @@ impl NodeArgs {
         if let Some(round_trip) = self.round_trip {
             builder = builder.round_trip(round_trip);
         }
+        if let Some(name) = &self.node_name {
+            builder = builder.name(name);
+        }
         for (key, value) in &self.tags {
             builder = builder.tag(key, value);
         }
@@ -294,6 +300,17 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
     }
 
     Ok(text.into())
+}
+
+/// Parses the value of `--name`.
+fn node_name(text: &str) -> Result<String, String> {
+    if secrets::is_key(text) {
+        return Err("expected a name, and not the content of a file".into());
+    }
+
+    let name = unwrapped(text);
+    dchan::internal::check_node_name(name).map_err(|error| error.to_string())?;
+    Ok(name.into())
 }
 
 /// Parses the value of `--round-trip`.

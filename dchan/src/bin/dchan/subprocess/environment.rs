@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn each_variable_is_either_of_one_node_or_inherited() {
-        const INHERITED: [&str; 8] = [
+        const INHERITED: [&str; 9] = [
+            "DCHAN_NAME",
             "DCHAN_PEERS",
             "DCHAN_CLUSTER",
             "DCHAN_TRANSPORT",

@@ -100,6 +100,7 @@ impl<'a> Entity<'a> {
             Self::Channel(channel) => facts_of_channel(channel, terminal),
             Self::Service(service) => facts_of_service(service, terminal),
             Self::Node(node) => vec![
+                ("", escaped(&node.display_name, terminal)),
                 ("", state(node)),
                 ("", role(node).into()),
                 ("round trip", number_or_dash(node.trip, millis, terminal).text),
@@ -128,8 +129,8 @@ impl<'a> Entity<'a> {
         terminal: Capabilities,
     ) -> Vec<Grid> {
         let mut grids = match self {
-            Self::Channel(channel) => grids_of_channel(channel, terminal),
-            Self::Service(service) => grids_of_service(service, terminal),
+            Self::Channel(channel) => grids_of_channel(snapshot, channel, terminal),
+            Self::Service(service) => grids_of_service(snapshot, service, terminal),
             Self::Node(node) => grids_of_node(snapshot, node, terminal),
         };
 
@@ -166,7 +167,7 @@ fn facts_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<(&'stat
         ("waiting", job_count(channel, channel.waiting, terminal).text),
         ("oldest", channel.oldest.map_or_else(String::new, time)),
         ("running", count(channel.running)),
-        ("later", count(channel.later)),
+        ("delayed", count(channel.later)),
         ("limits", escaped(&dispatch.limits, terminal)),
         ("held back", held_back),
         ("memory", size(dispatch.memory)),
@@ -195,7 +196,11 @@ fn facts_of_service(service: &ServiceRow, terminal: Capabilities) -> Vec<(&'stat
 }
 
 /// The workers or receivers, the failed jobs with a table for each reason, and what decides the next jobs.
-fn grids_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<Grid> {
+fn grids_of_channel(
+    snapshot: &Snapshot,
+    channel: &ChannelRow,
+    terminal: Capabilities,
+) -> Vec<Grid> {
     // `running` is `None` for a channel with only plain receivers. `channel.workers` lists those, too.
     let has_workers = channel.queue || channel.running.is_some();
 
@@ -206,7 +211,7 @@ fn grids_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<Grid> {
         } else {
             vec![Cell::number(worker.done, short)]
         };
-        rows.push(Row::of_entity("node", &worker.node, cells, terminal));
+        rows.push(Row::of_node(snapshot, &worker.node, cells, terminal));
     }
     let consumers = if has_workers {
         counted_grid("WORKERS", &WORKERS, rows)
@@ -221,11 +226,15 @@ fn grids_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<Grid> {
     grids
 }
 
-fn grids_of_service(service: &ServiceRow, terminal: Capabilities) -> Vec<Grid> {
+fn grids_of_service(
+    snapshot: &Snapshot,
+    service: &ServiceRow,
+    terminal: Capabilities,
+) -> Vec<Grid> {
     let mut rows = Vec::new();
     for server in &service.servers {
         let cells = server_cells(server, terminal);
-        rows.push(Row::of_entity("node", &server.node, cells, terminal));
+        rows.push(Row::of_node(snapshot, &server.node, cells, terminal));
     }
 
     vec![counted_grid("SERVERS", &server_columns(), rows)]
@@ -253,11 +262,11 @@ fn grids_of_node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) ->
     for link in &node.links {
         let cells =
             vec![Cell::text(escaped(&link.what, terminal)), Cell::number(link.cuts as f64, short)];
-        links.push(Row::of_entity("node", &link.node, cells, terminal));
+        links.push(Row::of_node(snapshot, &link.node, cells, terminal));
     }
 
     vec![
-        counted_grid("CHANNELS", &WORKERS, workers),
+        counted_grid("WORKS ON", &WORKERS, workers),
         counted_grid("SERVICES", &server_columns(), servers),
         counted_grid("FAULTY CONNECTIONS", &LINKS, links),
     ]
@@ -265,7 +274,7 @@ fn grids_of_node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) ->
 
 /// A table whose title says how many rows it has.
 fn counted_grid(title: &str, columns: &[Column], rows: Vec<Row>) -> Grid {
-    Grid::new(format!("{title} {}", rows.len()), columns, rows)
+    Grid::new(format!("{title} {}", rows.len()), columns, rows).with_whole_names()
 }
 
 /// The cells for the columns [`WORKERS`].

@@ -11,7 +11,6 @@ use super::{
     look::{self, Capabilities},
     row::Target,
     state::{Footer, State},
-    tables::Table,
     text::{escaped, width},
 };
 
@@ -73,7 +72,7 @@ fn first_page_hints(state: &State) -> Vec<KeyHint> {
         .tables()
         .into_iter()
         .filter(|table| *table != state.list.table)
-        .map(Table::title)
+        .map(|table| table.title(&state.shown().snapshot))
         .collect();
     // With more than two names, the hint would not fit into 80 columns.
     let tab = if other_tables.len() > 2 {

@@ -71,6 +71,7 @@ pub(super) struct Grid {
     /// The index of the column by which the rows are sorted.
     pub(super) sorted: Option<usize>,
     pub(super) rows: Vec<Row>,
+    min_name_width: usize,
     max_name_width: usize,
 }
 
@@ -85,12 +86,37 @@ struct ColumnLayout {
 
 impl Grid {
     pub(super) fn new(title: String, columns: &[Column], rows: Vec<Row>) -> Self {
-        Self { title, columns: columns.into(), sorted: None, rows, max_name_width: MAX_NAME_WIDTH }
+        Self {
+            title,
+            columns: columns.into(),
+            sorted: None,
+            rows,
+            min_name_width: MIN_NAME_WIDTH,
+            max_name_width: MAX_NAME_WIDTH,
+        }
     }
 
     /// Lets the names take all the width that the columns leave, as the content of a job needs.
     pub(super) fn with_wide_names(self) -> Self {
         Self { max_name_width: usize::MAX, ..self }
+    }
+
+    /// Leaves out columns rather than cut the title.
+    pub(super) fn with_whole_title(self) -> Self {
+        let width = text::width(&self.title);
+        self.reserving(width)
+    }
+
+    /// Leaves out columns rather than cut the names. Those of nodes may differ only in the ports at their ends.
+    pub(super) fn with_whole_names(self) -> Self {
+        let longest = self.rows.iter().map(|row| text::width(&row.name)).max();
+        self.reserving(longest.unwrap_or(0))
+    }
+
+    fn reserving(mut self, width: usize) -> Self {
+        self.min_name_width = width;
+        self.max_name_width = self.max_name_width.max(width);
+        self
     }
 
     /// Sorts the rows by a column: the highest numbers first, texts by the alphabet.
@@ -163,7 +189,9 @@ impl Grid {
             shown.retain(|index| !self.columns[*index].is_chart());
         }
 
-        while self.width_for_names(width, gap, &shown) < MIN_NAME_WIDTH
+        // On a narrow screen, long names leave half of it to the columns.
+        let min_name_width = self.min_name_width.min(width / 2).max(MIN_NAME_WIDTH);
+        while self.width_for_names(width, gap, &shown) < min_name_width
             && let Some(least_needed) =
                 shown.iter().copied().max_by_key(|index| self.columns[*index].rank)
         {

@@ -21,8 +21,8 @@ const KEYS: [(&str, &str); 19] = [
     ("", ""),
     ("!!  !", "critical problem; warning"),
     ("waiting", "backlog: not yet delivered to a receiver or worker"),
-    ("later", "delayed jobs: waiting for a retry or batch, or pushed with a delay"),
-    ("failed", "jobs that have exhausted their attempts"),
+    ("delayed", "waiting for a retry or batch, or pushed with a delay"),
+    ("failed", "jobs that were refused, or have used all their attempts"),
     ("busy", "calls in progress / concurrency limit"),
     ("seen by", "nodes that reach this node / nodes that connect to it"),
 ];

@@ -4,7 +4,10 @@
 //! *trouble* is a problem that the snapshot reports: `on` has the paths that it concerns, and `cells` the fields to
 //! highlight. Its *level* is 2 if it is critical, and 1 for a warning.
 
-use dchan::overview::Trouble;
+use dchan::{
+    internal::name_with_addr,
+    overview::{Snapshot, Trouble},
+};
 
 use super::{grid::Column, look::Capabilities, text::escaped};
 
@@ -32,6 +35,17 @@ impl Row {
         terminal: Capabilities,
     ) -> Self {
         Self::new(escaped(name, terminal), cells, Target::Entity(format!("{kind}/{name}")))
+    }
+
+    /// A row for the node with this address.
+    pub(super) fn of_node(
+        snapshot: &Snapshot,
+        addr: &str,
+        cells: Vec<Cell>,
+        terminal: Capabilities,
+    ) -> Self {
+        let name = escaped(&node_label(snapshot, addr), terminal);
+        Self::new(name, cells, Target::Entity(format!("node/{addr}")))
     }
 }
 
@@ -99,6 +113,12 @@ impl Cell {
     pub(super) fn optional(number: Option<impl Into<f64>>, format: fn(f64) -> String) -> Self {
         number.map_or_else(|| Self::text(""), |number| Self::number(number, format))
     }
+}
+
+/// The name of a node together with its address.
+pub(super) fn node_label(snapshot: &Snapshot, addr: &str) -> String {
+    let node = snapshot.nodes.iter().find(|node| node.name == addr);
+    name_with_addr(node.map_or("", |node| &node.display_name), addr)
 }
 
 /// Raises the levels of a row and its cells to those of the troubles that concern every entity in `paths`.

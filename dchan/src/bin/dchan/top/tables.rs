@@ -17,7 +17,7 @@ use super::{
     grid::{CHART_RANK, Column, Grid},
     look::Capabilities,
     outboxes::{OUTBOXES, outbox_row},
-    row::{Cell, Row, highlight},
+    row::{Cell, Row, highlight, node_label},
     text::escaped,
     topics::{TOPICS, topic_row},
 };
@@ -30,15 +30,15 @@ const WORD_SEPARATOR: &str = "\n";
 // The arguments of a column are its head, the snapshot's field by which troubles highlight it, its width, and its rank.
 // On a narrow screen, the column with the highest rank is left out first.
 const CHANNELS: [Column; 9] = [
-    Column::number("in/s", "in", 4, 6),
+    Column::number("in/s", "in", 4, 8),
     Column::number("out/s", "out", 5, 5),
     Column::number("waiting", "waiting", 7, 0),
     Column::text("last hour", "past", CHART_WIDTH, CHART_RANK),
     Column::number("oldest", "oldest", 6, 3),
     Column::number("running", "running", 7, 7),
-    Column::number("later", "later", 5, 4),
+    Column::number("delayed", "later", 7, 4),
     Column::number("failed", "failed", 6, 1),
-    Column::number("workers", "workers", 7, 8),
+    Column::number("workers", "workers", 7, 6),
 ];
 
 pub(super) const SERVICES: [Column; 6] = [
@@ -86,8 +86,9 @@ impl Table {
         }
     }
 
-    pub(super) fn title(self) -> &'static str {
+    pub(super) fn title(self, snapshot: &Snapshot) -> &'static str {
         match self {
+            Self::Channels if snapshot.channels.iter().any(|row| row.queue) => "queues",
             Self::Channels => "channels",
             Self::Services => "services",
             Self::Nodes => "nodes",
@@ -116,17 +117,17 @@ impl Table {
             Self::Channels => snapshot
                 .channels
                 .iter()
-                .map(|row| (channel(row, terminal), words_of_channel(row)))
+                .map(|row| (channel(row, terminal), words_of_channel(snapshot, row)))
                 .collect(),
             Self::Services => snapshot
                 .services
                 .iter()
-                .map(|row| (service(row, terminal), words_of_service(row)))
+                .map(|row| (service(row, terminal), words_of_service(snapshot, row)))
                 .collect(),
             Self::Nodes => snapshot
                 .nodes
                 .iter()
-                .map(|row| (node(snapshot, row, terminal), row.name.clone()))
+                .map(|row| (node(snapshot, row, terminal), node_label(snapshot, &row.name)))
                 .collect(),
             Self::Topics => snapshot
                 .topics
@@ -167,8 +168,18 @@ impl Table {
         // The snapshot is sorted by name, and this stable sort keeps that order within a level.
         rows.sort_by_key(|row| Reverse(row.level));
 
-        let title = counted_title(&self.title().to_uppercase(), rows.len(), total);
-        Grid::new(title, columns, rows)
+        let mut name = self.title(snapshot);
+        if name == "queues" && snapshot.channels.iter().any(|row| !row.queue) {
+            name = "queues, channels";
+        }
+
+        let title = counted_title(&name.to_uppercase(), rows.len(), total);
+        let grid = Grid::new(title, columns, rows);
+        if self == Self::Nodes {
+            grid.with_whole_names()
+        } else {
+            grid.with_whole_title()
+        }
     }
 }
 
@@ -187,20 +198,20 @@ pub(super) fn contains(text: &str, filter: &str) -> bool {
 }
 
 /// What a filter finds a channel by: its name, its nodes, and why jobs have failed.
-fn words_of_channel(channel: &ChannelRow) -> String {
-    let mut words = vec![channel.name.as_str()];
+fn words_of_channel(snapshot: &Snapshot, channel: &ChannelRow) -> String {
+    let mut words = vec![channel.name.clone()];
     for worker in &channel.workers {
-        words.extend([worker.node.as_str(), worker.reason.as_str()]);
+        words.extend([node_label(snapshot, &worker.node), worker.reason.clone()]);
     }
-    words.extend(channel.reasons.iter().map(|failed| failed.reason.as_str()));
+    words.extend(channel.reasons.iter().map(|failed| failed.reason.clone()));
 
     words.join(WORD_SEPARATOR)
 }
 
 /// What a filter finds a service by: its name and its nodes.
-fn words_of_service(service: &ServiceRow) -> String {
-    let mut words = vec![service.name.as_str()];
-    words.extend(service.servers.iter().map(|server| server.node.as_str()));
+fn words_of_service(snapshot: &Snapshot, service: &ServiceRow) -> String {
+    let mut words = vec![service.name.clone()];
+    words.extend(service.servers.iter().map(|server| node_label(snapshot, &server.node)));
 
     words.join(WORD_SEPARATOR)
 }
@@ -259,7 +270,7 @@ fn node(snapshot: &Snapshot, node: &NodeRow, terminal: Capabilities) -> Row {
         Cell::text(copy(snapshot, node)),
         Cell::text(escaped(&singletons(snapshot, node), terminal)),
     ];
-    Row::of_entity("node", &node.name, cells, terminal)
+    Row::of_node(snapshot, &node.name, cells, terminal)
 }
 
 /// For how long a node has been up or, if it does not respond, silent. `silent` is 0 while it responds.

@@ -142,14 +142,14 @@ fn a_filter_finds_names_nodes_and_reasons() {
     };
     type_keys(&mut state, "/Out of mem");
     assert_eq!(said(&state), " /Out of mem   Enter apply  Esc clear");
-    assert_eq!(titles(&state), ["CHANNELS 1 of 7", "SERVICES 0 of 3", "NODES 0 of 8"]);
+    assert_eq!(titles(&state), ["QUEUES, CHANNELS 1 of 7", "SERVICES 0 of 3", "NODES 0 of 8"]);
     assert_eq!(state.page().troubles.len(), 1);
     press(&mut state, [KeyCode::Backspace; 10]);
     type_keys(&mut state, "core3");
     press(&mut state, [KeyCode::Enter]);
-    assert_eq!(titles(&state), ["CHANNELS 2 of 7", "SERVICES 1 of 3", "NODES 1 of 8"]);
+    assert_eq!(titles(&state), ["QUEUES, CHANNELS 2 of 7", "SERVICES 1 of 3", "NODES 1 of 8"]);
     press(&mut state, [KeyCode::Esc]);
-    assert_eq!(titles(&state), ["CHANNELS 7", "SERVICES 3", "NODES 8"]);
+    assert_eq!(titles(&state), ["QUEUES, CHANNELS 7", "SERVICES 3", "NODES 8"]);
 }
 
 #[test]

@@ -64,14 +64,14 @@ shop  2 critical, 3 warnings                                        16:49:30 UTC
 !  1.2k jobs of mails are waiting for a retry
    → Fix the reported error. The jobs stay in the queue and are retried.
 
-   CHANNELS 7      in/s  out/s  waiting  oldest  running  later  failed  workers
-!! pictures          12    7.1     100k   3.2 h       16      0      38        4
-!  mails              9      0        0       0        0   1.2k       0        1
-   clicks           28k    28k      310                               0        1
-   invoices         2.1    2.1        0       0        2      0       0        1
-   orders           412    412        0                               0        2
-   settings           0      0        0                               0        1
-   thumbnails         0      0        0       0        0      0       0        1
+   QUEUES, CHANNELS 7  out/s  waiting  oldest  running  delayed  failed  workers
+!! pictures              7.1     100k   3.2 h       16        0      38        4
+!  mails                   0        0       0        0     1.2k       0        1
+   clicks                28k      310                                 0        1
+   invoices              2.1        0       0        2        0       0        1
+   orders                412        0                                 0        2
+   settings                0        0                                 0        1
+   thumbnails              0        0       0        0        0       0        1
 
 
 
@@ -85,7 +85,7 @@ fn without_troubles_the_first_line_says_so() {
     calm.troubles.clear();
     let shown = text(&State::new(news(calm), CAPABILITIES), 80, 24);
     assert!(shown[0].starts_with("shop  no problems "), "{shown:?}");
-    assert!(shown[1].is_empty() && shown[2].starts_with("   CHANNELS 7 "), "{shown:?}");
+    assert!(shown[1].is_empty() && shown[2].starts_with("   QUEUES, CHANNELS 7 "), "{shown:?}");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn what_users_write_stays_text_and_moves_no_column() {
     // The cells behind the names are as before, in another order.
     let numbers = |state: &State| {
         let shown = screen(state, 80, 24);
-        let behind = |y| (17..80).map(|x| shown[(x, y)].symbol()).collect::<String>();
+        let behind = |y| (21..80).map(|x| shown[(x, y)].symbol()).collect::<String>();
         let mut numbers: Vec<_> = (13..20).map(behind).collect();
         numbers.sort();
         numbers
