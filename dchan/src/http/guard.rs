@@ -71,7 +71,10 @@ impl Access {
     /// Checks [the host](Self::check_host), and that the request does not come from the page of another origin.
     pub(super) fn check_origin(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         self.check_host(headers)?;
-        check_own_origin(headers)
+        match self {
+            Self::Proxy(_) => check_proxied_origin(headers),
+            _ => check_own_origin(headers),
+        }
     }
 }
 
@@ -79,14 +82,17 @@ impl Access {
 pub(super) fn check_own_origin(headers: &HeaderMap) -> Result<(), Refusal> {
     // Programs send neither header, so a request passes without them. `none` means that the user has opened the address.
     let site = headers.get("sec-fetch-site").map(|site| site.as_bytes());
-    let is_own_site = matches!(site, None | Some(b"same-origin" | b"none"));
-    let is_own_origin = !headers.contains_key(ORIGIN) || origin_matches_host(headers);
-
-    if is_own_site && is_own_origin {
-        Ok(())
-    } else {
-        Err("the request comes from another page")
+    if !matches!(site, None | Some(b"same-origin" | b"none")) {
+        return Err("the request comes from another page");
     }
+
+    if headers.contains_key(ORIGIN) && !origin_matches_host(headers) {
+        return Err(
+            "the request comes from another page, or a proxy has changed its `Host` header, which must have the name \
+             and the port of its `Origin`",
+        );
+    }
+    Ok(())
 }
 
 /// Returns whether the `Origin` header, without its scheme, equals the `Host` header.

@@ -634,6 +634,61 @@ async fn openapi_json_has_exactly_the_methods_and_parameters_that_exist() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_is_counted_and_an_unknown_one_is_not_empty() {
+    let served = Served::start().await;
+    assert_eq!(served.json("GET /queues/q", "").0, 404);
+
+    let queue = served.node.jobs::<u32>("q").at_most(10).await.unwrap();
+    for job in 0..3 {
+        queue.push(job).await.unwrap();
+    }
+    queue.push(3).after(Duration::from_secs(3600)).await.unwrap();
+    queue.pause().await.unwrap();
+
+    let counts = json!({
+        "name": "q", "waiting": 3, "delayed": 1, "running": 0, "failed": 0, "due": 3, "paused": true, "at_most": 10,
+    });
+    assert_eq!(served.json("GET /queues/q", ""), (200, counts));
+    assert_eq!(served.json("GET /queues/other", "").0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_without_a_leader_is_not_counted() {
+    let founder = Served::start().await;
+    let served = Served::with(|builder| {
+        builder
+            .founders([founder.node.addr()])
+            .join()
+            .http("127.0.0.1:0")
+            .http_token(TOKEN)
+    })
+    .await;
+    served.node.jobs::<u32>("q").await.unwrap();
+
+    founder.node.shutdown().await.unwrap();
+    assert_eq!(served.json("GET /queues/q", "").0, 503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buttons_work_behind_a_proxy_that_drops_the_port() {
+    let served =
+        Served::with(|builder| builder.http("127.0.0.1:0").http_token(TOKEN).http_behind_proxy())
+            .await;
+    served.node.jobs::<u32>("q").await.unwrap();
+
+    for (mark, status) in [
+        ("sec-fetch-site: same-origin", 200),
+        ("dchan-page: 1", 200),
+        ("sec-fetch-site: same-site", 403),
+        ("accept: */*", 403),
+    ] {
+        let headers = [BEARER, JSON, "origin: https://localhost:8443", mark];
+        let answer = served.ask("POST /act", &headers, r#"{"act":"pause","channel":"q"}"#);
+        assert_eq!(answer.status, status, "{mark}");
+    }
+}
+
 /// Returns the parameters that a path or an operation has in this place.
 fn parameters<'a>(description: &'a Value, of: &'a Value, place: &str) -> Vec<&'a Value> {
     let resolve = |parameter: &'a Value| match parameter["$ref"].as_str() {

@@ -171,6 +171,8 @@ impl Api {
         let body = JsonBody::read(&head.headers, body);
         match route {
             #[cfg(feature = "queue")]
+            Route::Queue => queues::counts(backend, &name, params).await,
+            #[cfg(feature = "queue")]
             Route::Jobs => queues::push(backend, name, params, &head.headers, body.await?).await,
             #[cfg(feature = "queue")]
             Route::Job => queues::job(backend, &name, target.item, params, &head.method).await,
@@ -191,7 +193,8 @@ impl Api {
             #[cfg(feature = "queue")]
             Route::Batch => batches::counts(backend, name.as_str(), params).await,
             #[cfg(not(feature = "queue"))]
-            Route::Jobs
+            Route::Queue
+            | Route::Jobs
             | Route::Job
             | Route::Group(_)
             | Route::Schedule(_)

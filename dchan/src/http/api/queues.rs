@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration}
 
 use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
-    JobEnd, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome, ReplicatedPush,
-    ReplicatedQueue,
+    JobEnd, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome, QueueStatus,
+    ReplicatedPush, ReplicatedQueue,
     internal::{
         Client, ClientError, LocalQueues, Replicated, delay_until, inherit_pause, push_warnings,
     },
@@ -101,6 +101,30 @@ pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
     };
     *last = Some((Instant::now(), reason.clone()));
     reason
+}
+
+/// Counts the jobs of a queue. Only a leader answers, so an autoscaler never takes an outage for an empty queue.
+pub(super) async fn counts(
+    backend: &Backend,
+    name: &Namespace,
+    params: Params,
+) -> Result<Answer, Problem> {
+    params.finish()?;
+
+    let queues = queues(backend)?;
+    let status = check_exists(queues.replicated.client(), name).await?;
+    let jobs = status.jobs;
+    let body = json!({
+        "name": name.as_str(),
+        "waiting": jobs.waiting,
+        "delayed": jobs.delayed,
+        "running": jobs.running,
+        "failed": jobs.failed,
+        "due": jobs.waiting.saturating_add(jobs.running),
+        "paused": status.is_paused,
+        "at_most": status.at_most,
+    });
+    Ok(json(StatusCode::OK, &body))
 }
 
 /// Pushes a job, which creates its queue if necessary.
@@ -348,12 +372,17 @@ pub(super) async fn job(
     Ok(json(StatusCode::OK, &job))
 }
 
-/// Fails with the status 404 unless the replicated queue exists.
-pub(super) async fn check_exists(client: &Client, queue: &Namespace) -> Result<(), Problem> {
-    if !client.is_in_use().await? || client.status(queue).await?.is_none() {
-        return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
+/// Returns the state of a replicated queue, or fails with the status 404 if there is none.
+pub(super) async fn check_exists(
+    client: &Client,
+    queue: &Namespace,
+) -> Result<QueueStatus, Problem> {
+    if client.is_in_use().await?
+        && let Some(status) = client.status(queue).await?
+    {
+        return Ok(status);
     }
-    Ok(())
+    Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"))
 }
 
 /// Returns the queues of the node, or fails with the status 503 if the node has stopped.

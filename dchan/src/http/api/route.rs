@@ -6,6 +6,7 @@ use super::Problem;
 
 /// The paths are written as in `openapi.json`.
 const ROUTES: &[(&str, Route)] = &[
+    ("/queues/{name}", Route::Queue),
     ("/queues/{name}/jobs", Route::Jobs),
     ("/queues/{name}/jobs/{id}", Route::Job),
     ("/queues/{name}/limits", Route::Limits),
@@ -35,6 +36,7 @@ pub(super) struct Target<'a> {
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Route {
+    Queue,
     Jobs,
     Job,
     Group(GroupRoute),
@@ -105,6 +107,7 @@ impl Route {
                 &[Method::GET, Method::HEAD, Method::DELETE]
             }
             Self::Events
+            | Self::Queue
             | Self::Batch
             | Self::Schedule(ScheduleRoute::List)
             | Self::Group(GroupRoute::Jobs) => &[Method::GET, Method::HEAD],
