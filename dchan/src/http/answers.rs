@@ -119,7 +119,11 @@ impl Site {
 
         match route {
             // On the node's own server, the page always has its actions, such as retrying a job.
-            Route::Page => page::page(true),
+            Route::Page => page::page(request.uri().query(), true),
+            Route::Snapshot => match self.snapshots() {
+                Some(snapshots) => snapshots.recent().await,
+                None => starting(),
+            },
             Route::Events => event_stream(self.events.subscribe()),
             Route::Act => page::act(self.overview(), request.map(erase_body)).await,
             #[cfg(feature = "queue")]

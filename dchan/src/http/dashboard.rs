@@ -16,13 +16,13 @@ use hyper::{
     Request, Response, StatusCode,
     body::{Body, Frame, SizeHint},
 };
-use tokio::{sync::Mutex, time::Instant};
 use tower::{BoxError, Service};
 
 use super::{
-    answers::{Answer, RequestBody, erase_body, forbidden, ok, text},
+    answers::{Answer, RequestBody, erase_body, forbidden, text},
     guard::check_proxied_origin,
     page::{self, Route},
+    snapshots::Snapshots,
 };
 use crate::overview::Overview;
 
@@ -69,21 +69,14 @@ pub struct DashboardBody(UnsyncBoxBody<Bytes, Infallible>);
 
 struct Shared {
     node: Node,
-    /// Serves actions and lookups of jobs. It is apart from `snapshots`, so that they do not wait for that lock.
+    /// Serves actions and lookups of jobs. It is apart from `snapshots`, so that they do not wait for its lock.
     overview: Overview,
-    /// The request that holds this lock takes a snapshot for all that wait behind it.
-    snapshots: Mutex<Snapshots>,
-}
-
-struct Snapshots {
-    overview: Overview,
-    /// The latest snapshot as a server-sent event, with the time at which it was complete.
-    latest: Option<(Instant, Bytes)>,
+    snapshots: Snapshots,
 }
 
 impl Dashboard {
     pub(crate) fn new(node: &Node) -> Self {
-        let snapshots = Mutex::new(Snapshots { overview: Overview::new(node), latest: None });
+        let snapshots = Snapshots::new(node);
         let shared =
             Shared { node: node.that_lets_stop(), overview: Overview::new(node), snapshots };
         Self { shared: Arc::new(shared), has_actions: false }
@@ -125,17 +118,15 @@ impl Dashboard {
             return forbidden(refusal);
         }
 
-        let Shared { node, overview, .. } = &*self.shared;
+        let Shared { node, overview, snapshots } = &*self.shared;
         if node.health().reasons.contains(&NotReady::Stopped) {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
         }
 
         match route {
-            Route::Page => page::page(self.has_actions),
-            Route::Events => match self.next_event().await {
-                Ok(event) => ok("text/event-stream", event),
-                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-            },
+            Route::Page => page::page(request.uri().query(), self.has_actions),
+            Route::Snapshot => snapshots.recent().await,
+            Route::Events => snapshots.next_event().await,
             Route::Act if self.has_actions => page::act(Some(overview), request).await,
             Route::Act => forbidden("this dashboard only reads: see `Dashboard::with_actions`"),
             #[cfg(feature = "queue")]
@@ -145,26 +136,6 @@ impl Dashboard {
                 question.answer(overview.client(), uri.query()).await
             }
         }
-    }
-
-    /// Waits for the next snapshot (long polling). The event tells the browser to ask again soon.
-    async fn next_event(&self) -> serde_json::Result<Bytes> {
-        let asked = Instant::now();
-        let mut snapshots = self.shared.snapshots.lock().await;
-
-        // Another request may have completed a snapshot while this one waited for the lock.
-        if let Some((made, event)) = &snapshots.latest
-            && *made >= asked
-        {
-            return Ok(event.clone());
-        }
-
-        // `next` waits until a second has passed since the previous snapshot was begun, which paces the browsers.
-        let snapshot = snapshots.overview.next().await;
-        let json = serde_json::to_string(&snapshot)?;
-        let event = Bytes::from(format!("retry: 500\ndata: {json}\n\n"));
-        snapshots.latest = Some((Instant::now(), event.clone()));
-        Ok(event)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Streams snapshots to browsers as server-sent events.
+//! Streams snapshots as server-sent events. The page itself polls instead: see `snapshots`.
 
 use std::pin::pin;
 

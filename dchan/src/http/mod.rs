@@ -16,6 +16,7 @@ mod job_json;
 mod page;
 mod server;
 mod site;
+mod snapshots;
 mod socket;
 mod token;
 

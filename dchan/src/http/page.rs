@@ -14,27 +14,38 @@ use super::{
 };
 use crate::overview::{ActError, Action, Overview};
 
-// The markup, the style and the script are served as one document, which needs no build and does not depend on its path.
+// The files of the script share one scope, and need no build.
 const HTML: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/style.css");
+const ICON: &str = include_str!("page/icon.svg");
 const SCRIPT: &str = concat!(
     include_str!("page/elements.js"),
+    include_str!("page/texts.js"),
+    include_str!("page/addresses.js"),
     include_str!("page/server.js"),
+    include_str!("page/snapshot.js"),
+    include_str!("page/actions.js"),
+    include_str!("page/widgets.js"),
+    include_str!("page/charts.js"),
     include_str!("page/tables.js"),
-    include_str!("page/cluster.js"),
+    include_str!("page/problems.js"),
+    include_str!("page/overview.js"),
+    include_str!("page/queue.js"),
     include_str!("page/jobs.js"),
+    include_str!("page/sources.js"),
+    include_str!("page/services.js"),
+    include_str!("page/nodes.js"),
+    include_str!("page/frame.js"),
     include_str!("page/main.js"),
 );
 
 /// The maximum size of an action in bytes. It names a queue, a job and a failure reason.
 const MAX_ACTION_SIZE: usize = 128 << 10;
 
-/// Allows the script and the style of the page by their hashes, which a test checks, its icon, and requests to this server.
-/// Markup in the name of a job could do nothing, even if the page did not show it as text.
-const POLICY: &str = "default-src 'none'; \
-    script-src 'sha256-FhbF4Gm1lT506uCOPExNNjlgWC670P7G72mDGrn2Cfs='; \
-    style-src 'sha256-QFYoV0cCQtjIRehz/3CF3h5n23bptFrzE5cO3yygKoc='; \
-    img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+/// Allows only files of this server and requests to it. Markup in the name of a job could do nothing, even if the page did
+/// not show it as text.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The headers of every response. They forbid content sniffing, framing, cross-origin use and caching.
@@ -51,6 +62,7 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Route {
     Page,
+    Snapshot,
     Events,
     Act,
     #[cfg(feature = "queue")]
@@ -61,6 +73,7 @@ impl Route {
     pub(super) fn of(path: &str) -> Option<Self> {
         Some(match path {
             "/" => Self::Page,
+            "/snapshot" => Self::Snapshot,
             "/events" => Self::Events,
             "/act" => Self::Act,
             #[cfg(feature = "queue")]
@@ -88,14 +101,21 @@ pub(super) fn refuse_method<B>(request: &Request<B>) -> Option<Answer> {
     Some(allowing(allowed, text(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD)))
 }
 
-/// Returns the page, with its style and its script inside.
-pub(super) fn page(has_actions: bool) -> Answer {
-    let html = HTML
-        .replace("{mode}", if has_actions { "actions" } else { "read-only" })
-        .replace("{style}", STYLE)
-        .replace("{script}", SCRIPT);
+/// Returns the page, or the file of it that the query names.
+///
+/// A site's own policy may forbid inline scripts and styles. Unlike a relative path, a query finds them whether or not
+/// the address of the page ends with a slash.
+pub(super) fn page(query: Option<&str>, has_actions: bool) -> Answer {
+    let mut page = match query {
+        Some("file=script") => ok("text/javascript; charset=utf-8", SCRIPT.into()),
+        Some("file=style") => ok("text/css; charset=utf-8", STYLE.into()),
+        Some("file=icon") => ok("image/svg+xml", ICON.into()),
+        _ => {
+            let mode = if has_actions { "actions" } else { "read-only" };
+            ok("text/html; charset=utf-8", HTML.replace("{mode}", mode).into())
+        }
+    };
 
-    let mut page = ok("text/html; charset=utf-8", html.into());
     page.headers_mut()
         .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     page
@@ -133,23 +153,12 @@ pub(super) fn add_security_headers(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use base64::{Engine, prelude::BASE64_STANDARD};
-    use sha2::{Digest, Sha256};
-
     use super::*;
 
     #[test]
-    fn the_policy_allows_the_script_and_the_style_of_the_page() {
-        for (tag, inside) in [("script", SCRIPT), ("style", STYLE)] {
-            assert!(HTML.contains(&format!("<{tag}>{{{tag}}}</{tag}>")));
-            let expected =
-                format!("{tag}-src 'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(inside)));
-            assert!(POLICY.contains(&expected), "the policy must have {expected}");
-        }
-    }
-
-    #[test]
     fn the_page_needs_nothing_from_elsewhere() {
-        assert!(![HTML, STYLE, SCRIPT].concat().contains("://"), "an address of another server");
+        // The namespace of SVG only looks like an address.
+        let all = [HTML, STYLE, SCRIPT, ICON].concat().replace("http://www.w3.org/2000/svg", "");
+        assert!(!all.contains("://"), "an address of another server");
     }
 }

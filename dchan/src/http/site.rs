@@ -7,7 +7,7 @@ use dchan_core::{Node, NotReady, tls::Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Auth, api::Api, events::Events, guard::Access};
+use super::{Auth, api::Api, events::Events, guard::Access, snapshots::Snapshots};
 use crate::overview::Overview;
 
 /// How long the text with the metrics is cached. Many clients that ask and do not read then share a few texts, and cost
@@ -37,6 +37,7 @@ struct AttachedNode {
     node: Node,
     /// Carries out the page's actions, and looks up its jobs.
     overview: Overview,
+    snapshots: Snapshots,
 }
 
 /// The node's health, as the probes report it.
@@ -71,6 +72,7 @@ impl Site {
         self.attached.get_or_init(|| AttachedNode {
             node: node.that_lets_stop(),
             overview: Overview::new(node),
+            snapshots: Snapshots::new(node),
         });
     }
 
@@ -120,6 +122,11 @@ impl Site {
         let text = Bytes::from(node.metrics().to_prometheus());
         *cached = Some((Instant::now(), text.clone()));
         Some(text)
+    }
+
+    /// Returns the snapshots for the page, or `None` while the node is starting.
+    pub(super) fn snapshots(&self) -> Option<&Snapshots> {
+        self.attached.get().map(|attached| &attached.snapshots)
     }
 
     /// Returns the overview for the page's actions and jobs, or `None` while the node is starting.

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use crate::http::client::ask;
 
 pub(crate) const DOWN: &str = "\u{e015}";
+pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const ESCAPE: &str = "\u{e00c}";
 
@@ -95,6 +96,24 @@ impl Browser {
     #[track_caller]
     pub(crate) fn shows(&self, text: &str) {
         self.until(&format!("document.body.innerText.includes({})", json!(text)));
+    }
+
+    /// Checks that the view fits all screens, and has no markup of a user, no control character and no error.
+    #[track_caller]
+    pub(crate) fn assert_sound(&self) {
+        let too_wide = "[...document.querySelectorAll('html, .card, .scroller')]\
+            .filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.innerText)";
+        for width in [390, 800, 1360] {
+            self.look((width, 800), false);
+            assert_eq!(self.value(too_wide), json!([]), "{width}");
+        }
+
+        assert_eq!(self.value("document.images.length"), 1, "only the logo");
+        assert_eq!(
+            self.value(r"/[\u202e\x07]/.test(document.body.textContent + document.title)"),
+            false
+        );
+        assert_eq!(self.console(), json!([]));
     }
 
     /// Presses the back button.

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, time::Instant};
 use tower::ServiceExt;
 
-use crate::http::browser::{Browser, DOWN, ENTER, ESCAPE};
+use crate::http::browser::{Browser, ENTER, ESCAPE, TAB};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -96,8 +96,23 @@ async fn viewers_share_a_snapshot_until_the_node_stops() {
     let events = join_all((0..10).map(|_| fetch(&dashboard, "/events"))).await;
     assert!(events.iter().all(|event| event.0 == 200 && *event == events[0]));
     assert!(began.elapsed() < Duration::from_secs(2), "in virtual time, each takes a second");
+
+    let asked = Instant::now();
+    assert!(events[0].1.contains(&fetch(&dashboard, "/snapshot").await.1));
+    assert_eq!(asked.elapsed(), Duration::ZERO, "the page holds no connection");
+
     cluster.node(1).shutdown().await.unwrap();
     assert_eq!(fetch(&dashboard, "/events").await.0, 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_problem_that_arose_while_nobody_looked_is_shown_at_once() {
+    let (_cluster, queue, dashboard) = start().await;
+    fetch(&dashboard, "/snapshot").await;
+    queue.pause().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+
+    assert!(fetch(&dashboard, "/snapshot").await.1.contains("q is paused"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,63 +194,63 @@ async fn an_operator_uses_it_by_keyboard_behind_a_login() {
     let id = fill(&node, &queue).await;
     let site = serve(&node).await;
     browser.open(&format!("{site}/login"));
-    browser.until("find('#singletons').textContent.includes('reaper')");
+    browser.shows("Singletons");
 
     browser.press(&format!("j{id}{ENTER}"));
     browser.shows(&format!("Traceback:\n  {EVIL_SHOWN}"));
     for fact in
-        ["attempts\n1 of 3", "group\n<img", "unique key\n<img", "shop: <img", "Content\n<img"]
+        ["Attempts\n1 of 3", "Group\n<img", "Unique key\n<img", "shop: <img", "Content\n<img"]
     {
         browser.shows(fact);
     }
-    assert_sound(&browser);
-    choose(&browser, "#actions", "Retry");
-    browser.shows("state\nwaiting");
+    browser.assert_sound();
+    choose(&browser, "#job-card", "Retry");
+    browser.shows("State\nwaiting");
     assert_eq!(queue.state(id).await.unwrap(), JobStatus::Waiting);
 
-    choose(&browser, "#job", EVIL_SHOWN);
-    browser.until("find('#jobs').tBodies[0].rows.length === 1");
-    assert_sound(&browser);
+    choose(&browser, "#job-card", EVIL_SHOWN);
+    browser.until("find('#jobs-card tbody')?.rows.length === 1");
+    browser.assert_sound();
     browser.back();
     browser.shows(&format!("Job {id}"));
     browser.back();
-    browser.until("!dialog.open");
+    browser.until("find('h1').textContent === 'Overview'");
 
     browser.open(&format!("{site}/admin/jobs/#jobs/a%2Fb%3F?state=delayed"));
     browser.shows("Next page");
     browser.press("n");
-    browser.until("find('#jobs').tBodies[0].rows.length === 10");
-    assert_sound(&browser);
+    browser.until("find('#jobs-card tbody')?.rows.length === 10");
+    browser.assert_sound();
     browser.press(&format!("/acme{ENTER}"));
     browser.run("window.clock = 0; performance.now = () => clock");
-    choose(&browser, "#actions", "Cancel all jobs of acme");
+    choose(&browser, "#jobs-card", "Cancel all jobs of the group");
     browser.run("clock = 1000");
     browser.press(ENTER);
     browser.shows("60 jobs cancelled.");
     browser.shows("No delayed jobs.");
 
     browser.open(&format!("{site}/admin/jobs#channel/a%2Fb%3F"));
-    choose(&browser, "#schedules", "Pause");
+    choose(&browser, "#schedules-card", "Pause");
     browser.until("document.activeElement.textContent === 'Resume'");
     assert!(queue.schedules().await.unwrap()[0].is_paused);
-    choose(&browser, "#schedules", "Run now");
-    browser.until("find('#schedules a').textContent === 'waiting'");
-    assert_sound(&browser);
+    choose(&browser, "#schedules-card", "Run now");
+    browser.until("find('#schedules-card a')?.textContent === 'waiting'");
+    browser.assert_sound();
     browser.press(ESCAPE);
-    browser.until("location.hash === ''");
+    browser.until("location.hash === '#queues'");
     browser.back();
-    browser.until("dialog.open");
+    browser.until("find('#tabs')");
 
     queue.push("row".into()).batch(JobId(7)).await.unwrap();
     let follow_up = queue.push("summary".into()).after_batch(JobId(7)).await.unwrap().id();
     browser.open(&format!("{site}/admin/jobs#job/a%2Fb%3F?id={follow_up}"));
-    browser.shows(&format!("waits for batch\n{}", JobId(7)));
-    assert_eq!(browser.value("find('#actions').textContent"), "Cancel");
+    browser.shows(&format!("Waits for batch\n{}", JobId(7)));
+    assert_eq!(browser.value("find('#job-card .buttons').textContent"), "Cancel");
 
     browser.open(&format!("{site}/support#job/?id={id}"));
     browser.shows(&format!("Job {id}"));
-    let buttons = "stops(dialog).filter((one) => one.matches('button')).map((one) => one.id)";
-    assert_eq!(browser.value(buttons), json!(["close"]));
+    let buttons = "[...document.querySelectorAll('button')].map((one) => one.id)";
+    assert_eq!(browser.value(buttons), json!(["freeze"]));
     browser.run("document.cookie = 'user=nobody'");
     browser.shows("Error: unexpected answer with the status 403");
 }
@@ -274,29 +289,19 @@ async fn serve(node: &Node) -> String {
     url
 }
 
-/// Goes down to a link or a button with the arrow key, and presses it.
+/// Goes to a link or a button with the Tab key, and presses it.
 #[track_caller]
 fn choose(browser: &Browser, within: &str, text: &str) {
-    let wanted =
-        format!("stops(find('{within}')).find((one) => one.textContent === {})", json!(text));
+    let wanted = format!(
+        "stops().find((one) => one.closest('{within}') && one.textContent === {})",
+        json!(text)
+    );
     browser.until(&wanted);
     for _ in 0..50 {
         if browser.value(&format!("document.activeElement === {wanted}")) == true {
             return browser.press(ENTER);
         }
-        browser.press(DOWN);
+        browser.press(TAB);
     }
-    panic!("the arrow key does not reach {text}");
-}
-
-/// Checks that the view fits all screens, and has no markup of a user, no control character and no error.
-#[track_caller]
-fn assert_sound(browser: &Browser) {
-    for width in [390, 800, 1920] {
-        browser.look((width, 800), false);
-        assert_eq!(browser.value("dialog.scrollWidth <= dialog.clientWidth"), true, "{width}");
-    }
-    assert_eq!(browser.value("document.images.length"), 0);
-    assert_eq!(browser.value(r"/[\u202e\x07]/.test(document.body.innerText)"), false);
-    assert_eq!(browser.console(), json!([]));
+    panic!("the Tab key does not reach {text}");
 }

@@ -48,6 +48,15 @@ async fn only_its_own_page_may_read_and_change() {
     let snapshot: dchan::overview::Snapshot = serde_json::from_str(&data.unwrap()).unwrap();
     assert_eq!(snapshot.from, node.addr().to_string());
 
+    let poll = |headers: &[&str]| ask(at, "GET /snapshot", headers, "").status;
+    assert_eq!(poll(&[&host]), 200);
+    assert_eq!(poll(&[&host, "sec-fetch-site: cross-site"]), 403);
+    assert_eq!(poll(&["host: evil.example"]), 403);
+
+    // A proxy has dropped the port.
+    let refusal = ask(at, "POST /act", &["host: 127.0.0.1", &origin, json], RETRY);
+    assert!(refusal.status == 403 && refusal.text().contains("`Host`"), "{refusal:?}");
+
     let list =
         |headers: &[&str]| ask(at, "GET /browse/list?queue=q&state=failed", headers, "").status;
     assert_eq!(list(&[&host]), 404);
@@ -67,7 +76,7 @@ async fn browsers_are_told_to_run_nothing_else() {
     let page = get(node.http_addr().unwrap(), "/");
     assert_eq!(page.status, 200);
     let policy = page.header("content-security-policy").unwrap();
-    assert!(policy.starts_with("default-src 'none'; script-src 'sha256-"), "{policy}");
+    assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
     assert!(policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"), "{policy}");
     assert_eq!(page.header("x-content-type-options"), Some("nosniff"));
     assert_eq!(page.header("x-frame-options"), Some("DENY"));
@@ -86,6 +95,7 @@ async fn other_machines_get_probes_and_metrics_alone() {
     let host = format!("host: {at}");
     assert_eq!(get(at, "/").status, 403);
     assert_eq!(get(at, "/events").status, 403);
+    assert_eq!(get(at, "/snapshot").status, 403);
     assert_eq!(get(at, "/browse/content").status, 403);
     assert_eq!(post(at, &[&host, "content-type: application/json"]), 403);
     node.shutdown().await.unwrap();

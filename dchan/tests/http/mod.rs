@@ -7,6 +7,7 @@ mod dashboard;
 mod guards;
 mod limits;
 mod page;
+mod picture;
 mod pretended;
 mod probes;
 mod secure;

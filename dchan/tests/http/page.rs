@@ -1,20 +1,18 @@
 //! The page in a browser, with the numbers of a pretended cluster.
 
-use std::{io::Write, path::Path};
+use std::io::Write;
 
 use dchan::{
     Node,
-    overview::{Act, units},
+    overview::{Act, Action, ChannelRow, Snapshot, units},
 };
 use serde_json::json;
 
 use crate::http::{
     browser::{Browser, DOWN, ENTER, ESCAPE},
-    client::{Answer, get},
+    picture::{it_is_pictured, shop},
     pretended::Pretended,
 };
-
-const SHOP: &str = include_str!("../overview/shop.json");
 
 /// Finds a button by its text.
 const BUTTON: &str = "const button = (text) => [...document.querySelectorAll('button')].find((one) => one.textContent === text); ";
@@ -27,8 +25,17 @@ async fn the_page_works_in_a_browser() {
             writeln!(std::io::stderr(), "\nthe page is not tested: there is no chromedriver");
         return;
     };
-    let node = Node::builder("127.0.0.1:0").http("127.0.0.1:0").start().await.unwrap();
-    let page = get(node.http_addr().unwrap(), "/");
+    let node = Node::builder("127.0.0.1:0")
+        .name("web-2/shop")
+        .http("127.0.0.1:0")
+        .start()
+        .await
+        .unwrap();
+    let server = Pretended::start(node.http_addr().unwrap(), shop());
+    browser.open(&format!("http://{}/", server.at));
+    // The checks need not wait a second for each change.
+    browser.run("setInterval(pollSnapshot, 150)");
+
     for check in [
         numbers_are_live_and_move_no_row,
         rows_are_sorted_by_a_column,
@@ -37,194 +44,223 @@ async fn the_page_works_in_a_browser() {
         names_stay_text,
         a_copy_without_a_vote_is_not_in_step,
         jobs_that_cannot_be_counted_are_not_shown_as_none,
-        it_fits_a_phone_and_the_dark,
-        a_server_that_is_gone_makes_the_page_old,
+        what_is_unused_takes_no_room,
+        advice_is_a_button_or_code,
         numbers_have_the_form_of_other_programs,
         json_is_indented_and_not_changed,
         it_is_pictured,
     ] {
-        browser.look((1280, 800), false);
-        check(&browser, &page);
+        reset(&browser, &server);
+        check(&browser, &server);
     }
-    shows_its_node(&browser, &node);
+
+    a_server_that_is_gone_makes_the_page_old(&browser, server);
+    shows_its_node_and_keeps_no_connection(&browser, &node);
     drop(browser);
     node.shutdown().await.unwrap();
 }
 
-/// Opens the page with the numbers of the shop.
-fn open(browser: &Browser, page: &Answer) -> Pretended {
-    let server = Pretended::start(page.clone(), serde_json::from_str(SHOP).unwrap());
-    browser.open(&format!("http://{}/", server.at));
-    browser.until("document.querySelector('#nodes a')");
-    server
+/// Returns to the overview of the shop. That is much faster than to load the page again.
+fn reset(browser: &Browser, server: &Pretended) {
+    browser.look((1280, 800), false);
+    server.change(|snapshot| *snapshot = shop());
+    server.take_actions();
+
+    // A request that is under way may still bring the earlier numbers, so the second answer counts.
+    browser.run("location.hash = ''; say(null)");
+    for _ in 0..2 {
+        let heard = browser.value("feed.heard");
+        browser.until(&format!("feed.heard > {heard}"));
+    }
 }
 
-/// The names in a table, from its first row to its last.
-fn names(table: &str) -> String {
-    format!(
-        "[...document.querySelectorAll('#{table} td a')].map((name) => name.textContent).join(' ')"
-    )
+/// Goes to the view with this address, and waits until it is shown.
+fn go(browser: &Browser, target: &str) {
+    let change = format!("location.hash = address({})", json!(target));
+    browser.value(&format!(
+        "new Promise((done) => {{ addEventListener('hashchange', () => done()); {change} }})"
+    ));
 }
 
-fn a_copy_without_a_vote_is_not_in_step(browser: &Browser, page: &Answer) {
-    let mut shop: serde_json::Value = serde_json::from_str(SHOP).unwrap();
-    shop["copies"] = json!([{ "node": shop["nodes"][0]["name"], "state": "in-step" }]);
-    let server = Pretended::start(page.clone(), serde_json::from_value(shop).unwrap());
-    browser.open(&format!("http://{}/", server.at));
-    browser.until("document.querySelector('#nodes')?.textContent.includes('no vote yet')");
+fn queue<'a>(snapshot: &'a mut Snapshot, name: &str) -> &'a mut ChannelRow {
+    snapshot.channels.iter_mut().find(|channel| channel.name == name).unwrap()
 }
 
-fn jobs_that_cannot_be_counted_are_not_shown_as_none(browser: &Browser, page: &Answer) {
-    let mut shop: serde_json::Value = serde_json::from_str(SHOP).unwrap();
-    shop["channels"] = json!([{ "name": "a", "incomplete": true }, { "name": "b" }]);
-    let server = Pretended::start(page.clone(), serde_json::from_value(shop).unwrap());
-    browser.open(&format!("http://{}/", server.at));
-    browser.until("document.querySelector('#channels')?.textContent.match(/–/g)?.length === 2");
+/// An expression for the texts of some elements.
+fn texts(selector: &str) -> String {
+    format!("[...document.querySelectorAll('{selector}')].map((one) => one.textContent).join(' ')")
 }
 
-fn numbers_are_live_and_move_no_row(browser: &Browser, page: &Answer) {
-    let server = open(browser, page);
-    browser.until("document.title === '(5) shop'");
-    assert_eq!(browser.console(), json!([]));
-    let order = "pictures mails clicks invoices orders settings thumbnails";
-    assert_eq!(browser.value(&names("channels")), order);
-    browser.run("window.row = document.querySelector('#channels tbody').lastChild");
+#[track_caller]
+fn lists_queues(browser: &Browser, names: &str) {
+    browser.until(&format!("{} === '{names}'", texts("#queues-card td:first-child a")));
+}
+
+fn a_copy_without_a_vote_is_not_in_step(browser: &Browser, server: &Pretended) {
+    let copies = json!([{ "node": "core1:7000", "state": "in-step" }]);
+    server.change(|snapshot| snapshot.copies = serde_json::from_value(copies).unwrap());
+    go(browser, "nodes");
+    browser.shows("no vote yet");
+}
+
+fn jobs_that_cannot_be_counted_are_not_shown_as_none(browser: &Browser, server: &Pretended) {
+    let channels = json!([{ "name": "a", "incomplete": true }]);
+    server.change(|snapshot| snapshot.channels = serde_json::from_value(channels).unwrap());
+    browser.shows("The history is unknown until the queues have a leader.");
+    assert_eq!(browser.value(&texts("#figures-card dd")), "– – – –");
+}
+
+fn numbers_are_live_and_move_no_row(browser: &Browser, server: &Pretended) {
+    browser.until("document.title === '(5) Overview · shop'");
+    lists_queues(browser, "pictures mails invoices thumbnails");
+    for text in ["38 failed", "40% of 250k", "gpu1/resize", "64%"] {
+        browser.shows(text);
+    }
+
+    browser.run("window.row = find('#queues-card tbody').firstChild");
     server.change(|snapshot| {
-        snapshot.channels.iter_mut().for_each(|channel| channel.arrived = 1234.0);
+        queue(snapshot, "pictures").waiting = 123_456;
         snapshot.troubles.clear();
     });
-    browser.until("document.querySelector('#summary').textContent === '✓ No problems'");
-    browser.until("row.isConnected && row.cells[2].textContent === '1.2k'");
-    let order = "clicks invoices mails orders pictures settings thumbnails";
-    assert_eq!(browser.value(&names("channels")), order);
-    browser.run("document.querySelector('#freeze').click()");
+    browser.shows("No problems");
+    browser.until("row.isConnected && row.cells[1].textContent === '123,456'");
+    lists_queues(browser, "pictures invoices mails thumbnails");
+
+    browser.press("f");
     server.change(|snapshot| snapshot.cluster = "other".into());
-    browser.until("newest.cluster === 'other'");
-    assert_eq!(browser.value("document.querySelector('h1').textContent"), "shop");
+    assert_eq!(browser.value("pollSnapshot().then(() => document.title)"), "Overview · shop");
+    browser.press("f");
+    browser.until("document.title === 'Overview · other'");
 }
 
-fn rows_are_sorted_by_a_column(browser: &Browser, page: &Answer) {
-    let server = open(browser, page);
-    let sort = || browser.run("document.querySelectorAll('#channels th button')[1].click()");
+fn rows_are_sorted_by_a_column(browser: &Browser, server: &Pretended) {
+    let sort = || browser.run(&format!("{BUTTON} button('Waiting').click()"));
     sort();
-    let order = "clicks orders pictures mails invoices settings thumbnails";
-    assert_eq!(browser.value(&names("channels")), order);
+    lists_queues(browser, "pictures invoices mails thumbnails");
+
     // They follow the numbers, and keep the focus.
-    browser.run("document.querySelector('#channels td a').focus()");
-    server.change(|snapshot| {
-        snapshot.channels.iter_mut().find(|one| one.name == "settings").unwrap().arrived = 1e6
-    });
-    browser.until(&format!("{}.startsWith('settings clicks')", names("channels")));
-    assert_eq!(browser.value("document.activeElement.textContent"), "clicks");
+    browser.run("find('#queues-card tr:last-child a').focus()");
+    server.change(|snapshot| queue(snapshot, "thumbnails").waiting = 500);
+    lists_queues(browser, "pictures thumbnails invoices mails");
+    assert_eq!(browser.value("document.activeElement.textContent"), "thumbnails");
+
     sort();
-    browser.until(&format!("{}.endsWith('clicks settings')", names("channels")));
+    lists_queues(browser, "mails invoices thumbnails pictures");
     sort();
-    browser.until(&format!("{}.startsWith('pictures mails clicks')", names("channels")));
+    lists_queues(browser, "pictures mails invoices thumbnails");
 }
 
-fn a_failed_job_is_tried_again(browser: &Browser, page: &Answer) {
-    let server = open(browser, page);
-    browser.run("document.querySelector('#channels a').click()");
-    browser.until("document.querySelector('dialog[open] #reasons td')");
-    let job = browser
-        .value("snapshot.channels.find((one) => one.name === 'pictures').reasons[0].jobs[0].id");
+fn a_failed_job_is_tried_again(browser: &Browser, server: &Pretended) {
+    go(browser, "channel/pictures");
+    browser.shows("Showing 3 of 38");
+    let newest = "channelNamed('pictures').reasons[0].jobs[0].id";
+    let job = browser.value(newest);
     browser.run(&format!("{BUTTON} button('Retry').click()"));
-    browser.until("document.querySelector('output').textContent === 'Done.'");
-    let [retry] = &server.actions()[..] else {
-        panic!("{:?}", server.actions())
-    };
-    assert_eq!(
-        (retry.act, &*retry.channel, retry.id.as_deref()),
-        (Act::Retry, "pictures", job.as_str())
-    );
-    browser.until(&format!("find('#reasons > div').newest !== {job}"));
+    browser.until("find('output').textContent === 'Done.'");
+    assert_eq!(server.take_actions(), [Action::job(Act::Retry, "pictures", job.as_str().unwrap())]);
+    browser.until(&format!("{newest} !== {job}"));
+
     // What cannot be undone is asked once more, and not answered by a double click.
     let clock = "window.clock = 0; performance.now = () => clock;";
     let click_twice =
         "window.all = button('Discard all'); all.click(); all.click(); return all.textContent";
     assert_eq!(browser.run(&format!("{BUTTON} {clock} {click_twice}")), "Confirm");
     browser.run("clock = 1000; all.click()");
-    browser.until("document.querySelectorAll('#reasons td').length === 0");
-    let discard = server.actions().pop().unwrap();
+    browser.until("!find('#reasons-card')");
+    let discard = server.take_actions().pop().unwrap();
     assert_eq!((discard.act, discard.reason.as_deref()), (Act::Discard, Some("out of memory")));
     assert!(discard.newest.is_some_and(|newest| Some(&*newest) != job.as_str()));
 }
 
-fn everything_is_done_by_keyboard(browser: &Browser, page: &Answer) {
-    let server = open(browser, page);
-    browser.press("/invoi");
-    browser.until(&format!("{} === 'invoices'", names("channels")));
-    browser.press(DOWN);
-    assert_eq!(browser.value("document.activeElement.textContent"), "invoices");
-    browser.press(ENTER);
-    browser.until("document.querySelector('dialog[open] #name').textContent === 'invoices'");
+fn everything_is_done_by_keyboard(browser: &Browser, server: &Pretended) {
+    browser.press("/thumb");
+    lists_queues(browser, "thumbnails");
     browser.press(&format!("{DOWN}{ENTER}"));
-    browser.until("document.querySelector('#pause').textContent === 'Resume'");
-    assert_eq!(server.actions()[0].act, Act::Pause);
-    browser.press(ESCAPE);
-    browser.until("!document.querySelector('dialog[open]') && location.hash === ''");
-    assert_eq!(browser.value("document.activeElement.textContent"), "invoices");
+    browser.until("find('h1').textContent === 'thumbnails'");
+    browser.press(&format!("{DOWN}{ENTER}"));
+    browser.until("document.activeElement.textContent === 'Resume'");
+    assert_eq!(server.take_actions()[0].act, Act::Pause);
+
+    browser.back();
+    browser.until("document.activeElement.hash === '#channel/thumbnails' && find('#queues-card')");
+    browser.press(&format!("/{ESCAPE}"));
+    lists_queues(browser, "pictures mails invoices thumbnails");
 }
 
-fn names_stay_text(browser: &Browser, page: &Answer) {
+fn names_stay_text(browser: &Browser, server: &Pretended) {
     const EVIL: &str = "\"><img src=x onerror=stolen=1>'\u{202e}gnp\u{7}\n%2F#/&amp;אב";
-    let server = open(browser, page);
-    server.change(|snapshot| {
-        let channel = snapshot.channels.iter_mut().find(|one| one.name == "pictures").unwrap();
-        channel.name = EVIL.into();
-        channel.workers[0].job = EVIL.into();
-        channel.reasons[0].reason = EVIL.into();
-        channel.reasons[0].jobs[0].job = EVIL.into();
-        snapshot.troubles[0].on[0] = format!("channel/{EVIL}");
-        snapshot.troubles[0].why = EVIL.into();
-        snapshot.cluster = EVIL.into();
-    });
-    let shown = r#""><img src=x onerror=stolen=1>'\u{202e}gnp\u{7}\n%2F#/&amp;אב"#;
-    let shown = serde_json::to_string(shown).unwrap();
-    browser.until(&format!("document.querySelector('h1').textContent === {shown}"));
-    browser.run("document.querySelector('#channels a').click()");
-    browser.until(&format!("document.querySelector('dialog[open] #name').textContent === {shown}"));
-    let places = "[...document.querySelectorAll('dialog *')].filter((one) => !one.children.length)";
-    browser.until(&format!("{places}.filter((one) => one.textContent === {shown}).length === 4"));
-    let lines = format!(r"{shown}.replace('\\n', '\n')");
-    browser.until(&format!("find('#reasons pre').textContent === {lines}"));
-    assert_eq!(browser.value("document.querySelectorAll('img').length"), 0);
-    assert_eq!(browser.value("typeof stolen"), "undefined");
+    const SHOWN: &str = r#""><img src=x onerror=stolen=1>'\u{202e}gnp\u{7}\n%2F#/&amp;אב"#;
+
+    let mut json = serde_json::to_string(&shop()).unwrap();
+    let quoted = json!(EVIL).to_string();
+    let names = "db:5432/shop/dchan_outbox,shop,pictures,invoices,resize,out of memory,order,reminders,reaper,price";
+    for name in names.split(',') {
+        json = json.replace(name, &format!("{}{}", &name[..1], &quoted[1..quoted.len() - 1]));
+    }
+    server.change(|snapshot| *snapshot = serde_json::from_str(&json).unwrap());
+    browser.shows(SHOWN);
+    browser.assert_sound();
+
+    let lists = ["batches", "schedules", "topics", "singletons", "nodes", "node/gpu4:7000"]
+        .map(String::from);
+    let details = ["outbox/d", "service/p", "channel/p"].map(|start| format!("{start}{EVIL}"));
+    for target in lists.iter().chain(&details) {
+        go(browser, target);
+        browser.until(&format!("find('.content').textContent.includes({})", json!(SHOWN)));
+        browser.assert_sound();
+    }
+
     // The last letters are written from right to left, and turn nothing around them.
     let isolates = "[...document.querySelectorAll('a, span, td')].every((one) => getComputedStyle(one).unicodeBidi === 'isolate')";
     assert_eq!(browser.value(isolates), true);
     browser.run(&format!("{BUTTON} button('Pause').click()"));
-    browser.until("document.querySelector('#pause').textContent === 'Resume'");
-    assert_eq!(server.actions()[0].channel, EVIL);
+    browser.shows("Resume");
+    assert_eq!(server.take_actions()[0].channel, format!("p{EVIL}"));
+
     // Even a page that made markup of it would run nothing.
     let markup = "try { document.body.innerHTML = '<img src=x onerror=stolen=1>' } catch { return 'refused' }";
     assert_eq!(browser.run(markup), "refused");
 }
 
-fn it_fits_a_phone_and_the_dark(browser: &Browser, page: &Answer) {
-    let _server = open(browser, page);
-    let back = "getComputedStyle(document.body).backgroundColor";
-    assert_eq!(browser.value(back), "rgb(255, 255, 255)");
-    browser.look((360, 740), true);
-    assert_eq!(browser.value(back), "rgb(21, 23, 27)");
-    let fits = "[document.documentElement, document.querySelector('dialog')].every((one) => one.scrollWidth <= one.clientWidth)";
-    assert_eq!(browser.value(fits), true);
-    browser.run("document.querySelector('#channels a').click()");
-    browser.until("document.querySelector('dialog[open] #reasons td')");
-    assert_eq!(browser.value(fits), true);
+fn what_is_unused_takes_no_room(browser: &Browser, server: &Pretended) {
+    let menu = texts("nav .label");
+    let all =
+        "Overview Queues Batches Schedules Topics Outboxes Singletons Channels Services Nodes";
+    assert_eq!(browser.value(&menu), all);
+
+    server.change(|snapshot| *snapshot = Snapshot::default());
+    browser.shows("No queues yet");
+    assert_eq!(browser.value(&menu), "Overview");
+
+    browser.look((390, 740), true);
+    assert_eq!(browser.value("getComputedStyle(document.body).backgroundColor"), "rgb(15, 17, 23)");
 }
 
-fn a_server_that_is_gone_makes_the_page_old(browser: &Browser, page: &Answer) {
-    let server = open(browser, page);
-    browser.until("document.querySelector('#source').textContent === 'live from core1:7000'");
+fn advice_is_a_button_or_code(browser: &Browser, server: &Pretended) {
+    let troubles = json!([
+        { "kind": "paused", "on": ["channel/mails"], "why": "“no `field`”", "todo": "Run `this`." },
+        { "kind": "failed", "on": ["channel/pictures"], "cells": ["failed"], "todo": "Run `that`." },
+    ]);
+    server.change(|snapshot| {
+        queue(snapshot, "mails").paused = true;
+        snapshot.troubles = serde_json::from_value(troubles).unwrap();
+    });
+
+    browser.shows("“no `field`”");
+    assert_eq!(browser.value(&texts(".problem code")), "this");
+    assert_eq!(browser.value(&texts(".problem .buttons")), "Resume Failed jobs");
+}
+
+fn a_server_that_is_gone_makes_the_page_old(browser: &Browser, server: Pretended) {
+    go(browser, "channel/mails");
     drop(server);
-    browser.until(
-        "document.querySelector('#source').textContent.startsWith('!! Stale data: no update since')",
-    );
+    browser.shows("Stale data: no update since");
+
+    browser.run(&format!("{BUTTON} button('Pause').click()"));
+    browser.shows("Outcome unknown: the server cannot be reached.");
 }
 
-fn numbers_have_the_form_of_other_programs(browser: &Browser, page: &Answer) {
-    let _server = open(browser, page);
+fn numbers_have_the_form_of_other_programs(browser: &Browser, _: &Pretended) {
     let numbers = [
         0.0, 0.3, 7.1, 9.96, 14.2, 59.7, 412.0, 999.6, 1240.0, 11_500.0, 100_000.0, 86_399.0,
         28.4e6, 1e15,
@@ -238,49 +274,17 @@ fn numbers_have_the_form_of_other_programs(browser: &Browser, page: &Answer) {
     }
 }
 
-fn json_is_indented_and_not_changed(browser: &Browser, page: &Answer) {
-    let _server = open(browser, page);
+fn json_is_indented_and_not_changed(browser: &Browser, _: &Pretended) {
     let indented = |text: &str| browser.value(&format!("indented({})", json!(text)));
     let expected = "{\n  \"a\\\", {\": 9223372036854775809,\n  \"1\": [1,2]\n}";
     assert_eq!(indented(r#"{"a\", {": 9223372036854775809,"1":[1,2]}"#), expected);
     assert_eq!(indented("no, {json}"), "no, {json}");
 }
 
-/// Writes the picture of the documentation, if that is wanted.
-fn it_is_pictured(browser: &Browser, page: &Answer) {
-    if std::env::var_os("DCHAN_PICTURES").is_none() {
-        return;
-    }
-    let server = open(browser, page);
-    server
-        .change(|snapshot| snapshot.channels.iter_mut().for_each(|one| one.replicated = one.queue));
-    let job = |at: usize| {
-        let id = (at as u128 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
-        let group = ["acme", "globex", "acme", "initech", "hooli"][at % 5];
-        json!({
-            "id": format!("{id:032x}"),
-            "state": "failed",
-            "excerpt": json!({ "file": format!("IMG_{}.jpg", 4100 + 37 * at) }).to_string(),
-            "group": group,
-            "reason": "out of memory",
-            "failed_ago": 45 * (38 - at),
-        })
-    };
-    server.set_list(&json!({ "jobs": Vec::from_iter((0..38).map(job)) }));
-    browser.look((1500, 760), false);
-    browser.open(&format!("http://{}/#jobs/pictures?state=failed", server.at));
-    browser.until("find('#tabs a') && find('#jobs td')");
-    let to = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/pictures");
-    std::fs::create_dir_all(&to).unwrap();
-    std::fs::write(to.join("page.png"), browser.picture()).unwrap();
-}
-
-/// Without any pretence.
-fn shows_its_node(browser: &Browser, node: &Node) {
+/// Without any pretence. All tabs of a browser share six connections to a server.
+fn shows_its_node_and_keeps_no_connection(browser: &Browser, node: &Node) {
     browser.open(&format!("http://{}/", node.http_addr().unwrap()));
-    browser.until(&format!("{} === '{}'", names("nodes"), node.addr()));
-    browser.until(&format!(
-        "document.querySelector('#source').textContent === 'live from {}'",
-        node.addr()
-    ));
+    browser.shows(&format!("web-2/shop\n{}", node.addr()));
+    // A request is listed only once its response has ended.
+    browser.until("performance.getEntriesByName(`${location}snapshot`).length > 1");
 }

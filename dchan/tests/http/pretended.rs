@@ -5,15 +5,11 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex},
     thread,
-    time::Duration,
 };
 
 use dchan::overview::{Act, Action, Snapshot};
 
-use crate::http::client::{Answer, read_fields};
-
-/// How often browsers get a snapshot.
-const INTERVAL: Duration = Duration::from_millis(200);
+use crate::http::client::{get, read_fields};
 
 /// A server that shows a snapshot. Dropped, it goes away.
 pub(crate) struct Pretended {
@@ -22,27 +18,21 @@ pub(crate) struct Pretended {
 }
 
 struct Shared {
-    page: Answer,
+    /// The server of a node, from which the files of the page come.
+    page: SocketAddr,
     state: Mutex<State>,
 }
 
 struct State {
     snapshot: Snapshot,
     actions: Vec<Action>,
-    /// The answer for any list of jobs.
-    list: String,
     is_gone: bool,
 }
 
 impl Pretended {
-    /// Shows these numbers by `page`, as a node has answered it, with all its headers.
-    pub(crate) fn start(page: Answer, snapshot: Snapshot) -> Self {
-        let state = Mutex::new(State {
-            snapshot,
-            actions: Vec::new(),
-            list: String::new(),
-            is_gone: false,
-        });
+    /// Shows these numbers with the page of the node at `page`.
+    pub(crate) fn start(page: SocketAddr, snapshot: Snapshot) -> Self {
+        let state = Mutex::new(State { snapshot, actions: Vec::new(), is_gone: false });
         let shared = Arc::new(Shared { page, state });
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap();
@@ -56,13 +46,9 @@ impl Pretended {
         change(&mut self.shared.state.lock().unwrap().snapshot);
     }
 
-    pub(crate) fn set_list(&self, list: &serde_json::Value) {
-        self.shared.state.lock().unwrap().list = list.to_string();
-    }
-
-    /// What the page has asked for.
-    pub(crate) fn actions(&self) -> Vec<Action> {
-        self.shared.state.lock().unwrap().actions.clone()
+    /// What the page has asked for since the last call.
+    pub(crate) fn take_actions(&self) -> Vec<Action> {
+        std::mem::take(&mut self.shared.state.lock().unwrap().actions)
     }
 }
 
@@ -98,20 +84,12 @@ impl Shared {
         let mut body = vec![0; length.map_or(0, |(_, length)| length.parse().unwrap())];
         from.read_exact(&mut body)?;
         match request.split(' ').nth(1) {
-            Some("/") => {
-                let headers =
-                    self.page.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
-                write!(
-                    socket,
-                    "HTTP/1.1 200 OK\r\nconnection: close\r\n{}\r\n",
-                    headers.collect::<String>()
-                )?;
-                socket.write_all(&self.page.body)
+            Some(path) if path == "/" || path.starts_with("/?") => {
+                self.send_file(path, &mut socket)
             }
-            Some("/events") => self.send_events(&mut socket),
-            Some(path) if path.starts_with("/browse/list") => {
-                let list = self.state.lock().unwrap().list.clone();
-                write!(socket, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{list}")
+            Some("/snapshot") => {
+                let json = serde_json::to_string(&self.state.lock().unwrap().snapshot).unwrap();
+                write!(socket, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{json}")
             }
             Some("/act") => {
                 let done = self.state.lock().unwrap().act(serde_json::from_slice(&body).unwrap());
@@ -128,17 +106,16 @@ impl Shared {
         }
     }
 
-    fn send_events(&self, to: &mut TcpStream) -> std::io::Result<()> {
-        write!(
-            to,
-            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/event-stream\r\n\r\n"
-        )?;
-        while !self.is_gone() {
-            let snapshot = serde_json::to_string(&self.state.lock().unwrap().snapshot).unwrap();
-            write!(to, "data: {snapshot}\n\n")?;
-            thread::sleep(INTERVAL);
+    /// Passes on a file of the page with all its headers, and adds the policy that many sites have.
+    fn send_file(&self, path: &str, to: &mut TcpStream) -> std::io::Result<()> {
+        let file = get(self.page, path);
+
+        write!(to, "HTTP/1.1 200 OK\r\nconnection: close\r\n")?;
+        for (name, value) in &file.headers {
+            write!(to, "{name}: {value}\r\n")?;
         }
-        Ok(())
+        write!(to, "content-security-policy: default-src 'self'\r\n\r\n")?;
+        to.write_all(&file.body)
     }
 }
 

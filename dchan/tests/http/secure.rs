@@ -45,7 +45,7 @@ async fn a_certificate_of_the_cluster_opens_the_page() {
 
     let laptop = issue(&authority, "laptop");
     let page = get_over_tls(at, &laptop, &at.to_string(), "/").await.unwrap();
-    assert!(page.starts_with("HTTP/1.1 200 OK") && page.ends_with("</script>\n"), "{page}");
+    assert!(page.starts_with("HTTP/1.1 200 OK") && page.ends_with("</div>\n"), "{page}");
     let renamed = get_over_tls(at, &laptop, "evil.example", "/").await.unwrap();
     assert!(renamed.starts_with("HTTP/1.1 403"), "{renamed}");
     // It knows the authority of the node, and has no certificate of it.

@@ -1,150 +1,83 @@
+// Views describe elements with `el`, and `patch` makes the document match. Elements stay for as long as what they
+// show, and so do the focus and the selection. Texts only ever become text nodes, so users' text cannot become markup.
 "use strict";
-const find = (selector, within = document) => within.querySelector(selector);
-const dialog = find("dialog"), filter = find("#filter");
 
-// ---- Texts. Numbers and times are as in `overview/units.rs`.
+const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
-/** 7.1, 412, 1.2k, 100k */
-function short(number) {
-  for (const unit of ["", "k", "M", "G"]) {
-    if (number < 999.5) return number.toFixed(number < 9.95 && number % 1 ? 1 : 0) + unit;
-    number /= 1000;
+const find = (selector) => document.querySelector(selector);
+
+/**
+ * Describes an element, as in `el("a.soft", { href }, "text")`. The properties are optional. They are attributes, apart
+ * from handlers such as `onclick`, the `key` that identifies the element among its siblings, and `share`, a number from
+ * 0 to 1 that the style knows as `--share`. Children are texts, descriptions and lists. False and empty ones are left out.
+ */
+function el(selector, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  const hasProperties = children[0]?.constructor === Object && !children[0].tag;
+  const { key, ...properties } = hasProperties ? children.shift() : {};
+  properties.class = [...classes, properties.class].filter(Boolean).join(" ") || null;
+
+  return { tag, key: `${selector} ${key ?? properties.id}`, properties, children };
+}
+
+/** Gives `parent` the described children. */
+function patch(parent, children) {
+  const wanted = byKey(children.flat(Infinity).filter(Boolean));
+
+  const kept = new Map();
+  for (const node of [...parent.childNodes]) {
+    if (wanted.has(node.key)) kept.set(node.key, node);
+    else node.remove();
   }
-  return "many";
-}
 
-/** Seconds: 14 s, 3 min, 3.2 h, 12 d */
-function time(seconds) {
-  if (seconds < 59.5) return `${seconds.toFixed()}\u00a0s`;
-  if (seconds < 3600) return `${Math.max(1, Math.floor(seconds / 60))}\u00a0min`;
-  return seconds < 86400 ? `${short(seconds / 3600)}\u00a0h` : `${Math.floor(seconds / 86400)}\u00a0d`;
-}
+  let next = parent.firstChild;
+  for (const [key, child] of wanted) {
+    const node = kept.get(key) ?? createNode(child);
+    node.key = key;
+    if (node === next) next = next.nextSibling;
+    else parent.insertBefore(node, next);
 
-/** Milliseconds: 7.5 ms, 1.2 s */
-const millis = (time) => time < 999.5 ? `${short(time)}\u00a0ms` : `${short(time / 1000)}\u00a0s`;
-
-/** Escapes control characters, and marks that would reverse a text: a name could pretend to be another one. */
-function visible(text) {
-  const escape = (char) => ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[char] ?? `\\u{${char.codePointAt().toString(16)}}`;
-  return String(text).replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, escape);
-}
-
-/** Like `visible`, and keeps line breaks and tabs. */
-const visibleLines = (text) => text.replaceAll("\r\n", "\n").replace(/[^\n\t]+/g, visible);
-
-/** The local date and time: 2027-01-31 14:05:09 */
-function date(moment) {
-  const then = new Date(moment);
-  return isNaN(then) ? "never" : then.toLocaleString("sv");
-}
-
-/** Indents a text if it is JSON. Its tokens stay as they are, because parsing would round large numbers. */
-function indented(text) {
-  try {
-    JSON.parse(text);
-  } catch {
-    return text;
-  }
-  let depth = 0;
-  const newline = () => `\n${"  ".repeat(Math.min(depth, 20))}`;
-  return text.replace(/"(?:[^"\\]|\\.)*"|\[[\d,]*\]|\{\}|[[\]{},:]|\s+/g, (token) => {
-    if (token === "{" || token === "[") {
-      depth += 1;
-      return token + newline();
-    }
-    if (token === "}" || token === "]") {
-      depth -= 1;
-      return newline() + token;
-    }
-    if (token === ",") return token + newline();
-    return token === ":" ? ": " : token.trim();
-  });
-}
-
-// ---- Addresses. Each view has one after the #: `channel/mails`, `jobs/mails?state=failed` or `job/mails?id=…`.
-
-/** Encodes the parameters that have a value. */
-const query = (params) => String(new URLSearchParams(Object.entries(params).filter(([, value]) => value)));
-
-function address(target, params = {}) {
-  const path = encodeURIComponent(target).replace("%2F", "/");
-  return `#${path}?${query(params)}`.replace(/\?$/, "");
-}
-
-const jobAddress = ({ channel, id }) => address(`job/${channel}`, { id });
-const listAddress = ({ channel, state, group, after }) => address(`jobs/${channel}`, { state, group, after });
-
-/** What the address names: { kind, name }, and its parameters. */
-function target() {
-  const [, kind, name, params] = /^#(channel|service|node|jobs|job)\/([^?]*)(.*)$/s.exec(location.hash) ?? [];
-  try {
-    return kind ? { ...Object.fromEntries(new URLSearchParams(params)), kind, name: decodeURIComponent(name) } : {};
-  } catch {
-    return {}; // no text in UTF-8
+    updateNode(node, child);
   }
 }
 
-// ---- Elements, which stay as long as what they show: so focus and selection stay, too.
-
-/** `create("td.number.wide", child, "text")` */
-function create(tag, ...children) {
-  const [name, ...classes] = tag.split(".");
-  const element = document.createElement(name);
-  element.className = classes.join(" ");
-  element.append(...children);
-  return element;
-}
-
-/** A link to `#channel/pictures`. */
-function link(target) {
-  return Object.assign(create("a"), { href: address(target) });
-}
-
-/** Without an address, the link is plain text. */
-function setLink(link, text, href) {
-  setText(link, text);
-  if (href) link.href = href;
-  else link.removeAttribute("href");
-}
-
-function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;
-}
-
-/** What the arrow keys go to. */
-const stops = (within) =>
-  [...within.querySelectorAll("a[href], button")].filter((stop) => !stop.closest("th") && stop.checkVisibility());
-
-/** Removes a child. Its focus goes to the same place of the next one, and never to a button that does something else. */
-function remove(child) {
-  const places = (within) => [...within.querySelectorAll("a, button")];
-  const at = places(child).indexOf(document.activeElement);
-  const next = child.nextElementSibling ?? child.previousElementSibling;
-  if (child.contains(document.activeElement)) (next && places(next)[at] || find("#name")).focus();
-  child.remove();
-}
-
-/** The keys of items. If several have the same one, as nodes with one address, the later ones get a number. */
-function distinct(keys) {
+/** Children with the same key, such as the cells of a row, are told apart by their order. */
+function byKey(children) {
   const counts = new Map();
-  return keys.map((key) => {
-    const count = counts.get(key) ?? 0;
-    counts.set(key, count + 1);
-    return count ? `${key} ${count}` : key;
-  });
+  const keyed = new Map();
+  for (const child of children) {
+    const count = counts.get(child.key) ?? 0;
+    counts.set(child.key, count + 1);
+    keyed.set(`${count} ${child.key}`, child);
+  }
+  return keyed;
 }
 
-/** Gives `parent` a child for each item, in this order. */
-function sync(parent, items, keyOf, createChild, update) {
-  const keys = distinct(items.map(keyOf));
-  [...parent.children].filter((child) => !keys.includes(child.key)).forEach(remove);
-  const known = new Map([...parent.children].map((child) => [child.key, child]));
-  const focused = document.activeElement;
-  items.forEach((item, at) => {
-    const child = known.get(keys[at]) ?? createChild(item);
-    child.key = keys[at];
-    if (parent.children[at] !== child) parent.insertBefore(child, parent.children[at] ?? null);
-    update(child, item);
-  });
-  if (focused !== document.activeElement) focused.focus({ preventScroll: true }); // it was moved
+function createNode({ tag }) {
+  if (!tag) return document.createTextNode("");
+  if (tag === "svg" || tag === "path") return document.createElementNS(SVG_NAMESPACE, tag);
+  return document.createElement(tag);
+}
+
+function updateNode(node, child) {
+  if (!child.tag) {
+    const text = node.parentNode.localName === "pre" ? visibleLines(child) : visible(child);
+    if (node.data !== text) node.data = text;
+    return;
+  }
+
+  const before = node.properties ?? {};
+  for (const name of Object.keys({ ...before, ...child.properties })) {
+    if (before[name] !== child.properties[name]) setProperty(node, name, child.properties[name]);
+  }
+  node.properties = child.properties;
+  patch(node, child.children);
+}
+
+function setProperty(element, name, value) {
+  if (name.startsWith("on")) element[name] = value;
+  // A Content Security Policy forbids the attribute `style`, but not this.
+  else if (name === "share") element.style.setProperty("--share", value);
+  else if (value === null || value === undefined) element.removeAttribute(name);
+  else element.setAttribute(name, name === "title" ? visible(value) : value);
 }

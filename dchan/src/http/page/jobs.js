@@ -1,162 +1,168 @@
-// ---- The jobs of replicated queues: lists, the search for an id, and one job
+// The jobs of replicated queues: lists, the search for an id, and one job. They come from `browse.rs`.
 
-const STATES = ["waiting", "delayed", "running", "failed"];
-
-/** The server's last answer for the present address: { jobs, … } or { error }. Empty until it has come. */
+/** The server's last answer, { jobs, … } or { error }, with the address that it is for and its time. */
 let loaded = {};
 /** Aborts the request that is under way, if there is one. */
 let loading = null;
 
+/** The answer for the present address. It is empty until that has come. */
+const loadedJobs = () => loaded.hash === location.hash ? loaded : {};
+
 async function loadJobs() {
   loading?.abort();
   loading = null;
-  const { kind, name: queue, state = "waiting", group, after, id } = target();
+  const { kind, name: queue, state = "waiting", group, after, id } = route();
   if (kind !== "jobs" && kind !== "job") return;
+
   loading = new AbortController();
   const { signal } = loading;
   const { hash } = location;
-  const answer = await (kind === "jobs" ? ask("list", { queue, state, group, after }, signal) : askForJob(queue, id, signal));
+  const answer = kind === "jobs"
+    ? await ask(`browse/list?${query({ queue, state, group, after })}`, signal)
+    : await askForJob(queue, id, signal);
   if (signal.aborted) return;
+
   loading = null;
   if (hash !== location.hash) return;
   if (!queue && answer.jobs?.length === 1) return location.replace(jobAddress(answer.jobs[0]));
   loaded = { ...answer, hash, at: Date.now() };
-  if (snapshot) showDetails();
+  render();
 }
 
 async function askForJob(queue, id, signal) {
-  const answer = await ask("find", { queue, id }, signal);
+  const answer = await ask(`browse/find?${query({ queue, id })}`, signal);
   const pushed = answer.jobs?.[0]?.pushed_at;
   if (!queue || !pushed) return answer;
+
   // The content changes only if the id is used again.
-  const isKnown = loaded.content?.headers && loaded.jobs[0].pushed_at === pushed;
-  return { ...answer, content: isKnown ? loaded.content : await ask("content", { queue, id }, signal) };
+  const { content, jobs } = loadedJobs();
+  const isKnown = content?.headers && jobs[0].pushed_at === pushed;
+  return { ...answer, content: isKnown ? content : await ask(`browse/content?${query({ queue, id })}`, signal) };
+}
+
+/** Says why there are no jobs to show, or returns `null` if there are some. */
+function jobsNotice(ifNone) {
+  const { error, jobs } = loadedJobs();
+  if (error) return el("p.empty.level2", { role: "alert" }, prose(`Error: ${error}`));
+  if (!jobs) return empty("Loading…");
+  return jobs.length ? null : empty(ifNone);
 }
 
 const attempts = (job) => `${job.attempts} of ${job.max_attempts ?? "∞"}`;
-const ago = (seconds) => `${time(seconds)} ago`;
-const age = (job) => Math.max(0, loaded.at - Date.parse(job.pushed_at)) / 1000;
+const jobAge = (job) => Math.max(0, loaded.at - Date.parse(job.pushed_at)) / 1000;
 /** A leader does not know when its predecessor handed out a job. */
 const runtime = (job) => job.runtime === null ? "unknown" : time(job.runtime);
-const dateIn = (seconds) => date(loaded.at + seconds * 1000);
+const dueDate = (job) => date(loaded.at + job.due_in * 1000);
+const stateBadge = (job) => badge(job.state, job.state);
 
-/** What can be done with a job: { label, action, question }. */
-function jobActions({ channel, id, state, after_batch }) {
-  const offer = (label, act, question) => ({ label, action: { act, channel, id }, question });
-  const cancel = offer("Cancel", "cancel", "Confirm");
-  if (state === "failed") return [offer("Retry", "retry"), offer("Discard", "discard", "Confirm")];
-  // Only the end of its batch releases a follow-up.
-  if (state === "delayed" && !after_batch) return [offer("Run now", "run-now"), cancel];
-  return STATES.includes(state) ? [cancel] : [];
-}
-
-const groupActions = (channel, group) => [
-  { label: `Retry failed jobs of ${visible(group)}`, action: { act: "retry", channel, group } },
-  { label: `Cancel all jobs of ${visible(group)}`, action: { act: "cancel", channel, group }, question: "Confirm" },
-];
-
-const offerButton = ({ label, action, question }) => actionButton(label, () => action, question);
-
-/** The columns of a list, around those of its state. */
-const listColumns = (buttons, ...ofState) => [
-  // Ids that count, or that begin with a time, differ at their ends.
-  { head: "job", css: "id", text: (job) => `…${job.id.slice(-8)}`, title: (job) => job.id, href: jobAddress },
-  { head: "content", text: (job) => job.excerpt ?? "…" },
-  { head: "group", css: "group from560", text: (job) => job.group ?? "", href: (job) => job.group && listAddress(job) },
-  ...ofState,
-  { head: "", css: `${buttons} from740`, create: (job) => create("span", ...jobActions(job).map(offerButton)), update() {} },
-];
-const when = (head, text) => ({ head, css: "number when", text });
-const attemptsColumn = { head: "attempts", css: "number from480", text: attempts };
-
-Object.assign(columns, {
-  "waiting jobs": listColumns("buttons one", { head: "priority", css: "number from480", text: (job) => job.priority },
-    when("pushed", (job) => ago(age(job)))),
-  "delayed jobs": listColumns("buttons", attemptsColumn,
-    { head: "due at", css: "number date from900", text: (job) => job.after_batch ? `end of …${job.after_batch.slice(-8)}` : dateIn(job.due_in) },
-    when("due in", (job) => job.after_batch ? "batch" : time(job.due_in))),
-  "running jobs": listColumns("buttons one", attemptsColumn, when("runtime", runtime)),
-  "failed jobs": listColumns("buttons", { head: "last error", css: "from480", text: (job) => (job.reason ?? "").replace(/\s+/g, " "),
-    title: (job) => visibleLines(job.reason ?? "") }, when("failed", (job) => ago(job.failed_ago))),
-  found: [{ head: "queue", text: (job) => job.channel, href: jobAddress }, { head: "state", text: (job) => job.state }],
-});
-
-/** Shows the parts of the dialog that are about jobs, or hides them. `row` is that of the queue, if the snapshot has one. */
-function showJobs({ kind, name: channel, state = "waiting", group, after }, row) {
-  if (loaded.hash !== location.hash) loaded = {}; // a snapshot can come before `hashchange`
-  const isList = kind === "jobs";
-  const jobs = (loaded.jobs ?? []).map((job) => ({ channel, ...job, key: `${job.channel ?? channel} ${job.id}` }));
-  const job = kind === "job" && channel ? jobs[0] : undefined;
-  showTabs(row, group, isList ? state : kind);
-  find("#tools").hidden = !isList && kind !== "job";
-  find("#group").hidden = !isList;
-  sync(find("#largest"), row?.dispatch.groups ?? [], ({ group }) => group, ({ group }) => new Option("", group), () => {});
-  const offers = job ? jobActions(job) : isList && group ? groupActions(channel, group) : [];
-  sync(find("#actions"), offers, (offer) => JSON.stringify(offer), offerButton, () => {});
-  setText(find("#notice"), find("#tools").hidden ? "" : notice(isList, state, after));
-  find("#notice").classList.toggle("level2", Boolean(loaded.error));
-  showTable(find("#jobs"), isList && jobs.length ? `${state} jobs` : "found", job ? [] : jobs);
-  const page = (key, after) => ({ key, text: key, href: listAddress({ channel, state, group, after }) });
-  showLinks(find("#pages"), [after && page("First page"), loaded.next && page("Next page ( n )", loaded.next)].filter(Boolean));
-  find("#job").hidden = !job;
-  if (job) showJob(job, loaded.content);
-}
-
-function notice(isList, state, after) {
-  if (loaded.error) return visible(`Error: ${loaded.error}`);
-  if (!loaded.jobs) return "Loading…";
-  if (loaded.jobs.length) return "";
-  if (isList) return `No ${after ? "more " : ""}${state} jobs.`;
-  return "There is no such job in a replicated queue, or it has been over for so long that its outcome is forgotten.";
-}
-
-function showLinks(nav, links, current) {
-  sync(nav, links, ({ key }) => key, () => create("a"), (link, { key, text, href }) => {
-    setLink(link, text, href);
-    link.setAttribute("aria-current", key === current);
+function listView({ name: channel, state = "waiting", group, after }) {
+  const { jobs, next } = loadedJobs();
+  const list = jobsNotice(`No ${after ? "more " : ""}${state} jobs.`) ?? table({
+    id: "jobs",
+    rows: jobs.map((job) => ({ ...job, channel })),
+    first: jobs.length,
+    keyOf: (job) => job.id,
+    columns: listColumns(state, jobs),
   });
+
+  const pages = (after || next) && el("footer", `${counted(jobs?.length ?? 0, "job")} on this page`, buttons(
+    after && el("a.button", { href: listAddress({ channel, state, group }) }, "First page"),
+    next && el("a.button", { id: "next", title: "Key: n", href: listAddress({ channel, state, group, after: next }) }, "Next page")));
+
+  return queueFrame(channel, state, card({ id: "jobs" }, listTools(channel, state, group), list, pages));
 }
 
-function showTabs(row, group, current) {
-  find("#tabs").hidden = !row?.replicated;
-  if (!row?.replicated) return;
-  const counts = loaded.counts ?? (group ? {} : { ...row, delayed: row.later });
-  const most = loaded.counted_up_to ?? Infinity;
-  const count = (jobs) => typeof jobs !== "number" ? "–" : jobs < most ? short(jobs) : `${short(most)}+`;
-  const tabs = STATES.map((state) =>
-    ({ key: state, text: `${state} ${count(counts[state])}`, href: listAddress({ channel: row.name, state, group }) }));
-  showLinks(find("#tabs"), [{ key: "channel", text: "overview", href: address(row.target) }, ...tabs], current);
+function listTools(channel, state, group) {
+  const largest = channelNamed(channel)?.dispatch.groups ?? [];
+  const field = { id: "filter", label: "Filter by group", shortcut: "/", value: group, list: "largest" };
+  return el("header",
+    searchForm(field, (text) => listAddress({ channel, state, group: text })),
+    el("datalist", { id: "largest" }, largest.map((row) => el("option", { value: row.group }))),
+    !group && state === "failed" && el("a", { href: reasonsAddress(channel) }, "Show by reason"),
+    group && buttons(
+      actionButton("Retry the group's failed jobs", { act: "retry", channel, group }),
+      actionButton("Cancel all jobs of the group", { act: "cancel", channel, group })));
+}
+
+/** The columns cannot be sorted, because the page has only a part of the list. */
+function listColumns(state, jobs) {
+  const attemptsColumn = { head: "Attempts", css: "number from850", cell: attempts };
+  const ofState = {
+    waiting: [
+      { head: "Priority", css: "from500", cell: (job) => job.priority },
+      { head: "Pushed", css: "number", cell: (job) => ago(jobAge(job)) },
+    ],
+    running: [attemptsColumn, { head: "Runtime", css: "number", cell: runtime }],
+    delayed: [attemptsColumn, { head: "Due", css: "number", cell: dueCell }],
+    failed: [attemptsColumn, { head: "Failed", css: "number from500", cell: (job) => ago(job.failed_ago) }],
+  };
+
+  // A phone has room for only one text. Of a failed job, that is the error.
+  const isFailed = state === "failed";
+  const errorCell = (job) => line((job.reason ?? "").replace(/\s+/g, " "));
+  const groupCell = (job) => job.group && line(job.group, listAddress(job));
+  return [
+    { head: "Job", css: "code", cell: (job) => el("a", { href: jobAddress(job), title: job.id }, shortId(job.id)) },
+    { head: "Content", css: `text code wide ${isFailed ? "from700" : ""}`, cell: (job) => line(job.excerpt ?? "…") },
+    jobs.some((job) => job.group) && { head: "Group", css: "text from1000", cell: groupCell },
+    jobs.some((job) => job.reason) && { head: "Last error", css: `text wide ${isFailed ? "" : "from700"}`, cell: errorCell },
+    ...ofState[state],
+    buttonColumn(jobButtons, "from700"),
+  ];
+}
+
+const dueCell = (job) => job.after_batch ? "after its batch" : el("span", { title: dueDate(job) }, `in ${time(job.due_in)}`);
+
+/** Without the name of a queue, this lists the queues that have the id. */
+function jobView({ name }) {
+  const { jobs, content } = loadedJobs();
+  const notice = jobsNotice("There is no such job in a replicated queue, or it has been over for so long that its outcome is forgotten.");
+  if (name) return { ...queueFrame(name, null, notice ? card({}, notice) : jobCards(jobs[0], content)), tools: null };
+
+  const found = notice ?? table({
+    id: "found",
+    rows: jobs,
+    keyOf: (job) => job.channel,
+    columns: [
+      { head: "Queue", css: "text", cell: (job) => line(job.channel, jobAddress(job)) },
+      { head: "State", cell: stateBadge },
+    ],
+  });
+  return { section: "queues", title: "Find a job", content: card({}, found) };
 }
 
 /** Of a job that is over, only the state is known, and there is no `content`. */
-function showJob(job, content) {
-  setText(find("#job h3"), `Job ${job.id}`);
-  const facts = [["state", job.state], ...content ? factsOf(job) : []].filter(([, text]) => text);
-  sync(find("#job dl"), facts, ([head]) => head, ([head]) => create("div", create("dt", head), create("dd", create("a.link"))),
-    (fact, [, text, href]) => setLink(find("a", fact), visible(text), href));
-  const texts = content ? textsOf(job, content).filter(([, text]) => text) : [];
-  sync(find("#texts"), texts, ([head]) => head, ([head]) => create("div", create("h3", head), create("pre")),
-    (part, [, text]) => setText(find("pre", part), visibleLines(text)));
+function jobCards(job, content) {
+  const heading = { id: "job", title: el("span", "Job ", el("code", job.id)), aside: buttons(jobButtons(job)) };
+  const state = ["State", stateBadge(job)];
+  if (!content) return card(heading, facts([state]));
+
+  const { error, text, headers = [] } = content;
+  const texts = [
+    ["Last error", job.reason],
+    ["Content", text && indented(text)],
+    ["The content cannot be shown", error ?? (text === null && "It can only be read with its type.")],
+    ["Headers", headers.map(([key, value]) => visible(`${key}: ${value}`)).join("\n")],
+  ];
+  return [
+    card(heading, facts([state, ...jobFacts(job)])),
+    texts.map(([title, lines]) => lines && card({ title }, el("pre", lines))),
+  ];
 }
 
-const factsOf = (job) => [
-  ["attempts", attempts(job)],
-  ["priority", job.priority],
-  ["group", job.group, listAddress(job)],
-  ["unique key", job.unique],
-  ["topic", job.topic],
-  ["batch", job.batch],
-  ["pushed", date(job.pushed_at)],
-  ["waits for batch", job.after_batch],
-  ["due", job.state === "delayed" && !job.after_batch && `${dateIn(job.due_in)}, in ${time(job.due_in)}`],
-  ["runtime", job.state === "running" && runtime(job)],
-  ["failed", job.state === "failed" && ago(job.failed_ago)],
-  ["expires", job.expires_in !== null && `in ${time(job.expires_in)}`],
-];
-
-const textsOf = (job, { error, text, headers = [] }) => [
-  ["Last error", job.reason],
-  ["Content", typeof text === "string" && indented(text)],
-  ["The content cannot be shown", error ?? (text === null && "It can only be read with its type.")],
-  ["Headers", headers.map(([key, value]) => visible(`${key}: ${value}`)).join("\n")],
-];
+function jobFacts(job) {
+  return [
+    ["Attempts", attempts(job)],
+    ["Priority", job.priority],
+    ["Group", job.group && el("a", { href: listAddress(job) }, job.group)],
+    ["Unique key", job.unique],
+    ["Topic", job.topic],
+    ["Batch", job.batch],
+    ["Pushed", date(job.pushed_at)],
+    ["Waits for batch", job.after_batch],
+    ["Due", job.state === "delayed" && !job.after_batch && `${dueDate(job)}, in ${time(job.due_in)}`],
+    ["Runtime", job.state === "running" && runtime(job)],
+    ["Failed", job.state === "failed" && ago(job.failed_ago)],
+    ["Expires", job.expires_in !== null && `in ${time(job.expires_in)}`],
+  ];
+}

@@ -1,106 +1,106 @@
-// ---- What users do
+// Draws the page, and follows the address, the keys and the clock.
 
-function freeze() {
-  isFrozen = !isFrozen;
-  find("#freeze").setAttribute("aria-pressed", isFrozen);
-  setText(find("#freeze"), isFrozen ? "Unfreeze" : "Freeze");
-  render();
-}
+/** For each address that was left, how far it was scrolled. */
+const scrollPositions = new Map();
 
-/** Goes on to the next stop, or back. */
-function move(step) {
-  const all = stops(dialog.open ? dialog : find("main"));
-  const next = all.indexOf(document.activeElement) + step;
-  (all[next] ?? (next < 0 && !dialog.open ? filter : null))?.focus();
-}
-
-/** Begins to show what the address names. */
-function navigate() {
-  loaded = {};
-  setText(find("output"), "");
-  find("#group input").value = target().group ?? "";
-  loadJobs();
-  if (snapshot) showDetails();
-  dialog.scrollTop = 0;
+function render() {
   const focused = document.activeElement;
-  if (dialog.open && !(dialog.contains(focused) && focused.checkVisibility())) find("#name").focus();
+  const row = focused.closest("tbody tr");
+  const neighbour = row?.nextElementSibling ?? row?.previousElementSibling;
+  patch(find("#app"), [frame()]);
+
+  // An element loses the focus when it is moved. If it is gone, the focus goes to a link, where Enter changes nothing.
+  if (focused !== document.activeElement) {
+    const heirs = [focused, neighbour?.querySelector("a"), find("h1")];
+    heirs.find((heir) => heir?.isConnected)?.focus({ preventScroll: true });
+  }
+
+  if (!snapshot) return;
+  const problems = feed.error ? "stale" : snapshot.troubles.length;
+  document.title = `${problems ? `(${problems}) ` : ""}${find("h1").textContent} · ${visible(snapshot.cluster)}`;
 }
 
-/** Closes the dialog. The back button opens it again. */
-function leave() {
-  if (target().kind) history.pushState(null, "", location.pathname + location.search);
-  dialog.close();
+function onNavigation({ oldURL }) {
+  const left = new URL(oldURL).hash;
+  scrollPositions.set(left, scrollY);
+  armed = null;
+  loadJobs();
+  render();
+
+  // Only an entry of the history that was shown before has a state. The user then goes on where they have left it.
+  if (history.state) {
+    scrollTo(0, scrollPositions.get(location.hash) ?? 0);
+    stops().findLast((stop) => stop.hash === left)?.focus({ preventScroll: true });
+    return;
+  }
+
+  history.replaceState("shown", "");
+  scrollTo(0, 0);
+  if (!document.activeElement.closest("#tabs")) find("h1")?.focus();
+  document.getElementById(`${route().show}-card`)?.scrollIntoView();
 }
 
-/** Goes to the address that `addressOf` returns for the text in a form. */
-function onSubmit(form, addressOf) {
-  form.onsubmit = (event) => {
-    event.preventDefault();
-    location.hash = addressOf(find("input", form).value);
-  };
+/** What the arrow keys go to. */
+function stops() {
+  const all = [...document.querySelectorAll("main :is(a, button)")];
+  return all.filter((stop) => !stop.closest("th") && stop.checkVisibility());
 }
 
-/** The address of the present list, with other parameters. */
-function sameList(changes) {
-  const view = target();
-  return listAddress({ ...view, channel: view.name, ...changes });
+/** Goes to the next stop or the previous one. Those in the same row are left to the Tab key. */
+function move(isDown) {
+  const from = document.activeElement.closest("tr") ?? document.activeElement;
+  const side = isDown ? Node.DOCUMENT_POSITION_FOLLOWING : Node.DOCUMENT_POSITION_PRECEDING;
+  const beyond = stops().filter((stop) => stop.closest("tr") !== from && from.compareDocumentPosition(stop) & side);
+
+  const next = beyond.at(isDown ? 0 : -1);
+  const row = next?.closest("tr");
+  const firstOfRow = row && beyond.find((stop) => row.contains(stop));
+  (firstOfRow ?? next)?.focus();
 }
 
-function focusInput(input) {
-  input.focus();
-  input.select();
+function onEscape(target) {
+  if (target.matches("input")) {
+    setFilter("");
+    target.blur();
+  } else {
+    location.hash = find(".parent")?.hash ?? "";
+  }
 }
 
-document.querySelectorAll(".search").forEach((form) => onSubmit(form, (id) => address("job/", { id: id.trim() })));
-onSubmit(find("#group"), (group) => sameList({ group, after: null }));
-filter.oninput = render;
-find("#freeze").onclick = freeze;
-find("#close").onclick = leave;
-dialog.oncancel = leave;
-dialog.onmousedown = (event) => event.target === dialog && event.clientX < dialog.offsetLeft && leave();
-window.onhashchange = navigate;
-// All of a row opens it, unless a text in it was selected.
-document.onclick = ({ target }) => {
-  const row = target.closest("tr");
-  if (row && !target.closest("a, button") && getSelection().isCollapsed) find("a[href]", row)?.click();
-};
-document.onkeydown = (event) => {
+function focusField(selector) {
+  find(selector)?.focus();
+  find(selector)?.select();
+}
+
+function onKey(event) {
+  const { key, target } = event;
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  const isTyping = event.target.matches("input");
-  if (event.key === "ArrowDown") move(1);
-  else if (event.key === "ArrowUp") move(-1);
-  else if (event.key === "Escape" && event.target === filter) {
-    filter.value = "";
-    filter.blur();
-    render();
-  } else if (isTyping) return;
-  else if (event.key === "/") focusInput(dialog.open ? find("#group input") : filter);
-  else if (event.key === "j") focusInput(find(".search input", dialog.open ? dialog : document));
-  else if (event.key === "n" && dialog.open && loaded.next) location.hash = sameList({ after: loaded.next });
-  else if (event.key === "f") freeze();
+  // A key that is held down must not confirm what its first press has asked.
+  if (key === "Enter" && event.repeat) return event.preventDefault();
+
+  if (key === "ArrowDown" || key === "ArrowUp") move(key === "ArrowDown");
+  else if (key === "Escape") onEscape(target);
+  else if (target.matches("input")) return;
+  else if (key === "/") focusField("#filter");
+  else if (key === "j") focusField("#find");
+  else if (key === "n") find("#next")?.click();
+  else if (key === "f") toggleFreeze();
   else return;
   event.preventDefault();
-};
-
-// ---- Updates
-
-let events;
-
-function connect() {
-  events = new EventSource(`${base}events`);
-  events.onmessage = ({ data }) => {
-    newest = JSON.parse(data);
-    heard = Date.now();
-    render();
-  };
 }
 
-connect();
-navigate();
-setInterval(() => {
-  if (!loading && !isFrozen && !document.hidden) loadJobs();
-}, 2000);
-setInterval(() => {
-  if (events.readyState === EventSource.CLOSED) connect(); // browsers give up when a starting node refuses them
-  showSource();
-}, 1000);
+function refreshJobs() {
+  if (!loading && !feed.isFrozen && !document.hidden) loadJobs();
+}
+
+history.scrollRestoration = "manual";
+history.replaceState("shown", "");
+window.onhashchange = onNavigation;
+document.onkeydown = onKey;
+document.onvisibilitychange = pollSnapshot;
+setInterval(pollSnapshot, 1000);
+setInterval(refreshJobs, 2000);
+
+render();
+pollSnapshot();
+loadJobs();

@@ -1,13 +1,25 @@
-// ---- Requests to the server
+// Requests to the server. None stays open, because all tabs of a browser share six connections to it.
 
 /** The page can be under any prefix, with or without a slash at its end. */
-const base = location.origin + location.pathname.replace(/\/?$/, "/");
+const BASE = location.origin + location.pathname.replace(/\/?$/, "/");
+/** This is longer than the server waits for a leader, so that its own explanation arrives. */
+const REQUEST_SECONDS = 15;
 
-/** Returns { ok, text }, and posts `body` if there is one. `guard.rs` explains the header. */
+/** Returns { ok, text }, or throws if no answer comes. Posts `body` if there is one. `guard.rs` explains the header. */
 async function request(path, { body, signal }) {
-  const headers = { "content-type": "application/json", "dchan-page": "1" };
-  const response = await fetch(base + path, { method: body ? "POST" : "GET", headers, body, signal, redirect: "manual" });
+  // The timeout also withdraws a request that the browser has not sent yet, so a click never takes effect much later.
+  const timeout = AbortSignal.timeout(REQUEST_SECONDS * 1000);
+  const response = await fetch(BASE + path, {
+    method: body ? "POST" : "GET",
+    headers: { "content-type": "application/json", "dchan-page": "1" },
+    body,
+    signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+    redirect: "manual",
+    // Otherwise the browser lets the requests of several tabs for one address wait for each other.
+    cache: "no-store",
+  });
   if (response.type === "opaqueredirect") return { ok: false, text: "your login may have expired: reload the page" };
+
   const type = response.headers.get("content-type") ?? "";
   const text = await response.text();
   if (type === "application/problem+json") return { ok: false, text: JSON.parse(text).detail };
@@ -16,47 +28,17 @@ async function request(path, { body, signal }) {
   return { ok: response.ok, text };
 }
 
-/** Asks about jobs. Returns the answer, or { error }. */
-async function ask(question, params, signal) {
+/** Returns the JSON at a path, or { error }. */
+async function ask(path, signal) {
   try {
-    const { ok, text } = await request(`browse/${question}?${query(params)}`, { signal });
+    const { ok, text } = await request(path, { signal });
     return ok ? JSON.parse(text) : { error: text };
   } catch (error) {
-    return { error: error.message };
+    return { error: whyUnanswered(error) };
   }
 }
 
-async function act(action) {
-  const output = find("output", dialog);
-  try {
-    const { ok, text } = await request("act", { body: JSON.stringify(action) });
-    setText(output, visible(ok ? text : `Error: ${text}`));
-  } catch (error) {
-    setText(output, `Outcome unknown: ${error.message}`);
-  }
-  loadJobs();
-}
-
-/** A button that does `action()`. With a `question`, it asks that first, and must be pressed again. */
-function actionButton(label, action, question) {
-  const button = create("button.action", label);
-  let asked = -Infinity;
-  let timer;
-  const disarm = () => {
-    clearTimeout(timer);
-    asked = -Infinity;
-    setText(button, label);
-  };
-  button.onclick = () => {
-    if (!question) return act(action());
-    const since = performance.now() - asked;
-    if (since < 400) return; // a double click, or a key that is held down
-    disarm();
-    if (since < 4000) return act(action());
-    asked = performance.now();
-    button.style.minWidth = `${button.offsetWidth}px`; // the other text moves nothing
-    setText(button, question);
-    timer = setTimeout(disarm, 4000);
-  };
-  return button;
+function whyUnanswered(error) {
+  if (error.name === "TimeoutError") return `the server has not answered within ${time(REQUEST_SECONDS)}`;
+  return error.name === "TypeError" ? "the server cannot be reached" : error.message;
 }

@@ -1,0 +1,170 @@
+// The view of one queue or channel.
+
+function channelView({ name }) {
+  const channel = channelNamed(name);
+  if (!channel) return missingView("queues", name);
+
+  const troubles = troublesOf(`channel/${name}`);
+  const workers = workersCard(channel.workers, nodeColumn(), ({ node }) => `node/${node}`, troubles);
+  const backlog = channel.past.length > 0 && card({ id: "backlog", title: "Waiting" }, barChart({ waiting: hourOf([channel.past]) }));
+  if (!isQueue(channel)) {
+    return { section: "channels", title: name, content: [problemsCard(troubles), channelFacts(channel), workers, backlog] };
+  }
+
+  return queueFrame(name, "overview", [
+    problemsCard(troubles),
+    activityCard([channel]),
+    queueFacts(channel),
+    workers,
+    reasonsCard(channel),
+    batchesCard(snapshot.batches.filter((batch) => batch.queue === name)),
+    backlog,
+    schedulesCard([channel]),
+    subscriptionsCard([channel]),
+    el("div.pair", prioritiesCard(channel), groupsCard(channel)),
+  ]);
+}
+
+/** What all views of a queue have around their content. The snapshot may not have the queue yet. */
+function queueFrame(name, tab, content) {
+  const queue = channelNamed(name);
+  return {
+    section: "queues",
+    title: name,
+    badges: queue?.queue && [!queue.replicated && badge("local"), queue.paused && badge("paused", "level1")],
+    tools: queue?.queue && pauseButton(queue),
+    content: [queue?.replicated && queueTabs(queue, tab), content],
+  };
+}
+
+function queueTabs(queue, current) {
+  const { group } = route();
+  const { counts, counted_up_to: most } = loadedJobs();
+  const tab = (name, href, count) =>
+    el("a", { href, "aria-current": name === current ? "page" : null }, capitalized(name), count && badge(count));
+
+  const states = STATES.map((state) => {
+    // The snapshot does not count the jobs of a group, and the server only up to a limit.
+    const count = counts?.[state] ?? (group ? null : jobCount(queue, state));
+    let text = count === null ? UNKNOWN : whole(count);
+    if (most && count >= most) text = `${whole(most)}+`;
+    return tab(state, listAddress({ channel: queue.name, state, group }), text);
+  });
+  return el("nav", { id: "tabs", "aria-label": "Jobs by state" }, tab("overview", address(`channel/${queue.name}`)), states);
+}
+
+function queueFacts(queue) {
+  const { limits, held_back, held_back_by, at_most, memory, disk } = queue.dispatch;
+  return card({ id: "facts" }, facts([
+    ["Pushed", `${short(queue.in)}/s`],
+    ["Done", `${short(queue.out)}/s`],
+    ["Oldest waiting", queue.oldest && time(queue.oldest)],
+    ["Workers", !queue.workers.length && "none"],
+    ["Limits", limits],
+    ["Held back", held_back && `${whole(held_back)} by ${held_back_by}`],
+    ["Bound", at_most && `${whole(unfinished(queue))} of ${counted(at_most, "job")}`],
+    ["Memory", memory && bytes(memory)],
+    ["Disk", disk && bytes(disk)],
+  ]));
+}
+
+function channelFacts(channel) {
+  return card({ id: "facts" }, facts([
+    ["Sent", `${short(channel.in)}/s`],
+    ["Received", `${short(channel.out)}/s`],
+    ["Waiting", whole(channel.waiting)],
+    ["Running", channel.running && whole(channel.running)],
+    ["Failed in the last hour", whole(channel.failed)],
+  ]));
+}
+
+/** The workers of a channel or of a node. Of its `troubles`, a row has those that also concern the row's own target. */
+function workersCard(rows, nameColumn, targetOf, troubles) {
+  // Plain receivers have no slots.
+  const hasWorkers = rows.some((worker) => worker.places);
+  const columns = [
+    slotsColumn("running", "from500"),
+    rows.some((worker) => worker.job) && textColumn("Oldest job", (worker) => worker.job, { css: "code wide from850" }),
+    numberColumn("Runtime", "age", { format: time, css: "from700" }),
+    numberColumn("Done/min", "done", { format: short, css: "from500" }),
+    numberColumn("Errors/min", "fails", { format: short, hint: "Failed attempts, including those that are retried" }),
+  ];
+  return tableCard({
+    id: "workers",
+    title: hasWorkers ? "Workers" : "Receivers",
+    rows,
+    first: 10,
+    keyOf: targetOf,
+    troubles: (worker) => troubles.filter((trouble) => trouble.on.includes(targetOf(worker))),
+    columns: [nameColumn, ...hasWorkers ? columns : [numberColumn("Received/min", "done", { format: short })]],
+  });
+}
+
+function slotsColumn(field, css) {
+  const value = (row) => row[field] / (row.places || 1);
+  const cell = (row) => row.places > 0 &&
+    el("div.stack", el("small", `${whole(row[field])} of ${whole(row.places)}`), meter({ running: value(row) }));
+  return { head: "Busy slots", field, css, value, cell };
+}
+
+function reasonsCard(queue) {
+  if (!queue.reasons.length) return null;
+
+  const href = listAddress({ channel: queue.name, state: "failed" });
+  const aside = queue.replicated && el("a", { href }, "List all");
+  const others = queue.failed - sum(queue.reasons.map((reason) => reason.count));
+  return card({ id: "reasons", title: "Failed jobs by reason", count: whole(queue.failed), aside },
+    queue.reasons.map((reason) => reasonGroup(queue, reason)),
+    others > 0 && el("footer", `With other reasons, or too old for this summary: ${counted(others, "job")}`));
+}
+
+function reasonGroup({ name: channel, replicated }, { reason, count, jobs }) {
+  // `newest` spares the jobs that fail after the user has looked.
+  const seen = { channel, reason, newest: jobs[0]?.id };
+  const header = el("header",
+    badge(counted(count, "job"), "failed"),
+    el("pre", reason),
+    buttons(actionButton("Retry all", { act: "retry", ...seen }), actionButton("Discard all", { act: "discard", ...seen })));
+
+  return el("div.reason", { key: reason }, header, jobs.length > 0 && table({
+    id: `reason ${channel} ${reason}`,
+    rows: jobs.map((job) => ({ ...job, channel, state: "failed" })),
+    total: count,
+    first: 3,
+    keyOf: (job) => job.id,
+    columns: [
+      // Only the jobs of replicated queues have views.
+      { head: "Latest jobs", css: "text code", cell: (job) => line(job.job || job.id, replicated && jobAddress(job)) },
+      numberColumn("Attempts", "attempts", { css: "from500" }),
+      numberColumn("Pushed", "ago", { format: ago, css: "from500" }),
+      buttonColumn(jobButtons),
+    ],
+  }));
+}
+
+function prioritiesCard(queue) {
+  return tableCard({
+    id: "priorities",
+    title: "Priorities",
+    rows: queue.dispatch.priorities,
+    keyOf: (row) => row.priority,
+    columns: [
+      textColumn("Priority", (row) => row.priority),
+      numberColumn("Waiting", "waiting"),
+      numberColumn("Oldest", "oldest", { format: time }),
+    ],
+  });
+}
+
+function groupsCard(queue) {
+  return tableCard({
+    id: "groups",
+    title: "Largest groups",
+    rows: dispatchRows([queue], "groups"),
+    keyOf: (row) => row.group,
+    columns: [
+      textColumn("Group", (row) => row.group, { cell: (row) => line(row.group, listAddress(row)) }),
+      numberColumn("Jobs", "jobs"),
+    ],
+  });
+}
