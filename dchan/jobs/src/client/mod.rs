@@ -16,14 +16,14 @@ mod orphans;
 mod session;
 mod topics;
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{
     Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage,
     internal::{Erased, FencedOutcome, QueueHost, environment},
 };
-use futures::{StreamExt, TryStreamExt, future::Either, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::Either, stream};
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::warn;
 
@@ -178,19 +178,16 @@ impl Client {
         let id = job.id;
         let size = (message.schema.len() + message.value.len()) as u64;
 
-        // This happens before the future is first polled, so that pushes keep the order of their calls.
-        let submitted = match self.check_push(queue, &job, &options, size) {
-            Ok(()) => {
-                let content = content::encode(headers, &message);
-                Ok(self.submit_push(queue, job, size, content, options, extras))
-            }
-            Err(error) => Err(error),
-        };
-
-        async move {
-            let outcome = submitted?.await?;
-            self.on_pushed(queue, id, size, outcome)
+        if let Err(error) = self.check_push(queue, &job, &options, size) {
+            return Either::Left(ready(Err(error)));
         }
+
+        // This happens before the future is first polled, so that pushes keep the order of their calls.
+        let content = content::encode(headers, &message);
+        let submitted = self.submit_push(queue, job, size, content, options, extras);
+
+        // An async block would hold the inner future twice, and a bulk push has thousands of these.
+        Either::Right(submitted.map(move |outcome| self.on_pushed(queue, id, size, outcome?)))
     }
 
     /// Submits the push of a small job at once, and that of a large job after the upload of its first parts.
@@ -493,12 +490,12 @@ impl Client {
         action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
         // The leader would refuse the whole bundle for one invalid command.
-        let submitted = match action.check() {
-            Ok(()) => Ok(self.session.submit(Command { queue: queue.clone(), action })),
-            Err(reason) => Err(ClientError::Refused(reason)),
-        };
+        if let Err(reason) = action.check() {
+            return Either::Left(ready(Err(ClientError::Refused(reason))));
+        }
 
-        async move { check_limits(submitted?.await?) }
+        let submitted = self.session.submit(Command { queue: queue.clone(), action });
+        Either::Right(submitted.map(|outcome| check_limits(outcome?)))
     }
 
     /// Sends the first parts of a large job. They have no effect until its push follows.

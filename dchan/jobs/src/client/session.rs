@@ -11,6 +11,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use dchan_core::internal::environment;
+use futures::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -154,14 +155,9 @@ impl Session {
         let (reply, replied) = oneshot::channel();
         self.enqueue(command, Caller { reply, since: Instant::now() });
 
-        async move {
-            match replied.await {
-                Ok(result) => result,
-                Err(_) => {
-                    Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()))
-                }
-            }
-        }
+        replied.unwrap_or_else(|_| {
+            Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()))
+        })
     }
 
     /// Adds a command to those that wait, and starts the sending task unless it runs.

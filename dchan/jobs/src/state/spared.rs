@@ -36,12 +36,12 @@ impl Spared {
             if kept.count(queue) >= QUIET_BELOW {
                 continue;
             }
-            for &ended in run {
-                let ((until, _), _) = ended;
-                if until > now {
-                    self.insert(ended);
-                    has_grown = true;
-                }
+
+            // The outcomes are in the order of their expiry.
+            let unexpired = &run[run.partition_point(|((until, _), _)| *until <= now)..];
+            if !unexpired.is_empty() {
+                self.0.entry(queue).or_default().insert_all(unexpired);
+                has_grown = true;
             }
         }
 

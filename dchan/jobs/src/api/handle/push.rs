@@ -2,13 +2,14 @@
 
 use std::{
     fmt,
-    future::IntoFuture,
+    future::{IntoFuture, ready},
     ops::RangeInclusive,
     pin::Pin,
     time::{Duration, SystemTime},
 };
 
 use dchan_core::{Headers, JobId, StoredMessage, internal::begin_pushing};
+use futures::{FutureExt, future::Either};
 use serde::Serialize;
 
 use crate::{
@@ -196,25 +197,19 @@ pub(super) fn begin<T: Serialize + 'static>(
     mut headers: Headers,
 ) -> impl Future<Output = Result<PushOutcome, PushError<T>>> {
     let id = metadata.id;
-    let begun = match StoredMessage::new(&job) {
-        Ok(message) => {
-            let name = queue.name();
-            let span = begin_pushing(name, id, &mut headers);
-            let pushing =
-                queue.client().push_with(name, metadata, options, extras, &headers, message);
-            Ok((span, pushing))
+    let message = match StoredMessage::new(&job) {
+        Ok(message) => message,
+        Err(error) => {
+            return Either::Left(ready(Err(PushError::Encode { job, reason: error.to_string() })));
         }
-        Err(error) => Err(error),
     };
 
-    // The future keeps the job only to give it back with an error.
-    async move {
-        let (span, pushing) = match begun {
-            Ok(begun) => begun,
-            Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
-        };
+    let name = queue.name();
+    let span = begin_pushing(name, id, &mut headers);
+    let pushing = queue.client().push_with(name, metadata, options, extras, &headers, message);
 
-        let pushed = pushing.await;
+    // The future keeps the job only to give it back with an error.
+    Either::Right(pushing.map(move |pushed| {
         span.end(pushed.as_ref().err().map(ClientError::kind));
 
         match pushed {
@@ -226,7 +221,7 @@ pub(super) fn begin<T: Serialize + 'static>(
             }),
             Err(error) => Err(error.for_push(job)),
         }
-    }
+    }))
 }
 
 impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
