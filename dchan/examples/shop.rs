@@ -6,6 +6,9 @@
 //!
 //! Here one process plays all parts, and keeps its jobs in a temporary directory. In a real shop, each service is a
 //! program of its own.
+//!
+//! If `SHOP_DATABASE` has the URL of a PostgreSQL with the table of `dchan outbox --schema`, the order is published through
+//! that outbox. Take a database that nothing else uses, because the example relays all of its rows.
 
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 
@@ -44,12 +47,11 @@ async fn place_order(node: &Node) -> Result<()> {
         node.jobs::<Order>(service).subscribe("order.*").await?;
     }
 
-    // A real shop would use the random id of the order in its database.
-    let id = JobId(4711);
     let order = Order { customer: "Ann".into(), item: "widget".into() };
-    let placed = node.topic::<Order>("order.placed").await?;
-    let published = placed.publish(order).id(id).remember(DAY).await?;
-    println!("the order is in {} queues", published.queues());
+    match std::env::var("SHOP_DATABASE") {
+        Ok(url) => publish_in_transaction(node, &url, &order).await?,
+        Err(_) => publish(node, order).await?,
+    }
 
     for service in SERVICES {
         let mut worker = node.worker::<Order>(service).await?;
@@ -58,6 +60,27 @@ async fn place_order(node: &Node) -> Result<()> {
         order.done();
     }
     Ok(())
+}
+
+async fn publish(node: &Node, order: Order) -> Result<()> {
+    // A real shop would use the random id of the order in its database.
+    let id = JobId(4711);
+    let placed = node.topic::<Order>("order.placed").await?;
+    let published = placed.publish(order).id(id).remember(DAY).await?;
+    println!("the order is in {} queues", published.queues());
+    Ok(())
+}
+
+async fn publish_in_transaction(node: &Node, url: &str, order: &Order) -> Result<()> {
+    tokio::spawn(node.outbox(url).run());
+    let (mut database, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+
+    // A real shop would store the order in the same transaction.
+    let transaction = database.transaction().await?;
+    let insert = "INSERT INTO dchan_outbox (topic, job) VALUES ('order.placed', $1::text::jsonb)";
+    transaction.execute(insert, &[&serde_json::to_string(order)?]).await?;
+    Ok(transaction.commit().await?)
 }
 
 /// Imports each row as a job, and prints a summary when all of them are over.

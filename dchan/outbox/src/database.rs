@@ -88,6 +88,7 @@ impl<'a> Database<'a> {
              SET LOCAL idle_in_transaction_session_timeout = {timeout};
              SET LOCAL tcp_user_timeout = {timeout};
              SET LOCAL statement_timeout = '30s';
+             SET LOCAL lock_timeout = '5s';
              SET LOCAL enable_seqscan = off;
              SET LOCAL enable_bitmapscan = off;
              SET LOCAL jit = off;
@@ -139,7 +140,9 @@ impl<'a> Database<'a> {
         Ok(heads)
     }
 
-    /// Reads the first rows of some destinations, and passes each to `take` as it arrives.
+    /// Reads and locks the first rows of some destinations, and passes each to `take` as it arrives.
+    ///
+    /// A row that another transaction is changing comes without its columns. Waiting for it would hold up all destinations.
     pub(crate) async fn read(
         &self,
         quotas: &[Quota<'_>],
@@ -149,12 +152,14 @@ impl<'a> Database<'a> {
         let query = format!(
             "SELECT {columns}
              FROM unnest($1, $2, $3) WITH ORDINALITY AS quota (name, rows, bytes, position), LATERAL (
-                 SELECT *, sum(coalesce(size, 0)) OVER earlier AS bytes_so_far, lead(true) OVER earlier AS has_next
+                 SELECT number AS wanted, sum(coalesce(size, 0)) OVER earlier AS bytes_so_far, lead(true) OVER earlier AS has_next
                  FROM {table} AS outbox
                  WHERE destination BETWEEN quota.name AND quota.name
                  WINDOW earlier AS (ORDER BY destination, number ROWS UNBOUNDED PRECEDING)
                  ORDER BY destination, number LIMIT quota.rows
-             ) AS first
+             ) AS first LEFT JOIN LATERAL (
+                 SELECT * FROM {table} AS outbox WHERE number = wanted LIMIT 1 FOR UPDATE SKIP LOCKED
+             ) AS locked ON destination = quota.name
              WHERE bytes_so_far <= quota.bytes",
             columns = row::COLUMNS,
             table = self.table,

@@ -18,7 +18,12 @@ pub(crate) enum Fault {
 impl From<tokio_postgres::Error> for Fault {
     fn from(error: tokio_postgres::Error) -> Self {
         let Some(refusal) = error.as_db_error() else {
-            return Self::Database(format!("cannot use the database: {}", with_causes(&error)));
+            let mut cause = with_causes(&error);
+            if cause.contains("invalid peer certificate") {
+                cause +=
+                    " (expected one with a subjectAltName, from an authority in `sslrootcert`)";
+            }
+            return Self::Database(format!("cannot use the database: {cause}"));
         };
 
         let advice = match *refusal.code() {

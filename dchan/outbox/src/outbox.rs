@@ -121,7 +121,8 @@ fn parse(url: &str, table: &str, poll: Duration) -> Result<(Url, Table), OutboxE
         return Err(OutboxError::Poll(poll));
     }
 
-    let url = Url::parse(url).map_err(OutboxError::Url)?;
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let url = Url::parse(url, variable).map_err(OutboxError::Url)?;
     Ok((url, parse_table(table)?))
 }
 

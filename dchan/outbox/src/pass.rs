@@ -3,7 +3,10 @@
 //! It runs in a transaction that has the lock. The destinations share it equally, so a backlog of one delays the others by
 //! no more than a pass.
 
-use std::{collections::VecDeque, mem::take};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem::take,
+};
 
 use dchan_core::internal::environment;
 use dchan_jobs::internal::{Destination, Fate, Item, OrderedPusher};
@@ -127,9 +130,16 @@ impl<'a, 'b> Pass<'a, 'b> {
     async fn read(&mut self, quotas: &[Quota<'_>]) -> Result<(), Fault> {
         let mut items = Vec::new();
         let mut exhausted = 0;
+        let mut first_busy = BTreeMap::new();
         let reading = self.database.read(quotas, |row| {
             let row = Row::new(row)?;
             exhausted += usize::from(!row.has_next);
+            if row.is_busy {
+                let first = first_busy.entry(row.position).or_insert(row.number);
+                *first = row.number.min(*first);
+                return Ok(());
+            }
+
             match row.to_item(self.pusher) {
                 Ok(item) => items.push((row.position, row.number, item)),
                 Err(error) => self.summary.errors.push((row.number, error)),
@@ -138,6 +148,18 @@ impl<'a, 'b> Pass<'a, 'b> {
         });
         reading.await?;
         self.summary.is_truncated |= exhausted < quotas.len();
+
+        // No row may overtake a busy one.
+        items.retain(|(position, number, _)| {
+            first_busy.get(position).is_none_or(|busy| number < busy)
+        });
+        for (position, quota) in (1..).zip(quotas) {
+            if let Some(number) = first_busy.get(&position) {
+                let reason =
+                    format!("another transaction has locked the row with the number {number}");
+                self.hold(quota.destination.into(), reason);
+            }
+        }
 
         // SQL promises no order here, and an ORDER BY would keep the database from sending rows while it reads others.
         items.sort_unstable_by_key(|(position, number, _)| (*position, *number));
@@ -162,7 +184,10 @@ impl<'a, 'b> Pass<'a, 'b> {
     fn settle(&mut self, fates: Vec<Fate>) {
         let mut untried = Vec::new();
         let mut refusing: Vec<Destination> = Vec::new();
-        for ((number, item), fate) in self.pending.drain(..fates.len()).zip(fates) {
+        for fate in fates {
+            let Some((number, item)) = self.pending.pop_front() else {
+                break;
+            };
             match fate {
                 Fate::Added | Fate::Known => {
                     self.summary.relayed += u64::from(fate == Fate::Added);
@@ -171,10 +196,7 @@ impl<'a, 'b> Pass<'a, 'b> {
                     self.confirmed.push(number);
                 }
                 Fate::Refused(reason) => {
-                    let destination = item.destination().to_string();
-                    if self.holds.on_refused(destination.clone(), reason.clone()) {
-                        self.summary.newly_held.push((destination, reason));
-                    }
+                    self.hold(item.destination().to_string(), reason);
                     refusing.push(item.destination().clone());
                 }
                 Fate::Invalid(error) => self.summary.errors.push((number, error)),
@@ -189,6 +211,13 @@ impl<'a, 'b> Pass<'a, 'b> {
         // No row may overtake one that was refused.
         if !refusing.is_empty() {
             self.pending.retain(|(_, item)| !refusing.contains(item.destination()));
+        }
+    }
+
+    fn hold(&mut self, destination: String, reason: String) {
+        let is_new = self.holds.on_refused(destination.clone(), reason.clone());
+        if is_new {
+            self.summary.newly_held.push((destination, reason));
         }
     }
 }

@@ -14,16 +14,18 @@ use dchan_report::internal::Json;
 const REMEMBER: Duration = Duration::from_secs(600);
 
 /// The expressions for the fields of [`Row`], in their order.
-pub(crate) const COLUMNS: &str = "quota.position, has_next IS NOT NULL, number::int8, uuid_send(id), queue::text, topic::text, \
-    job::text, date_part('epoch', run_at) - date_part('epoch', statement_timestamp()), priority::text, group_name::text, \
-    unique_key::text, attempts::int8, headers::text";
+pub(crate) const COLUMNS: &str = "quota.position, has_next IS NOT NULL, wanted::int8, number IS NULL, uuid_send(id), \
+    queue::text, topic::text, job::text, date_part('epoch', run_at) - date_part('epoch', statement_timestamp()), \
+    priority::text, group_name::text, unique_key::text, attempts::int8, headers::text";
 
 pub(crate) struct Row<'a> {
-    /// The position of its destination among those that are being read.
+    /// The position of its destination among those that are being read, from 1.
     pub(crate) position: i64,
     /// Its destination has a later row.
     pub(crate) has_next: bool,
     pub(crate) number: i64,
+    /// Another transaction has locked or just changed it, so the other fields are empty.
+    pub(crate) is_busy: bool,
     id: Option<&'a [u8]>,
     queue: Option<&'a str>,
     topic: Option<&'a str>,
@@ -43,16 +45,17 @@ impl<'a> Row<'a> {
             position: row.try_get(0)?,
             has_next: row.try_get(1)?,
             number: row.try_get(2)?,
-            id: row.try_get(3)?,
-            queue: row.try_get(4)?,
-            topic: row.try_get(5)?,
-            job: row.try_get(6)?,
-            delay: row.try_get(7)?,
-            priority: row.try_get(8)?,
-            group: row.try_get(9)?,
-            unique_key: row.try_get(10)?,
-            attempts: row.try_get(11)?,
-            headers: row.try_get(12)?,
+            is_busy: row.try_get(3)?,
+            id: row.try_get(4)?,
+            queue: row.try_get(5)?,
+            topic: row.try_get(6)?,
+            job: row.try_get(7)?,
+            delay: row.try_get(8)?,
+            priority: row.try_get(9)?,
+            group: row.try_get(10)?,
+            unique_key: row.try_get(11)?,
+            attempts: row.try_get(12)?,
+            headers: row.try_get(13)?,
         })
     }
 

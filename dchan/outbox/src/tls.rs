@@ -6,6 +6,7 @@ use std::{
 };
 
 use dchan_core::internal::secrets;
+use dchan_report::internal::BOM;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
@@ -15,6 +16,7 @@ use rustls::{
     crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 use x509_parser::certificate::X509Certificate;
@@ -49,8 +51,12 @@ struct Verifier {
 impl Tls {
     /// Reads the files. Each connection does that, so that certificates can be rotated.
     pub(crate) fn connector(&self) -> Result<MakeRustlsConnect, String> {
-        #[allow(deprecated, reason = "nodes use this provider too, and another one would slow down the build")]
+        #[allow(
+            deprecated,
+            reason = "nodes use this provider too, and another one would slow down the build"
+        )]
         let provider = Arc::new(crypto::ring::default_provider());
+        let key_provider = provider.key_provider;
         let verifier = Verifier {
             verification: self.verification,
             roots: self.read_roots()?,
@@ -66,9 +72,13 @@ impl Tls {
             (Some(certificate), Some(key)) => {
                 let chain = read_pem("sslcert", certificate)?;
                 let key: PrivateKeyDer<'_> = read_pem("sslkey", key)?.remove(0);
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .map_err(|error| format!("cannot use `sslcert` and `sslkey`: {error}"))?
+                let key = key_provider
+                    .load_private_key(key)
+                    .map_err(|error| format!("cannot use `sslkey`: {error}"))?;
+
+                // `with_client_auth_cert` would refuse version 1 of X.509, which is for the server to judge.
+                let identity = SingleCertAndKey::from(CertifiedKey::new(chain, key));
+                builder.with_client_cert_resolver(Arc::new(identity))
             }
             _ => builder.with_no_client_auth(),
         };
@@ -99,14 +109,13 @@ impl Tls {
 /// Reads the items of one kind from the file that a parameter names. There is at least one.
 fn read_pem<T: PemObject>(parameter: &str, file: &Path) -> Result<Vec<T>, String> {
     let subject = format!("`{parameter}` {:?}", secrets::shown(&file.to_string_lossy()));
-    let text =
-        std::fs::read_to_string(file).map_err(|error| format!("cannot read {subject}: {error}"))?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = std::fs::read(file).map_err(|error| format!("cannot read {subject}: {error}"))?;
+    let text = text.strip_prefix(BOM).unwrap_or(&text);
 
     // The parser's own error can quote a line of a key.
-    match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
+    match T::pem_slice_iter(text).collect::<Result<Vec<_>, _>>() {
         Ok(items) if !items.is_empty() => Ok(items),
-        _ => Err(format!("{subject} is not such a file in unencrypted PEM")),
+        _ => Err(format!("{subject} has the wrong content: expected PEM, without a passphrase")),
     }
 }
 

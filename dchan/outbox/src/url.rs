@@ -3,7 +3,7 @@
 //! The driver parses most of it. This module takes out the parameters that the driver would refuse: libpq's for TLS, and
 //! those that hosted databases add for other clients.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use percent_encoding::percent_decode_str;
 use tokio_postgres::{
@@ -20,8 +20,9 @@ const DEFAULT_PORT: u16 = 5432;
 /// How long the driver waits for each address of the database, unless the URL has `connect_timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// These parameters configure the pools and statement caches of other drivers, or name the hosting provider.
-const IRRELEVANT_PARAMETERS: [&str; 7] = [
+/// These parameters configure other drivers and their pools, or name the hosting provider.
+const IRRELEVANT_PARAMETERS: [&str; 8] = [
+    "client_encoding",
     "connection_limit",
     "pgbouncer",
     "pool_timeout",
@@ -38,13 +39,22 @@ pub(crate) struct Url {
 
 impl Url {
     /// An error repeats no value of the URL, as any may be a password in the wrong place.
-    pub(crate) fn parse(url: &str) -> Result<Self, String> {
-        let url = url.trim();
-        check_form(url)?;
-        let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    ///
+    /// `variable` looks up libpq's variables for the password and for TLS, which apply where the URL is silent.
+    pub(crate) fn parse(
+        url: &str,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
+        let (base, query) = split(url.trim())?;
 
-        let mut tls = Tls::default();
-        let mut ssl_mode = None;
+        let mut ssl_mode = variable("PGSSLMODE");
+        let mut tls = Tls {
+            roots: variable("PGSSLROOTCERT").map(PathBuf::from),
+            certificate: variable("PGSSLCERT").map(PathBuf::from),
+            key: variable("PGSSLKEY").map(PathBuf::from),
+            ..Tls::default()
+        };
+
         let mut for_driver = Vec::new();
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
             let (key, value) = parameter.split_once('=').ok_or("a parameter has no `=`")?;
@@ -52,10 +62,12 @@ impl Url {
             match (key, &*value) {
                 ("sslmode", mode) => ssl_mode = Some(mode.to_owned()),
                 ("ssl", "true") => ssl_mode = ssl_mode.or(Some("require".into())),
-                ("sslrootcert", "system") => tls.verification = Verification::ChainAndName,
                 ("sslrootcert", file) => tls.roots = Some(file.into()),
                 ("sslcert", file) => tls.certificate = Some(file.into()),
                 ("sslkey", file) => tls.key = Some(file.into()),
+                ("target_session_attrs", "primary") => {
+                    for_driver.push("target_session_attrs=read-write")
+                }
                 ("schema", "public") | ("gssencmode", "disable" | "prefer") => {}
                 ("schema", _) => {
                     return Err("`schema` belongs in the table's name, as SCHEMA.TABLE".into());
@@ -65,8 +77,17 @@ impl Url {
             }
         }
 
-        let rest = format!("{base}?{}", for_driver.join("&"));
-        let mut config: Config = rest.parse().map_err(|error| with_causes(&error))?;
+        let mut config: Config = match format!("postgres://{base}?{}", for_driver.join("&")).parse()
+        {
+            Ok(config) => config,
+            // The driver names an unknown parameter, which may be the rest of the password.
+            Err(_) if query.contains("password=") => {
+                return Err(
+                    "a parameter is unknown or invalid. In a password, write `&` as %26".into()
+                );
+            }
+            Err(error) => return Err(with_causes(&error)),
+        };
         if config.get_hosts().is_empty() {
             return Err("it has no host".into());
         }
@@ -75,6 +96,11 @@ impl Url {
         }
 
         config.ssl_mode(apply_ssl_mode(ssl_mode.as_deref(), &mut tls)?);
+        if config.get_password().is_none()
+            && let Some(password) = variable("PGPASSWORD")
+        {
+            config.password(password);
+        }
         if config.get_application_name().is_none() {
             config.application_name("dchan outbox");
         }
@@ -98,23 +124,35 @@ impl Url {
     }
 }
 
-/// Refuses a URL in which a part of the password could be taken for the host, and so would reach logs and name servers.
-fn check_form(url: &str) -> Result<(), &'static str> {
-    let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
-    let rest = rest.ok_or("expected postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
-
-    match rest.rsplit_once('@') {
-        Some((login, _)) if login.contains(['@', '/', '?']) => {
-            Err("in a user, a password or a parameter, write `@` as %40, `/` as %2F and `?` as %3F")
-        }
-        _ => Ok(()),
+/// Returns what follows the scheme, up to the `?` and after it.
+///
+/// It refuses a URL in which a password could be taken for the host or the database, and so would reach logs.
+fn split(url: &str) -> Result<(&str, &str), &'static str> {
+    // SQLAlchemy adds its driver to the scheme.
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    if !matches!(scheme.split('+').next(), Some("postgres" | "postgresql")) {
+        return Err("expected postgres://USER:PASSWORD@HOST:PORT/DATABASE");
     }
+
+    let (login, _) = rest.rsplit_once('@').unwrap_or_default();
+    if login.contains(['@', '/', '?']) {
+        return Err(
+            "in a user, a password or a parameter, write `@` as %40, `/` as %2F and `?` as %3F",
+        );
+    }
+
+    let (base, query) = rest.split_once('?').unwrap_or((rest, ""));
+    if base[login.len()..].contains('=') {
+        return Err("expected `?` before the first parameter");
+    }
+    Ok((base, query))
 }
 
 /// Sets what libpq would verify with this `sslmode`, and returns whether the driver must use TLS.
 fn apply_ssl_mode(mode: Option<&str>, tls: &mut Tls) -> Result<SslMode, &'static str> {
     // Anybody can get a certificate from the system's authorities, so these prove nothing without the name.
-    if tls.verification == Verification::ChainAndName {
+    if tls.roots.take_if(|roots| roots.as_os_str() == "system").is_some() {
+        tls.verification = Verification::ChainAndName;
         return match mode {
             None | Some("verify-full") => Ok(SslMode::Require),
             Some(_) => Err("`sslrootcert=system` needs `sslmode=verify-full`"),
@@ -156,12 +194,30 @@ mod tests {
             ("?sslmode=verify-full&ssl=true\r\n", SslMode::Require, Verification::ChainAndName),
             ("?sslrootcert=system", SslMode::Require, Verification::ChainAndName),
         ] {
-            let url = Url::parse(&format!("postgresql://ann:a%40b@db/shop{query}")).unwrap();
+            let url =
+                Url::parse(&format!("postgresql://ann:a%40b@db/shop{query}"), |_| None).unwrap();
             assert_eq!(url.config.get_ssl_mode(), mode, "{query}");
             assert_eq!(url.tls.verification, verification, "{query}");
             assert_eq!(url.config.get_password(), Some(&b"a@b"[..]));
             assert_eq!(url.database(), "db:5432/shop");
         }
+    }
+
+    #[test]
+    fn variables_apply_where_the_url_is_silent() {
+        let variable = |name: &str| match name {
+            "PGSSLMODE" => Some("verify-full".into()),
+            "PGPASSWORD" => Some("other".into()),
+            _ => None,
+        };
+
+        let silent = Url::parse("postgres://ann@db", variable).unwrap();
+        assert_eq!(silent.tls.verification, Verification::ChainAndName);
+        assert_eq!(silent.config.get_password(), Some(&b"other"[..]));
+
+        let explicit = Url::parse("postgres://ann:own@db?sslmode=require", variable).unwrap();
+        assert_eq!(explicit.tls.verification, Verification::None);
+        assert_eq!(explicit.config.get_password(), Some(&b"own"[..]));
     }
 
     #[test]
@@ -175,10 +231,12 @@ mod tests {
             "postgres://ann:secret/shop",
             "postgres://ann:secret@/shop",
             "postgres://ann@db?secret",
+            "postgres://ann@db/shop&password=secret",
+            "postgres://ann@db?password=a&secret=",
             "postgres://ann@db?sslmode=secret",
             "postgres://ann:secret@db?sslmode=verify-ca",
         ] {
-            let error = Url::parse(url).err().expect(url);
+            let error = Url::parse(url, |_| None).err().expect(url);
             assert!(!error.contains("secret"), "{error}");
         }
     }

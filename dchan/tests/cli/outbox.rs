@@ -24,17 +24,18 @@ async fn a_relay_that_is_killed_between_its_push_and_its_deletion_adds_no_job_tw
     let (cluster, _node) = one();
     let args = ["outbox", "--url", &server.url()];
 
-    // These locks hold up the deletion.
+    let hold_up_deletions = "
+        CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN OLD; END';
+        CREATE TRIGGER wait BEFORE DELETE ON dchan_outbox FOR EACH ROW EXECUTE FUNCTION wait();
+        SELECT pg_advisory_lock(1)";
+    database.batch_execute(hold_up_deletions).await.unwrap();
     insert(&database, "queue", "q", 1, 5).await;
-    database
-        .batch_execute("BEGIN; SELECT FROM dchan_outbox FOR UPDATE")
-        .await
-        .unwrap();
+
     let mut first = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
     until("the rows are pushed", || json(&cluster, "jobs --json")[0]["waiting"] == 5);
     first.kill();
     ok(&cluster, "jobs q --discard waiting", "");
-    database.batch_execute("ROLLBACK").await.unwrap();
+    database.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
 
     let mut second = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
     until_left(&database, 0).await;

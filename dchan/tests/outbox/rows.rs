@@ -191,3 +191,26 @@ async fn no_row_overtakes_one_that_only_its_own_id_keeps_waiting() {
     until_left(&database, 0).await;
     assert_eq!(ids(&node, "q").await, [1, 2, 3]);
 }
+
+#[tokio::test]
+async fn a_row_that_is_being_changed_holds_up_only_those_behind_it() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (_cluster, node) = start_node().await;
+    insert(&database, "queue", "q", 1, 4).await;
+    insert(&database, "queue", "other", 5, 5).await;
+
+    let operator = server.connect().await;
+    operator
+        .batch_execute("BEGIN; DELETE FROM dchan_outbox WHERE job = '2'")
+        .await
+        .unwrap();
+    tokio::spawn(node.outbox(server.url()).run());
+    until_left(&database, 3).await;
+    assert!(trouble(&node, "outbox-waits").await.why.contains("locked"));
+
+    operator.batch_execute("COMMIT").await.unwrap();
+    until_left(&database, 0).await;
+    assert_eq!(ids(&node, "q").await, [1, 3, 4]);
+}

@@ -5,6 +5,8 @@ use crate::overview::{OutboxRow, units::time};
 
 /// The age in seconds from which a row is late, even if no relay knows why.
 const LATE_SECONDS: f64 = 30.0;
+/// The number of queues and topics that a problem names.
+const MAX_NAMED: usize = 3;
 
 pub(super) fn find(outbox: &OutboxRow) -> impl Iterator<Item = Trouble> {
     let troubles = [fault(outbox), waiting(outbox), failed(outbox)];
@@ -31,11 +33,16 @@ fn fault(outbox: &OutboxRow) -> Option<Trouble> {
 fn waiting(outbox: &OutboxRow) -> Option<Trouble> {
     let name = &outbox.name;
     let trouble = if let Some((first, reason)) = outbox.held.first_key_value() {
-        let held: Vec<_> = outbox.held.keys().map(String::as_str).collect();
+        // Relays report only some of them, so their number is unknown.
+        let mut held: Vec<_> = outbox.held.keys().take(MAX_NAMED).map(String::as_str).collect();
+        if outbox.held.len() > MAX_NAMED {
+            held.push("others");
+        }
+
         let what = format!("Rows for {} wait in the outbox {name}", list(&held));
         Trouble::new(WARNING, "outbox-waits", what)
-            .why(format!("The {first} takes none: {}.", reason.trim_end_matches('.')))
-            .todo("Make room in the queue, or subscribe one to the topic. The rows then follow in their order.")
+            .why(format!("For the {first}, {}.", reason.trim_end_matches('.')))
+            .todo("Remove that cause. The rows then follow in their order.")
     } else if outbox.oldest >= LATE_SECONDS && outbox.faults.len() < outbox.relays.len() {
         let what = format!("The outbox {name} is {} behind", time(outbox.oldest));
         Trouble::new(WARNING, "outbox-waits", what)
