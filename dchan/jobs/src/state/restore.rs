@@ -389,17 +389,17 @@ impl Filler<'_, '_> {
 /// Returns what a member that is being restored counts as so far, if its batch counts it at all.
 ///
 /// In a new cluster, an unfinished member counts as removed. If the batch has gone on since the backup, the member is in
-/// one of the counts that have grown.
+/// one of the counts that have grown. The failed ones come last, so that the failures of another queue are never hidden.
 fn present_count(batch: &Batch, saved: &SavedBatch, had_failed: bool) -> Option<Progress> {
     let counts = batch.counts();
     if had_failed && counts.failed >= saved.failed {
         Some(Progress::Failed)
     } else if counts.removed > saved.removed {
         Some(Progress::Removed)
-    } else if counts.failed > saved.failed {
-        Some(Progress::Failed)
     } else if counts.done > saved.done {
         Some(Progress::Done)
+    } else if counts.failed > saved.failed {
+        Some(Progress::Failed)
     } else {
         None
     }

@@ -197,3 +197,22 @@ async fn a_repeat_does_not_wait_for_a_cancelled_member_that_still_runs() {
     import(&node).await;
     assert_eq!(counts(&node).await, [4, 0, 0, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_restore_of_one_queue_keeps_the_failures_of_another() {
+    let (cluster, rows) = start().await;
+    let node = cluster.node(CLIENT);
+    let mails = mails(&node).await;
+    let row = rows.push(0).batch(BATCH).await.unwrap().id();
+    let mail = mails.push(1).batch(BATCH).await.unwrap().id();
+    let file = NamedTempFile::new().unwrap().into_temp_path();
+    node.backup(&file).await.unwrap();
+
+    next(&mut worker(&node, 1).await).await.done();
+    next(&mut node.worker::<u32>("mails").await.unwrap()).await.refuse("no");
+    reaches(&rows, row, JobStatus::Done).await;
+    reaches(&mails, mail, JobStatus::Failed).await;
+
+    node.restore(&file).only(vec![rows.name().clone()]).await.unwrap();
+    assert_eq!(counts(&node).await, [2, 0, 1, 0]);
+}
