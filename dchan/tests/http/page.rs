@@ -44,6 +44,7 @@ async fn the_page_works_in_a_browser() {
         names_stay_text,
         a_copy_without_a_vote_is_not_in_step,
         jobs_that_cannot_be_counted_are_not_shown_as_none,
+        an_outage_is_on_every_view_and_ends_no_batch,
         what_is_unused_takes_no_room,
         advice_is_a_button_or_code,
         numbers_have_the_form_of_other_programs,
@@ -110,10 +111,26 @@ fn jobs_that_cannot_be_counted_are_not_shown_as_none(browser: &Browser, server: 
     assert_eq!(browser.value(&texts("#figures-card dd")), "– – – –");
 }
 
+fn an_outage_is_on_every_view_and_ends_no_batch(browser: &Browser, server: &Pretended) {
+    let troubles = json!([{ "kind": "queues-no-leader", "level": 2 }]);
+    server.change(|snapshot| {
+        snapshot.troubles = serde_json::from_value(troubles).unwrap();
+        snapshot.batches.clear();
+        snapshot.topics.clear();
+    });
+
+    for target in ["channel/mails", "queues", "schedules", "topics", "batches"] {
+        go(browser, target);
+        browser.shows("Outage: The replicated queues have no leader.");
+        browser.shows("as last seen");
+    }
+    browser.shows("64%");
+}
+
 fn numbers_are_live_and_move_no_row(browser: &Browser, server: &Pretended) {
     browser.until("document.title === '(5) Overview · shop'");
     lists_queues(browser, "pictures mails invoices thumbnails");
-    for text in ["38 failed", "40% of 250k", "gpu1/resize", "64%"] {
+    for text in ["38 failed", "250k, 40% full", "gpu1/resize", "64%"] {
         browser.shows(text);
     }
 
@@ -257,7 +274,9 @@ fn a_server_that_is_gone_makes_the_page_old(browser: &Browser, server: Pretended
     browser.shows("Stale data: no update since");
 
     browser.run(&format!("{BUTTON} button('Pause').click()"));
-    browser.shows("Outcome unknown: the server cannot be reached.");
+    browser.shows("Pause (queue “mails”). Outcome unknown: the server cannot be reached.");
+    go(browser, "queues");
+    browser.until("find('output').textContent === ''");
 }
 
 fn numbers_have_the_form_of_other_programs(browser: &Browser, _: &Pretended) {

@@ -55,7 +55,7 @@ async function act(action) {
   say(outcome);
   loadJobs();
 
-  // An error stays until it is dismissed.
+  // An error stays until it is dismissed, or the view is left.
   if (outcome.isError) return;
   setTimeout(() => {
     if (message === outcome) say(null);
@@ -63,11 +63,12 @@ async function act(action) {
 }
 
 async function outcomeOf(action) {
+  const subject = `${capitalized(action.act.replace("-", " "))} (queue “${action.channel}”)`;
   try {
     const { ok, text } = await request("act", { body: JSON.stringify(action) });
-    return ok ? { text } : { text: `Error: ${text}`, isError: true };
+    return ok ? { text } : { text: `${subject}. Error: ${text}`, isError: true };
   } catch (error) {
-    return { text: `Outcome unknown: ${whyUnanswered(error)}.`, isError: true };
+    return { text: `${subject}. Outcome unknown: ${whyUnanswered(error)}.`, isError: true };
   }
 }
 

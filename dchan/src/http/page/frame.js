@@ -32,15 +32,28 @@ function frame() {
   if (!snapshot) return el("main", empty(feed.error ? prose(`No data yet: ${feed.error}.`) : "Loading…"));
 
   const view = currentView();
-  const stale = feed.error && prose(`Stale data: no update since ${date(feed.heard)}. The cause: ${feed.error}.`);
   return [
     sidebar(view.section),
     el("main",
-      stale && el("p.stale.level2", { role: "alert" }, stale),
+      banner(),
       heading(view),
       el("div.content", { key: `${view.section} ${view.title}` }, view.content),
       messageBox()),
   ];
+}
+
+/** Says on every view that its numbers are old, or that the cluster has stopped. */
+function banner() {
+  if (feed.error) {
+    const text = `Stale data: no update since ${date(feed.heard)}. The cause: ${feed.error}.`;
+    return el("p.banner.stale.level2", { role: "alert" }, prose(text));
+  }
+  if (!snapshot.troubles.some(isOutage)) return null;
+
+  const text = lacksLeader()
+    ? "The replicated queues have no leader. Pushes fail, no job begins, and their numbers are old or unknown. "
+    : "The cluster has no quorum. New receivers, workers and nodes must wait. ";
+  return el("p.banner.level2", { role: "alert" }, el("strong", "Outage: "), text, el("a", { href: address("nodes") }, "See the nodes"));
 }
 
 function currentView() {
@@ -100,6 +113,7 @@ function feedStatus() {
   let status = badge("Live", "good");
   if (feed.isFrozen) status = badge("Frozen", "level1");
   else if (feed.error) status = badge("Stale", "level2");
+  else if (snapshot.troubles.some(isOutage)) status = badge("Outage", "level2");
 
   return el("div.feed",
     el("span", { role: "status", title: `From ${nodeName(snapshot.from)}` }, status),

@@ -114,9 +114,9 @@ function listColumns(state, jobs) {
 const dueCell = (job) => job.after_batch ? "after its batch" : el("span", { title: dueDate(job) }, `in ${time(job.due_in)}`);
 
 /** Without the name of a queue, this lists the queues that have the id. */
-function jobView({ name }) {
+function jobView({ name, id }) {
   const { jobs, content } = loadedJobs();
-  const notice = jobsNotice("There is no such job in a replicated queue, or it has been over for so long that its outcome is forgotten.");
+  const notice = jobsNotice(`There is no job ${id} in a replicated queue, or it has been over for so long that its outcome is forgotten.`);
   if (name) return { ...queueFrame(name, null, notice ? card({}, notice) : jobCards(jobs[0], content)), tools: null };
 
   const found = notice ?? table({

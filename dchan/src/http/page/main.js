@@ -24,6 +24,7 @@ function onNavigation({ oldURL }) {
   const left = new URL(oldURL).hash;
   scrollPositions.set(left, scrollY);
   armed = null;
+  if (message?.isError) message = null;
   loadJobs();
   render();
 

@@ -19,12 +19,13 @@ function copyOf({ name }) {
   return copy.state.replace("-", " ") + (copy.leads ? ", leads" : "");
 }
 
-/** All workers and all servers, each with the name of its channel or service. */
+/** All workers, servers and relays, each with the name of its channel, service or outbox. */
 const allWorkers = () => snapshot.channels.flatMap(({ name, workers }) => workers.map((worker) => ({ ...worker, name })));
 const allServers = () => snapshot.services.flatMap(({ name, servers }) => servers.map((server) => ({ ...server, name })));
+const allRelays = () => snapshot.outboxes.flatMap(({ name, relays }) => relays.map((node) => ({ node, name })));
 
 function nodesCard() {
-  const work = Map.groupBy([...allWorkers(), ...allServers()], (part) => part.node);
+  const work = Map.groupBy([...allWorkers(), ...allServers(), ...allRelays()], (part) => part.node);
   const workOf = (node) => [...new Set(work.get(node.name)?.map((part) => part.name))].join(", ");
   const hasOthers = snapshot.nodes.length > 1;
 
@@ -59,6 +60,7 @@ function nodeView({ name: addr }) {
     ["Round trip", node.trip && millis(node.trip)],
     ["Seen by", seenBy(node)],
     ["Version", node.version],
+    ["Relays", allRelays().filter((relay) => relay.node === addr).map((relay) => relay.name).join(", ")],
   ]);
   const links = tableCard({
     id: "links",

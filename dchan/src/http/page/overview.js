@@ -67,6 +67,7 @@ function queuesCard(queues, first) {
     ...channelRows(queues),
     id: "queues",
     title: "Queues",
+    aside: lastSeenBadge(),
     first,
     columns: [
       textColumn("Queue", (queue) => queue.name, { cell: nameCell }),
@@ -151,6 +152,6 @@ function boundCell(queue) {
   const level = worstLevel(troublesOf(`channel/${queue.name}`).filter((trouble) => trouble.kind === "queue-full"));
   const tone = level > 0 ? `level${level}` : "running";
   return el("div.stack",
-    el("small", `${percent(unfinished(queue), bound)} of ${short(bound)}`),
+    el("small", `${short(bound)}, ${percent(unfinished(queue), bound)} full`),
     meter({ [tone]: fullness(queue) }));
 }

@@ -2,6 +2,8 @@
 
 /** More problems than these would push all else off the screen. */
 const FIRST_PROBLEMS = 5;
+const FIRST_PROBLEMS_ON_PHONE = 2;
+const PHONE = matchMedia("(width < 600px)");
 
 /** The advice for these kinds names a command for what the page can do itself. */
 const PAGE_ADVICE = {
@@ -42,12 +44,35 @@ function problemsCard(troubles) {
   if (!troubles.length) return null;
 
   const choice = choiceOf("problems");
-  const shown = troubles.slice(0, FIRST_PROBLEMS + choice.extraRows);
+  const first = PHONE.matches ? FIRST_PROBLEMS_ON_PHONE : FIRST_PROBLEMS;
+  const shown = byUrgency(troubles).slice(0, first + choice.extraRows);
   return card({ id: "problems" },
     el("h2.unseen", "Problems"),
     el("ol", shown.map(problem)),
     restFooter(choice, shown.length, troubles.length, troubles.length));
 }
+
+/** Refines the server's order, which is by level, kind and name. An outage or a dead founder concerns all queues. */
+function byUrgency(troubles) {
+  const kinds = Map.groupBy(troubles, ({ level, kind }) => `${level} ${kind}`);
+  const byBacklog = [...kinds.values()].flatMap((ofKind) => ofKind.sort((a, b) => unservedBacklog(b) - unservedBacklog(a)));
+  return byBacklog.sort((a, b) => b.level - a.level || isOutage(b) - isOutage(a) || isFounderDown(b) - isFounderDown(a));
+}
+
+/** The magnitude of the backlog that lacks a worker. The exact number would move the rows while somebody aims at one. */
+function unservedBacklog({ kind, on }) {
+  if (kind !== "no-workers") return 0;
+
+  const waiting = channelNamed(on[0].replace("channel/", ""))?.waiting ?? 0;
+  return Math.ceil(Math.log2(1 + waiting));
+}
+
+function isFounderDown({ kind, on }) {
+  if (kind === "silent") return on.some((target) => nodeOfTarget(target)?.votes);
+  return kind === "founder-down" || kind === "copy-missing";
+}
+
+const nodeOfTarget = (target) => nodesByAddress.get(target.replace("node/", ""));
 
 function problem(trouble) {
   const { level, kind, on, what, why } = trouble;
@@ -58,8 +83,10 @@ function problem(trouble) {
   const format = on.join().includes("`") ? unbroken : prose;
 
   const href = address(on[0] ?? SECTION_OF_PROBLEM[kind] ?? "");
-  const isLink = href !== "#" && href !== location.hash.split("?")[0];
-  return el("li.problem", { key: `${kind} ${on}` },
+  // The problem says all that is known of a node that has left the cluster.
+  const isGone = on[0]?.startsWith("node/") && !nodeOfTarget(on[0]);
+  const isLink = !isGone && href !== "#" && href !== location.hash.split("?")[0];
+  return el("li.problem", { key: `${kind} ${on}`, class: isOutage(trouble) && "outage" },
     mark(level),
     el("div", el("h3", isLink ? el("a", { href }, title) : title), el("p.soft", format(why))),
     el("p.advice", format(todo)),

@@ -62,7 +62,7 @@ function queueFacts(queue) {
     ["Workers", !queue.workers.length && "none"],
     ["Limits", limits],
     ["Held back", held_back && `${whole(held_back)} by ${held_back_by}`],
-    ["Bound", at_most && `${whole(unfinished(queue))} of ${counted(at_most, "job")}`],
+    ["Unfinished", at_most && `${counted(unfinished(queue), "job")}, ${percent(unfinished(queue), at_most)} full`],
     ["Memory", memory && bytes(memory)],
     ["Disk", disk && bytes(disk)],
   ]));
@@ -113,7 +113,9 @@ function reasonsCard(queue) {
   const href = listAddress({ channel: queue.name, state: "failed" });
   const aside = queue.replicated && el("a", { href }, "List all");
   const others = queue.failed - sum(queue.reasons.map((reason) => reason.count));
-  return card({ id: "reasons", title: "Failed jobs by reason", count: whole(queue.failed), aside },
+  // Links scroll to this card, which takes the heading with the queue's name off the screen.
+  const title = el("span", "Failed jobs of ", el("bdi", queue.name), " by reason");
+  return card({ id: "reasons", title, count: whole(queue.failed), aside },
     queue.reasons.map((reason) => reasonGroup(queue, reason)),
     others > 0 && el("footer", `With other reasons, or too old for this summary: ${counted(others, "job")}`));
 }

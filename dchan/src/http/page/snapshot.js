@@ -7,6 +7,7 @@ const LATE_MILLIS = 5000;
 
 let snapshot;
 let nodesByAddress;
+let channelsByName;
 let troublesByTarget;
 
 /** `asked` is the time of the last request, and `heard` that of `snapshot`. `error` says why no newer one has come. */
@@ -31,14 +32,26 @@ function receive(answer) {
   feed.error = answer.error;
   if (!answer.error) {
     feed.heard = Date.now();
+    if (snapshot) keepLastSeen(answer);
     snapshot = answer;
     indexSnapshot();
   }
   render();
 }
 
+/** Without a leader, the server keeps the queues but not their batches and topics. The batches would seem to have ended. */
+function keepLastSeen(next) {
+  const isFromLeader = next.copies.length > 0 || next.batches.length > 0 || next.topics.length > 0;
+  if (isFromLeader || !next.channels.some((channel) => channel.replicated)) return;
+
+  next.batches = snapshot.batches;
+  next.batch_count = snapshot.batch_count;
+  next.topics = snapshot.topics;
+}
+
 function indexSnapshot() {
   nodesByAddress = new Map(snapshot.nodes.map((node) => [node.name, node]));
+  channelsByName = new Map(snapshot.channels.map((channel) => [channel.name, channel]));
 
   troublesByTarget = new Map();
   for (const trouble of [...snapshot.troubles, ...snapshot.hints]) {
@@ -57,10 +70,11 @@ function toggleFreeze() {
 /** A target is what a problem concerns, such as `channel/mails`. */
 const troublesOf = (target) => troublesByTarget.get(target) ?? [];
 const worstLevel = (troubles) => Math.max(0, ...troubles.map((trouble) => trouble.level));
+const isOutage = ({ kind }) => kind === "no-leader" || kind === "queues-no-leader";
 const lacksLeader = () => snapshot.troubles.some((trouble) => trouble.kind === "queues-no-leader");
 
 const nodeName = (addr) => nodesByAddress.get(addr)?.display_name || addr;
-const channelNamed = (name) => snapshot.channels.find((channel) => channel.name === name);
+const channelNamed = (name) => channelsByName.get(name);
 
 /** Until a leader has answered, any name without a plain receiver may be that of a queue. */
 const isQueue = (channel) => channel.queue || (channel.incomplete && channel.workers.every((worker) => worker.places));

@@ -18,6 +18,7 @@ function batchesCard(rows, first) {
   return tableCard({
     id: "batches",
     title: "Unfinished batches",
+    aside: lastSeenBadge(),
     rows,
     first,
     total: rows === snapshot.batches ? snapshot.batch_count : rows.length,
@@ -30,7 +31,7 @@ function batchesCard(rows, first) {
       numberColumn("Failed", "failed", { css: "from500" }),
       rows.some((batch) => batch.removed) && numberColumn("Removed", "removed", { css: "from850" }),
       numberColumn("Total", "total"),
-      { head: "State", hint: "A batch is closed once it has its follow-up", css: "from700", cell: batchBadge },
+      { head: "State", hint: "A batch is open until it has its follow-up", css: "from700", cell: batchBadge },
     ],
   });
 }
@@ -38,7 +39,7 @@ function batchesCard(rows, first) {
 function batchBadge({ restored, idle, abandoned, closed }) {
   if (restored) return badge("restored", "level1");
   if (idle !== null) return badge(`open, idle for ${time(idle)}`, abandoned && "level1");
-  return badge(closed ? "closed" : "open");
+  return badge(closed ? "follow-up waits" : "open");
 }
 
 function schedulesCard(queues) {
@@ -51,7 +52,7 @@ function schedulesCard(queues) {
   return tableCard({
     id: "schedules",
     title: "Schedules",
-    aside: mayLackSome && soft(`At most ${MAX_SCHEDULES} of each queue`),
+    aside: lastSeenBadge() || (mayLackSome && soft(`At most ${MAX_SCHEDULES} of each queue`)),
     rows,
     keyOf: (row) => `${row.channel} ${row.name}`,
     words: (row) => [row.name, row.channel],
@@ -68,7 +69,7 @@ function schedulesCard(queues) {
 
 function nextTickCell({ paused, next }) {
   if (paused) return badge("paused", "level1");
-  return next === null ? UNKNOWN : el("span", { title: date(feed.heard + next * 1000) }, `in ${time(next)}`);
+  return next === null || lacksLeader() ? UNKNOWN : el("span", { title: date(feed.heard + next * 1000) }, `in ${time(next)}`);
 }
 
 function scheduleButtons({ channel, name: schedule, paused }) {
@@ -80,7 +81,7 @@ function topicsCard() {
   return tableCard({
     id: "topics",
     title: "Topics",
-    aside: soft("Since the leader's election"),
+    aside: lastSeenBadge() || soft("Since the leader's election"),
     rows: snapshot.topics,
     keyOf: (topic) => topic.name,
     words: (topic) => [topic.name],
@@ -97,6 +98,7 @@ function subscriptionsCard(queues) {
   return tableCard({
     id: "subscriptions",
     title: "Subscriptions",
+    aside: lastSeenBadge(),
     rows: dispatchRows(queues, "subscriptions"),
     total: sum(queues.map((queue) => queue.dispatch.subscription_count)),
     keyOf: (row) => `${row.channel} ${row.pattern}`,

@@ -107,9 +107,15 @@ function openRow({ target, currentTarget: row }) {
 function restFooter(choice, shown, available, total) {
   if (shown >= total) return null;
 
-  const showMore = () => {
+  const showMore = ({ target }) => {
+    const list = target.closest("footer").previousElementSibling;
     choice.extraRows += MORE_ROWS;
     render();
+
+    // The button has moved away or is gone, so the keyboard goes on at the first new row.
+    const row = list.querySelectorAll("li, tbody tr")[shown];
+    row?.setAttribute("tabindex", -1);
+    (row?.querySelector("a") ?? row)?.focus();
   };
   return el("footer",
     `Showing ${whole(shown)} of ${whole(total)}`,

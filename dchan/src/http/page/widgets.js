@@ -27,6 +27,8 @@ function mark(level) {
 
 const soft = (text) => el("span.soft", text);
 const badge = (text, tone) => el("span.badge", { class: tone }, text);
+/** Marks what only the leader of the replicated queues reports, while they have none. */
+const lastSeenBadge = () => lacksLeader() && badge("as last seen", "level2");
 const empty = (...content) => el("p.empty", content);
 const buttons = (...all) => el("div.buttons", all);
 
@@ -79,6 +81,7 @@ function searchForm(field, addressOf) {
   const onsubmit = (event) => {
     event.preventDefault();
     location.hash = addressOf(event.target.elements[0].value);
+    event.target.reset();
   };
   // A new field is made for another value, because a browser keeps what was typed.
   return el("form", { key: field.value, onsubmit }, searchField(field));

@@ -4,7 +4,7 @@
 //! are per second, but `done` of a worker is per minute. `places` is a worker's number of slots, and 0 marks a plain
 //! receiver. Only a replicated queue has a `dispatch`, with its limits and schedules.
 
-use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, quoted};
+use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, jobs_command, quoted};
 use crate::overview::{
     ChannelRow, WorkerRow,
     parts::ChannelParts,
@@ -74,7 +74,10 @@ fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
         "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
         counts.failed
     );
-    let todo = "Run more workers, retry or discard its failed jobs, or raise the bound with `dchan jobs NAME --at-most N`.";
+    let todo = format!(
+        "Run more workers, retry or discard its failed jobs, or raise the bound with `{}`.",
+        jobs_command(&row.name, &["--at-most", "N"])
+    );
     Some(
         Trouble::new(level, "queue-full", what)
             .on("channel", &row.name)

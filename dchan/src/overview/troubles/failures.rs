@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dchan_core::JobId;
 use dchan_report::internal::{FailureReport, are_reasons_alike, group_reasons};
 
-use super::{CRITICAL, Trouble, WARNING, count, quoted};
+use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted};
 use crate::overview::{ChannelRow, WorkerRow, parts::ChannelParts, units::short};
 
 /// A worker is examined after this many consecutive failures. A failure rate would not do, because senders have a
@@ -190,7 +190,7 @@ fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
     }
 
     let todo = if row.queue {
-        format!("Inspect the jobs with `dchan jobs {}`.", row.name)
+        format!("Inspect the jobs with `{}`.", jobs_command(&row.name, &[]))
     } else {
         "Check the jobs, and fix the reported error.".into()
     };
@@ -290,7 +290,7 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
             row.reasons.iter().map(|group| (group.reason.clone(), group.count)).collect();
         trouble
             .why(by_reason(&groups, row.failed as usize))
-            .todo(format!("Inspect and retry them with `dchan jobs {}`.", row.name))
+            .todo(format!("Inspect and retry them with `{}`.", jobs_command(&row.name, &[])))
     } else {
         trouble
             .why("Their senders stopped retrying them within the last hour.")

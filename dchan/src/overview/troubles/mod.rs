@@ -165,6 +165,32 @@ fn shortened(line: &str) -> String {
     }
 }
 
+/// Returns the command `dchan jobs` for a queue, in a form that is safe to paste into a shell.
+fn jobs_command(queue: &str, options: &[&str]) -> String {
+    let name = shell_quoted(queue);
+
+    let mut words = vec!["dchan", "jobs"];
+    if queue.starts_with('-') {
+        // The name would be taken for an option.
+        words.extend(options);
+        words.extend(["--", name.as_str()]);
+    } else {
+        words.push(&name);
+        words.extend(options);
+    }
+    words.join(" ")
+}
+
+/// Returns the text as one word of a POSIX shell, with quotes only if it needs them.
+fn shell_quoted(text: &str) -> String {
+    let is_plain = text.chars().all(|char| char.is_alphanumeric() || "-_./:".contains(char));
+    if is_plain && !text.is_empty() {
+        return text.into();
+    }
+
+    format!("'{}'", text.replace('\'', r#"'"'"'"#))
+}
+
 /// `a`, `a and b`, `a, b and c`, or `a, b, c and 7 more`.
 fn list(names: &[&str]) -> String {
     match names {

@@ -5,6 +5,9 @@
 //! not respond or cannot keep it, and *stalled* if its node runs but it has long been neither up to date nor catching
 //! up.
 
+use std::collections::BTreeSet;
+
+use dchan_core::Founder;
 use dchan_report::internal::{LeaderReport, Report, ShortageReport};
 
 use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
@@ -46,7 +49,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         return troubles;
     };
     let Some(leader) = &replicated.leader else {
-        troubles.extend(no_leader(snapshot, replicated));
+        troubles.extend(no_leader(snapshot, replicated, parts.founders));
         return troubles;
     };
 
@@ -165,17 +168,25 @@ fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
     }
 }
 
-fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
+fn no_leader(
+    snapshot: &Snapshot,
+    replicated: &Replicated,
+    founders: &[Founder],
+) -> Option<Trouble> {
     if !replicated.lacks_leader() {
         return None;
     }
 
+    // `replicated.members` lacks a founder that was removed from the view while there was still a quorum.
+    let mut members: BTreeSet<&str> = replicated.members.iter().map(String::as_str).collect();
+    members.extend(founders.iter().map(|founder| founder.addr.as_str()));
+
     let mut down: Vec<&str> = Vec::new();
-    for member in &replicated.members {
+    for member in members {
         let answers = snapshot
             .nodes
             .iter()
-            .any(|node| node.name == *member && node.silent < SILENT_SECONDS);
+            .any(|node| node.name == member && node.silent < SILENT_SECONDS);
         if !answers {
             down.push(member);
         }

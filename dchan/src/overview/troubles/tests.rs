@@ -299,3 +299,17 @@ fn topics_without_a_subscriber_are_one_problem_for_ten_minutes() {
     assert_eq!(what, "5 events of order.paid and unlisted topics had no subscriber");
     assert!(why.ends_with(" 7 s ago."), "{why}");
 }
+
+#[test]
+fn a_name_is_one_argument_of_a_suggested_command() {
+    for (name, arguments) in [
+        ("mails.eu-1", "mails.eu-1 --at-most N"),
+        ("two words", "'two words' --at-most N"),
+        ("a;b", "'a;b' --at-most N"),
+        ("$(date)", "'$(date)' --at-most N"),
+        ("it's", r#"'it'"'"'s' --at-most N"#),
+        ("--delete", "--at-most N -- --delete"),
+    ] {
+        assert_eq!(jobs_command(name, &["--at-most", "N"]), format!("dchan jobs {arguments}"));
+    }
+}

@@ -9,6 +9,7 @@ use super::{
     grid::Column,
     look::Capabilities,
     row::{Cell, Row, Target},
+    tables::number_or_dash,
     text::escaped,
 };
 
@@ -27,12 +28,21 @@ pub(super) fn outbox_row(outbox: &OutboxRow, terminal: Capabilities) -> Row {
         Cell::text(format!("{working} of {relays}")),
         Cell::number(outbox.relayed as f64, short),
         Cell::number(outbox.duplicates as f64, short),
-        Cell::number(outbox.oldest, time),
-        Cell::number(outbox.failed as f64, short),
+        number_or_dash(if_read(outbox.oldest, working), time, terminal),
+        number_or_dash(if_read(outbox.failed as f64, working), short, terminal),
     ];
     Row::new(
         escaped(&outbox.name, terminal),
         cells,
         Target::Other(format!("outbox/{}", outbox.name)),
     )
+}
+
+/// Returns `None` in place of 0 if no relay works, because a table that cannot be read must not look empty.
+fn if_read(number: f64, working_relays: usize) -> Option<f64> {
+    if working_relays == 0 && number == 0.0 {
+        None
+    } else {
+        Some(number)
+    }
 }

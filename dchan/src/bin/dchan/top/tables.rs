@@ -88,7 +88,7 @@ impl Table {
 
     pub(super) fn title(self, snapshot: &Snapshot) -> &'static str {
         match self {
-            Self::Channels if snapshot.channels.iter().any(|row| row.queue) => "queues",
+            Self::Channels if snapshot.channels.iter().any(may_be_queue) => "queues",
             Self::Channels => "channels",
             Self::Services => "services",
             Self::Nodes => "nodes",
@@ -316,6 +316,11 @@ pub(super) fn number_or_dash(
     terminal: Capabilities,
 ) -> Cell {
     number.map_or_else(|| Cell::text(terminal.spell("–")), |number| Cell::number(number, format))
+}
+
+/// Until a leader has answered, any name without a plain receiver may be that of a queue.
+fn may_be_queue(channel: &ChannelRow) -> bool {
+    channel.queue || (channel.incomplete && channel.workers.iter().all(|worker| worker.places > 0))
 }
 
 /// A number of jobs, or a dash for a 0 that may be wrong because no leader of the replicated queues has answered. Such
