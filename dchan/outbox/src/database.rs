@@ -151,7 +151,7 @@ impl<'a> Database<'a> {
         // With `=` instead of BETWEEN, the planner could walk the primary key, through the rows of all other destinations.
         let query = format!(
             "SELECT {columns}
-             FROM unnest($1, $2, $3) WITH ORDINALITY AS quota (name, rows, bytes, position), LATERAL (
+             FROM unnest($1, $2, $3) WITH ORDINALITY AS quota (name, rows, bytes, position) CROSS JOIN LATERAL (
                  SELECT number AS wanted, sum(coalesce(size, 0)) OVER earlier AS bytes_so_far, lead(true) OVER earlier AS has_next
                  FROM {table} AS outbox
                  WHERE destination BETWEEN quota.name AND quota.name

@@ -44,6 +44,8 @@ pub(crate) struct Relay<'a> {
     log: LogLimit,
     next_count: Instant,
     pause_after_fault: Duration,
+    /// The last push has failed. A pass that leaves its rows to another relay does not show that this is over.
+    cannot_push: bool,
 }
 
 impl<'a> Relay<'a> {
@@ -63,6 +65,7 @@ impl<'a> Relay<'a> {
             log: LogLimit::default(),
             next_count: Instant::now(),
             pause_after_fault: FIRST_PAUSE,
+            cannot_push: false,
         }
     }
 
@@ -136,6 +139,9 @@ impl<'a> Relay<'a> {
         } else {
             Summary { heads: heads.len(), ..Summary::default() }
         };
+        if has_lock || heads.is_empty() {
+            self.cannot_push = summary.fault.is_some();
+        }
 
         if Instant::now() >= self.next_count {
             let (failed, failure) = database.count_errors().await?;
@@ -193,7 +199,7 @@ impl<'a> Relay<'a> {
 
         let mut metrics = self.metrics.lock();
         metrics.held = self.holds.report();
-        if metrics.fault.take().is_some() {
+        if !self.cannot_push && metrics.fault.take().is_some() {
             info!(target: TARGET, outbox = self.name, "the relay goes on");
         }
     }

@@ -7,7 +7,7 @@ use dchan_jobs::{
     Priority,
     internal::{Destination, Item, ItemOptions, OrderedPusher},
 };
-use dchan_report::internal::Json;
+use serde::{Serialize, Serializer};
 
 /// How long a queue knows the id of a row after its job is over. Each id takes memory on all founders: at 1,000 rows a
 /// second, a day would be more than 10 GB.
@@ -86,9 +86,8 @@ impl<'a> Row<'a> {
 
     fn message(&self) -> Result<StoredMessage, String> {
         let text = self.job.ok_or("`job` is null")?;
-        let json =
-            Json::read(text.as_bytes()).map_err(|why| format!("`job` cannot be read: {why}"))?;
-        StoredMessage::with_names(&json).map_err(|why| format!("`job` cannot be encoded: {why}"))
+        StoredMessage::with_names(&Json(text.into()))
+            .map_err(|why| format!("`job` cannot be read: {why}"))
     }
 
     fn delay(&self) -> Result<Duration, &'static str> {
@@ -129,6 +128,15 @@ impl<'a> Row<'a> {
             return Err("there are too many `headers`");
         }
         Ok(headers.into_iter().collect())
+    }
+}
+
+/// JSON that is encoded while it is parsed. As a tree of values, it could take seventy times its size.
+struct Json(String);
+
+impl Serialize for Json {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        serde_transcode::transcode(&mut serde_json::Deserializer::from_str(&self.0), to)
     }
 }
 

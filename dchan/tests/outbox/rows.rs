@@ -13,6 +13,8 @@ use super::{
 #[derive(Deserialize)]
 struct Mail {
     to: String,
+    cc: Option<String>,
+    parts: Vec<(u8, f64, Priority)>,
 }
 
 #[tokio::test]
@@ -59,7 +61,8 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
     database.batch_execute(&Outbox::schema(&table).unwrap()).await.unwrap();
     let statement = format!(
         "INSERT INTO \"{}\" (queue, job, run_at, priority, group_name, unique_key, attempts, headers)
-         SELECT $1, jsonb_build_object('to', $1::text), now() + '1 hour', 'high', $1, $1, 1, jsonb_build_object($1, $1)
+         SELECT $1, jsonb_build_object('to', $1::text, 'cc', null, 'parts', '[[7, 1, \"Low\"]]'::jsonb),
+                now() + '1 hour', 'high', $1, $1, 1, jsonb_build_object($1, $1)
          FROM generate_series(1, 2)",
         TEXT.replace('"', "\"\"")
     );
@@ -80,6 +83,8 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
     let mut worker = node.worker::<Mail>(TEXT).await.unwrap();
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
     assert_eq!(job.to, TEXT);
+    assert_eq!(job.cc, None);
+    assert_eq!(job.parts, [(7, 1.0, Priority::Low)]);
     assert_eq!(job.headers().get(TEXT), Some(TEXT));
 
     job.fail("its only attempt");
