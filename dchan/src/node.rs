@@ -219,8 +219,8 @@ impl Node {
     /// ```
     #[cfg(feature = "postgres")]
     #[doc(alias = "transaction")]
-    pub fn outbox(&self, url: impl AsRef<str>) -> crate::Outbox {
-        crate::Outbox::new(&self.core, self.replicated.clone(), url.as_ref())
+    pub fn outbox(&self, url: impl AsRef<str>) -> dchan_outbox::Outbox {
+        dchan_outbox::Outbox::new(&self.core, self.replicated.clone(), url.as_ref())
     }
 
     /// Returns a task that runs on one node of the cluster at a time. Each node that can do it calls
