@@ -5,17 +5,17 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use apalis::prelude::{
     BackendExt, BoxDynError, Data, TaskBuilder, TaskSink, WorkerBuilder, WorkerBuilderExt,
 };
-use apalis_postgres::{Config, PostgresStorage};
+use apalis_postgres::{Config, PostgresStorage, queries::push_tasks};
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use sqlx::{PgPool, postgres::PgPoolOptions};
+use sqlx::PgPool;
 
 use crate::{
     job::{Mail, SMALL},
     postgres::Postgres,
-    server,
     system::{self, Policy},
     tally::Tally,
+    workload::WRITERS,
 };
 
 /// More would not help: each push sends a `NOTIFY`, and such transactions commit one at a time.
@@ -28,26 +28,29 @@ const BATCHES_AT_ONCE: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Database {
-    server: Postgres,
+    pub(crate) server: Postgres,
     pushing: PgPool,
     working: PgPool,
+    has_transactions: bool,
 }
 
 impl Database {
     pub(crate) async fn start() -> anyhow::Result<Self> {
-        let server = Postgres::start().await?;
-        let pushing = connect(&server.url(), PUSHING_CONNECTIONS).await?;
-        PostgresStorage::setup(&pushing).await?;
-        let working = connect(&server.url(), WORKING_CONNECTIONS).await?;
-        Ok(Self { server, pushing, working })
+        Self::with_connections(PUSHING_CONNECTIONS).await
     }
-}
 
-async fn connect(url: &str, connections: u32) -> sqlx::Result<PgPool> {
-    let options = PgPoolOptions::new().min_connections(connections).max_connections(connections);
-    // The test would add a round trip to each push.
-    let options = options.test_before_acquire(false);
-    server::connect(|| options.clone().connect(url)).await
+    /// Starts one that pushes each job in a transaction of the application.
+    pub(crate) async fn with_transactions() -> anyhow::Result<Self> {
+        Ok(Self { has_transactions: true, ..Self::with_connections(WRITERS as u32).await? })
+    }
+
+    async fn with_connections(pushing: u32) -> anyhow::Result<Self> {
+        let server = Postgres::start().await?;
+        let pushing = server.connect(pushing).await?;
+        PostgresStorage::setup(&pushing).await?;
+        let working = server.connect(WORKING_CONNECTIONS).await?;
+        Ok(Self { server, pushing, working, has_transactions: false })
+    }
 }
 
 #[async_trait]
@@ -55,7 +58,13 @@ impl system::System for Database {
     async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
         let pushing = self.pushing.clone();
         let working = self.working.clone();
-        Ok(Arc::new(Queue { worker_name: name.into(), policy, pushing, working }))
+        Ok(Arc::new(Queue {
+            worker_name: name.into(),
+            policy,
+            pushing,
+            working,
+            has_transactions: self.has_transactions,
+        }))
     }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
@@ -67,6 +76,7 @@ impl system::System for Database {
 struct Queue {
     worker_name: String,
     policy: Policy,
+    has_transactions: bool,
     pushing: PgPool,
     working: PgPool,
 }
@@ -92,7 +102,16 @@ impl Queue {
 #[async_trait]
 impl system::Queue for Queue {
     async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
-        Ok(self.storage().push(Mail::new(number, size)).await?)
+        let mail = Mail::new(number, size);
+        if !self.has_transactions {
+            return Ok(self.storage().push(mail).await?);
+        }
+
+        let task = TaskBuilder::new(serde_json::to_vec(&mail)?).build();
+        let queue = Config::default().queue.to_string();
+        let mut transaction = self.pushing.begin().await?;
+        push_tasks(&mut *transaction, &queue, vec![task]).await?;
+        Ok(transaction.commit().await?)
     }
 
     async fn push_all(&self, jobs: u64) -> anyhow::Result<()> {

@@ -10,8 +10,11 @@ use tokio::process::Child;
 use crate::server;
 
 /// What `dchan node` sets for itself, and the manual recommends for other founders.
-const MALLOC_SETTINGS: [(&str, &str); 2] =
-    [("MALLOC_MMAP_THRESHOLD_", "131072"), ("MALLOC_TOP_PAD_", "16777216")];
+const MALLOC_SETTINGS: [(&str, &str); 3] = [
+    ("MALLOC_ARENA_MAX", "1"),
+    ("MALLOC_MMAP_THRESHOLD_", "131072"),
+    ("MALLOC_TOP_PAD_", "16777216"),
+];
 
 pub(crate) struct Cluster {
     addresses: [String; 3],

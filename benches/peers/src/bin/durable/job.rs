@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 /// The bytes of an ordinary job.
 pub(crate) const SMALL: usize = 100;
 pub(crate) const LARGE: usize = 16 << 10;
+/// The bytes of the largest row of an outbox.
+const LARGEST: usize = 100_000;
 
 /// Random letters, because PostgreSQL would compress a pattern, and hardly write anything.
 static FILLER: LazyLock<String> = LazyLock::new(|| {
     let mut random = fastrand::Rng::with_seed(0);
-    (0..LARGE).map(|_| random.alphanumeric()).collect()
+    (0..LARGEST).map(|_| random.alphanumeric()).collect()
 });
 
 /// A job as a program would have one.

@@ -16,6 +16,7 @@ mod http;
 mod job;
 mod measure;
 mod nats;
+mod outbox;
 mod postgres;
 mod rabbitmq;
 mod redis;
@@ -24,6 +25,7 @@ mod report;
 mod server;
 mod system;
 mod tally;
+mod transactions;
 mod workload;
 
 use std::time::Duration;
@@ -32,8 +34,14 @@ use clap::{Parser, Subcommand};
 use tokio::time::{Instant, sleep};
 
 use self::{
-    backlog::Backlog, batches::Batches, cluster::Found, measure::Running, report::Report,
-    system::Name, workload::Workload,
+    backlog::Backlog,
+    batches::Batches,
+    cluster::Found,
+    measure::Running,
+    report::Report,
+    system::Name,
+    transactions::{OutboxBacklog, Transactions},
+    workload::Workload,
 };
 
 /// How long a system may clean up before the next one is measured.
@@ -67,6 +75,10 @@ enum Command {
     Backlog(Backlog),
     /// Measures the time, the memory and the follow-ups of batches on three founders
     Batches(Batches),
+    /// Measures jobs that are added in transactions, through the outbox and with apalis
+    Transactions(Transactions),
+    /// Measures the relay of an outbox with many waiting rows, beside `push_all`
+    OutboxBacklog(OutboxBacklog),
     #[command(hide = true)]
     Found(Found),
 }
@@ -78,6 +90,8 @@ async fn main() -> anyhow::Result<()> {
         Some(Command::Found(found)) => return found.run().await,
         Some(Command::Backlog(backlog)) => backlog.measure(args.reps).await?,
         Some(Command::Batches(batches)) => batches.measure(args.reps).await?,
+        Some(Command::Transactions(transactions)) => transactions.measure(args.reps).await?,
+        Some(Command::OutboxBacklog(backlog)) => backlog.measure(args.reps).await?,
         None => compare(&args).await?,
     };
     match args.json {

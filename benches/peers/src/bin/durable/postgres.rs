@@ -7,6 +7,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::{Pid, Uid, User},
 };
+use sqlx::{PgPool, postgres::PgPoolOptions};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
@@ -41,6 +42,16 @@ impl Postgres {
 
     pub(crate) fn url(&self) -> String {
         format!("postgres://bench@127.0.0.1:{}/postgres?sslmode=disable", self.port)
+    }
+
+    /// Opens a pool of so many connections, once the server listens.
+    pub(crate) async fn connect(&self, connections: u32) -> sqlx::Result<PgPool> {
+        let options =
+            PgPoolOptions::new().min_connections(connections).max_connections(connections);
+        // The test would add a round trip to each push.
+        let options = options.test_before_acquire(false);
+        let url = self.url();
+        server::connect(|| options.clone().connect(&url)).await
     }
 
     /// Asks for an immediate shutdown. A kill would leave its shared memory behind.

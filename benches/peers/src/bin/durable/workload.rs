@@ -16,6 +16,9 @@ use crate::{
     tally::Tally,
 };
 
+/// The tasks that add jobs in transactions, each with a connection of its own.
+pub(crate) const WRITERS: usize = 16;
+
 /// The pause before a job whose latency is measured, so that it finds the system idle.
 const IDLE: Duration = Duration::from_millis(20);
 
@@ -207,7 +210,7 @@ async fn through(queue: &Arc<dyn Queue>, jobs: u64) -> anyhow::Result<Run> {
 }
 
 /// Runs a worker in a task of its own, and checks that it has had each job once.
-async fn work(queue: &Arc<dyn Queue>, slots: u16, tally: &Tally) -> anyhow::Result<()> {
+pub(crate) async fn work(queue: &Arc<dyn Queue>, slots: u16, tally: &Tally) -> anyhow::Result<()> {
     let queue = queue.clone();
     let for_worker = tally.clone();
     tokio::spawn(async move { queue.work(slots, for_worker).await }).await??;
@@ -230,7 +233,7 @@ async fn fill(
 }
 
 /// Pushes from so many tasks, each of which waits for its last push.
-async fn push_at_once(
+pub(crate) async fn push_at_once(
     queue: &Arc<dyn Queue>,
     jobs: u64,
     tasks: usize,
