@@ -500,7 +500,10 @@ impl Builder {
                 // next attempt takes their log.
                 #[cfg(feature = "raft")]
                 Err(dchan_core::StartError::Membership(error))
-                    if identity.is_some() && dchan_raft::internal::is_log_erased(&error) => {}
+                    if identity.is_some() && dchan_raft::internal::is_log_erased(&error) =>
+                {
+                    wait_until_unlocked(self.data_dir.as_deref()).await;
+                }
                 started => break (started?, identity),
             }
         };
@@ -594,6 +597,22 @@ impl Builder {
 
 /// A membership, and the identity that it gives the node. A custom membership gives none.
 type NodeMembership = (Option<(NodeId, Incarnation)>, Arc<dyn Membership>);
+
+/// Waits a while for the last tasks of a failed start to let go of the data directory. The next start reports any error.
+#[cfg(feature = "raft")]
+async fn wait_until_unlocked(dir: Option<&std::path::Path>) {
+    use dchan_raft::{DataDir, DataDirError};
+
+    const CHECKS: usize = 250;
+    const CHECK_PERIOD: std::time::Duration = std::time::Duration::from_millis(20);
+
+    for _ in 0..CHECKS {
+        if !matches!(dir.map(DataDir::open), Some(Err(DataDirError::InUse { .. }))) {
+            return;
+        }
+        tokio::time::sleep(CHECK_PERIOD).await;
+    }
+}
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,10 @@
 //!
 //! `times.lease` is the interval between two renewals of a lease, and `times.removal_after` is how long a lease lasts.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use dchan_core::{Change, NodeEntry, RequestError};
 use futures::future::join_all;
@@ -50,6 +53,8 @@ enum Action {
     Register,
     /// The view has another process with this node's id, in the same or a later incarnation: give up.
     GiveUp,
+    /// Like `GiveUp`, but that process has this one's address, and so has ended. This node was started from older files.
+    Restart,
     /// The leader's view is older than that of this node: ask again.
     Retry,
 }
@@ -68,7 +73,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Registers this node, renews its lease when it is due, and joins or registers again if the leader's response calls
-/// for it. Returns only after [`Action::GiveUp`], which ends openraft on this node.
+/// for it. Returns only after [`Action::GiveUp`] or [`Action::Restart`], which end openraft on this node.
 async fn keep_registered(shared: &Shared) {
     let new_backoff = || shared.backoff(shared.config.times.backoff_max);
     let mut backoff = new_backoff();
@@ -108,6 +113,11 @@ async fn keep_registered(shared: &Shared) {
                 is_done
             }
             Ok(Action::GiveUp) => return give_up(shared, has_registered).await,
+            Ok(Action::Restart) => {
+                // Each start raises the incarnation, so one of the next starts is accepted.
+                shared.state.has_raft_failed.store(true, Relaxed);
+                return give_up(shared, false).await;
+            }
             Ok(Action::Retry) | Err(_) => false,
         };
         if has_succeeded {
@@ -234,7 +244,8 @@ fn decide(
         && registered.boot != instance.boot
         && registered.incarnation >= instance.incarnation
     {
-        return Action::GiveUp;
+        let has_this_addr = addr.is_some() && status.replication_addr.as_deref() == addr;
+        return if has_this_addr { Action::Restart } else { Action::GiveUp };
     }
 
     let runs_raft = addr.is_some();
@@ -332,10 +343,10 @@ fn raise_incarnation(shared: &Shared) -> bool {
 
 /// Stops openraft on this node permanently, because another process has its identity and two voters must not share one
 /// vote.
-async fn give_up(shared: &Shared, has_registered: bool) {
-    // If this process was registered, the other one has displaced it, and so runs beside it. Otherwise the other
-    // process was there first, and may have ended long ago.
-    let causes = if has_registered {
+async fn give_up(shared: &Shared, is_displaced: bool) {
+    // A process that has displaced this one runs beside it. Otherwise the other process was there first, and may have
+    // ended long ago.
+    let causes = if is_displaced {
         ":"
     } else {
         ". If that process has ended, this node was started from older files: repeat its start until it is accepted. \
@@ -422,7 +433,8 @@ mod tests {
         assert_eq!(action(None, Some("a:1")), Action::Register);
         assert_eq!(action(Some((1, 4)), Some("a:1")), Action::Register, "an older incarnation");
         assert_eq!(action(Some((2, 4)), Some("a:1")), Action::Register, "an older process");
-        assert_eq!(action(Some((2, 5)), Some("a:1")), Action::GiveUp, "a copied directory");
+        assert_eq!(action(Some((2, 5)), Some("b:1")), Action::GiveUp, "a copied directory");
+        assert_eq!(action(Some((2, 5)), Some("a:1")), Action::Restart, "older files");
         let replication_addr = Some("a:1".into());
         let old = LeaseStatus { version: Version(6), registered: None, replication_addr };
         assert_eq!(decide(&old, ME, Some("a:1"), 7), Action::Retry);

@@ -113,8 +113,8 @@ pub(crate) struct State {
     pub(crate) initial_cluster_accepted: Notify,
     /// Why openraft has ended before the membership was stopped.
     pub(crate) raft_fault: SetOnce<String>,
-    /// Set if openraft has ended by an error of its own or of the disk, or because its log has diverged. A restart is
-    /// the remedy for these faults, but not for the one that `superseded` describes.
+    /// Set if openraft has ended by an error of its own or of the disk, or because some node has older files. A restart
+    /// is the remedy for these faults, but not for a second process with this node's identity.
     pub(crate) has_raft_failed: AtomicBool,
     /// The addresses of the founders at which another cluster runs, if they are a majority.
     pub(crate) other_cluster_at: Mutex<Option<Vec<Addr>>>,

@@ -113,14 +113,31 @@ impl Founders {
             self.kill(&majority);
             self.start(&majority);
         }
-        if keeps_running {
-            self.set_cut_off(survivor, false);
-            self.restart_if_told(survivor).await;
-        } else {
-            self.start(&[survivor]);
+        let returning = async {
+            if keeps_running {
+                self.set_cut_off(survivor, false);
+                self.restart_if_told(survivor).await;
+            } else {
+                self.start(&[survivor]);
+            }
+            self.expect_report(survivor, majority[0], &lost).await
+        };
+
+        // If the survivor's log of the membership wins, it is the others that need a restart.
+        tokio::select! {
+            biased;
+            verdict = returning => verdict?,
+            () = self.supervise(majority[0]) => {}
+            () = self.supervise(majority[1]) => {}
         }
-        self.expect_report(survivor, majority[0], &lost).await?;
         Ok(confirmed)
+    }
+
+    /// Does what an init system does when `dchan node` exits. It never returns.
+    async fn supervise(&self, at: usize) {
+        loop {
+            self.restart_if_told(at).await;
+        }
     }
 
     /// Copies the volumes of two founders, either while all are stopped, or at different times while they run.
@@ -269,13 +286,22 @@ impl Founders {
         &self,
         at: usize,
         what: &str,
-        condition: impl Fn(&Snapshot) -> bool + Send + Sync + 'static,
+        condition: impl Fn(&Snapshot) -> bool + Clone + Send + Sync + 'static,
     ) -> Verdict {
-        self.on(at, what, |node| async move {
-            let mut overview = node.overview();
-            while !condition(&overview.next().await) {}
-        })
-        .await
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let condition = condition.clone();
+            let watching = self.on(at, what, |node| async move {
+                let mut overview = node.overview();
+                while !condition(&overview.next().await) {}
+            });
+
+            // An early error means that the founder was restarted.
+            let verdict = watching.await;
+            if verdict.is_ok() || Instant::now() >= deadline {
+                return verdict;
+            }
+        }
     }
 
     /// Runs a task on a founder, as soon as that has started.
