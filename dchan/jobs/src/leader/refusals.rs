@@ -9,7 +9,7 @@ use dchan_core::Namespace;
 use super::admission::Reasons;
 use crate::{
     entry::Outcome,
-    protocol::{Cause, Command, Refusal},
+    protocol::{Action, Cause, Command, Refusal},
     state::{End, Phase, QueueNumber, State},
 };
 
@@ -28,6 +28,8 @@ pub(super) struct BundleOutline {
     runs: Vec<(Namespace, usize)>,
     /// At least one of the jobs comes in parts.
     has_parts: bool,
+    /// The bundle consists of [runs that stop at a refusal](crate::entry::Step::BeginRun).
+    is_ordered: bool,
     /// The bundle is no repeat, so its outcomes are those of this entry.
     is_new: bool,
 }
@@ -38,6 +40,7 @@ impl BundleOutline {
         Self {
             runs: runs.map(|run| (run[0].queue.clone(), run.len())).collect(),
             has_parts: commands.iter().any(Command::has_parts),
+            is_ordered: matches!(commands, [Command { action: Action::BeginRun, .. }, ..]),
             is_new,
         }
     }
@@ -56,7 +59,15 @@ pub(super) fn explain(
     outcomes: &mut [Outcome],
 ) -> Vec<Refusal> {
     let mut refusals: BTreeMap<_, Refusal> = BTreeMap::new();
-    for (position, (outcome, queue)) in outcomes.iter_mut().zip(bundle.queues()).enumerate() {
+    for (position, queue) in bundle.queues().enumerate() {
+        let [outcome, later @ ..] = &mut outcomes[position..] else {
+            break;
+        };
+
+        // If its run has gone on, a push has met its job before that was cancelled. A repeat would be out of order.
+        let has_run_on = bundle.is_ordered
+            && !matches!(later, [] | [Outcome::OutOfTurn | Outcome::Deferred | Outcome::OK, ..]);
+
         // The command of a publish names its topic, and its outcome the queue that has refused it.
         let mut subscriber = None;
         let cause = match outcome {
@@ -75,7 +86,7 @@ pub(super) fn explain(
                 Cause::Founders
             }
             Outcome::Known { .. } | Outcome::HasJobs
-                if meets_cancelled(state, queue, outcome, bundle.is_new) =>
+                if !has_run_on && meets_cancelled(state, queue, outcome, bundle.is_new) =>
             {
                 Cause::CancelledJob
             }
@@ -177,10 +188,7 @@ mod tests {
     use dchan_core::JobId;
 
     use super::*;
-    use crate::{
-        entry::{NewJob, PushOptions, Upload},
-        protocol::Action,
-    };
+    use crate::entry::{NewJob, PushOptions, Upload};
 
     fn push(queue: &str, upload: Option<Upload>) -> Command {
         let action = Action::Push {
