@@ -3,14 +3,19 @@
 use std::{
     collections::VecDeque,
     fmt,
-    future::IntoFuture,
+    future::{IntoFuture, poll_fn},
     ops::RangeInclusive,
     pin::Pin,
+    task::Poll,
     time::{Duration, SystemTime},
 };
 
 use dchan_core::{Headers, JobId, Namespace};
-use futures::{StreamExt, future::join_all, stream::FuturesOrdered};
+use futures::{
+    StreamExt,
+    future::{MaybeDone, maybe_done},
+    stream::FuturesOrdered,
+};
 use serde::Serialize;
 use tracing::warn;
 
@@ -144,7 +149,6 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
             self.queue.client().warn(self.queue.name(), warnings::REMEMBERS_RANDOM_ID);
         }
 
-        let mut jobs = std::mem::take(&mut self.jobs);
         let mut position = 0;
         let mut known = 0;
         let mut added = Vec::new();
@@ -154,23 +158,34 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
             // After an error, no push begins. Those in flight are still awaited, so that each job is accounted for.
             while errors.is_empty()
                 && in_flight.len() * CHUNK_LEN < MAX_IN_FLIGHT
-                && !jobs.is_empty()
+                && !self.jobs.is_empty()
             {
-                let chunk = jobs.drain(..CHUNK_LEN.min(jobs.len())).map(|job| {
+                let mut chunk = Vec::with_capacity(CHUNK_LEN);
+                while chunk.len() < CHUNK_LEN
+                    && let Some(job) = self.jobs.pop_front()
+                {
                     let metadata = self.metadata_at(position);
                     position += 1;
 
                     let options = self.options.clone();
                     let extras = self.extras.clone();
-                    push::begin(&self.queue, job, metadata, options, extras, Headers::default())
-                });
-                in_flight.push_back(join_all(chunk));
+                    let pushing = push::begin(
+                        &self.queue,
+                        job,
+                        metadata,
+                        options,
+                        extras,
+                        Headers::default(),
+                    );
+                    chunk.push(maybe_done(pushing));
+                }
+                in_flight.push_back(join(chunk));
             }
 
-            let Some(results) = in_flight.next().await else {
+            let Some(mut chunk) = in_flight.next().await else {
                 break;
             };
-            for result in results {
+            for result in chunk.iter_mut().filter_map(|push| Pin::new(push).take_output()) {
                 match result {
                     Ok(outcome) => {
                         known += usize::from(matches!(outcome, PushOutcome::Known { .. }));
@@ -187,7 +202,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         if errors.is_empty() {
             Ok(added)
         } else {
-            Err(PushAllError { added, errors, unsent: jobs.into() })
+            Err(PushAllError { added, errors, unsent: self.jobs.into() })
         }
     }
 
@@ -198,6 +213,22 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         };
         NewJob { delay: millis(self.delay), remember: millis(self.remember), ..NewJob::new(id) }
     }
+}
+
+/// Waits until all are done. `join_all` would have applications compile its code for long lists, for each type of job.
+fn join<F: Future + Unpin>(mut all: Vec<MaybeDone<F>>) -> impl Future<Output = Vec<MaybeDone<F>>> {
+    poll_fn(move |context| {
+        let mut are_done = true;
+        for future in &mut all {
+            are_done &= Pin::new(future).poll(context).is_ready();
+        }
+
+        if are_done {
+            Poll::Ready(std::mem::take(&mut all))
+        } else {
+            Poll::Pending
+        }
+    })
 }
 
 fn warn_of_known(queue: &Namespace, known: usize, pushed: usize) {
