@@ -51,7 +51,13 @@ fn repeats(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
         );
         let [before, after] = [first, next].map(|one| one.attempt.map(|attempt| attempt.number));
         if first.outcome == Some(Outcome::HandedBack) && !is_retried {
-            let is_exact = is_undisturbed(run, first.ended_at()..next.began.at);
+            // An attempt in between that may have been forgotten may also have counted.
+            let has_failed_between = handouts.iter().any(|other| {
+                let is_between = first.began < other.began && other.began < next.began;
+                is_between && other.outcome != Some(Outcome::HandedBack)
+            });
+            let is_exact =
+                !has_failed_between && is_undisturbed(run, first.ended_at()..next.began.at);
             require!(before == after || !is_exact, "{id:?} was handed back, and that has counted");
         }
         if let Some(Outcome::Failed(delay)) = first.outcome.filter(|_| !is_retried) {
