@@ -12,9 +12,10 @@ const SPARE_SEEDS: Range<u64> = 60..300;
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
 /// These seeds always run with the scenario of replicated queues. Their plans include a recovery, which is rare.
 const REPLICATED_SEEDS: Range<u64> = 174..190;
-/// So do these, in which disks fill up or are rolled back, and pushes find no leader. Without them, most spare seeds
-/// would have to run.
+/// So do these, in which disks fill up or are rolled back. Without them, most spare seeds would have to run.
 const DISK_SEEDS: Range<u64> = 7..23;
+/// So does this one, in which pushes find no leader.
+const LEADERLESS_SEEDS: Range<u64> = 860_014..860_015;
 /// These seeds always run with the scenario of restored volumes.
 const RESTORE_SEEDS: Range<u64> = 0..16;
 
@@ -24,6 +25,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(REPLICATED_SEEDS, replicate));
     coverage.add(&run(DISK_SEEDS, replicate));
+    coverage.add(&run(LEADERLESS_SEEDS, replicate));
     coverage.add(&run(RESTORE_SEEDS, restore));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
