@@ -89,9 +89,13 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
 async fn report_missing_copies(engine: &Engine, running: &Running) -> Infallible {
     loop {
         engine.timers.sleep(engine.timing.heartbeat).await;
-        let copies = engine.status.borrow().copies.clone();
-        publish(engine, running, copies);
+        publish_again(engine, running);
     }
+}
+
+fn publish_again(engine: &Engine, running: &Running) {
+    let copies = engine.status.borrow().copies.clone();
+    publish(engine, running, copies);
 }
 
 /// Publishes the copies. Those that were in step, and have stopped answering or run out of space since, are missing.
@@ -350,6 +354,9 @@ impl Duties<'_> {
                 return Finding { member: Some(member), state };
             }
         }
+
+        // An invitation makes the founder give up its copy, so that must not be shown as in step any longer.
+        publish_again(self.engine, self.running);
 
         let configured = members_on(&members, founder.id).next();
         let answer = self.survey_or_invite(founder.id).await;

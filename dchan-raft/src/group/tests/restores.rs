@@ -296,6 +296,30 @@ async fn the_copy_of_another_founder_is_replaced() {
     cluster.add(10..12, 10).await;
 }
 
+/// An operator who sees all copies in step may stop the leader, and the new copy has no vote yet.
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_the_leader_has_set_aside_is_not_in_step() {
+    // The copy falls silent at different moments between two rounds of the leader.
+    for delay in 0..5 {
+        let mut cluster = Cluster::running(3).await;
+        let (leader, _) = cluster.leader().await;
+        let victim = others(leader)[0];
+        sleep(Duration::from_millis(100) * delay).await;
+
+        cluster.kill(victim).await;
+        cluster.machines[&victim].set_files(cluster.machines[&leader].files());
+        cluster.machines[&victim].state().latency = Duration::from_millis(40);
+        cluster.start(victim).await;
+
+        let is_set_aside = || cluster.machines[&victim].has("/replicated/foreign-1");
+        WAIT.until("it is set aside", is_set_aside).await;
+
+        let copies = cluster.status(leader).copies;
+        let copy = copies.iter().find(|copy| copy.node == NodeId(victim)).unwrap();
+        assert_ne!(copy.state, ReplicaState::InStep, "delay {delay}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_founder_that_runs_without_a_member_is_stalled() {
     let mut cluster = Cluster::running(3).await;
