@@ -13,7 +13,7 @@ use std::{
 
 use dchan_core::{MembershipError, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::{
     leadership::has_quorum,
@@ -143,7 +143,7 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
         return false;
     }
 
-    let Ok(own) = shared.store.summary() else {
+    let Ok(own) = shared.store.summary().inspect_err(warn_of_no_comparison) else {
         return false;
     };
     let asking = shared.peers.summary_of(leader, &addr, shared.config.times.request);
@@ -157,15 +157,19 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
         return false;
     }
 
-    let has_other_view = match (theirs.view, shared.store.view_checksum()) {
-        (Some(their_view), Ok(own_view)) => their_view.contradicts(&own_view),
-        _ => false,
-    };
+    let has_other_view = theirs.view.is_some_and(|their_view| {
+        let own_view = shared.store.view_checksum().inspect_err(warn_of_no_comparison);
+        own_view.is_ok_and(|own_view| their_view.contradicts(&own_view))
+    });
     let has_diverged = has_other_view || !theirs.log.covers(&own);
     if has_diverged {
         let _was_set = shared.state.diverged.set(());
     }
     has_diverged
+}
+
+fn warn_of_no_comparison(error: &io::Error) {
+    warn!(target: targets::MEMBERSHIP, %error, "cannot compare this node's log of the membership with the leader's");
 }
 
 /// Stops openraft, erases the log, and reports a fault. The node needs a restart, because its view cannot go back.
