@@ -1,7 +1,5 @@
 //! What the view tells about the nodes that store queues.
 
-use std::sync::Arc;
-
 use dchan_core::{Node, NodeEntry, NodeId, View};
 use dchan_raft::internal::MEMBER_TAG;
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -21,17 +19,27 @@ pub(crate) fn has_members(node: &Node) -> bool {
 
 /// Waits until the view shows a node with a copy of replicated queues. Returns `false` if the membership ends before.
 pub async fn wait_for_members(node: &Node) -> bool {
-    // Each view is searched only where it differs from the one before.
+    let mut views = node.view();
     let mut searched = OrdMap::new();
-    let has_member = |view: &Arc<View>| {
-        let is_found = searched.diff(&view.nodes).any(|item| match item {
-            DiffItem::Add(_, entry) | DiffItem::Update { new: (_, entry), .. } => is_member(entry),
-            DiffItem::Remove(..) => false,
-        });
-        searched = view.nodes.clone();
-        is_found
-    };
-    node.view().wait_for(has_member).await.is_ok()
+    loop {
+        // Each view is searched only where it differs from the one before.
+        let nodes = views.borrow_and_update().nodes.clone();
+        if searched.diff(&nodes).any(adds_member) {
+            return true;
+        }
+        searched = nodes;
+
+        if views.changed().await.is_err() {
+            return false;
+        }
+    }
+}
+
+fn adds_member(change: DiffItem<'_, '_, NodeId, NodeEntry>) -> bool {
+    match change {
+        DiffItem::Add(_, entry) | DiffItem::Update { new: (_, entry), .. } => is_member(entry),
+        DiffItem::Remove(..) => false,
+    }
 }
 
 fn is_member(entry: &NodeEntry) -> bool {
