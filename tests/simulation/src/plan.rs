@@ -111,6 +111,7 @@ switches! {
 pub(crate) const MAX_MESSAGE_BYTES: usize = 150_000;
 /// The same in plans in which replicated jobs are so large that they are stored in parts.
 pub(crate) const MAX_PARTED_BYTES: usize = 700_000;
+const SMALLEST_SEGMENT: u64 = 16 << 10;
 /// From this size of the log files on, the reserve of a founder's disk covers the largest entry, as the default does.
 pub(crate) const FULL_SIZE_SEGMENT: u64 = 512 << 10;
 /// The first and the longest delay before a failed job is retried.
@@ -382,7 +383,7 @@ impl Plan {
             fault_gap: pick(&[1500, 4000, 12_000]),
             latency: pick(&[1, 5, 30]),
             max_message: MAX_MESSAGE_BYTES,
-            segment: pick(&[16 << 10, 64 << 10, FULL_SIZE_SEGMENT]),
+            segment: pick(&[SMALLEST_SEGMENT, 64 << 10, FULL_SIZE_SEGMENT]),
             lane: Duration::from_secs(if clock == Clock::Real { 300 } else { 8 }),
             clock_errors: Vec::new(),
             founders,
@@ -603,6 +604,11 @@ impl Plan {
     /// A recovery could undo the jobs of rows that are deleted already.
     pub(crate) fn has_outbox(&self) -> bool {
         self.has_topics && !self.faults.contains(&FaultKind::Disaster)
+    }
+
+    /// Returns how few commands fill a bundle, in the runs with the lowest limits. Only full bundles are sent ahead.
+    pub(crate) fn bundle_len(&self) -> Option<usize> {
+        (self.segment == SMALLEST_SEGMENT).then_some(2)
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {

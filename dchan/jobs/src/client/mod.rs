@@ -109,6 +109,11 @@ impl Client {
         }
     }
 
+    /// Lets so few commands fill a bundle. The simulation then has several bundles in flight with few jobs.
+    pub fn shorten_bundles(&self, commands: usize) {
+        self.session.shorten_bundles(commands);
+    }
+
     // ---- commands ----
 
     /// Makes a name a replicated queue unless it is one, and changes the settings that are set.

@@ -74,6 +74,8 @@ struct Waiting {
     format: Format,
     /// Whether the leader that has answered last takes bundles that are sent ahead.
     takes_ahead: bool,
+    /// The number of commands that fill a bundle.
+    bundle_len: usize,
 }
 
 /// The commands for one request. There is at least one.
@@ -106,7 +108,7 @@ impl Waiting {
         let mut newest = None;
         let mut weight = 0;
 
-        while commands.len() < MAX_BUNDLE_COMMANDS
+        while commands.len() < self.bundle_len
             && let Some((command, caller)) = self.commands.pop_front()
         {
             // The caller has dropped its future, which withdraws a command that is not sent yet.
@@ -142,7 +144,7 @@ impl Waiting {
         }
 
         let bundle = self.take_bundle()?;
-        let is_full = bundle.commands.len() == MAX_BUNDLE_COMMANDS || !self.commands.is_empty();
+        let is_full = bundle.commands.len() == self.bundle_len || !self.commands.is_empty();
         if is_full && bundle.can_overlap {
             return Some(bundle);
         }
@@ -167,10 +169,18 @@ impl Waiting {
 impl Session {
     /// Call it in the node's runtime.
     pub(super) fn new(search: Arc<LeaderSearch>) -> Arc<Self> {
-        let window = Some(Window::default());
-        let waiting =
-            Waiting { commands: VecDeque::new(), window, format: Format::One, takes_ahead: false };
+        let waiting = Waiting {
+            commands: VecDeque::new(),
+            window: Some(Window::default()),
+            format: Format::One,
+            takes_ahead: false,
+            bundle_len: MAX_BUNDLE_COMMANDS,
+        };
         Arc::new(Self { search, runtime: Handle::current(), waiting: Mutex::new(waiting) })
+    }
+
+    pub(super) fn shorten_bundles(&self, commands: usize) {
+        self.waiting.lock().bundle_len = commands.clamp(1, MAX_BUNDLE_COMMANDS);
     }
 
     /// Sends the next bundle of another session, whose last one had this id. Returns the result of each command.

@@ -27,7 +27,7 @@ mod workers;
 
 use std::{error::Error, ops::Deref, sync::Arc, time::Duration};
 
-use dchan::Node;
+use dchan::{Node, internal::queue_client};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 pub(crate) use self::{monitor::measure, troubles::check as check_overview};
@@ -49,6 +49,10 @@ pub(crate) const QUIET_TIME: Duration = Duration::from_millis(1500);
 
 /// Starts the program in a process whose node has just started.
 pub(crate) fn start(app: &App) {
+    if let Some(commands) = app.plan().bundle_len() {
+        queue_client(&app.node).shorten_bundles(commands);
+    }
+
     monitor::start(app);
     tags::start(app);
     for channel in app.channels() {
