@@ -76,6 +76,12 @@ impl Latency {
         state.recent.into_iter().chain([state.longest_pending()]).max()
     }
 
+    /// Returns whether an operation is pending, or has ended within this time.
+    pub(crate) fn is_active(&self, within: Duration) -> bool {
+        let state = self.0.lock();
+        !state.pending.is_empty() || state.last_end.is_some_and(|end| end.elapsed() < within)
+    }
+
     pub(crate) fn histogram(&self) -> Durations {
         self.0.lock().histogram.clone()
     }

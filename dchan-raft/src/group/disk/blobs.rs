@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use dchan_core::internal::fs::File;
 
-use super::{DataFile, Disk, Kind, failure::damaged};
+use super::{DataFile, Disk, Kind, blocks::SYNC_INTERVAL, failure::damaged, throttle::Throttle};
 use crate::group::seq_map::SeqMap;
 
 /// The number of bytes that are read or written at once.
@@ -195,11 +195,13 @@ pub(crate) struct BlobWriter {
     open: Option<(Arc<DataFile>, File)>,
     /// The blobs that have not been written to the open file yet.
     buffer: Vec<u8>,
+    throttle: Throttle,
 }
 
 impl BlobWriter {
     pub(crate) fn new(disk: Arc<Disk>) -> Self {
-        Self { disk, closed: Vec::new(), open: None, buffer: Vec::new() }
+        let throttle = Throttle::new(disk.clone());
+        Self { disk, closed: Vec::new(), open: None, buffer: Vec::new(), throttle }
     }
 
     /// Adds a blob that has this checksum.
@@ -218,6 +220,7 @@ impl BlobWriter {
             self.close_file()?;
         } else if self.buffer.len() >= BUFFER_LEN {
             self.write_buffer()?;
+            self.throttle.end_step();
         }
         Ok(place)
     }
@@ -246,8 +249,15 @@ impl BlobWriter {
         };
 
         self.disk.claim(self.buffer.len())?;
-        handle.write_at(&self.buffer, file.size())?;
-        file.set_size(file.size() + self.buffer.len() as u64);
+        let offset = file.size();
+        handle.write_at(&self.buffer, offset)?;
+
+        let end = offset + self.buffer.len() as u64;
+        if end / SYNC_INTERVAL != offset / SYNC_INTERVAL {
+            self.disk.fsync.file(handle)?;
+        }
+
+        file.set_size(end);
         self.buffer.clear();
         Ok(())
     }

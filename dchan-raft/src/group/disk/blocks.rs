@@ -10,6 +10,7 @@ use dchan_core::internal::fs::File;
 use super::{
     Disk,
     failure::{classify_read_error, damaged},
+    throttle::Throttle,
 };
 
 /// The length of what precedes a block's bytes: four bytes for their length, and four for the checksum.
@@ -19,7 +20,7 @@ const HEADER_LEN: usize = 8;
 const MAX_BLOCK: usize = 256 << 10;
 
 /// The interval at which a long file is fsynced, in bytes. Much unwritten data would delay the fsyncs of the log.
-const SYNC_INTERVAL: u64 = 2 << 20;
+pub(super) const SYNC_INTERVAL: u64 = 1 << 20;
 
 /// Writes one section after the other. The bytes of a section come through [`io::Write`].
 pub(crate) struct BlockWriter {
@@ -31,11 +32,13 @@ pub(crate) struct BlockWriter {
     checksum: u32,
     /// The space for a header, and the bytes of the next block.
     block: Vec<u8>,
+    throttle: Throttle,
 }
 
 impl BlockWriter {
     pub(crate) fn new(disk: Arc<Disk>, file: File) -> Self {
-        Self { disk, file, offset: 0, checksum: 0, block: vec![0; HEADER_LEN] }
+        let throttle = Throttle::new(disk.clone());
+        Self { disk, file, offset: 0, checksum: 0, block: vec![0; HEADER_LEN], throttle }
     }
 
     pub(crate) fn end_section(&mut self) -> io::Result<()> {
@@ -78,6 +81,7 @@ impl io::Write for BlockWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.block.len() == HEADER_LEN + MAX_BLOCK {
             self.write_block()?;
+            self.throttle.end_step();
         }
 
         let len = bytes.len().min(HEADER_LEN + MAX_BLOCK - self.block.len());

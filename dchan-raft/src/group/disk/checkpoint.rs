@@ -19,6 +19,7 @@ use super::{
     blocks::{BlockReader, BlockWriter},
     failure::{in_file, unsupported},
     small_file::{seal, unseal},
+    throttle::{self, Throttle},
 };
 use crate::group::{
     state_machine::{AnyState, StateType},
@@ -89,6 +90,22 @@ impl Checkpoint {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(in_file(NAME)(error)),
         }
+    }
+
+    /// Opens the checkpoint file that is in effect, so that it can be [freed](Self::free) once it is replaced.
+    pub(crate) fn open_to_free(disk: &Disk) -> Option<File> {
+        throttle::open_to_free(&disk.path.join(NAME))
+    }
+
+    /// Frees the file of a checkpoint that was replaced. One that is still read for a snapshot is freed when that ends.
+    pub(crate) fn free(self: Arc<Self>, file: File) -> io::Result<()> {
+        let Some(Self { disk, handle, .. }) = Arc::into_inner(self) else {
+            return Ok(());
+        };
+        if Arc::into_inner(handle).is_some() {
+            Throttle::new(disk).free(file)?;
+        }
+        Ok(())
     }
 
     /// Loads the state and the places of the blobs.

@@ -29,6 +29,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     failure::{Failure, classify_read_error, damaged, in_file, is_damage},
     small_file::Fsync,
+    throttle::{Throttle, open_to_free},
 };
 use crate::group::latency::Latency;
 
@@ -52,6 +53,8 @@ pub(crate) struct Disk {
     /// The free bytes at the last measurement, less those that were written since. It starts from `u64::MAX` before the
     /// first measurement, and if the system does not tell.
     free: AtomicU64,
+    /// The bytes by which the log has grown since the copy was opened.
+    logged: AtomicU64,
     /// An estimate of the size of the next checkpoint, in bytes.
     next_checkpoint_size: AtomicU64,
     failure: OnceLock<Failure>,
@@ -99,6 +102,7 @@ impl Disk {
             reads: Latency::default(),
             table: Mutex::default(),
             free: AtomicU64::new(u64::MAX),
+            logged: AtomicU64::new(0),
             next_checkpoint_size: AtomicU64::new(0),
             failure: OnceLock::new(),
             stopped: CancellationToken::new(),
@@ -293,7 +297,7 @@ impl Disk {
     }
 
     /// Deletes the files that nothing refers to.
-    pub(crate) fn delete_unused_files(&self) -> io::Result<()> {
+    pub(crate) fn delete_unused_files(self: &Arc<Self>) -> io::Result<()> {
         let mut table = self.table.lock();
         let unused: Vec<_> = table.files.values().filter(|file| is_unused(file)).cloned().collect();
 
@@ -307,11 +311,18 @@ impl Disk {
         }
         drop(table);
 
+        let mut throttle = Throttle::new(self.clone());
         for file in unused {
-            match fs::remove_file(&self.path_of(&file)) {
+            let path = self.path_of(&file);
+            let handle = open_to_free(&path);
+            match fs::remove_file(&path) {
                 // A file is missing if its creation has failed, or if it was published as the checkpoint.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed?,
+            }
+
+            if let Some(handle) = handle {
+                throttle.free(handle)?;
             }
         }
 
@@ -337,6 +348,14 @@ impl Disk {
         let _ = self
             .free
             .fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
+    }
+
+    pub(crate) fn logged(&self) -> u64 {
+        self.logged.load(Relaxed)
+    }
+
+    pub(crate) fn on_logged(&self, bytes: u64) {
+        self.logged.fetch_add(bytes, Relaxed);
     }
 
     /// Counts bytes that are about to be written, or fails if they would leave no space for the log.

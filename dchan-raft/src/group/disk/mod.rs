@@ -15,6 +15,7 @@ pub(crate) mod home;
 pub(crate) mod record;
 pub(crate) mod scan;
 pub(crate) mod small_file;
+pub(crate) mod throttle;
 pub(crate) mod watermark;
 pub(crate) mod writer;
 

@@ -242,6 +242,7 @@ impl LogWriter {
         // Records that overwrite zeros take no further space.
         let allocated = self.allocated.max(offset + buffer.len() as u64);
         self.disk.on_written(allocated - self.allocated);
+        self.disk.on_logged(end - offset);
         self.allocated = allocated;
         self.tail.set_size(end);
         Ok(())

@@ -27,6 +27,7 @@ use dchan_core::internal::{
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::debug;
 
 use super::{
     applied::Applied, lineage_file, log::Log, recent_blobs::RecentBlobs, transfer::Received,
@@ -44,7 +45,7 @@ use crate::{
             writer::LogWriter,
         },
         state_machine::{Frozen, StateType},
-        types::{Entry, GroupId, LogId, MemberId, Output, batch_of},
+        types::{Entry, GroupId, LogId, MemberId, Output, TARGET, batch_of},
     },
     types::lineage::LogSummary,
 };
@@ -367,6 +368,7 @@ impl Store {
         let blobs = self.blobs.lock().clone();
         drop(applied);
 
+        let previous_file = Checkpoint::open_to_free(&self.disk);
         let (checkpoint, moved) = self.replace_checkpoint(header, frozen, blobs, to_empty)?;
         self.update_places(&moved);
 
@@ -378,7 +380,12 @@ impl Store {
         drop(applied);
 
         // The previous checkpoint holds the emptied files, so it goes only now that the index has the new places.
-        let _previous = self.checkpoint.lock().replace(checkpoint.clone());
+        let previous = self.checkpoint.lock().replace(checkpoint.clone());
+        if let Some((previous, file)) = previous.zip(previous_file)
+            && let Err(error) = previous.free(file)
+        {
+            debug!(target: TARGET, %error, "the previous checkpoint is freed at once");
+        }
         Ok(checkpoint)
     }
 
