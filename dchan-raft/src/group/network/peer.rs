@@ -10,7 +10,13 @@
 //! In openraft, a *vote* is a term together with a candidate. Each of its requests carries the sender's vote, and a
 //! member rejects a leader by answering with a higher one.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use dchan_core::{
     Boot, Node, NodeId,
@@ -31,6 +37,7 @@ use openraft::{
     },
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{
     AskError, ask, comparing_process,
@@ -70,6 +77,10 @@ const MAX_LINGER_BYTES: usize = 128 << 10;
 /// A command of this length takes about a millisecond to apply.
 const LONG_COMMAND: usize = 16 << 10;
 
+/// A member is *near* if it has answered within this time. To any other, an announcement would delay the next entries by
+/// more than it saves.
+const NEAR_WITHIN: Duration = Duration::from_millis(4);
+
 type Answer<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes a [`Peer`] for each member that openraft sends requests to.
@@ -89,12 +100,13 @@ pub(crate) struct Peer {
     node: NodeId,
     /// The term and the member's process for which this leader has last found that its log covers the member's.
     compared: Mutex<Option<(u64, Boot)>>,
+    is_near: AtomicBool,
 }
 
 /// Which request of a stream is sent next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// Any request, even one that only announces a commit. The member then applies a long command while the leader
+    /// Any request, even one that only announces a commit. A near member then applies a long command while the leader
     /// does.
     Any,
     /// The next request with entries. Announcements are skipped, as the entries would wait behind them. The member
@@ -108,7 +120,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, member: MemberId, host: &Host) -> Peer {
-        Peer { network: self.clone(), member, node: host.id(), compared: Mutex::new(None) }
+        Peer {
+            network: self.clone(),
+            member,
+            node: host.id(),
+            compared: Mutex::new(None),
+            is_near: AtomicBool::new(false),
+        }
     }
 }
 
@@ -250,9 +268,13 @@ impl Peer {
             .filter_map(batch_of)
             .any(|batch| batch.command.len() >= LONG_COMMAND);
 
+        let sent_at = Instant::now();
         let result = self.append(request).await.map_err(|error| self.on_error(error));
+        if result.is_ok() && sent_at.elapsed() < NEAR_WITHIN {
+            self.is_near.store(true, Relaxed);
+        }
 
-        let next = if has_long_command {
+        let next = if has_long_command && self.is_near.load(Relaxed) {
             Next::Any
         } else if is_small && self.network.followers.has_majority_without(self.member, term, last) {
             // The others were quicker, so the next commit probably does not wait for this member either.
