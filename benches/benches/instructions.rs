@@ -18,18 +18,20 @@ use shared::{BATCH, Msg, Nodes, SIZES, batch, check, pair, receive, runtime, sen
 /// Runs so many messages through a piece: their size in bytes comes first.
 type Piece = fn(usize, u64);
 
-/// What is counted.
-const PIECES: [(&str, Piece); 6] = [
-    ("lane send", lane_send),
-    ("lane send and receive", lane_both),
-    ("path in one process", |size, count| path(1, size, count)),
-    ("path over memory", |size, count| path(2, size, count)),
-    ("round trip over gRPC", round_trip),
-    ("in turn over gRPC", in_turn),
+/// What is counted, and with how many messages.
+const PIECES: [(&str, Piece, u64); 6] = [
+    ("lane send", lane_send, MANY),
+    ("lane send and receive", lane_both, MANY),
+    ("path in one process", |size, count| path(1, size, count), MANY),
+    ("path over memory", |size, count| path(2, size, count), MANY),
+    ("round trip over gRPC", round_trip, MANY),
+    // The cost of opening its channels varies, which would be a large part of the count for `MANY` messages.
+    ("in turn over gRPC", in_turn, 10 * MANY),
 ];
 
-/// Few messages, to be subtracted, as they cost all that is done once; and many. In batches.
-const COUNTS: [u64; 2] = [20 * BATCH, 220 * BATCH];
+/// The cost of so few messages is subtracted, as it has all that is done once.
+const FEW: u64 = 20 * BATCH;
+const MANY: u64 = 220 * BATCH;
 /// More than the cache has room for what belongs to so many.
 const CHANNELS: u64 = 256;
 
@@ -39,13 +41,13 @@ fn main() -> anyhow::Result<()> {
         [name, size, count] => run(name, size.parse()?, count.parse()?),
         args if args.iter().any(|arg| arg == "--bench") => count_all(),
         // As a test: each of them works.
-        _ => PIECES.iter().try_for_each(|(name, _)| run(name, SIZES[0], BATCH)),
+        _ => PIECES.iter().try_for_each(|(name, ..)| run(name, SIZES[0], BATCH)),
     }
 }
 
 fn run(name: &str, size: usize, count: u64) -> anyhow::Result<()> {
-    let piece = PIECES.iter().find(|(known, _)| *known == name);
-    let (_, piece) = piece.with_context(|| format!("there is no {name:?}"))?;
+    let piece = PIECES.iter().find(|(known, ..)| *known == name);
+    let (_, piece, _) = piece.with_context(|| format!("there is no {name:?}"))?;
     piece(size, count);
     Ok(())
 }
@@ -57,12 +59,11 @@ fn count_all() -> anyhow::Result<()> {
         return Ok(());
     }
     println!("| piece | bytes | instructions a message | lines of memory |\n|---|---|---|---|");
-    for (name, _) in PIECES {
+    for (name, _, many) in PIECES {
         for size in SIZES {
-            let [few, many] = COUNTS;
-            let (few_cost, many_cost) = (cost(name, size, few)?, cost(name, size, many)?);
+            let (few_cost, many_cost) = (cost(name, size, FEW)?, cost(name, size, many)?);
             let each = |of: fn(&Cost) -> u64| {
-                (of(&many_cost) as f64 - of(&few_cost) as f64) / (many - few) as f64
+                (of(&many_cost) as f64 - of(&few_cost) as f64) / (many - FEW) as f64
             };
             let (instructions, lines) = (each(|cost| cost.instructions), each(|cost| cost.lines));
             println!("| {name} | {size} | {instructions:.0} | {lines:.1} |");
