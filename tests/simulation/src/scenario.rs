@@ -41,6 +41,12 @@ pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
         program::conclude(App::new(world.clone(), process, node));
     }
     wait_until(|| settled(&world)).await?;
+
+    // The manual tells an operator to delete a damaged copy, which could otherwise keep a disk full.
+    for machine in &world.machines {
+        machine.disk.erase_damaged_copies();
+    }
+
     let mut nodes = started(&world)?;
     fastrand::shuffle(&mut nodes);
     let [app, other] =
