@@ -75,7 +75,11 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
                 next_round = duties.round() => next_round,
                 never = report_missing_copies(engine, running) => match never {},
             };
-            engine.timers.sleep(next_round.pause(engine.timing.heartbeat)).await;
+            tokio::select! {
+                biased;
+                () = running.followers.has_lost_one.notified() => {}
+                () = engine.timers.sleep(next_round.pause(engine.timing.heartbeat)) => {}
+            }
         }
     };
 

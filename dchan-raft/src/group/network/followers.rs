@@ -3,7 +3,7 @@
 //! A disk's *reserve* is the space that new payloads must leave free, so that its member can still write checkpoints
 //! and finish jobs. A disk *has space* while its reserve is free, and what is free beyond that is *spare*. A follower
 //! is *full* if it has refused entries or a snapshot for lack of space, and has taken nothing since. It is *answering*
-//! if its last answer is younger than `Followers::timeout`.
+//! if its last answer is younger than `Followers::timeout`, and its node has not refused a request for it since.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use std::{
 
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use super::messages::Condition;
 use crate::group::{
@@ -39,6 +39,8 @@ pub(crate) struct Followers {
     /// The time after which a follower that has not answered counts as missing.
     timeout: Duration,
     state: Mutex<State>,
+    /// Notified when a follower is found to be gone from its node.
+    pub(crate) has_lost_one: Notify,
     /// The first index that some member still needs. The leader computes it, and sends it to its followers. Each member
     /// tries to keep its log from there on. It is 0 until it is known, and `u64::MAX` if no entries are kept for
     /// anybody.
@@ -73,6 +75,8 @@ struct Replication {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Follower {
     heard_at: Instant,
+    /// Whether its node has refused a request for it since `heard_at`.
+    is_gone: bool,
     pub(crate) condition: Condition,
     /// The term of the follower's last acknowledgement, and the last entry that it has acknowledged then.
     matched: Option<(u64, LogId)>,
@@ -96,6 +100,7 @@ impl Followers {
             disk,
             timeout,
             state: Mutex::default(),
+            has_lost_one: Notify::new(),
             needed_from: AtomicU64::new(0),
             purged_before: AtomicU64::new(0),
         }
@@ -111,13 +116,30 @@ impl Followers {
 
     pub(crate) fn on_answer(&self, member: MemberId, condition: Condition) {
         let heard_at = Instant::now();
-        let new =
-            Follower { heard_at, condition, matched: None, refused: None, part_taken_at: None };
+        let new = Follower {
+            heard_at,
+            is_gone: false,
+            condition,
+            matched: None,
+            refused: None,
+            part_taken_at: None,
+        };
 
         let mut state = self.state.lock();
         let follower = state.followers.entry(member).or_insert(new);
         follower.heard_at = heard_at;
+        follower.is_gone = false;
         follower.condition = condition;
+    }
+
+    /// Records that the node of a follower has refused a request for it. The node may have been restarted with other files.
+    pub(super) fn on_gone(&self, member: MemberId) {
+        self.update(member, |follower| {
+            if !follower.is_gone {
+                follower.is_gone = true;
+                self.has_lost_one.notify_one();
+            }
+        });
     }
 
     /// Records that a follower has acknowledged the entries up to `last` to the leader of `term`.
@@ -348,7 +370,7 @@ impl State {
     fn answering(&self, member: MemberId, timeout: Duration) -> Option<&Follower> {
         self.followers
             .get(&member)
-            .filter(|follower| follower.heard_at.elapsed() < timeout)
+            .filter(|follower| !follower.is_gone && follower.heard_at.elapsed() < timeout)
     }
 }
 

@@ -133,14 +133,22 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 impl Peer {
     /// Sends a request to the member, and waits up to `within` for its response.
     async fn call(&self, rpc: Rpc, within: Duration) -> Result<Response, AskError> {
-        let Network { node, store, timing, .. } = &self.network;
+        let Network { node, store, timing, followers, .. } = &self.network;
+        // A member that runs takes these at any time, which is not so for a vote or a part of a snapshot.
+        let is_always_taken = matches!(rpc, Rpc::Append(_) | Rpc::Summary);
+
         let request = Request::Member { group: store.group, member: self.member, rpc };
-        tokio::select! {
+        let response = tokio::select! {
             biased;
             // openraft would otherwise hold the copy until its last requests time out.
             () = store.disk.stopped.cancelled() => Err(AskError::Refused("this member has stopped".into())),
             response = ask(node, self.node, &request, timing.request, within) => response,
+        };
+
+        if is_always_taken && matches!(response, Err(AskError::Refused(_) | AskError::NoService)) {
+            followers.on_gone(self.member);
         }
+        response
     }
 
     /// Compares the logs, once for each term and each process of the member, which may have been started with other

@@ -321,6 +321,30 @@ async fn a_copy_that_the_leader_has_set_aside_is_not_in_step() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_founder_that_is_restarted_with_another_copy_is_missing_at_the_next_heartbeat() {
+    let mut cluster = Cluster::running(3).await;
+    let (leader, _) = cluster.leader().await;
+    let victim = others(leader)[0];
+
+    cluster.kill(victim).await;
+    cluster.machines[&victim].set_files(cluster.machines[&leader].files());
+    // The slow disk keeps a new copy from catching up at once.
+    cluster.machines[&victim].state().latency = Duration::from_millis(40);
+    cluster.start(victim).await;
+
+    let is_missing = || {
+        let copies = cluster.status(leader).copies;
+        copies
+            .iter()
+            .any(|copy| copy.node == NodeId(victim) && copy.state != ReplicaState::InStep)
+    };
+    Wait::at_most(secs(1))
+        .every(Duration::from_millis(10))
+        .until("it is missing", is_missing)
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_founder_that_runs_without_a_member_is_stalled() {
     let mut cluster = Cluster::running(3).await;
     let (leader, _) = cluster.leader().await;
