@@ -223,8 +223,6 @@ impl Founders {
         let [source, target] = [from, to].map(|at| &self.world.machines[at]);
         self.kill(&[to]);
         let backup = source.disk.back_up(&source.copy_dir());
-        // The source goes on, so the clone need not keep its promises.
-        self.world.watch.invariants.lock().on_files_changed(from);
         target.disk.restore(backup.moved_to(target.copy_dir()));
         self.note("replica cloned", [from, to]);
         self.start(&[to]);

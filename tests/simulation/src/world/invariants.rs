@@ -11,7 +11,8 @@ use crate::history::ProcessId;
 
 #[derive(Default)]
 pub(crate) struct Invariants {
-    members: BTreeMap<u64, Promises>,
+    /// By machine and member. A clone of a copy on another machine has made no promises.
+    members: BTreeMap<(usize, u64), Promises>,
     /// The highest token with which a leader has had a lease, by group and epoch. Founders that a recovery has left out
     /// may go on in their epoch.
     leases: BTreeMap<(u64, u64), u64>,
@@ -26,7 +27,6 @@ pub(crate) struct Invariants {
 /// What a member must still have after any crash.
 #[derive(Default)]
 struct Promises {
-    machine: usize,
     term: u64,
     last: Option<(u64, u64)>,
 }
@@ -43,7 +43,7 @@ impl Invariants {
 
     /// Releases the members on a machine from their promises, because a fault has changed their files.
     pub(crate) fn on_files_changed(&mut self, machine: usize) {
-        self.members.retain(|_, promises| promises.machine != machine);
+        self.members.retain(|(at, _), _| *at != machine);
     }
 
     /// Like [`on_files_changed`](Self::on_files_changed), for a machine that takes part in a majority with older files.
@@ -124,8 +124,6 @@ impl Invariants {
     }
 
     fn promises(&mut self, process: ProcessId, member: u64) -> &mut Promises {
-        self.members
-            .entry(member)
-            .or_insert(Promises { machine: process.machine, ..Promises::default() })
+        self.members.entry((process.machine, member)).or_default()
     }
 }
