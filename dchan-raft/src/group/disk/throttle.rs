@@ -88,7 +88,8 @@ fn has_one_name(_: &Path) -> bool {
     false
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
     use crate::group::disk::{Kind, small_file::Fsync};
