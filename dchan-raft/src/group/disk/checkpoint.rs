@@ -19,7 +19,7 @@ use super::{
     blocks::{BlockReader, BlockWriter},
     failure::{in_file, unsupported},
     small_file::{seal, unseal},
-    throttle::{self, Throttle},
+    throttle::{Throttle, open_to_free},
 };
 use crate::group::{
     state_machine::{AnyState, StateType},
@@ -92,11 +92,6 @@ impl Checkpoint {
         }
     }
 
-    /// Opens the checkpoint file that is in effect, so that it can be [freed](Self::free) once it is replaced.
-    pub(crate) fn open_to_free(disk: &Disk) -> Option<File> {
-        throttle::open_to_free(&disk.path.join(NAME))
-    }
-
     /// Frees the file of a checkpoint that was replaced. One that is still read for a snapshot is freed when that ends.
     pub(crate) fn free(self: Arc<Self>, file: File) -> io::Result<()> {
         let Some(Self { disk, handle, .. }) = Arc::into_inner(self) else {
@@ -121,13 +116,17 @@ impl Checkpoint {
     }
 
     /// Puts a finished checkpoint file into effect. An error stops the copy, because it is unknown then whether the old
-    /// or the new checkpoint is in effect.
-    pub(crate) fn publish(disk: &Disk, temporary: &DataFile) -> io::Result<()> {
+    /// or the new checkpoint is in effect. Returns the replaced file, if that may be [freed](Self::free) in steps.
+    pub(crate) fn publish(disk: &Disk, temporary: &DataFile) -> io::Result<Option<File>> {
         disk.check()?;
-        let renamed = fs::rename(&disk.path_of(temporary), &disk.path.join(NAME));
+
+        let path = disk.path.join(NAME);
+        let replaced = open_to_free(&path);
+        let renamed = fs::rename(&disk.path_of(temporary), &path);
         renamed
             .and_then(|()| disk.fsync.dir(&disk.path))
-            .inspect_err(|error| disk.fail(error))
+            .inspect_err(|error| disk.fail(error))?;
+        Ok(replaced)
     }
 }
 

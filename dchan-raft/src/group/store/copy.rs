@@ -368,8 +368,8 @@ impl Store {
         let blobs = self.blobs.lock().clone();
         drop(applied);
 
-        let previous_file = Checkpoint::open_to_free(&self.disk);
-        let (checkpoint, moved) = self.replace_checkpoint(header, frozen, blobs, to_empty)?;
+        let (checkpoint, moved, previous_file) =
+            self.replace_checkpoint(header, frozen, blobs, to_empty)?;
         self.update_places(&moved);
 
         // The entries that were applied meanwhile stay in the backlog.
@@ -402,14 +402,15 @@ impl Store {
         }
     }
 
-    /// Writes a checkpoint and puts it into effect. Returns it with the new places of the moved blobs.
+    /// Writes a checkpoint and puts it into effect. Returns it with the new places of the moved blobs, and the file that
+    /// it has replaced.
     fn replace_checkpoint(
         &self,
         header: Header,
         frozen: Frozen,
         mut blobs: BlobIndex,
         to_empty: &BTreeSet<u32>,
-    ) -> io::Result<(Arc<Checkpoint>, Places)> {
+    ) -> io::Result<(Arc<Checkpoint>, Places, Option<File>)> {
         let disk = &self.disk;
         let mut writer = CheckpointWriter::new(disk, &header)?;
         // A new writer always has this section. `frozen` encodes the state as it was when it was copied.
@@ -440,8 +441,8 @@ impl Store {
         let checkpoint = Checkpoint::new(disk, handle, header, &blobs)?;
 
         lineage_file::write(disk, self.log.lineage(), checkpoint.header.applied)?;
-        Checkpoint::publish(disk, &temporary)?;
-        Ok((Arc::new(checkpoint), moved))
+        let replaced = Checkpoint::publish(disk, &temporary)?;
+        Ok((Arc::new(checkpoint), moved, replaced))
     }
 
     /// Replaces the checkpoint and the state by those of a snapshot. Blocks.
