@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use dchan_core::internal::fs::File;
 
-use super::{DataFile, Disk, Kind, blocks::SYNC_INTERVAL, failure::damaged, throttle::Throttle};
+use super::{DataFile, Disk, Kind, failure::damaged, throttle::Throttle};
 use crate::group::seq_map::SeqMap;
 
 /// The number of bytes that are read or written at once.
@@ -249,15 +249,8 @@ impl BlobWriter {
         };
 
         self.disk.claim(self.buffer.len())?;
-        let offset = file.size();
-        handle.write_at(&self.buffer, offset)?;
-
-        let end = offset + self.buffer.len() as u64;
-        if end / SYNC_INTERVAL != offset / SYNC_INTERVAL {
-            self.disk.fsync.file(handle)?;
-        }
-
-        file.set_size(end);
+        self.disk.write_long_file(handle, &self.buffer, file.size())?;
+        file.set_size(file.size() + self.buffer.len() as u64);
         self.buffer.clear();
         Ok(())
     }

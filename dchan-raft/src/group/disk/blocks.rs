@@ -19,9 +19,6 @@ const HEADER_LEN: usize = 8;
 /// The most bytes in a block, without its header.
 const MAX_BLOCK: usize = 256 << 10;
 
-/// The interval at which a long file is fsynced, in bytes. Much unwritten data would delay the fsyncs of the log.
-pub(super) const SYNC_INTERVAL: u64 = 1 << 20;
-
 /// Writes one section after the other. The bytes of a section come through [`io::Write`].
 pub(crate) struct BlockWriter {
     disk: Arc<Disk>,
@@ -64,14 +61,9 @@ impl BlockWriter {
         self.checksum = checksum(self.checksum, bytes);
         header[..4].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
         header[4..].copy_from_slice(&self.checksum.to_le_bytes());
-        self.file.write_at(&self.block, self.offset)?;
+        self.disk.write_long_file(&self.file, &self.block, self.offset)?;
 
-        let end = self.offset + self.block.len() as u64;
-        if end / SYNC_INTERVAL != self.offset / SYNC_INTERVAL {
-            self.disk.fsync.file(&self.file)?;
-        }
-
-        self.offset = end;
+        self.offset += self.block.len() as u64;
         self.block.truncate(HEADER_LEN);
         Ok(())
     }

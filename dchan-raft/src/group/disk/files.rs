@@ -40,6 +40,9 @@ const MAX_HANDLES: usize = 32;
 const MIN_SEGMENT_SIZE: u64 = 1 << 10;
 const MAX_SEGMENT_SIZE: u64 = 1 << 30;
 
+/// The interval at which a long file is fsynced, in bytes. Much unwritten data would delay the fsyncs of the log.
+const SYNC_INTERVAL: u64 = 1 << 20;
+
 /// The directory of a copy. After its first failure, and once it is closed, all work on it fails.
 pub(crate) struct Disk {
     pub(crate) path: PathBuf,
@@ -273,6 +276,17 @@ impl Disk {
         let read = self.handle(file).and_then(|handle| handle.read_at(&mut bytes, offset));
         read.map_err(|error| in_file(&file.name())(classify_read_error(error)))?;
         Ok(bytes)
+    }
+
+    /// Writes the next bytes of a long file, and fsyncs it after each [`SYNC_INTERVAL`].
+    pub(crate) fn write_long_file(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        file.write_at(bytes, offset)?;
+
+        let end = offset + bytes.len() as u64;
+        if end / SYNC_INTERVAL != offset / SYNC_INTERVAL {
+            self.fsync.file(file)?;
+        }
+        Ok(())
     }
 
     /// Returns a handle for reading a file, which is opened if necessary.
