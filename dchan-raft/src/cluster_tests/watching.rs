@@ -66,6 +66,40 @@ async fn watchers_soon_see_the_changes_of_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_series_of_changes_reaches_many_watchers_in_few_updates() {
+    let cluster = Cluster::new(config(1));
+    let founder = cluster.start(1).await;
+    let watchers = join_all((2..42).map(|port| cluster.start(port))).await;
+
+    let before = cluster.net.sent_by(&founder);
+    for counter in 0..200 {
+        founder.raft.apply(vec![founder.receiver(counter)]).await.unwrap();
+        sleep(Duration::from_millis(20)).await;
+    }
+    for watcher in &watchers {
+        watcher.wait_for_view("all receivers", |view| receiver_count(view) == 200).await;
+    }
+
+    // One update for each change and watcher would make 8,000.
+    let updates = cluster.net.sent_by(&founder) - before;
+    assert!(updates < 2500, "{updates} updates");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_watcher_does_not_wait_for_a_follower_that_hangs() {
+    for offset in [1, 2] {
+        let cluster = Cluster::new(config(3));
+        let founders = cluster.start_founders().await;
+        let follower = (leader(&founders, None).await + offset) % 3;
+        cluster.net.isolate(&founders[follower]);
+
+        let start = Instant::now();
+        cluster.start(4).await;
+        assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watcher_goes_on_with_another_founder() {
     let cluster = Cluster::new(config(3));
     let mut founders = cluster.start_founders().await;

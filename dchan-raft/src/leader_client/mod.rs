@@ -96,6 +96,14 @@ async fn next_founder(shared: &Shared) -> Result<(NodeId, Addr), CallError> {
         return Err(CallError::NoLeader);
     }
 
+    // A new watcher begins with the founder that has just answered it. Any other needs a connection, and may hang.
+    if attempt == 1
+        && shared.watches()
+        && let Some(founder) = shared.state.watching.first_source()
+    {
+        return Ok(founder.clone());
+    }
+
     let addr = &others[attempt % others.len()];
     let info = shared.peers.requests.identify(addr, shared.config.times.request).await?;
     Ok((info.id, addr.clone()))

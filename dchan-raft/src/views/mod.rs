@@ -1,10 +1,11 @@
 //! Distributes the view to *watchers*, the nodes that do not run Raft. A watcher fetches the complete view from a node
 //! that has the log, and then subscribes to incremental updates (protocol rules 52 and 53).
 //!
-//! `watch` and `update` are the watcher's side. `answer` and `publish` are the side of its *source*, the node that it
-//! has subscribed to.
+//! `watch` and `update` are the watcher's side. `answer`, `publish` and `pacer` are the side of its *source*, the node
+//! that it has subscribed to.
 
 mod answer;
+mod pacer;
 mod publish;
 mod update;
 mod watch;

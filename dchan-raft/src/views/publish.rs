@@ -1,27 +1,23 @@
 //! Pushes batched view changes to the watchers that have subscribed to this node.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use dchan_core::View;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::sync::watch::{Receiver, error::RecvError};
+use tokio::{
+    sync::watch::{Receiver, error::RecvError},
+    time::{Instant, sleep},
+};
 
-use super::answer::{MAX_CHANGE_BYTES, empty_update, progress_after};
+use super::{
+    answer::{MAX_CHANGE_BYTES, empty_update, progress_after},
+    pacer::Pacer,
+};
 use crate::{
     network::{Request, Response, ViewUpdate},
     state::{Notification, Shared, WatcherProgress, Watchers},
     telemetry::targets,
 };
-
-/// How long changes are batched before they are pushed to the watchers: a base delay, plus a delay for each watcher. A
-/// burst of changes, such as hundreds of nodes starting, then results in few messages.
-const BATCH_DELAY: Duration = Duration::from_millis(3);
-const BATCH_DELAY_PER_WATCHER: Duration = Duration::from_micros(200);
-
-/// Returns how long a node with so many watchers batches changes.
-pub(super) fn batch_delay(watchers: usize) -> Duration {
-    BATCH_DELAY + BATCH_DELAY_PER_WATCHER * watchers as u32
-}
 
 /// Pushes changes to this node's watchers, once this node runs Raft. A watcher that does not respond is dropped, and
 /// has to subscribe again.
@@ -30,6 +26,7 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
 
     let watchers = &shared.state.watchers;
     let mut view = shared.peers.view.subscribe();
+    let mut pacer = Pacer::new(Instant::now());
     let mut in_flight = FuturesUnordered::new();
     let send = |notification, update| {
         notify(&shared, notification, update).map(move |progress| (notification, progress))
@@ -43,7 +40,7 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
             in_flight.push(send(notification, update.clone()));
         }
 
-        let mut next_batch = pin!(wait_for_batch(watchers, &mut view));
+        let mut next_batch = pin!(wait_for_batch(watchers, &mut view, &mut pacer));
         loop {
             tokio::select! {
                 biased;
@@ -66,13 +63,17 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
 async fn wait_for_batch(
     watchers: &Watchers,
     view: &mut Receiver<Arc<View>>,
+    pacer: &mut Pacer,
 ) -> Result<(), RecvError> {
     tokio::select! {
         biased;
         () = watchers.voters_changed.notified() => {}
         changed = view.changed() => {
             changed?;
-            tokio::time::sleep(batch_delay(watchers.count())).await;
+            sleep(pacer.begin_batch(watchers.count(), Instant::now())).await;
+
+            // The batch includes what has changed meanwhile.
+            view.mark_unchanged();
         }
     }
     Ok(())

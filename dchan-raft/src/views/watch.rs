@@ -19,7 +19,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::{sync::watch::Receiver, time::timeout};
 
-use super::{publish::batch_delay, update};
+use super::{pacer::max_batch_delay, update};
 use crate::{
     network::{CallError, Request, Response, ViewPart, ViewRequest, ViewUpdate},
     state::Shared,
@@ -273,7 +273,7 @@ async fn wait_for_lag(shared: &Shared, leader_version: &mut Receiver<Version>) {
     loop {
         let version = *leader_version.borrow_and_update();
         // All nodes may have the same source.
-        let max_lag = MAX_VIEW_LAG + batch_delay(view.borrow().nodes.len());
+        let max_lag = MAX_VIEW_LAG + max_batch_delay(view.borrow().nodes.len());
         let caught_up = view.wait_for(|view| view.version >= version);
         let is_late = timeout(max_lag, caught_up).await.is_err();
         if is_late {
