@@ -6,13 +6,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     time::Duration,
 };
 
 use dchan_core::{CallError, Founder, Node, NodeEntry, NodeId, View, internal::outages};
 use dchan_report::internal::Report;
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout, timeout_at},
+};
 
 use super::{
     losses::{LOSS_RETENTION, MIN_LOSS_SILENCE},
@@ -28,6 +32,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
 /// connection, and hundreds of handshakes hold each other up.
 const ANSWER_TIME_PER_NODE: Duration = Duration::from_millis(8);
 const IDLE_TIME_PER_NODE: Duration = Duration::from_millis(3);
+
+/// So many nodes are asked at a time. A thousand dials at once would all be slow, and for each slow dial the founders
+/// are asked to have the other node dial back.
+const QUESTION_SLOTS: usize = 128;
+/// A question keeps its slot for this time at most. Nodes that hang then delay the others by less than
+/// [`IDLE_TIME_PER_NODE`] each.
+const MAX_SLOT_TIME: Duration = Duration::from_millis(350);
 
 /// What is known of the nodes of a cluster.
 #[derive(Debug, Default)]
@@ -92,7 +103,8 @@ impl Known {
         self.follow_view(view, now);
 
         let within = ANSWER_TIMEOUT.max(ANSWER_TIME_PER_NODE * view.nodes.len() as u32);
-        let ask = async |id| (id, ask(node, id, within).await);
+        let slots = Semaphore::new(QUESTION_SLOTS);
+        let ask = async |id| (id, in_turn(&slots, ask(node, id, within)).await);
         let mut answers: FuturesUnordered<_> = view.nodes.keys().map(|id| ask(*id)).collect();
         let mut without_service = Vec::new();
 
@@ -184,5 +196,42 @@ impl Known {
         for known in self.nodes.values_mut() {
             known.is_silent = true;
         }
+    }
+}
+
+/// Begins a question once one of the `slots` is free.
+async fn in_turn<T>(slots: &Semaphore, question: impl Future<Output = T>) -> T {
+    // The semaphore is never closed, so this cannot fail.
+    let slot = slots.acquire().await;
+    let mut question = pin!(question);
+    if let Ok(answer) = timeout(MAX_SLOT_TIME, &mut question).await {
+        return answer;
+    }
+
+    drop(slot);
+    question.await
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_nodes_are_asked_in_turn_and_all_before_the_idle_timeout() {
+        let start = Instant::now();
+        let slots = Semaphore::new(QUESTION_SLOTS);
+        let questions = (0..1000).map(|_| {
+            in_turn(&slots, async {
+                let began = start.elapsed();
+                tokio::time::sleep(ANSWER_TIMEOUT).await;
+                began
+            })
+        });
+
+        let began = join_all(questions).await;
+        assert_eq!(began.iter().filter(|time| time.is_zero()).count(), QUESTION_SLOTS);
+        assert!(began.iter().all(|time| *time < IDLE_TIME_PER_NODE * 1000));
     }
 }
