@@ -19,6 +19,9 @@ use crate::overview::{
 /// A node is reported after it has not responded for this many seconds.
 pub(super) const SILENT_SECONDS: f64 = 5.0;
 
+/// A node with at least so many unstable connections gets one problem for all of them.
+const MANY_UNSTABLE_LINKS: usize = 10;
+
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = Vec::new();
     // The lack of a leader names the founders that are down, so they need no second problem.
@@ -204,13 +207,14 @@ fn silence(node: &NodeRow) -> Trouble {
 
 /// Reports the faulty connections between nodes that both answer. A silent node has a problem of its own.
 fn links(snapshot: &Snapshot) -> Vec<Trouble> {
-    let answering = || snapshot.nodes.iter().filter(|node| node.silent == 0.0);
+    let answering = snapshot.nodes.iter().filter(|node| node.silent == 0.0);
+    let answering: BTreeMap<&str, &NodeRow> = answering.map(|node| (&*node.name, node)).collect();
 
     // Both ends may report a connection. With their addresses in order, each pair of nodes has one entry.
     let mut pairs = BTreeMap::new();
-    for node in answering() {
+    for node in answering.values() {
         for link in &node.links {
-            if answering().any(|other| other.name == link.node) {
+            if answering.contains_key(link.node.as_str()) {
                 let first = node.name.as_str().min(&link.node);
                 let second = node.name.as_str().max(&link.node);
                 pairs.entry((first, second)).or_insert(link);
@@ -218,10 +222,35 @@ fn links(snapshot: &Snapshot) -> Vec<Trouble> {
         }
     }
 
-    pairs
-        .into_iter()
-        .map(|((first, second), link)| faulty_link(first, second, link))
-        .collect()
+    let mut unstable_peers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (&(first, second), link) in &pairs {
+        if link.what == JITTER {
+            unstable_peers.entry(first).or_default().push(second);
+            unstable_peers.entry(second).or_default().push(first);
+        }
+    }
+    unstable_peers.retain(|_, peers| peers.len() >= MANY_UNSTABLE_LINKS);
+
+    let mut troubles = Vec::new();
+    for (node, peers) in &unstable_peers {
+        troubles.push(unstable_links(node, peers));
+    }
+    for ((first, second), link) in pairs {
+        let is_reported = link.what == JITTER
+            && (unstable_peers.contains_key(first) || unstable_peers.contains_key(second));
+        if !is_reported {
+            troubles.push(faulty_link(first, second, link));
+        }
+    }
+    troubles
+}
+
+fn unstable_links(node: &str, peers: &[&str]) -> Trouble {
+    let what = format!("the connections of {node} to {} are unstable", list(peers));
+    Trouble::new(WARNING, "link", what)
+        .on("node", node)
+        .why(format!("Connection status: {JITTER}."))
+        .todo("Check the network of that node, and whether it or its peers are overloaded.")
 }
 
 fn faulty_link(first: &str, second: &str, link: &LinkRow) -> Trouble {
@@ -243,6 +272,24 @@ fn faulty_link(first: &str, second: &str, link: &LinkRow) -> Trouble {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_unstable_connections_of_one_node_are_one_problem() {
+        let mut nodes = vec![NodeRow { name: "hub".into(), ..NodeRow::default() }];
+        for number in 10..30 {
+            let what = if number == 10 { "silent 4 s" } else { JITTER };
+            let links = vec![LinkRow { node: "hub".into(), what: what.into(), cuts: 0 }];
+            nodes.push(NodeRow { name: format!("w{number}"), links, ..NodeRow::default() });
+        }
+
+        let troubles = links(&Snapshot { nodes, ..Snapshot::default() });
+        let texts: Vec<_> = troubles.iter().map(|trouble| &trouble.what).collect();
+        let expected = [
+            "the connections of hub to w11, w12, w13 and 16 more are unstable",
+            "hub and w10 cannot reach each other",
+        ];
+        assert_eq!(texts, expected);
+    }
 
     #[test]
     fn a_silent_node_that_all_others_reach_is_not_blamed_on_a_link() {
