@@ -6,7 +6,7 @@
 //! A job is *sought* until its loan is settled. A process is *known* once it has answered or ended. A *bystander* is a process
 //! for which the view shows no worker of the job's queue.
 //!
-//! The search wakes the proposer after each round and each answer, for the outcomes that it has added.
+//! The search wakes the proposer after each round and after new answers, for the outcomes that it has added.
 //!
 //! A process is one run of a node's program. It has a job *in hand* while one of its workers has the job and no outcome
 //! for it. A loan is named by the id of its job and a *stamp*, which differs for each loan. A job is *absent* if no
@@ -26,7 +26,7 @@ use dchan_core::{
     },
 };
 use dchan_raft::internal::MEMBER_TAG;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::info;
 
@@ -104,6 +104,11 @@ pub(super) async fn run(leader: &Leader) {
                     asked.push(async move { (process, host.fence_and_find(node, fence, &jobs).await) });
                 }
             }
+        }
+
+        // A conclusion looks at all processes and jobs, so the answers that have arrived share one.
+        while let Some((process, answer)) = asked.next().now_or_never().flatten() {
+            search.on_answer(process, answer);
         }
         search.conclude();
     }
