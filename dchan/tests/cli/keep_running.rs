@@ -43,7 +43,7 @@ fn wait_until_empty(cluster: &Cluster) {
 }
 
 #[test]
-fn one_process_does_all_jobs_and_ends_with_its_stdin() {
+fn one_process_does_all_jobs_in_order_and_ends_with_its_stdin() {
     let (cluster, _node) = one();
     let jobs: String = (0..300).map(|n| format!("{n}\n")).collect();
     ok(&cluster, "push q --replicated --json", &jobs);
@@ -52,9 +52,7 @@ fn one_process_does_all_jobs_and_ends_with_its_stdin() {
     wait_until_empty(&cluster);
     worker.signal("-TERM");
     worker.ends_with(0);
-    let mut lines: Vec<_> =
-        output(&cluster).lines().map(|line| line.parse().unwrap_or(300)).collect();
-    lines.sort_unstable();
+    let lines: Vec<_> = output(&cluster).lines().map(|line| line.parse().unwrap_or(300)).collect();
     assert_eq!(lines, Vec::from_iter(0..=300));
     assert_eq!(starts(&worker), 1);
     assert!(!worker.stderr().contains("ended with"), "{}", worker.stderr());

@@ -15,7 +15,10 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{Headers, Job, JobId, Namespace};
 use dchan_report::internal::{Style, Text};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{
+    mpsc::{self, error::SendError},
+    oneshot,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::supervisor::Supervisor;
@@ -24,9 +27,6 @@ use crate::{
     stop::Stop,
     subprocess::{JobRunner, Outcome},
 };
-
-/// How many tasks can be on their way to the supervisor.
-const MAX_SUBMITTED: usize = 256;
 
 /// A command that keeps running, and is started again if it ends.
 #[derive(Clone, Debug)]
@@ -73,11 +73,38 @@ impl Task {
     }
 }
 
+/// The submitter's end of a task.
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    cancel: oneshot::Sender<String>,
+    outcome: oneshot::Receiver<Outcome>,
+}
+
+impl Submitted {
+    /// Waits until the task is settled. [`Outcome::Done`] has the answer as JSON. If `cancelled` returns a reason, the
+    /// command is told, and is ended unless it answers in time.
+    pub(crate) async fn outcome(mut self, cancelled: impl Future<Output = String>) -> Outcome {
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut self.outcome => outcome,
+            reason = cancelled => {
+                // This fails only if the task is settled already.
+                let _settled = self.cancel.send(reason);
+                // The command may work on the task until the supervisor settles it.
+                self.outcome.await
+            }
+        };
+        outcome.unwrap_or_else(|_| Outcome::Interrupted("this process ends".into()))
+    }
+}
+
 impl Resident {
-    /// Starts the command and its supervisor. From then on, this process reads all messages as JSON.
+    /// Starts the command and its supervisor. From then on, this process reads all messages as JSON. The caller has at
+    /// most `at_once` tasks at a time, and so never waits to submit one.
     pub(crate) fn start(
         runner: Arc<JobRunner>,
         origin: Origin,
+        at_once: u32,
         stop: &Stop,
     ) -> Result<Self, Failure> {
         if runner.command().has_placeholder() {
@@ -89,7 +116,7 @@ impl Resident {
         // Each job becomes a value within a line of JSON.
         Text::set_style(Style::OnlyJson);
 
-        let (tasks, submitted) = mpsc::channel(MAX_SUBMITTED);
+        let (tasks, submitted) = mpsc::channel(at_once as usize);
         let phases = Phases::default();
         let supervisor = Supervisor::new(runner.clone(), origin, submitted, phases.clone());
         // The first process is started here, so that the caller fails if the command cannot run at all.
@@ -103,8 +130,7 @@ impl Resident {
         Ok(Self { tasks, phases, supervisor: tracker })
     }
 
-    /// Hands a job, which is JSON, to the command, and waits for its outcome. [`Outcome::Done`] has the answer as JSON.
-    /// If `cancelled` returns a reason, the command is told, and is ended unless it answers in time.
+    /// Hands a job, which is JSON, to the command, and waits for its [outcome](Submitted::outcome).
     pub(crate) async fn run(
         &self,
         id: JobId,
@@ -114,45 +140,26 @@ impl Resident {
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let line = protocol::job_line(id, attempt, None, headers, job);
-        self.submit(id, line, cancelled).await
+        self.submit(id, line).await.outcome(cancelled).await
     }
 
-    /// Like [`run`](Self::run), for the job of a worker, which may have been published to a `topic`.
-    pub(crate) async fn run_job(
-        &self,
-        job: &Job<Text>,
-        topic: Option<&str>,
-        cancelled: impl Future<Output = String>,
-    ) -> Outcome {
+    /// Submits the job of a worker, which may have been published to a `topic`. The command gets the jobs in the order
+    /// of these calls.
+    pub(crate) async fn submit_job(&self, job: &Job<Text>, topic: Option<&str>) -> Submitted {
         let line = protocol::job_line(job.id(), job.attempt(), topic, job.headers(), job);
-        self.submit(job.id(), line, cancelled).await
+        self.submit(job.id(), line).await
     }
 
-    /// Passes the line of a task to the supervisor, and waits until the task is settled.
-    async fn submit(
-        &self,
-        id: JobId,
-        line: Bytes,
-        cancelled: impl Future<Output = String>,
-    ) -> Outcome {
+    /// Passes the line of a task to the supervisor.
+    async fn submit(&self, id: JobId, line: Bytes) -> Submitted {
         let (cancel_sender, cancel_receiver) = oneshot::channel();
-        let (outcome_sender, mut outcome_receiver) = oneshot::channel();
+        let (outcome_sender, outcome_receiver) = oneshot::channel();
         let task = Task { id, line, cancelled: cancel_receiver, outcome: outcome_sender };
-        if self.tasks.send(task).await.is_err() {
-            return Outcome::Unread;
+        if let Err(SendError(task)) = self.tasks.send(task).await {
+            task.settle(Outcome::Unread);
         }
 
-        let outcome = tokio::select! {
-            biased;
-            outcome = &mut outcome_receiver => outcome,
-            reason = cancelled => {
-                // This fails only if the task is settled already.
-                let _settled = cancel_sender.send(reason);
-                // The command may work on the task until the supervisor settles it.
-                outcome_receiver.await
-            }
-        };
-        outcome.unwrap_or_else(|_| Outcome::Interrupted("this process ends".into()))
+        Submitted { cancel: cancel_sender, outcome: outcome_receiver }
     }
 
     /// Gives back the tasks that the command has not got yet, and all later ones, as [`Outcome::Unread`].

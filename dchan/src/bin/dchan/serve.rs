@@ -35,7 +35,8 @@ pub(crate) async fn run(args: ServeArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
     let resident = if args.keep_running {
-        Some(Resident::start(runner.clone(), Origin::Service(args.service.clone()), &stop)?)
+        let origin = Origin::Service(args.service.clone());
+        Some(Resident::start(runner.clone(), origin, args.at_once, &stop)?)
     } else {
         None
     };

@@ -46,7 +46,8 @@ pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
     let resident = if args.keep_running {
-        Some(Resident::start(runner.clone(), Origin::Channel(args.namespace.clone()), &stop)?)
+        let origin = Origin::Channel(args.namespace.clone());
+        Some(Resident::start(runner.clone(), origin, args.at_once, &stop)?)
     } else {
         None
     };
@@ -193,7 +194,7 @@ impl WorkLoop<'_> {
 
             may_report_idle = false;
             match received {
-                Ok(Some(job)) => self.spawn_job(job),
+                Ok(Some(job)) => self.spawn_job(job).await,
                 // The worker is closed.
                 Ok(None) => return Ok(exit),
                 // The worker outlives some errors, such as a job that cannot be decoded. They change only the exit code.
@@ -203,20 +204,25 @@ impl WorkLoop<'_> {
     }
 
     /// Runs a job in a task of its own.
-    fn spawn_job(&mut self, job: Job<Text>) {
+    async fn spawn_job(&mut self, job: Job<Text>) {
         let runner = self.runner.clone();
-        let resident = self.resident.clone();
         let channel = self.channel.clone();
         let counts = self.progress.counts();
         let closed = self.closed.clone();
+        let topic = Job::info(&job).and_then(|info| info.topic);
+
+        // Tasks begin in any order, so the job takes its place in the stdin of a resident command first.
+        let submitted = match &self.resident {
+            Some(resident) => Some(resident.submit_job(&job, topic.as_deref()).await),
+            None => None,
+        };
 
         self.running.spawn(async move {
             let cancelled = job
                 .cancelled()
                 .map(|()| "its job was cancelled, or has gone to another worker".into());
-            let topic = Job::info(&job).and_then(|info| info.topic);
-            let outcome = match resident {
-                Some(resident) => resident.run_job(&job, topic.as_deref(), cancelled).await,
+            let outcome = match submitted {
+                Some(submitted) => submitted.outcome(cancelled).await,
                 None => {
                     let variables = [
                         ("DCHAN_CHANNEL", channel.as_str()),
