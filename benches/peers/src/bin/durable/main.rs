@@ -96,6 +96,9 @@ enum Command {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
+    let supports_tls = matches!(args.command, None | Some(Command::Timetable(_)));
+    anyhow::ensure!(supports_tls || !args.tls, "only the workloads and the timetable take --tls");
+
     let tls = args.tls.then(Certificates::new).transpose()?;
     let report = match args.command {
         Some(Command::Found(found)) => return found.run().await,
