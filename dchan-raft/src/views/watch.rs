@@ -478,6 +478,6 @@ mod tests {
         let leader_version = Sender::new(Version(node.view().version.0 + 1000));
         let began = Instant::now();
         wait_for_lag(&shared, &mut leader_version.subscribe()).await;
-        assert!(began.elapsed() > batch_delay(NODES as usize), "{:?}", began.elapsed());
+        assert!(began.elapsed() > max_batch_delay(NODES as usize), "{:?}", began.elapsed());
     }
 }
