@@ -315,7 +315,14 @@ impl Home {
                         done.try_send(job.0).expect("the channel has room for each job");
                     }
                     StateAtWorker::Over(JobOutcome::Done) => {}
-                    StateAtWorker::Over(outcome) => _ = failed.insert(job, outcome),
+                    StateAtWorker::Over(outcome) => {
+                        // Workers also report earlier attempts, and answer in any order. A refusal ends the attempts.
+                        let is_refused =
+                            matches!(failed.get(&job), Some(JobOutcome::Refused { .. }));
+                        if !is_refused {
+                            failed.insert(job, outcome);
+                        }
+                    }
                     StateAtWorker::InHand => _ = in_hand.insert(job),
                 };
                 let have_all = QueueHost(&node)

@@ -291,3 +291,29 @@ async fn a_restarted_queue_does_not_take_the_job_of_another_node_for_its_own() {
     let _queue = restarted.queue::<u32>("q").await.unwrap();
     assert_eq!(*next().await, 1);
 }
+
+#[tokio::test]
+async fn a_restarted_queue_prefers_a_refusal_to_the_failure_of_an_earlier_attempt() {
+    // Either worker can be the last to answer.
+    for (failing, refusing) in [(2, 3), (3, 2)] {
+        let (_root, cluster) = Cluster::empty().await;
+        let home = cluster.with_disk(1).await;
+        let failing = cluster.without_disk(failing).await;
+        let refusing = cluster.without_disk(refusing).await;
+        home.queue::<u32>("q").await.unwrap().push(1).await.unwrap();
+
+        let mut first = failing.worker::<u32>("q").await.unwrap();
+        let job = WAIT.soon("the first attempt", first.recv()).await.unwrap().unwrap();
+        first.close();
+        job.retry_in(Duration::from_millis(1));
+
+        let mut second = refusing.worker::<u32>("q").await.unwrap();
+        let job = WAIT.soon("the second attempt", second.recv()).await.unwrap().unwrap();
+        kill(home).await;
+        job.refuse("it is invalid");
+
+        let restarted = cluster.with_disk(1).await;
+        let _queue = restarted.queue::<u32>("q").await.unwrap();
+        WAIT.until("the job has failed", || counts(&restarted, "q").failed == 1).await;
+    }
+}
