@@ -38,8 +38,15 @@ const BULK_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(3600), ..Q
 pub struct QueueAt {
     node: Node,
     at: NodeId,
-    /// Set if the handle includes the replicated queues while the node `at` leads them.
-    replicated: Option<Arc<Replicated>>,
+    scope: Scope,
+}
+
+/// The queues that a [`QueueAt`] covers.
+enum Scope {
+    Own,
+    /// The node's own queues, and the replicated ones while it leads them.
+    OwnAndLed(Arc<Replicated>),
+    Replicated(Arc<Replicated>),
 }
 
 /// Returns the nodes that may have queues on their disk.
@@ -134,12 +141,21 @@ async fn change_replicated(
 impl QueueAt {
     /// Creates a handle with which `node` sends requests for the own queues of the node `at`.
     pub fn new(node: &Node, at: NodeId) -> Self {
-        Self { node: node.that_lets_stop(), at, replicated: None }
+        Self { node: node.that_lets_stop(), at, scope: Scope::Own }
     }
 
     /// Creates a handle that includes the replicated queues whenever the node `at` leads them.
     pub fn with_led(queues: &Queues, at: NodeId) -> Self {
-        Self { replicated: Some(queues.replicated().clone()), ..Self::new(queues.node(), at) }
+        let scope = Scope::OwnAndLed(queues.replicated().clone());
+        Self { scope, ..Self::new(queues.node(), at) }
+    }
+
+    /// Creates a handle for the replicated queues alone, whichever node leads them.
+    #[deprecated(since = "0.6.0", note = "use `node.jobs` or `node.queues_at`")]
+    pub fn replicated(queues: &Queues) -> Self {
+        let node = queues.node();
+        let scope = Scope::Replicated(queues.replicated().clone());
+        Self { scope, ..Self::new(node, node.id()) }
     }
 
     /// Returns the status of all queues on the node, including queues that [failed to
@@ -311,6 +327,10 @@ impl QueueAt {
         request: impl Fn() -> Request,
         timeouts: Timeouts,
     ) -> Result<Option<Answer>, QueueError> {
+        if let Scope::Replicated(replicated) = &self.scope {
+            return merge(replicated.client(), request(), None).await.map(Some);
+        }
+
         let own = match ask(&self.node, self.at, OPERATIONS, &request, timeouts).await {
             Err(CallError::NoServer { .. }) if self.may_lack_service() => None,
             answer => Some(checked(answer)?),
@@ -335,6 +355,10 @@ impl QueueAt {
         request: impl Fn() -> Request,
         timeouts: Timeouts,
     ) -> Result<Answer, QueueError> {
+        if let Scope::Replicated(replicated) = &self.scope {
+            return merge(replicated.client(), request(), None).await;
+        }
+
         let own = match ask_only(&self.node, self.at, OPERATIONS, request(), timeouts).await {
             Err(CallError::NoServer { .. }) => None,
             answer => Some(checked(answer)?),
@@ -347,7 +371,7 @@ impl QueueAt {
 
     /// Returns the client of the replicated queues if they count as queues of the node.
     async fn client_if_leader(&self) -> Result<Option<&Client>, QueueError> {
-        let Some(replicated) = &self.replicated else {
+        let Scope::OwnAndLed(replicated) = &self.scope else {
             return Ok(None);
         };
         Ok(replicated.client().is_leader(self.at).await?.then(|| replicated.client()))

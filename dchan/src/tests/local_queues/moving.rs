@@ -599,3 +599,17 @@ async fn copies_of_moved_jobs_do_not_come_back_and_those_of_other_jobs_move() {
     queue.resume().await.unwrap();
     assert_eq!(drain(&mut worker).await, [0; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+#[expect(deprecated)]
+async fn a_handle_for_the_replicated_queues_leaves_out_the_own_ones() {
+    let world = World::start().await;
+    world.fill(HOME, 0..3).await;
+
+    let at = crate::QueueAt::replicated(world.cluster.node(HOME).local_queues());
+    let queues = at.try_status().await.unwrap();
+    assert_eq!(Vec::from_iter(queues.iter().map(|queue| queue.name.as_str())), ["first"]);
+
+    at.delete(&name("first")).await.unwrap();
+    assert!(at.try_status().await.unwrap().is_empty());
+}
