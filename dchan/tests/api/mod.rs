@@ -6,6 +6,7 @@ mod identity;
 mod metrics;
 mod node;
 mod order;
+mod paced_views;
 mod queue;
 mod relays;
 mod slow_handshakes;
