@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::cli::process::{Cluster, Process, free_addresses, until};
 
 /// Starts a server, which leads a group of processes as it would in a shell.
-fn serve(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {
+pub(crate) fn serve(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {
     let mut program = cluster.program();
     program.args(["serve", "it", "--cluster", "test", "--peers", &cluster.founder]);
     program.args(options).arg("--").args(command).process_group(0);

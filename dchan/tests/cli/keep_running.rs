@@ -1,11 +1,13 @@
 //! One command for many jobs or calls.
 
-use std::{fs, process::Stdio};
+use std::{fs, process::Stdio, time::Duration};
 
+use dchan::{Client, Node};
+use futures::future::join_all;
 use serde_json::json;
 
 use crate::cli::{
-    calls::{call, serve_script_once},
+    calls::{call, serve, serve_script_once},
     process::{Cluster, Process, until},
     replicated::{each, json, ok, one, run, work},
 };
@@ -205,4 +207,20 @@ fn a_server_answers_with_json() {
     assert!(call(&cluster, &["--json"], b"0").fails(5).contains("zero"));
     call(&cluster, &["--json"], b"\"a\"").answers(b"{\"got\":\"a\"}\n");
     assert_eq!(starts(&server), 1);
+}
+
+#[tokio::test]
+async fn a_server_gets_the_calls_of_one_client_in_order() {
+    let cluster = Cluster::start();
+    let script = r#"n=0; while next; do say done ",\"answer\":$n"; n=$((n + 1)); done"#;
+    let options = ["--keep-running", "--at-once", "64"];
+    let _server = serve(&cluster, &options, &["sh", "-c", &format!("{PRELUDE}{script}")]);
+
+    let node = Node::builder("127.0.0.1:0").cluster("test").peers([&cluster.founder]).join();
+    let node = node.start().await.unwrap();
+    let client: Client<u32, Result<u32, String>> = node.client("it").await.unwrap();
+    let call = async |n| client.call(n).within(Duration::from_secs(100)).await.unwrap().unwrap();
+
+    assert_eq!(join_all((0..300).map(call)).await, Vec::from_iter(0..300));
+    node.shutdown().await.unwrap();
 }

@@ -130,17 +130,15 @@ impl Resident {
         Ok(Self { tasks, phases, supervisor: tracker })
     }
 
-    /// Hands a job, which is JSON, to the command, and waits for its [outcome](Submitted::outcome).
-    pub(crate) async fn run(
+    /// Submits the request of a call, which is JSON, as the first attempt of a job.
+    pub(crate) async fn submit_call(
         &self,
         id: JobId,
-        attempt: u32,
         headers: &Headers,
-        job: &[u8],
-        cancelled: impl Future<Output = String>,
-    ) -> Outcome {
-        let line = protocol::job_line(id, attempt, None, headers, job);
-        self.submit(id, line).await.outcome(cancelled).await
+        request: &[u8],
+    ) -> Submitted {
+        let line = protocol::job_line(id, 1, None, headers, request);
+        self.submit(id, line).await
     }
 
     /// Submits the job of a worker, which may have been published to a `topic`. The command gets the jobs in the order

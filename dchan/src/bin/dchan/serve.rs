@@ -24,6 +24,7 @@ use crate::{
     service::largest_payload,
     stop::Stop,
     subprocess::{JobCommand, JobRunner, Outcome, Watchdog},
+    turns::{Turn, Turns},
     wait_report::report_while_waiting,
 };
 
@@ -66,6 +67,7 @@ async fn serve(
         name: args.service.clone(),
         runner,
         resident,
+        turns: Turns::default(),
         slots: Semaphore::new(args.at_once as usize),
         running: TaskTracker::new(),
         start_failed,
@@ -120,6 +122,8 @@ struct CommandService {
     runner: Arc<JobRunner>,
     /// The command, if it keeps running.
     resident: Option<Resident>,
+    /// Calls get their slots, and reach a resident command, in the order of their arrival.
+    turns: Turns,
     /// Enforces `--at-once`. A command that is being terminated keeps its slot until it has ended, though its call is over.
     slots: Semaphore,
     /// A task for each call, which lasts until the command of that call has ended.
@@ -130,26 +134,31 @@ struct CommandService {
 
 impl CommandService {
     /// Handles a call. If the future is dropped because the caller has given up, the command is ended.
-    async fn answer(self: Arc<Self>, request: Text) -> Answer {
+    fn answer(self: Arc<Self>, request: Text) -> impl Future<Output = Answer> {
+        // The server calls this function in order, but polls the futures in any order.
+        let turn = self.turns.next();
         let (reply, answer) = oneshot::channel();
         let headers = trace_headers();
 
         // The command has a task of its own, which can still terminate it after this future is dropped.
-        self.running.spawn(self.clone().run_command(request, headers, reply));
-        answer.await.unwrap_or_else(|_| Err("the server has lost the command".into()))
+        self.running.spawn(self.clone().run_command(turn, request, headers, reply));
+        async { answer.await.unwrap_or_else(|_| Err("the server has lost the command".into())) }
     }
 
     /// Answers a call: runs the program that `dchan serve` was given, with `request` as its input, and sends its output
-    /// to `reply`. First waits for a free slot.
+    /// to `reply`. First waits for its turn and a free slot.
     async fn run_command(
         self: Arc<Self>,
+        turn: Turn,
         request: Text,
         headers: Headers,
         mut reply: oneshot::Sender<Answer>,
     ) {
+        turn.wait().await;
         let _permit = tokio::select! {
-            permit = self.slots.acquire() => permit,
+            biased;
             () = reply.closed() => return,
+            permit = self.slots.acquire() => permit,
         };
 
         let variables = [("DCHAN_SERVICE", self.name.as_str())];
@@ -158,8 +167,9 @@ impl CommandService {
             "its caller does not wait any more".to_owned()
         };
         let outcome = match &self.resident {
-            Some(resident) => ask(resident, &request, &headers, cancelled).await,
+            Some(resident) => ask(resident, turn, &request, &headers, cancelled).await,
             None => {
+                drop(turn);
                 self.runner
                     .run_for_output(&request, &variables, largest_payload(), cancelled)
                     .await
@@ -220,17 +230,20 @@ fn trace_headers() -> Headers {
 /// Hands a request to a resident command. If a process ends without having read the request, the next process gets it.
 async fn ask(
     resident: &Resident,
+    turn: Turn,
     request: &[u8],
     headers: &Headers,
     cancelled: impl Future<Output = String>,
 ) -> Outcome {
-    // A resident command gets calls in the form of jobs, so each call needs an id and an attempt number.
+    // A resident command gets calls in the form of jobs, so each call needs an id.
     let id = JobId(fastrand::u128(..));
-    let attempt = 1;
     let cancelled = cancelled.shared();
 
+    let mut submitted = resident.submit_call(id, headers, request).await;
+    drop(turn);
+
     loop {
-        let outcome = resident.run(id, attempt, headers, request, cancelled.clone()).await;
+        let outcome = submitted.outcome(cancelled.clone()).await;
 
         let should_repeat = matches!(outcome, Outcome::Unread)
             && !resident.is_closed()
@@ -238,5 +251,6 @@ async fn ask(
         if !should_repeat {
             return outcome;
         }
+        submitted = resident.submit_call(id, headers, request).await;
     }
 }
