@@ -208,13 +208,13 @@ fn silence(node: &NodeRow) -> Trouble {
 /// Reports the faulty connections between nodes that both answer. A silent node has a problem of its own.
 fn links(snapshot: &Snapshot) -> Vec<Trouble> {
     let answering = snapshot.nodes.iter().filter(|node| node.silent == 0.0);
-    let answering: BTreeMap<&str, &NodeRow> = answering.map(|node| (&*node.name, node)).collect();
+    let addrs: BTreeSet<&str> = answering.clone().map(|node| &*node.name).collect();
 
     // Both ends may report a connection. With their addresses in order, each pair of nodes has one entry.
     let mut pairs = BTreeMap::new();
-    for node in answering.values() {
+    for node in answering {
         for link in &node.links {
-            if answering.contains_key(link.node.as_str()) {
+            if addrs.contains(link.node.as_str()) {
                 let first = node.name.as_str().min(&link.node);
                 let second = node.name.as_str().max(&link.node);
                 pairs.entry((first, second)).or_insert(link);
@@ -289,6 +289,14 @@ mod tests {
             "hub and w10 cannot reach each other",
         ];
         assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn a_node_hides_no_connection_of_another_one_with_its_address() {
+        let node = |name: &str, links| NodeRow { name: name.into(), links, ..NodeRow::default() };
+        let faulty = LinkRow { node: "b".into(), what: JITTER.into(), cuts: 0 };
+        let nodes = vec![node("a", vec![faulty]), node("a", Vec::new()), node("b", Vec::new())];
+        assert_eq!(links(&Snapshot { nodes, ..Snapshot::default() }).len(), 1);
     }
 
     #[test]
