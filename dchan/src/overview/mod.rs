@@ -23,6 +23,7 @@ mod series;
 mod service;
 mod services;
 mod snapshot;
+mod stalls;
 mod troubles;
 pub mod units;
 
@@ -42,7 +43,8 @@ pub use self::snapshot::{
     WorkerRow,
 };
 use self::{
-    gather::Known, names::Names, parts::Parts, replicated::Replicated, troubles::Debouncer,
+    gather::Known, names::Names, parts::Parts, replicated::Replicated, stalls::Stalls,
+    troubles::Debouncer,
 };
 
 /// The tag of nodes that exist only to monitor the cluster. Snapshots omit them.
@@ -67,6 +69,7 @@ pub struct Overview {
     stranded: Vec<dchan_local_queue::StrandedJobs>,
     #[cfg(feature = "queue")]
     client: std::sync::OnceLock<dchan_jobs::internal::Client>,
+    stalls: Stalls,
     debouncer: Debouncer,
     /// The earliest time at which the nodes are queried again.
     next_query: Instant,
@@ -95,6 +98,7 @@ impl Overview {
             stranded: Vec::new(),
             #[cfg(feature = "queue")]
             client: Default::default(),
+            stalls: Stalls::default(),
             debouncer: Debouncer::default(),
             next_query: Instant::now(),
         }
@@ -114,7 +118,7 @@ impl Overview {
 
     fn take_snapshot(&mut self) -> Erased<'_, Snapshot> {
         Erased::new(async move {
-            sleep_until(self.next_query).await;
+            self.stalls.during(sleep_until(self.next_query)).await;
             self.next_query = Instant::now() + REFRESH_INTERVAL;
 
             let view = self.view_without_monitors();
@@ -149,6 +153,9 @@ impl Overview {
             found.extend(stranded_unknown);
             #[cfg(feature = "queue")]
             let mut found = troubles::with_stranded(found, &self.stranded);
+            if let Some(stall) = self.stalls.recent() {
+                troubles::blame_stall(&mut found, &snapshot, stall);
+            }
 
             self.names.update(&self.known, &parts);
             for trouble in &mut found {
@@ -190,7 +197,8 @@ impl Overview {
     #[cfg(feature = "queue")]
     async fn gather(&mut self, view: &View) -> Option<Trouble> {
         let stranded = dchan_local_queue::internal::stranded_jobs(&self.node);
-        let ((), stranded) = futures::join!(self.known.update(&self.node, view), stranded);
+        let both = futures::future::join(self.known.update(&self.node, view), stranded);
+        let ((), stranded) = self.stalls.during(both).await;
 
         match stranded {
             Ok(stranded) => {
@@ -203,7 +211,7 @@ impl Overview {
 
     #[cfg(not(feature = "queue"))]
     async fn gather(&mut self, view: &View) -> Option<Trouble> {
-        self.known.update(&self.node, view).await;
+        self.stalls.during(self.known.update(&self.node, view)).await;
         None
     }
 

@@ -2,7 +2,11 @@
 
 use std::{fs, time::Duration};
 
-use dchan::{Addr, Namespace, Node, overview::Snapshot, testing::Cluster};
+use dchan::{
+    Addr, Namespace, Node,
+    overview::{Snapshot, Trouble},
+    testing::Cluster,
+};
 use dchan_test_support::Wait;
 use tempfile::TempDir;
 
@@ -230,4 +234,25 @@ async fn a_short_job_that_ends_during_the_shutdown_of_its_home_is_not_stranded()
     };
     tokio::join!(cluster.node(4).shutdown(), work).0.unwrap();
     until_stranded(&cluster.node(3), &[("pictures", 2)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_that_stalls_blames_no_other_node_until_it_has_recovered() {
+    let cluster = Cluster::start(3).await;
+    cluster.partition(0, 1);
+    cluster.partition(0, 2);
+    let stalling = tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+    });
+
+    let mut overview = cluster.node(0).overview();
+    let is_critical = |trouble: &&Trouble| trouble.level == 2;
+    let first = until(&mut overview, |seen| seen.troubles.iter().find(is_critical).cloned()).await;
+    assert_eq!(first.what, "this process has stalled, so the state of 2 nodes is unknown");
+
+    stalling.abort();
+    trouble(&mut overview, "silent").await;
 }

@@ -10,6 +10,7 @@ mod clocks;
 mod cluster;
 mod failures;
 mod lasting;
+mod observer;
 mod outboxes;
 mod receivers;
 mod replicated;
@@ -23,12 +24,14 @@ pub(super) use self::absent::{stranded_unknown, with_stranded};
 pub(super) use self::{
     absent::is_undecided,
     lasting::Debouncer,
+    observer::blame_stall,
     replicated::{QUEUES_NO_LEADER, hints},
 };
 use super::{Snapshot, Trouble, parts::Parts};
 
 /// All kinds of problems. Within a level, earlier kinds are more severe.
 const KINDS: &[&str] = &[
+    "observer-stalled",
     "no-leader",
     "queues-no-leader",
     "fault",
