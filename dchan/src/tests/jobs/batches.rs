@@ -227,3 +227,28 @@ async fn the_restore_of_one_queue_keeps_the_failures_of_another() {
     node.restore(&file).only(vec![rows.name().clone()]).await.unwrap();
     assert_eq!(counts(&node).await, [2, 0, 1, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_repeat_of_an_import_adds_what_the_bound_allows() {
+    let (cluster, _queue) = start().await;
+    let node = cluster.node(CLIENT);
+    let rows = node.jobs::<u32>("q").at_most(2).await.unwrap();
+    let push = || rows.push_all(0..4).ids(BATCH).remember(HOUR).batch(BATCH);
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+
+    for added in [2, 3] {
+        let error = push().await.unwrap_err();
+        assert!(error.is_full(), "{error}");
+        assert_eq!(error.added.len(), added);
+
+        let row = next(&mut worker).await;
+        let id = row.id();
+        row.done();
+        reaches(&rows, id, JobStatus::Done).await;
+    }
+    push().await.unwrap();
+    assert_eq!(counts(&node).await, [4, 2, 0, 0]);
+
+    cluster.isolate(CLIENT);
+    assert!(!push().await.unwrap_err().is_full());
+}

@@ -4,7 +4,10 @@ use std::{io, sync::OnceLock};
 
 use dchan_core::JobId;
 use tokio::time::Instant;
-use tracing::{Dispatch, Level, subscriber::NoSubscriber};
+use tracing::{
+    Dispatch, Level,
+    subscriber::{DefaultGuard, NoSubscriber},
+};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::*;
@@ -13,6 +16,18 @@ use super::*;
 struct Log(Seen<u8>);
 
 impl Log {
+    /// Captures the warnings of this thread while the guard exists.
+    fn capture() -> (Self, DefaultGuard) {
+        // With only one subscriber, tracing keeps the interest of the thread that first reaches a line, which may have none.
+        static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
+        SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::new()));
+
+        let log = Self::default();
+        let writer = log.clone();
+        let subscriber = tracing_subscriber::fmt().with_max_level(Level::WARN);
+        (log, subscriber.with_writer(move || writer.clone()).set_default())
+    }
+
     /// Returns whether the lines since the last call contain this text.
     fn has(&self, text: &str) -> bool {
         String::from_utf8(std::mem::take(&mut self.0.lock())).unwrap().contains(text)
@@ -31,13 +46,7 @@ impl io::Write for Log {
 
 #[tokio::test(start_paused = true)]
 async fn an_option_that_can_have_no_use_gets_a_warning() {
-    // With only one subscriber, tracing keeps the interest of the thread that first reaches a line, which may have none.
-    static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
-    SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::new()));
-    let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt().with_max_level(Level::WARN);
-    let _subscriber = subscriber.with_writer(move || writer.clone()).set_default();
+    let (log, _subscriber) = Log::capture();
     let (cluster, queue) = start().await;
     let node = cluster.node(CLIENT);
 
@@ -59,6 +68,19 @@ async fn an_option_that_can_have_no_use_gets_a_warning() {
 
     node.sender::<u32>("c").retry_after(HOUR..=SECOND).await.unwrap();
     assert!(log.has("the end of retry_after"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_that_is_repeated_many_times_gets_few_warnings() {
+    let (log, _subscriber) = Log::capture();
+    let (_cluster, queue) = start().await;
+
+    let mut warnings = 0;
+    for _ in 0..20 {
+        queue.push_all(0..3).ids(JobId(1)).await.unwrap();
+        warnings += u32::from(log.has("3 of 3 jobs were known"));
+    }
+    assert_eq!(warnings, 5);
 }
 
 #[tokio::test(start_paused = true)]

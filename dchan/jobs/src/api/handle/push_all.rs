@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{Headers, JobId, Namespace};
+use dchan_core::{Headers, JobId, Namespace, Node, internal::QueueHost};
 use futures::{
     StreamExt,
     future::{MaybeDone, maybe_done},
@@ -197,7 +197,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         }
 
         if known > 0 {
-            warn_of_known(self.queue.name(), known, position);
+            warn_of_known(&self.queue.node, self.queue.name(), known, position);
         }
         if errors.is_empty() {
             Ok(added)
@@ -231,9 +231,12 @@ fn join<F: Future + Unpin>(mut all: Vec<MaybeDone<F>>) -> impl Future<Output = V
     })
 }
 
-fn warn_of_known(queue: &Namespace, known: usize, pushed: usize) {
+fn warn_of_known(node: &Node, queue: &Namespace, known: usize, pushed: usize) {
+    let Some(held) = QueueHost(node).may_log("known jobs") else {
+        return;
+    };
     warn!(
-        target: targets::REPLICATED, %queue,
+        target: targets::REPLICATED, %queue, suppressed = held.lines(),
         "{known} of {pushed} jobs were known, and are not added again. That is right for a repeat of the same list, but \
          any other list needs its own base for `ids`"
     );
@@ -253,6 +256,14 @@ impl<T> fmt::Debug for PushAll<T> {
         f.debug_struct("PushAll")
             .field("jobs", &self.jobs.len())
             .finish_non_exhaustive()
+    }
+}
+
+impl<T> PushAllError<T> {
+    /// Returns whether all errors are [`PushError::Full`]. With [`ids`](PushAll::ids) and
+    /// [`remember`](PushAll::remember), a later repeat of the whole list adds as many further jobs as fit by then.
+    pub fn is_full(&self) -> bool {
+        self.errors.iter().all(|error| matches!(error, PushError::Full { .. }))
     }
 }
 
