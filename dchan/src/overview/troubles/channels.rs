@@ -74,8 +74,13 @@ fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
         "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
         counts.failed
     );
+    let remedy = if counts.failed as u64 > jobs / 2 {
+        "Retry or discard its failed jobs"
+    } else {
+        "Run more workers"
+    };
     let todo = format!(
-        "Run more workers, retry or discard its failed jobs, or raise the bound with `{}`.",
+        "{remedy}, or raise the bound with `{}`.",
         jobs_command(&row.name, &["--at-most", "N"])
     );
     Some(

@@ -73,7 +73,13 @@ async fn an_option_that_can_have_no_use_gets_a_warning() {
 #[tokio::test(start_paused = true)]
 async fn a_list_that_is_repeated_many_times_gets_few_warnings() {
     let (log, _subscriber) = Log::capture();
-    let (_cluster, queue) = start().await;
+    let (cluster, queue) = start().await;
+
+    let bounded = cluster.node(CLIENT).jobs::<u32>("bounded").at_most(1).await.unwrap();
+    for _ in 0..2 {
+        bounded.push_all(0..3).ids(JobId(1)).await.unwrap_err();
+    }
+    assert!(!log.has("were known"));
 
     let mut warnings = 0;
     for _ in 0..20 {

@@ -277,3 +277,25 @@ async fn a_restore_that_cannot_fit_is_refused_only_for_a_limit_that_was_set_by_h
         .await
         .expect("small queues keep their share");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_that_is_full_of_failed_jobs_needs_no_more_workers() {
+    let (cluster, _queue) = start().await;
+    let queue = cluster.node(CLIENT).jobs::<u32>("q").at_most(1).await.unwrap();
+    let id = queue.push(0).await.unwrap().id();
+    assert!(shown(&cluster, "queue-full").await.todo.starts_with("Run more workers"));
+
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    next(&mut worker).await.refuse("no");
+    queue.outcome(id).await.unwrap();
+
+    let advises_retry = async || {
+        let todo = shown(&cluster, "queue-full").await.todo;
+        if todo.starts_with("Retry or discard") {
+            Ok(())
+        } else {
+            Err(todo)
+        }
+    };
+    Wait::at_most(LONG).until_async("the advice has changed", advises_retry).await;
+}

@@ -77,7 +77,8 @@ impl<T> PushAll<T> {
     ///
     /// Together with [`remember`](Self::remember), this makes the push safe to repeat: it adds only the jobs that the queue
     /// does not know. **Repeat the whole list, never its rest, and give each list its own base.** A job is otherwise taken
-    /// for the one that had its position before, and is not added. A warning counts the jobs that were known.
+    /// for the one that had its position before, and is not added. A warning counts the jobs that were known,
+    /// unless the queue [is full](PushAllError::is_full).
     pub fn ids(mut self, base: JobId) -> Self {
         self.base = Some(base);
         self
@@ -196,14 +197,17 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
             }
         }
 
-        if known > 0 {
-            warn_of_known(&self.queue.node, self.queue.name(), known, position);
-        }
-        if errors.is_empty() {
+        let result = if errors.is_empty() {
             Ok(added)
         } else {
             Err(PushAllError { added, errors, unsent: self.jobs.into() })
+        };
+
+        // A list that does not fit yet is repeated until it does, and gets its warning then.
+        if known > 0 && !result.as_ref().is_err_and(PushAllError::is_full) {
+            warn_of_known(&self.queue.node, self.queue.name(), known, position);
         }
+        result
     }
 
     fn metadata_at(&self, position: usize) -> NewJob {
