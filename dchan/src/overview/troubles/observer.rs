@@ -11,8 +11,7 @@ pub(in crate::overview) fn blame_stall(
     snapshot: &Snapshot,
     stall: Duration,
 ) {
-    let doubtful: Vec<_> =
-        snapshot.nodes.iter().filter(|node| is_doubtful(node, &snapshot.from)).collect();
+    let doubtful = doubtful_nodes(snapshot);
     let rows: BTreeSet<_> = doubtful.iter().map(|node| format!("node/{}", node.name)).collect();
     let is_founder_doubtful = doubtful.iter().any(|node| node.votes);
 
@@ -27,10 +26,20 @@ pub(in crate::overview) fn blame_stall(
     }
 }
 
-/// Whether a node has not answered the `observer`, and the other nodes do not confirm that it is out of reach.
-fn is_doubtful(node: &NodeRow, observer: &str) -> bool {
-    let is_confirmed = node.hears == 0 && node.links.iter().any(|link| link.node != observer);
-    node.silent > 0.0 && !is_confirmed
+/// Returns the silent nodes that may be healthy.
+///
+/// A healthy node may have only one connection, to some founder. That nobody hears a node therefore proves something
+/// only if all founders that seem to run have answered, and the observer is not the only one of them.
+fn doubtful_nodes(snapshot: &Snapshot) -> Vec<&NodeRow> {
+    let (mut silent, answering): (Vec<_>, Vec<_>) =
+        snapshot.nodes.iter().partition(|node| node.silent > 0.0);
+
+    let has_witness = answering.iter().any(|node| node.votes && node.name != snapshot.from);
+    let lacks_running_founder = silent.iter().any(|node| node.votes && node.hears > 0);
+    if has_witness && !lacks_running_founder {
+        silent.retain(|node| node.hears > 0);
+    }
+    silent
 }
 
 /// This is critical, because it may hide critical problems.
@@ -50,25 +59,33 @@ fn stalled(doubtful: usize, stall: Duration) -> Trouble {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::LinkRow;
 
-    /// The kinds that are left of the problems of a silent founder, which `witness` cannot reach.
-    fn kinds_after_stall(witness: &str) -> Vec<String> {
-        let links = vec![LinkRow { node: witness.into(), what: "silent 9 s".into(), cuts: 0 }];
-        let founder =
-            NodeRow { name: "a".into(), silent: 9.0, votes: true, links, ..NodeRow::default() };
-        let snapshot =
-            Snapshot { from: "observer".into(), nodes: vec![founder], ..Snapshot::default() };
+    /// The kinds of problems that are left if only the founder `witness` answers. It does not hear the worker, and
+    /// `hears` tells whether it hears the other founder.
+    fn kinds_after_stall(witness: &str, hears: usize) -> Vec<String> {
+        let row = |name: &str| NodeRow { name: name.into(), ..NodeRow::default() };
+        let nodes = vec![
+            NodeRow { votes: true, ..row(witness) },
+            NodeRow { votes: true, silent: 9.0, hears, ..row("founder") },
+            NodeRow { silent: 9.0, ..row("worker") },
+        ];
+        let snapshot = Snapshot { from: "observer".into(), nodes, ..Snapshot::default() };
 
-        let trouble = |kind| Trouble::new(CRITICAL, kind, String::new()).on("node", "a");
-        let mut troubles = Vec::from([QUEUES_NO_LEADER, "silent", "copied"].map(trouble));
+        let trouble = |kind, node| Trouble::new(CRITICAL, kind, String::new()).on("node", node);
+        let mut troubles = vec![
+            trouble(QUEUES_NO_LEADER, "founder"),
+            trouble("silent", "founder"),
+            trouble("silent", "worker"),
+            trouble("copied", "worker"),
+        ];
         blame_stall(&mut troubles, &snapshot, Duration::from_secs(2));
         troubles.into_iter().map(|trouble| trouble.kind).collect()
     }
 
     #[test]
-    fn a_stall_hides_no_silence_that_another_node_confirms() {
-        assert_eq!(kinds_after_stall("observer"), ["copied", "observer-stalled"]);
-        assert_eq!(kinds_after_stall("b"), [QUEUES_NO_LEADER, "silent", "copied"]);
+    fn a_stall_hides_no_silence_that_the_founders_confirm() {
+        assert_eq!(kinds_after_stall("observer", 0), ["copied", "observer-stalled"]);
+        assert_eq!(kinds_after_stall("b", 1), ["copied", "observer-stalled"]);
+        assert_eq!(kinds_after_stall("b", 0), [QUEUES_NO_LEADER, "silent", "silent", "copied"]);
     }
 }

@@ -38,7 +38,9 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     shut_down(node).await;
 
     let timed = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
-    if !is_answered(&timed.snapshot) {
+    let has_stalled =
+        timed.snapshot.troubles.iter().any(|trouble| trouble.kind == "observer-stalled");
+    if !is_answered(&timed.snapshot) && !has_stalled {
         return Err(no_answer());
     }
 
@@ -54,7 +56,9 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
 }
 
 fn no_answer() -> Failure {
-    Failure::new(Exit::Start, anyhow!("no node responded"))
+    let error =
+        anyhow!("no node responded: check the founders, the network and the load of this machine");
+    Failure::new(Exit::Start, error)
 }
 
 /// Waits for a snapshot that covers the whole cluster. A node that does not answer takes a few snapshots to be reported.
