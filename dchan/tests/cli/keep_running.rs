@@ -210,9 +210,10 @@ fn a_server_answers_with_json() {
 }
 
 #[tokio::test]
-async fn a_server_gets_the_calls_of_one_client_in_order() {
+async fn a_server_gets_the_calls_of_one_client_in_order_also_through_restarts() {
     let cluster = Cluster::start();
-    let script = r#"n=0; while next; do say done ",\"answer\":$n"; n=$((n + 1)); done"#;
+    // Each process exits after 100 calls, and leaves further ones unread.
+    let script = r#"for n in $(seq 0 99); do next; say done ",\"answer\":$n"; done"#;
     let options = ["--keep-running", "--at-once", "64"];
     let _server = serve(&cluster, &options, &["sh", "-c", &format!("{PRELUDE}{script}")]);
 
@@ -221,6 +222,7 @@ async fn a_server_gets_the_calls_of_one_client_in_order() {
     let client: Client<u32, Result<u32, String>> = node.client("it").await.unwrap();
     let call = async |n| client.call(n).within(Duration::from_secs(100)).await.unwrap().unwrap();
 
-    assert_eq!(join_all((0..300).map(call)).await, Vec::from_iter(0..300));
+    let positions = join_all((0..300).map(call)).await;
+    assert_eq!(positions, Vec::from_iter((0..300).map(|n| n % 100)));
     node.shutdown().await.unwrap();
 }

@@ -46,6 +46,12 @@ pub(crate) enum Origin {
     Service(Namespace),
 }
 
+impl Origin {
+    fn is_service(&self) -> bool {
+        matches!(self, Self::Service(_))
+    }
+}
+
 /// The steps in which a resident command is stopped.
 #[derive(Clone, Debug, Default)]
 struct Phases {
@@ -59,7 +65,7 @@ struct Phases {
 #[derive(Debug)]
 struct Task {
     id: JobId,
-    /// The line for the command's stdin. Empty once the task is handed to a process.
+    /// The line for the command's stdin. Empty once a job is handed to a process.
     line: Bytes,
     /// Gets the reason if the task is cancelled.
     cancelled: oneshot::Receiver<String>,
@@ -131,12 +137,8 @@ impl Resident {
     }
 
     /// Submits the request of a call, which is JSON, as the first attempt of a job.
-    pub(crate) async fn submit_call(
-        &self,
-        id: JobId,
-        headers: &Headers,
-        request: &[u8],
-    ) -> Submitted {
+    pub(crate) async fn submit_call(&self, headers: &Headers, request: &[u8]) -> Submitted {
+        let id = JobId(fastrand::u128(..));
         let line = protocol::job_line(id, 1, None, headers, request);
         self.submit(id, line).await
     }
@@ -163,10 +165,6 @@ impl Resident {
     /// Gives back the tasks that the command has not got yet, and all later ones, as [`Outcome::Unread`].
     pub(crate) fn close(&self) {
         self.phases.closed.cancel();
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.phases.closed.is_cancelled()
     }
 
     /// Closes the command's stdin, and waits for its end. A command that goes on is terminated.

@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
-use dchan::{CallContext, Headers, JobId, Namespace, Node};
+use dchan::{CallContext, Headers, Namespace, Node};
 use dchan_report::internal::Text;
-use futures::FutureExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::task::TaskTracker;
 use tracing::info;
@@ -167,7 +166,11 @@ impl CommandService {
             "its caller does not wait any more".to_owned()
         };
         let outcome = match &self.resident {
-            Some(resident) => ask(resident, turn, &request, &headers, cancelled).await,
+            Some(resident) => {
+                let submitted = resident.submit_call(&headers, &request).await;
+                drop(turn);
+                submitted.outcome(cancelled).await
+            }
             None => {
                 drop(turn);
                 self.runner
@@ -183,7 +186,7 @@ impl CommandService {
                 Err("the command has answered `snooze`, which only jobs can do".into())
             }
             Outcome::Interrupted(reason) => Err(reason),
-            // `ask` repeats an unread request, unless the resident is closed or the caller has left.
+            // The resident repeats an unread request, unless it is closed or the caller has left.
             Outcome::Unread => Err("the server stops; the request has not run".into()),
             Outcome::Failed(reason) => {
                 // Only the first line is logged. The others are from the command's stderr, which is forwarded anyway.
@@ -225,32 +228,4 @@ fn trace_headers() -> Headers {
 
     let fields = [("traceparent", context.traceparent()), ("tracestate", context.tracestate())];
     fields.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
-}
-
-/// Hands a request to a resident command. If a process ends without having read the request, the next process gets it.
-async fn ask(
-    resident: &Resident,
-    turn: Turn,
-    request: &[u8],
-    headers: &Headers,
-    cancelled: impl Future<Output = String>,
-) -> Outcome {
-    // A resident command gets calls in the form of jobs, so each call needs an id.
-    let id = JobId(fastrand::u128(..));
-    let cancelled = cancelled.shared();
-
-    let mut submitted = resident.submit_call(id, headers, request).await;
-    drop(turn);
-
-    loop {
-        let outcome = submitted.outcome(cancelled.clone()).await;
-
-        let should_repeat = matches!(outcome, Outcome::Unread)
-            && !resident.is_closed()
-            && cancelled.peek().is_none();
-        if !should_repeat {
-            return outcome;
-        }
-        submitted = resident.submit_call(id, headers, request).await;
-    }
 }

@@ -117,16 +117,24 @@ impl OpenTasks {
         self.0.values().any(|open| open.is_overdue(now))
     }
 
-    /// Settles all tasks after the end of the command `name`, which has read its stdin up to `read_position`.
-    pub(super) fn settle_all(self, name: &str, ending: &Ending, read_position: u64) {
-        for open in self.0.into_values() {
+    /// Settles the tasks after the end of the command `name`, which has read its stdin up to `read_position`. Returns
+    /// those that it has not read, in their order.
+    pub(super) fn settle_read(self, name: &str, ending: &Ending, read_position: u64) -> Vec<Task> {
+        let mut tasks: Vec<_> = self.0.into_values().collect();
+        tasks.sort_unstable_by_key(|open| open.position);
+
+        let mut unread = Vec::new();
+        for open in tasks {
             let outcome = match (ending, &open.cancellation) {
                 // The process was ended because of this task.
                 (Ending::Overdue(at), Some(cancellation)) if open.is_overdue(*at) => {
                     Outcome::Failed(format!("{name} was ended: {}", cancellation.reason))
                 }
                 // The process has read no byte of this task, so the task cannot have had any effect.
-                _ if open.position >= read_position => Outcome::Unread,
+                _ if open.position >= read_position => {
+                    unread.push(open.task);
+                    continue;
+                }
                 // Any task that the process has read may have caused its failure.
                 (Ending::Failed(reason), _) => Outcome::Failed(reason.clone()),
                 (Ending::Overdue(_), _) => {
@@ -135,5 +143,6 @@ impl OpenTasks {
             };
             open.task.settle(outcome);
         }
+        unread
     }
 }

@@ -4,7 +4,7 @@
 //! a job or a call, and writes an *answer* with the task's id. A task is:
 //!
 //! - *waiting*, until its line is queued for the stdin of a process;
-//! - then *open*, until that process answers for it or ends;
+//! - then *open*, until that process answers for it or ends. A call that it has not read waits again;
 //! - then *settled*: its submitter has been sent an `Outcome`. `Outcome::Unread` *gives it back* as not begun.
 //!
 //! The resident stops in two phases. Once it is *closed*, no task is handed over and no process is started, but open
@@ -191,7 +191,8 @@ impl Supervisor {
         }
     }
 
-    /// Hands tasks to a process until it has ended, and settles them all. Returns whether it has answered for any.
+    /// Hands tasks to a process until it has ended, and settles those that it has read. Returns whether it has answered
+    /// for any.
     async fn supervise(&mut self, mut child: Child, stdout: &mpsc::Sender<Bytes>) -> bool {
         let mut run = Run::new();
         let group = child.process.group();
@@ -224,7 +225,8 @@ impl Supervisor {
             let last_lines = stderr.last_lines(max_len).await;
             reason.push_str(&last_lines);
         }
-        run.open.settle_all(&name, &ending, child.input.read_position());
+        let unread = run.open.settle_read(&name, &ending, child.input.read_position());
+        self.take_back(unread);
 
         if !self.unprinted.is_empty() {
             let lines = mem::take(&mut self.unprinted);
@@ -233,6 +235,20 @@ impl Supervisor {
         }
 
         run.has_answered
+    }
+
+    /// Keeps the unread calls for the next process, ahead of later ones, unless their callers have left. Jobs are given
+    /// back, because another worker may be free.
+    fn take_back(&mut self, unread: Vec<Task>) {
+        let later = mem::take(&mut self.waiting);
+        for task in unread {
+            if self.origin.is_service() && !task.cancelled.is_terminated() {
+                self.waiting.push(task);
+            } else {
+                task.settle(Outcome::Unread);
+            }
+        }
+        self.waiting.extend(later);
     }
 
     /// Ends a process and all that it has started. Its output is read meanwhile, so that its last answers count.
@@ -326,8 +342,11 @@ impl Supervisor {
                 continue;
             }
 
-            let line = mem::take(&mut task.line);
-            let position = input.push(&line);
+            let position = input.push(&task.line);
+            // Only a call can need its line again.
+            if !self.origin.is_service() {
+                task.line = Bytes::new();
+            }
             run.open.add(task, position);
             run.first_task_at.get_or_insert_with(Instant::now);
         }
@@ -488,7 +507,7 @@ impl Supervisor {
         let shown = Excerpt(line);
 
         // The answer for a call has a value that the caller needs, unlike that for a job.
-        let needs_answer = matches!(self.origin, Origin::Service(_));
+        let needs_answer = self.origin.is_service();
         for (id, outcome) in protocol::extract_answers(line, needs_answer) {
             let outcome = outcome.unwrap_or_else(|what| {
                 Outcome::Failed(format!("{name} answered {shown}: {what} ({why})"))
