@@ -42,9 +42,10 @@ pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
     }
     wait_until(|| settled(&world)).await?;
 
-    // The manual tells an operator to delete a damaged copy, which could otherwise keep a disk full.
+    // The manual tells an operator to delete these copies, which could otherwise keep a disk full.
     for machine in &world.machines {
-        machine.disk.erase_damaged_copies();
+        machine.disk.erase_copies("damaged");
+        machine.disk.erase_copies("superseded");
     }
 
     let mut nodes = started(&world)?;

@@ -83,7 +83,7 @@ impl Nemesis {
         process.record(Event::Operated("in step", format!("{addrs:?}")));
         *world.founders.lock() = addrs;
         // A disk that they fill would be a second fault.
-        world.machines.iter().for_each(|machine| machine.disk.erase_damaged_copies());
+        world.machines.iter().for_each(|machine| machine.disk.erase_copies("damaged"));
         Some(())
     }
 }

@@ -194,9 +194,10 @@ impl Disk {
         state.journal.clear();
     }
 
-    /// Removes the copies of the replicated queues that were set aside as damaged.
-    pub(crate) fn erase_damaged_copies(&self) {
-        let is_aside = |path: &Path| path.to_string_lossy().contains("/replicated/damaged-");
+    /// Removes the copies of the replicated queues that were set aside for this cause, such as `damaged`.
+    pub(crate) fn erase_copies(&self, cause: &str) {
+        let dir = format!("/replicated/{cause}-");
+        let is_aside = |path: &Path| path.to_string_lossy().contains(&dir);
         let mut state = self.0.lock();
         state.names.retain(|path, _| !is_aside(path));
         state
