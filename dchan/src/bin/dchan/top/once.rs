@@ -38,10 +38,8 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     shut_down(node).await;
 
     let timed = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
-    let has_stalled =
-        timed.snapshot.troubles.iter().any(|trouble| trouble.kind == "observer-stalled");
-    if !is_answered(&timed.snapshot) && !has_stalled {
-        return Err(no_answer());
+    if !is_answered(&timed.snapshot) {
+        return Err(own_stall(&timed.snapshot).unwrap_or_else(no_answer));
     }
 
     let output = if args.json {
@@ -59,6 +57,12 @@ fn no_answer() -> Failure {
     let error =
         anyhow!("no node responded: check the founders, the network and the load of this machine");
     Failure::new(Exit::Start, error)
+}
+
+/// Returns the failure of a process that has stalled, and may have missed the answers for that reason.
+fn own_stall(snapshot: &Snapshot) -> Option<Failure> {
+    let stall = snapshot.troubles.iter().find(|trouble| trouble.kind == "observer-stalled")?;
+    Some(Failure::new(Exit::Start, anyhow!("{}. {}", stall.what, stall.todo)))
 }
 
 /// Waits for a snapshot that covers the whole cluster. A node that does not answer takes a few snapshots to be reported.
