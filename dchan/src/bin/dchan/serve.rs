@@ -153,11 +153,14 @@ impl CommandService {
         headers: Headers,
         mut reply: oneshot::Sender<Answer>,
     ) {
-        turn.wait().await;
+        let slot = async {
+            turn.wait().await;
+            self.slots.acquire().await
+        };
         let _permit = tokio::select! {
             biased;
             () = reply.closed() => return,
-            permit = self.slots.acquire() => permit,
+            permit = slot => permit,
         };
 
         let variables = [("DCHAN_SERVICE", self.name.as_str())];

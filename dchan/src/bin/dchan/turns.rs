@@ -1,33 +1,68 @@
 //! Lets tasks take one step in a fixed order, although the runtime starts them in any order.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use parking_lot::Mutex;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::sync::Notify;
 
-#[derive(Default)]
-pub(crate) struct Turns {
-    /// Is cancelled at the end of the turn that was handed out last.
-    last_end: Mutex<Option<CancellationToken>>,
-}
+/// The turns that have not been dropped, by their position. Each is notified once it is the first.
+#[derive(Clone, Default)]
+pub(crate) struct Turns(Arc<Mutex<BTreeMap<u64, Arc<Notify>>>>);
 
-/// A place in the order. Dropping it lets the next turn begin.
+/// A place in the order. Dropping it ends the turn, or gives it up.
 pub(crate) struct Turn {
-    previous_end: Option<CancellationToken>,
-    _end: DropGuard,
+    turns: Turns,
+    position: u64,
+    is_first: Arc<Notify>,
 }
 
 impl Turns {
     pub(crate) fn next(&self) -> Turn {
-        let end = CancellationToken::new();
-        let previous_end = self.last_end.lock().replace(end.clone());
-        Turn { previous_end, _end: end.drop_guard() }
+        let mut open = self.0.lock();
+        let is_first = Arc::new(Notify::new());
+        if open.is_empty() {
+            is_first.notify_one();
+        }
+
+        let position = open.last_key_value().map_or(0, |(last, _)| last + 1);
+        open.insert(position, is_first.clone());
+        Turn { turns: self.clone(), position, is_first }
     }
 }
 
 impl Turn {
-    /// Waits for the end of the previous turn. If this turn is dropped before, the next one can overtake that.
+    /// Waits until all earlier turns are dropped. Once this has completed, it must not be called again.
     pub(crate) async fn wait(&self) {
-        if let Some(end) = &self.previous_end {
-            end.cancelled().await;
+        self.is_first.notified().await;
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut open = self.turns.0.lock();
+        open.remove(&self.position);
+        if let Some((_, first)) = open.first_key_value() {
+            first.notify_one();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_turn_that_is_given_up_lets_no_later_one_overtake() {
+        let turns = Turns::default();
+        let [first, second, third] = [turns.next(), turns.next(), turns.next()];
+        assert!(first.wait().now_or_never().is_some());
+
+        drop(second);
+        assert!(third.wait().now_or_never().is_none());
+
+        drop(first);
+        assert!(third.wait().now_or_never().is_some());
     }
 }
