@@ -9,6 +9,7 @@
 use std::{
     io,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use dchan_core::{MembershipError, NodeId};
@@ -23,6 +24,10 @@ use crate::{
     telemetry::targets,
     types::{LogId, Vote},
 };
+
+/// The longest time between two comparisons, however long a lease lasts. A node whose log has diverged may be unable to
+/// start until the next one.
+const MAX_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The first sentence of the fault that `give_up_log` reports to the operator.
 const DIVERGED: &str = "this node's log of the membership has changes that the other founders have lost, because they \
@@ -119,8 +124,10 @@ pub(super) fn summary(shared: &Shared) -> io::Result<Summary> {
 /// files can have the same vote as before.
 pub(super) async fn keep_comparing(shared: Arc<Shared>) {
     shared.raft.wait().await;
+
+    let interval = MAX_COMPARISON_INTERVAL.min(shared.config.times.removal_after / 2);
     loop {
-        shared.pause_until_new_leader(shared.config.times.removal_after / 2).await;
+        shared.pause_until_new_leader(interval).await;
         compare_with_leader(&shared).await;
     }
 }
