@@ -63,6 +63,7 @@ mod subscriptions;
 mod table;
 mod terminal;
 mod top;
+#[cfg(unix)]
 mod turns;
 mod wait_report;
 mod web;
