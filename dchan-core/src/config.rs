@@ -2,6 +2,8 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
+use crate::base::environment;
+
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -20,7 +22,7 @@ pub struct Config {
     /// Whether broadcasts pass through other nodes.
     pub broadcasts: Broadcasts,
     /// The seed for all random choices, such as backoff jitter and the first receiver that each sender uses. Random by
-    /// default.
+    /// default. Ids are unique whatever the seed is.
     pub seed: u64,
     /// Whether this node matches the fields of messages, jobs, requests and answers by name only when the sender's type
     /// differs from the receiver's (schema evolution). Default `false`.
@@ -161,7 +163,7 @@ impl Default for Config {
             times: Times::default(),
             limits: Limits::default(),
             broadcasts: Broadcasts::default(),
-            seed: fastrand::u64(..),
+            seed: environment::unpredictable(),
             strict_field_names: false,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use dchan_core::Addr;
+use dchan_core::{Addr, internal::environment};
 
 /// The upper limit of the election timeouts and of the duration of a lease.
 const DAY_MILLIS: u64 = 24 * 60 * 60 * 1000;
@@ -157,7 +157,7 @@ impl RaftConfig {
         Self {
             cluster: cluster.into(),
             founders: founders.into_iter().collect(),
-            seed: fastrand::u64(..),
+            seed: environment::unpredictable(),
             times: Times::default(),
             limits: Limits::default(),
             writes: Writes::default(),

@@ -1,5 +1,7 @@
 //! Tests that no wake-up of a connection is lost, regardless of which task polls it.
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
+
 use std::{pin::Pin, sync::atomic::AtomicU64};
 
 use futures::task::AtomicWaker;

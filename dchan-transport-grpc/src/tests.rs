@@ -1,5 +1,7 @@
 //! Interoperability tests with peers that implement only `proto/dchan.proto`.
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
+
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -4,6 +4,7 @@
 //!
 //!     cargo run --release --example pictures
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 
 use std::{

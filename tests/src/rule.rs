@@ -47,6 +47,7 @@ fn id_of(name: &str) -> String {
 pub fn seed() -> u64 {
     let seed = seed::draw();
     fastrand::seed(seed);
+    dchan_core::internal::environment::replace_generator(Some(fastrand::Rng::new()));
     seed
 }
 

@@ -1,5 +1,7 @@
 //! Nodes in processes of their own that do what they are told: three founders, or a pair that is idle.
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
+
 use std::{
     iter,
     net::{TcpListener, UdpSocket},

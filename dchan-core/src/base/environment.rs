@@ -9,11 +9,12 @@
 //! - Every future that is spawned passes through [`task`].
 //! - Every `select!` is `biased`, because tokio's random numbers cannot be seeded.
 //! - Files are accessed through [`fs`](super::fs), and the wall clock through [`wall_clock`].
+//! - Random numbers come from [`unpredictable`], or from a generator with a configured seed.
 //! - The iteration order of a `HashMap` decides nothing.
 
 use std::{
     any::Any,
-    cell::RefCell,
+    cell::{Cell, RefCell},
     future::pending,
     hash::{BuildHasher, RandomState},
     io,
@@ -30,6 +31,7 @@ use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
+    static SEEDED: Cell<Option<fastrand::Rng>> = const { Cell::new(None) };
 }
 
 /// What a simulated process has instead of an operating system.
@@ -193,13 +195,37 @@ pub fn wall_clock() -> SystemTime {
     current().map_or_else(SystemTime::now, |environment| environment.wall_clock())
 }
 
-/// Returns a random number that does not depend on any seed, except in a simulation.
+/// Returns a random number that depends on no seed of the application. Only a simulation, and a test that has called
+/// [`replace_generator`], can repeat it. All that must be unique comes from here.
 pub fn unpredictable() -> u64 {
+    if let Some(mut generator) = SEEDED.take() {
+        let number = generator.u64(..);
+        SEEDED.set(Some(generator));
+        return number;
+    }
+
     match current() {
-        // The standard library seeds `RandomState` from the operating system's random source.
+        // This is SipHash under a new key each time. The operating system chooses a thread's first key, of 128 bits.
         None => RandomState::new().hash_one(0u8),
+        #[expect(clippy::disallowed_methods, reason = "a simulation owns its thread, and seeds it")]
         Some(_) => fastrand::u64(..),
     }
+}
+
+/// Returns an [`unpredictable`] number that is large enough to identify a job.
+pub fn unique_id() -> u128 {
+    (u128::from(unpredictable()) << 64) | u128::from(unpredictable())
+}
+
+/// Returns an [`unpredictable`] number from 0 to 1.
+pub fn jitter() -> f64 {
+    unpredictable() as f64 / u64::MAX as f64
+}
+
+/// Makes [`unpredictable`] on this thread draw from `generator`, so that a test cluster can be repeated. `None` ends
+/// that. Returns the generator that was in use.
+pub fn replace_generator(generator: Option<fastrand::Rng>) -> Option<fastrand::Rng> {
+    SEEDED.replace(generator)
 }
 
 /// Makes `future` a task of a simulated process. The returned future never completes if that process is killed.

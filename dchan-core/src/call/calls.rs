@@ -113,7 +113,7 @@ impl Calls {
         // Start at a random number, so that a server cannot confuse the requests of this process with those of an
         // earlier process of the same node. The shift leaves room for counting up. 0 is never used, because in a
         // `Keeper` it means that no sender is kept.
-        let first_id = 1 + (peers.shared.random().u64(..) >> 8);
+        let first_id = 1 + (peers.shared.unique_number() >> 8);
 
         Arc::new(Self {
             next_id: AtomicU64::new(first_id),

@@ -56,6 +56,7 @@ use crate::{
     Addr, Boot, Config, ConfigError, Context, Incarnation, Ledger, Links, Me, Membership,
     MembershipError, Namespace, NodeId, ReceiverId, Requests, Server, Transport, TransportError,
     View,
+    base::environment,
     call::Calls,
     codec::FieldMatching,
     inbox::Inbox,
@@ -117,7 +118,7 @@ impl NodeOptions {
     /// Creates options with a random node id and default settings.
     pub fn new(listen: Addr) -> Self {
         Self {
-            id: NodeId(fastrand::u64(..)),
+            id: NodeId(environment::unpredictable()),
             incarnation: Incarnation(1),
             listen,
             advertise: None,
@@ -237,7 +238,7 @@ impl Node {
         let local_addr = listener.local_addr();
         let me = Me {
             id: options.id,
-            boot: Boot(fastrand::u64(..)),
+            boot: Boot(environment::unpredictable()),
             incarnation: options.incarnation,
             addr: options.advertise.unwrap_or(local_addr),
             tags: options.tags,

@@ -155,7 +155,7 @@ impl Peer {
             return false;
         };
 
-        let id = CircuitId { dialler: self.shared.me.id, number: self.shared.random().u64(..) };
+        let id = CircuitId { dialler: self.shared.me.id, number: self.shared.unique_number() };
         let (circuit, connection) = connect(id, self.id, &addr, through.clone());
         peers.circuits().add(id, &circuit);
         // From here on, only the connection keeps the circuit alive.

@@ -313,6 +313,12 @@ impl Shared {
         fastrand::Rng::with_seed(self.config.seed ^ salt.wrapping_mul(SPREAD))
     }
 
+    /// Returns a random number that no other process draws, even if it has the same configured seed.
+    pub(crate) fn unique_number(&self) -> u64 {
+        let salt = self.random().u64(..);
+        fastrand::Rng::with_seed(self.me.boot.0.wrapping_add(salt)).u64(..)
+    }
+
     /// Publishes the state of the connection to a peer to the membership.
     pub(crate) fn publish(&self, peer: NodeId, state: LinkState) {
         self.links.send_if_modified(|links| {

@@ -221,7 +221,7 @@ impl Router {
         let mut random = peers.shared.random();
         // The first message goes to a random receiver, so that many nodes do not begin with the same one.
         let first_turn = random.usize(..);
-        let stream = random.u64(..);
+        let stream = peers.shared.unique_number();
 
         let state = State {
             lanes: Dispatched::default(),

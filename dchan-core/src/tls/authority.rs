@@ -11,7 +11,10 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{AuthorityError, pem::Pem, validity::Validity};
-use crate::{base::secrets, transport::any_host};
+use crate::{
+    base::{environment, secrets},
+    transport::any_host,
+};
 
 /// How long the certificate of an authority is valid.
 const AUTHORITY_VALIDITY: Duration = Duration::days(3650);
@@ -54,7 +57,7 @@ impl Authority {
         let key = KeyPair::generate()?;
 
         // The name is unique, because two CAs with the same name would be confused until a signature check fails.
-        let name = format!("dchan authority {:016x}", fastrand::u64(..));
+        let name = format!("dchan authority {:016x}", environment::unpredictable());
         let mut params = common_params(&name, AUTHORITY_VALIDITY);
         // A path length of 0 means that this CA can issue node certificates, but no further CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -1,5 +1,7 @@
 //! Memberships in one process, and a simulated network between them that can fail.
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
+
 use std::{
     collections::{HashMap, HashSet},
     path::{Path, PathBuf},

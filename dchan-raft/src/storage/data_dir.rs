@@ -11,6 +11,7 @@ use std::{
 use dchan_core::{
     Incarnation, NodeId,
     internal::{
+        environment,
         files::{self as durable, DirLock, LockError},
         fs,
     },
@@ -179,7 +180,7 @@ impl DataDir {
 
 /// The id of a new node. It is never 0.
 fn random_id() -> NodeId {
-    NodeId(fastrand::u64(1..))
+    NodeId(environment::unpredictable().max(1))
 }
 
 fn lock_error(dir: &Path, error: LockError) -> DataDirError {

@@ -275,7 +275,7 @@ impl Home {
         let reason = failure.reason();
         let is_attempt = policy.counts(failure, attempt);
         self.counters.lock().attempts_failed += u64::from(is_attempt);
-        let line = match (policy.decide(failure, attempt, fastrand::f64()), failure) {
+        let line = match (policy.decide(failure, attempt, environment::jitter()), failure) {
             (Retry::After(delay), _) => {
                 return self.store.retry_after(id.0, delay, reason, is_attempt);
             }

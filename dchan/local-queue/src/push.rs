@@ -2,7 +2,10 @@
 
 use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
 
-use dchan_core::{Headers, JobId, StoredMessage, internal::begin_pushing};
+use dchan_core::{
+    Headers, JobId, StoredMessage,
+    internal::{begin_pushing, environment},
+};
 use dchan_jobs::{PushError, PushOutcome};
 use serde::{Deserialize, Serialize};
 
@@ -140,7 +143,7 @@ impl<T: Serialize + Send + 'static> Push<T> {
     /// If the future is dropped, the job may or may not have been added.
     pub async fn with_outcome(self) -> Result<PushOutcome, PushError<T>> {
         let Self { backend, job, id, mut headers, delay, unique } = self;
-        let (is_random, id) = (id.is_none(), id.unwrap_or_else(|| JobId(fastrand::u128(..))));
+        let (is_random, id) = (id.is_none(), id.unwrap_or_else(|| JobId(environment::unique_id())));
         headers.check().map_err(PushError::Headers)?;
         let message = match StoredMessage::new(&job) {
             Ok(message) => message,

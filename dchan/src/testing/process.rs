@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{NodeOptions, Transport, internal::Erased};
+use dchan_core::{
+    NodeOptions, Transport,
+    internal::{Erased, environment::replace_generator},
+};
 #[cfg(feature = "queue")]
 use dchan_jobs::internal::QUEUES_TAG;
 #[cfg(feature = "queue")]
@@ -190,17 +193,14 @@ impl Killed {
     }
 }
 
-/// Runs a future with its own seeded random number generator, without disturbing the application's generator on this
-/// thread. A node draws its boot id from this generator, and receivers are ordered by boot id.
+/// Runs a future whose ids follow from a seed. A node draws its boot id as it starts, and receivers are ordered by that.
 async fn with_seed<T>(seed: u64, future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
-    let mut own_seed = seed;
+    let mut own = Some(fastrand::Rng::with_seed(seed));
     poll_fn(|cx| {
-        let application_seed = fastrand::get_seed();
-        fastrand::seed(own_seed);
+        let outer = replace_generator(own.take());
         let polled = future.as_mut().poll(cx);
-        own_seed = fastrand::get_seed();
-        fastrand::seed(application_seed);
+        own = replace_generator(outer);
         polled
     })
     .await

@@ -1,5 +1,7 @@
 //! Groups with a toy state, on machines whose disks fill up, lose power and are damaged. Time is virtual.
 
+#![expect(clippy::disallowed_methods, reason = "these tests seed the thread's generator")]
+
 mod birth;
 mod cluster;
 mod damage;

@@ -2,7 +2,10 @@
 
 use std::{fmt, future::IntoFuture, marker::PhantomData, pin::Pin, sync::Arc, time::Duration};
 
-use dchan_core::{Headers, JobId, Namespace, Node, StoredMessage, internal::begin_publishing};
+use dchan_core::{
+    Headers, JobId, Namespace, Node, StoredMessage,
+    internal::{begin_publishing, environment},
+};
 use serde::Serialize;
 
 use crate::{
@@ -152,7 +155,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for Publish<T> {
                     return Err(PushError::Encode { job: value, reason: error.to_string() });
                 }
             };
-            let id = id.unwrap_or_else(|| JobId(fastrand::u128(..)));
+            let id = id.unwrap_or_else(|| JobId(environment::unique_id()));
             let event = Event { id, delay, remember, options };
 
             let span = begin_publishing(topic.name(), id, &mut headers);

@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use dchan_core::{
     JobId,
-    internal::{LentJob, retry::ExponentialBackoff},
+    internal::{LentJob, environment, retry::ExponentialBackoff},
 };
 
 /// The first and the longest delay before a job that no worker could decode is offered again. A
@@ -43,7 +43,7 @@ impl Redeliveries {
         *times = times.saturating_add(1);
 
         let delay = UNREADABLE_BACKOFF.after(*times);
-        let jitter = fastrand::f64() / 4.0;
+        let jitter = environment::jitter() / 4.0;
         delay.mul_f64(1.0 - jitter)
     }
 

@@ -350,7 +350,7 @@ impl Client {
         queue: &Namespace,
         name: &str,
     ) -> Result<Option<PushOutcome>, ClientError> {
-        let id = JobId(fastrand::u128(..));
+        let id = JobId(environment::unique_id());
         match self.submit(queue, Action::RunSchedule(name.into(), id)).await? {
             Outcome::Added => Ok(Some(PushOutcome::Added(id))),
             Outcome::Known { id, state } => Ok(Some(PushOutcome::Known { id, state })),

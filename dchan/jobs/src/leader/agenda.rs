@@ -12,7 +12,10 @@ use std::{
 
 use dchan_core::{
     LogLimit,
-    internal::retry::{Failure, Retry},
+    internal::{
+        environment,
+        retry::{Failure, Retry},
+    },
 };
 use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
@@ -221,7 +224,7 @@ impl Agenda {
         let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_REASON_LEN);
         let policy = state.retry_policy(number, job);
-        let back = match policy.decide(failure, attempt, fastrand::f64()) {
+        let back = match policy.decide(failure, attempt, environment::jitter()) {
             // The worker has snoozed the job or was interrupted, which uses no attempt.
             Retry::After(delay) if !policy.counts(failure, attempt) => {
                 Return::Snoozed { delay: millis(delay) }

@@ -3,6 +3,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use dchan_core::internal::{
+    environment,
     files::{DirLock, LockError, create_dir},
     fs,
 };
@@ -86,7 +87,7 @@ pub(super) fn delete(dir: &Path) -> Result<(), StoreError> {
     }
     // Some systems cannot rename a directory that contains an open file.
     drop(lock(dir)?);
-    let trash = parent.join(format!("{TRASH_PREFIX}{:016x}", fastrand::u64(..)));
+    let trash = parent.join(format!("{TRASH_PREFIX}{:016x}", environment::unpredictable()));
     fs::rename(dir, &trash)
         .and_then(|()| sync_dir(parent))
         .map_err(StoreError::io(dir))?;

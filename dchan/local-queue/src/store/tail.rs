@@ -1,6 +1,7 @@
 use std::{collections::HashMap, io, sync::Arc};
 
 use bytes::Bytes;
+use dchan_core::internal::environment;
 use tracing::warn;
 
 use super::{
@@ -63,7 +64,7 @@ impl Tail {
         // This removes anything that an earlier failed attempt has left.
         file.set_len(0)?;
         let mut tail = Self::new(segment, file);
-        tail.salt = fastrand::u64(..).to_le_bytes();
+        tail.salt = environment::unpredictable().to_le_bytes();
         tail.append(&Record::Segment { salt: tail.salt })?;
         Ok(tail)
     }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{Headers, Job, JobId, Namespace};
+use dchan_core::internal::environment;
 use dchan_report::internal::{Style, Text};
 use tokio::sync::{
     mpsc::{self, error::SendError},
@@ -138,7 +139,7 @@ impl Resident {
 
     /// Submits the request of a call, which is JSON, as the first attempt of a job.
     pub(crate) async fn submit_call(&self, headers: &Headers, request: &[u8]) -> Submitted {
-        let id = JobId(fastrand::u128(..));
+        let id = JobId(environment::unique_id());
         let line = protocol::job_line(id, 1, None, headers, request);
         self.submit(id, line).await
     }

@@ -8,7 +8,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{Headers, JobId, StoredMessage, internal::begin_pushing};
+use dchan_core::{
+    Headers, JobId, StoredMessage,
+    internal::{begin_pushing, environment},
+};
 use futures::{FutureExt, future::Either};
 use serde::Serialize;
 
@@ -44,7 +47,7 @@ impl<T> ReplicatedPush<T> {
         Self {
             queue,
             job,
-            metadata: NewJob::new(JobId(fastrand::u128(..))),
+            metadata: NewJob::new(JobId(environment::unique_id())),
             options: PushOptions::default(),
             extras: None,
             headers: Headers::default(),

@@ -10,7 +10,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{Headers, JobId, Namespace, Node, internal::QueueHost};
+use dchan_core::{
+    Headers, JobId, Namespace, Node,
+    internal::{QueueHost, environment},
+};
 use futures::{
     StreamExt,
     future::{MaybeDone, maybe_done},
@@ -213,7 +216,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
     fn metadata_at(&self, position: usize) -> NewJob {
         let id = match self.base {
             Some(base) => base.child(&position.to_string()),
-            None => JobId(fastrand::u128(..)),
+            None => JobId(environment::unique_id()),
         };
         NewJob { delay: millis(self.delay), remember: millis(self.remember), ..NewJob::new(id) }
     }

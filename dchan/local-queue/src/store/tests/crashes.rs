@@ -1,6 +1,8 @@
 //! A store on a faulty disk, beside a model of what it must remember. One thread does all, so that a seed repeats a
 //! run.
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
+
 use std::{
     collections::HashMap,
     sync::{Arc, Weak},

@@ -1,5 +1,7 @@
 //! A process that uses a store is killed, and the next one finds all that the first one was told.
 
+#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
+
 use std::{
     collections::{HashMap, HashSet},
     io::{BufRead, BufReader, Write},
