@@ -72,14 +72,24 @@ number!(
 pub struct Version(pub u64);
 
 impl JobId {
-    /// Derives the id of a follow-up job. The result depends only on this id and the label, in every release.
+    /// Derives the id of a job that a handler pushes. The result depends only on this id and the label, in every release.
     ///
-    /// A handler can run twice. If it pushes its follow-up with this id, and has the queue remember that, the second
-    /// push adds nothing.
+    /// A handler can run twice. If it pushes with `Job::idempotency_key(&job).child("mail")`, and has the queue remember
+    /// that id, the second push adds nothing. Each push of a handler to one queue needs a label of its own.
     #[must_use]
     pub fn child(self, label: &str) -> Self {
+        self.derive("dchan child of a job id", label)
+    }
+
+    /// Returns the idempotency key of the job that the event with this id has in a queue. Applications store such keys,
+    /// so the result must never change.
+    pub(crate) fn in_queue(self, queue: &Namespace) -> Self {
+        self.derive("dchan job of an event in a queue", queue.as_str())
+    }
+
+    fn derive(self, context: &str, label: &str) -> Self {
         let material = [&self.0.to_be_bytes(), label.as_bytes()].concat();
-        let hash = blake3::derive_key("dchan child of a job id", &material);
+        let hash = blake3::derive_key(context, &material);
 
         let mut id = [0; 16];
         id.copy_from_slice(&hash[..16]);

@@ -251,9 +251,10 @@ impl<T: Send + 'static> Job<T> {
     /// Waits until the job's worker begins to stop: at [`Node::stop_workers`](crate::Node::stop_workers), when the node
     /// stops, or when the worker is closed or dropped.
     ///
-    /// A job that takes longer than a shutdown waits should then save its place under its [`id`](Self::id), and call
-    /// [`hand_back`](Self::hand_back). That uses no attempt, and another worker continues. A handler of
-    /// [`run`](crate::OpenWorker::run) that returns `Ok` without `hand_back` reports the job as done.
+    /// A job that takes longer than a shutdown waits should then save its place under its
+    /// [`idempotency_key`](Self::idempotency_key), and call [`hand_back`](Self::hand_back). That uses no attempt, and
+    /// another worker continues. A handler of [`run`](crate::OpenWorker::run) that returns `Ok` without `hand_back`
+    /// reports the job as done.
     ///
     /// Call it as `Job::stopping(&job)`. A method would hide one of the message with the same name. The future does not
     /// borrow the job.
@@ -265,11 +266,12 @@ impl<T: Send + 'static> Job<T> {
     /// # async fn save_place(_: JobId, _: u64) -> io::Result<()> { Ok(()) }
     /// # async fn export_rows(_: &str, _: &mut u64) -> io::Result<()> { Ok(()) }
     /// async fn export(table: Job<String>) -> io::Result<()> {
-    ///     let mut next_row = load_place(table.id()).await?;
+    ///     let key = Job::idempotency_key(&table);
+    ///     let mut next_row = load_place(key).await?;
     ///     tokio::select! {
     ///         result = export_rows(&table, &mut next_row) => result,
     ///         () = Job::stopping(&table) => {
-    ///             save_place(table.id(), next_row).await?;
+    ///             save_place(key, next_row).await?;
     ///             table.hand_back();
     ///             Ok(())
     ///         }
@@ -307,21 +309,38 @@ impl<T: Send + 'static> Job<T> {
         }
     }
 
-    /// Returns the id of the job, which can serve as an idempotency key.
+    /// Returns the id of the job, by which its queue knows it.
     ///
-    /// The id is the one that the push has chosen, or else unique in the cluster. It is the same in every attempt and in
-    /// a sender's [dead letter](crate::DeadLetter).
+    /// The id is the one that the push has chosen, or else random. It is the same in every attempt and in a sender's
+    /// [dead letter](crate::DeadLetter). The jobs of one event have the same id in all their queues, so use
+    /// [`idempotency_key`](Self::idempotency_key) to recognise work that is repeated.
+    pub fn id(&self) -> crate::JobId {
+        self.id
+    }
+
+    /// Returns a key that is the same in every attempt of this job, and differs between the subscribers of an event.
+    ///
+    /// For a job that was pushed or sent, this is its [`id`](Self::id). For the job of an event, it is derived from the
+    /// id and the name of the queue, in a way that never changes.
+    ///
+    /// Call it as `Job::idempotency_key(&job)`. A method would hide one of the message with the same name.
     ///
     /// ```
     /// # use dchan_core::{Job, JobId};
     /// # fn pay(_: &str, _: JobId) {}
     /// # fn example(invoice: Job<String>) {
-    /// pay(&invoice, invoice.id()); // a second payment with this id is refused
+    /// pay(&invoice, Job::idempotency_key(&invoice)); // a second payment with this key is refused
     /// invoice.done();
     /// # }
     /// ```
-    pub fn id(&self) -> crate::JobId {
-        self.id
+    pub fn idempotency_key(job: &Self) -> crate::JobId {
+        let attempt = job.meta.as_ref().and_then(|meta| meta.attempt.as_ref());
+        let is_event = attempt.is_some_and(|attempt| attempt.topic.is_some());
+        if is_event {
+            job.id.in_queue(job.channel())
+        } else {
+            job.id
+        }
     }
 
     /// Returns the headers with which the job was pushed, published or sent, including its
