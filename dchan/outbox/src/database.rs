@@ -6,7 +6,7 @@
 //! The column `destination` names the queue or topic of a row, and is null once the row has an error. All searches use its
 //! index, so rows that wait or have errors cost the others nothing.
 
-use std::{pin::pin, time::Duration};
+use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use futures::TryStreamExt;
 use tokio::{
@@ -14,11 +14,16 @@ use tokio::{
     time::timeout,
 };
 use tokio_postgres::{
-    Client, Row,
+    Client, Row, SimpleQueryMessage,
     types::{ToSql, Type},
 };
 
-use crate::{fault::Fault, row, table::Table, url::Url};
+use crate::{
+    fault::{Fault, is_transient},
+    row,
+    table::Table,
+    url::Url,
+};
 
 /// How long the relay waits for the database. It exceeds `statement_timeout`, whose error says more.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
@@ -29,12 +34,32 @@ pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(50);
 const LOCK_CLASS: i32 = i32::from_be_bytes(*b"dchn");
 /// Counting more rows with errors would delay the others.
 const MAX_COUNTED_ERRORS: usize = 100_000;
+/// The most rows whose empty `error`, and whose empty `queue`, is cleared at once.
+const MAX_CLEARED: usize = 8000;
+
+/// The destination of a row whose `queue` is empty, until [`Database::clear_blanks`] gives it the right one.
+pub(crate) const BLANK_QUEUE: &str = "queue ";
+/// The condition for a row whose id the application has left unset.
+const LACKS_ID: &str = "(id IS NULL OR id = '00000000-0000-0000-0000-000000000000')";
 
 pub(crate) struct Database<'a> {
     client: Client,
     /// Drives the connection. Its end closes the socket, which rolls an open transaction back.
     connection: JoinHandle<()>,
     table: &'a str,
+    /// An expression for the table's oid.
+    oid: String,
+}
+
+/// What a transaction has found at its beginning.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// No other relay works on the table.
+    pub(crate) has_lock: bool,
+    /// A trigger, a foreign key or a rule may keep single rows from being deleted.
+    pub(crate) may_keep_rows: bool,
+    /// The outbox is no view or foreign table.
+    is_table: bool,
 }
 
 /// The first row of a destination.
@@ -53,8 +78,30 @@ pub(crate) struct Quota<'a> {
     pub(crate) bytes: i64,
 }
 
+/// The rows that a quota allows for.
+pub(crate) struct Selection {
+    pub(crate) destination: String,
+    /// By the rows' numbers. A row gets another version when it is changed.
+    pub(crate) versions: BTreeMap<i64, String>,
+    /// The numbers of those rows whose id is unset.
+    pub(crate) without_id: Vec<i64>,
+    /// The destination has later rows.
+    pub(crate) is_truncated: bool,
+}
+
+/// The rows that are passed over.
+pub(crate) struct Parked {
+    /// The number of rows with an error.
+    pub(crate) failed: u64,
+    /// One of these errors.
+    pub(crate) failure: Option<String>,
+    /// The number of rows whose `error` is merely empty.
+    pub(crate) blank_errors: u64,
+    pub(crate) has_blank_queue: bool,
+}
+
 impl<'a> Database<'a> {
-    /// Connects, and makes sure that all statements work. A row that is pushed but cannot be deleted would be pushed again.
+    /// Connects, and tries the statements, so that a wrong table or role shows before there is a row.
     pub(crate) async fn connect(url: &Url, table: &'a Table) -> Result<Self, Fault> {
         let tls = url.tls.clone();
         let connector = match spawn_blocking(move || tls.connector()).await {
@@ -70,51 +117,55 @@ impl<'a> Database<'a> {
             }
         });
 
-        let database = Self { client, connection, table: &table.quoted };
-        database.begin().await?;
-        database.read(&[], |_| Ok(())).await?;
+        let database = Self { client, connection, table: &table.quoted, oid: table.oid() };
+        let turn = database.begin().await?;
+        database.read(turn, &[], |_| Ok(())).await?;
         database.delete(&[]).await?;
         database.set_errors(&[]).await?;
         database.commit().await?;
         Ok(database)
     }
 
-    pub(crate) async fn begin(&self) -> Result<(), Fault> {
-        // The table swings between empty and huge, so its statistics must not decide on the plans. With `row_security`
-        // off, a policy that could hide rows is an error.
-        let timeout = LOCK_TIMEOUT.as_millis();
-        let statements = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED;
-             SET LOCAL idle_in_transaction_session_timeout = {timeout};
-             SET LOCAL tcp_user_timeout = {timeout};
-             SET LOCAL statement_timeout = '30s';
-             SET LOCAL lock_timeout = '5s';
-             SET LOCAL enable_seqscan = off;
-             SET LOCAL enable_bitmapscan = off;
-             SET LOCAL jit = off;
-             SET LOCAL row_security = off"
-        );
-        in_time(self.client.batch_execute(&statements)).await
+    /// Begins a transaction, and takes the lock unless another relay has it.
+    pub(crate) async fn begin(&self) -> Result<Turn, Fault> {
+        let statements = format!("{}; {}", self.begin_statements(), self.catalog_query());
+        let answers = in_time(self.client.simple_query(&statements)).await?;
+        Ok(Turn::new(&answers))
     }
 
     pub(crate) async fn commit(&self) -> Result<(), Fault> {
         in_time(self.client.batch_execute("COMMIT")).await
     }
 
-    /// Takes the lock unless another relay has it. As this is a statement of its own, the next one sees all that the last
-    /// holder has deleted.
-    pub(crate) async fn try_lock(&self) -> Result<bool, Fault> {
-        let query =
-            format!("SELECT pg_try_advisory_xact_lock({LOCK_CLASS}, $1::regclass::oid::int4)");
-        let row =
-            in_time(self.client.query_typed_one(&query, &[(&self.table, Type::TEXT)])).await?;
-        Ok(row.try_get(0)?)
+    /// Commits, so that all which this transaction has seen or written survives a crash, and begins the next one.
+    ///
+    /// With `synchronous_commit = off`, an application's rows are visible before they are on disk. A commit flushes all
+    /// earlier ones, but only if its transaction has written to the log. So this locks one of these rows, and returns `None`
+    /// if they are all busy.
+    pub(crate) async fn flush(&self, numbers: &[i64]) -> Result<Option<Turn>, Fault> {
+        // The DELETE fails if the relay may delete nothing at all. Its lock also keeps new triggers out until the commit.
+        let statements = format!(
+            "SELECT true AS has_written FROM {table} WHERE number = ANY({numbers}) LIMIT 1 FOR UPDATE SKIP LOCKED;
+             COMMIT;
+             {begin};
+             DELETE FROM {table} WHERE false;
+             {catalog}",
+            table = self.table,
+            numbers = array_literal(numbers),
+            begin = self.begin_statements(),
+            catalog = self.catalog_query(),
+        );
+
+        let answers = in_time(self.client.simple_query(&statements)).await?;
+        Ok(is_true(&answers, "has_written").then(|| Turn::new(&answers)))
     }
 
     /// Returns the heads of up to `most` destinations that follow `after`, with one lookup for each (a loose index scan).
     pub(crate) async fn heads(&self, after: &str, most: usize) -> Result<Vec<Head>, Fault> {
         let columns =
             format!("SELECT destination, number, size, created_at FROM {} AS outbox", self.table);
+
+        // An application that leaves `created_at` unset writes the year 1 or 1970, which tells no age.
         let query = format!(
             "WITH RECURSIVE dchan_heads AS (
                  ({columns} WHERE destination > $1 ORDER BY destination, number LIMIT 1)
@@ -124,7 +175,8 @@ impl<'a> Database<'a> {
                  ) AS next
              )
              SELECT destination, number::int8, coalesce(size, 0)::int8,
-                    date_part('epoch', clock_timestamp()) - date_part('epoch', created_at)
+                    CASE WHEN created_at > '1971-01-01'
+                         THEN date_part('epoch', clock_timestamp()) - date_part('epoch', created_at) ELSE 0 END
              FROM dchan_heads LIMIT {most}"
         );
 
@@ -140,28 +192,28 @@ impl<'a> Database<'a> {
         Ok(heads)
     }
 
-    /// Reads and locks the first rows of some destinations, and passes each to `take` as it arrives.
-    ///
-    /// A row that another transaction is changing comes without its columns. Waiting for it would hold up all destinations.
-    pub(crate) async fn read(
+    /// Selects the first rows of some destinations, without reading their content.
+    pub(crate) async fn select(
         &self,
+        turn: Turn,
         quotas: &[Quota<'_>],
-        mut take: impl FnMut(&Row) -> Result<(), tokio_postgres::Error>,
-    ) -> Result<(), Fault> {
+    ) -> Result<Vec<Selection>, Fault> {
         // With `=` instead of BETWEEN, the planner could walk the primary key, through the rows of all other destinations.
         let query = format!(
-            "SELECT {columns}
-             FROM unnest($1, $2, $3) WITH ORDINALITY AS quota (name, rows, bytes, position) CROSS JOIN LATERAL (
-                 SELECT number AS wanted, sum(coalesce(size, 0)) OVER earlier AS bytes_so_far, lead(true) OVER earlier AS has_next
-                 FROM {table} AS outbox
-                 WHERE destination BETWEEN quota.name AND quota.name
-                 WINDOW earlier AS (ORDER BY destination, number ROWS UNBOUNDED PRECEDING)
-                 ORDER BY destination, number LIMIT quota.rows
-             ) AS first LEFT JOIN LATERAL (
-                 SELECT * FROM {table} AS outbox WHERE number = wanted LIMIT 1 FOR UPDATE SKIP LOCKED
-             ) AS locked ON destination = quota.name
-             WHERE bytes_so_far <= quota.bytes",
-            columns = row::COLUMNS,
+            "SELECT quota.name, selected.* FROM unnest($1, $2, $3) AS quota (name, rows, bytes) CROSS JOIN LATERAL (
+                 SELECT array_agg(number::int8), array_agg(version),
+                        coalesce(array_agg(number::int8) FILTER (WHERE lacks_id), '{{}}'), every(has_next IS NOT NULL)
+                 FROM (
+                     SELECT number, {version} AS version, {LACKS_ID} AS lacks_id,
+                            sum(coalesce(size, 0)) OVER earlier AS bytes_so_far, lead(true) OVER earlier AS has_next
+                     FROM {table} AS outbox
+                     WHERE destination BETWEEN quota.name AND quota.name
+                     WINDOW earlier AS (ORDER BY destination, number ROWS UNBOUNDED PRECEDING)
+                     ORDER BY destination, number LIMIT quota.rows
+                 ) AS first
+                 WHERE bytes_so_far <= quota.bytes HAVING count(*) > 0
+             ) AS selected",
+            version = turn.row_version(),
             table = self.table,
         );
         let names: Vec<_> = quotas.iter().map(|quota| quota.destination).collect();
@@ -169,6 +221,49 @@ impl<'a> Database<'a> {
         let bytes: Vec<_> = quotas.iter().map(|quota| quota.bytes).collect();
         let parameters: [(&(dyn ToSql + Sync), Type); 3] =
             [(&names, Type::TEXT_ARRAY), (&rows, Type::INT8_ARRAY), (&bytes, Type::INT8_ARRAY)];
+
+        let mut selections = Vec::new();
+        for row in in_time(self.client.query_typed(&query, &parameters)).await? {
+            let numbers: Vec<i64> = row.try_get(1)?;
+            let versions: Vec<String> = row.try_get(2)?;
+            selections.push(Selection {
+                destination: row.try_get(0)?,
+                versions: numbers.into_iter().zip(versions).collect(),
+                without_id: row.try_get(3)?,
+                is_truncated: row.try_get(4)?,
+            });
+        }
+        Ok(selections)
+    }
+
+    /// Gives a random id to each of these rows that has none, and is not busy.
+    pub(crate) async fn assign_ids(&self, numbers: &[i64]) -> Result<(), Fault> {
+        let statement = format!(
+            "UPDATE {table} SET id = gen_random_uuid() WHERE {LACKS_ID} AND number = ANY(
+                 ARRAY(SELECT number FROM {table} WHERE number = ANY($1) FOR UPDATE SKIP LOCKED)
+             )",
+            table = self.table,
+        );
+        in_time(self.client.execute_typed(&statement, &[(&numbers, Type::INT8_ARRAY)])).await?;
+        Ok(())
+    }
+
+    /// Reads and locks rows, and passes each to `take` as it arrives.
+    ///
+    /// A row that another transaction is changing is left out. Waiting for it would hold up all destinations.
+    pub(crate) async fn read(
+        &self,
+        turn: Turn,
+        numbers: &[i64],
+        mut take: impl FnMut(&Row) -> Result<(), tokio_postgres::Error>,
+    ) -> Result<(), Fault> {
+        let query = format!(
+            "SELECT {version}, {columns} FROM {table} WHERE number = ANY($1) FOR UPDATE SKIP LOCKED",
+            version = turn.row_version(),
+            columns = row::COLUMNS,
+            table = self.table,
+        );
+        let parameters: [(&(dyn ToSql + Sync), Type); 1] = [(&numbers, Type::INT8_ARRAY)];
 
         in_time(async {
             let mut rows = pin!(self.client.query_typed_raw(&query, parameters).await?);
@@ -180,13 +275,44 @@ impl<'a> Database<'a> {
         .await
     }
 
+    /// Deletes rows that this transaction has locked, and undoes that. Returns the reason if they cannot all be deleted.
+    pub(crate) async fn rehearse_deletion(&self, numbers: &[i64]) -> Result<Option<String>, Fault> {
+        const UNDO: &str = "ROLLBACK TO rehearsal; RELEASE rehearsal";
+
+        // Deferred triggers and foreign keys would otherwise fail only the commit.
+        let rows = format!("FROM {} WHERE number = ANY({})", self.table, array_literal(numbers));
+        let statements = format!(
+            "SAVEPOINT rehearsal;
+             DELETE {rows};
+             SET CONSTRAINTS ALL IMMEDIATE;
+             SELECT count(*) = 0 AS are_gone {rows};
+             {UNDO}"
+        );
+
+        in_time(async {
+            let error = match self.client.simple_query(&statements).await {
+                Ok(answers) if has_deleted(&answers, numbers.len()) => return Ok(None),
+                Ok(_) => return Ok(Some("a trigger or a rule keeps it".into())),
+                Err(error) => error,
+            };
+            match error.as_db_error() {
+                Some(refusal) if !is_transient(refusal) => {
+                    self.client.batch_execute(UNDO).await?;
+                    Ok(Some(refusal.message().into()))
+                }
+                _ => Err(error),
+            }
+        })
+        .await
+    }
+
     /// Deletes rows that this transaction has locked.
     pub(crate) async fn delete(&self, numbers: &[i64]) -> Result<(), Fault> {
         let statement = format!("DELETE FROM {} WHERE number = ANY($1)", self.table);
         let deleted =
             in_time(self.client.execute_typed(&statement, &[(&numbers, Type::INT8_ARRAY)])).await?;
 
-        // A row that stays is pushed again and again, and holds up those behind it.
+        // A trigger can decide otherwise than in the rehearsal.
         let pushed = numbers.len() as u64;
         if deleted < pushed {
             return Err(Fault::Undeleted { deleted, pushed });
@@ -210,17 +336,75 @@ impl<'a> Database<'a> {
         Ok(())
     }
 
-    /// Returns the number of rows with errors, and one of these errors.
-    pub(crate) async fn count_errors(&self) -> Result<(u64, Option<String>), Fault> {
-        let failed = format!("FROM {} WHERE destination IS NULL", self.table);
+    pub(crate) async fn count_parked(&self) -> Result<Parked, Fault> {
+        // The newest rows come first, so that no number of old errors hides an empty one.
         let query = format!(
-            "SELECT count(*), (SELECT left(error, 1000) {failed} LIMIT 1)
-             FROM (SELECT {failed} LIMIT {MAX_COUNTED_ERRORS}) AS failed"
+            "SELECT count(*) FILTER (WHERE error <> ''),
+                    (SELECT left(error, 1000) FROM {table} WHERE number = min(parked.number) FILTER (WHERE parked.error <> '') LIMIT 1),
+                    count(*) FILTER (WHERE error = ''),
+                    EXISTS (SELECT FROM {table} WHERE destination = '{BLANK_QUEUE}')
+             FROM (
+                 SELECT number, error FROM {table} WHERE destination IS NULL
+                 ORDER BY destination DESC, number DESC LIMIT {MAX_COUNTED_ERRORS}
+             ) AS parked",
+            table = self.table,
         );
 
         let row = in_time(self.client.query_typed_one(&query, &[])).await?;
-        let count: i64 = row.try_get(0)?;
-        Ok((count.unsigned_abs(), row.try_get(1)?))
+        Ok(Parked {
+            failed: row.try_get::<_, i64>(0)?.unsigned_abs(),
+            failure: row.try_get(1)?,
+            blank_errors: row.try_get::<_, i64>(2)?.unsigned_abs(),
+            has_blank_queue: row.try_get(3)?,
+        })
+    }
+
+    /// Replaces an empty `error` or `queue` by null, because the table derives `destination` from them. Returns the number
+    /// of changed rows.
+    pub(crate) async fn clear_blanks(&self) -> Result<u64, Fault> {
+        let oldest =
+            format!("ORDER BY destination, number LIMIT {MAX_CLEARED} FOR UPDATE SKIP LOCKED");
+        let statement = format!(
+            "UPDATE {table} SET error = nullif(error, ''), queue = nullif(queue, '') WHERE number = ANY(
+                 ARRAY(SELECT number FROM {table} WHERE destination IS NULL AND error = '' {oldest})
+                 || ARRAY(SELECT number FROM {table} WHERE destination BETWEEN '{BLANK_QUEUE}' AND '{BLANK_QUEUE}' {oldest})
+             )",
+            table = self.table,
+        );
+        in_time(self.client.execute_typed(&statement, &[])).await
+    }
+
+    fn begin_statements(&self) -> String {
+        // The table swings between empty and huge, so its statistics must not decide on the plans. With `row_security`
+        // off, a policy that could hide rows is an error. All values of `synchronous_commit` but `off` wait for the disk.
+        // As the lock has a statement of its own, the next one sees all that the last holder has deleted.
+        format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED;
+             SET LOCAL idle_in_transaction_session_timeout = {timeout};
+             SET LOCAL tcp_user_timeout = {timeout};
+             SET LOCAL statement_timeout = '30s';
+             SET LOCAL lock_timeout = '5s';
+             SET LOCAL enable_seqscan = off;
+             SET LOCAL enable_bitmapscan = off;
+             SET LOCAL jit = off;
+             SET LOCAL row_security = off;
+             SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off';
+             SELECT pg_try_advisory_xact_lock({LOCK_CLASS}, {oid}::int4) AS has_lock",
+            timeout = LOCK_TIMEOUT.as_millis(),
+            oid = self.oid,
+        )
+    }
+
+    fn catalog_query(&self) -> String {
+        // The bit 8 marks a trigger on DELETE. Foreign keys are triggers too, and partitions can have their own.
+        format!(
+            "SELECT relkind IN ('r', 'p') AS is_table,
+                    relkind <> 'r' OR relhasrules OR relhassubclass OR EXISTS (
+                        SELECT FROM pg_trigger WHERE tgrelid = {oid} AND (tgtype & 8 <> 0 OR tginitdeferred)
+                    ) AS may_keep_rows
+             FROM pg_class WHERE oid = {oid}",
+            oid = self.oid,
+        )
     }
 }
 
@@ -228,6 +412,46 @@ impl Drop for Database<'_> {
     fn drop(&mut self) {
         self.connection.abort();
     }
+}
+
+impl Turn {
+    fn new(answers: &[SimpleQueryMessage]) -> Self {
+        Self {
+            has_lock: is_true(answers, "has_lock"),
+            may_keep_rows: is_true(answers, "may_keep_rows"),
+            is_table: is_true(answers, "is_table"),
+        }
+    }
+
+    /// Returns an expression that changes with a row. Only a table names the transaction that has written it.
+    fn row_version(self) -> &'static str {
+        if self.is_table {
+            "xmin::text"
+        } else {
+            "concat(id, size, destination)"
+        }
+    }
+}
+
+/// Returns whether one of several statements has returned true in a column of this name.
+fn is_true(answers: &[SimpleQueryMessage], column: &str) -> bool {
+    answers.iter().any(|answer| match answer {
+        SimpleQueryMessage::Row(row) => matches!(row.try_get(column), Ok(Some("t"))),
+        _ => false,
+    })
+}
+
+/// Returns whether the rows of a rehearsal are gone, and were counted as [`Database::delete`] expects. A rule can do either alone.
+fn has_deleted(answers: &[SimpleQueryMessage], rows: usize) -> bool {
+    let [_savepoint, SimpleQueryMessage::CommandComplete(deleted), ..] = answers else {
+        return false;
+    };
+    *deleted >= rows as u64 && is_true(answers, "are_gone")
+}
+
+fn array_literal(numbers: &[i64]) -> String {
+    let numbers: Vec<_> = numbers.iter().map(i64::to_string).collect();
+    format!("'{{{}}}'::int8[]", numbers.join(","))
 }
 
 async fn in_time<T>(

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use dchan_jobs::internal::ClientError;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
@@ -17,6 +17,10 @@ pub(crate) enum Fault {
         "the database has deleted only {deleted} of {pushed} pushed rows: remove the trigger or rule that keeps them"
     )]
     Undeleted { deleted: u64, pushed: u64 },
+    #[error(
+        "several rows have the number {0}: expected `number` to be generated and unique, as in `dchan outbox --schema`"
+    )]
+    SharedNumber(i64),
 }
 
 impl From<tokio_postgres::Error> for Fault {
@@ -44,6 +48,13 @@ impl From<tokio_postgres::Error> for Fault {
         };
         Self::Database(format!("the database says: {}{advice}", refusal.message()))
     }
+}
+
+/// Returns whether a statement has failed for a reason that says nothing about its rows.
+pub(crate) fn is_transient(refusal: &DbError) -> bool {
+    // These classes are deadlocks, a lack of resources, and timeouts or a shutdown.
+    let class = refusal.code().code().get(..2);
+    matches!(class, Some("40" | "53" | "57")) || *refusal.code() == SqlState::LOCK_NOT_AVAILABLE
 }
 
 /// Describes an error with its causes. By themselves, the driver's errors name only the step that has failed.

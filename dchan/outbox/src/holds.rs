@@ -36,6 +36,10 @@ impl Holds {
         }
     }
 
+    pub(crate) fn has_reason(&self, reason: &str) -> bool {
+        self.0.values().any(|hold| hold.reason == reason)
+    }
+
     pub(crate) fn on_taken(&mut self, destination: &impl ToString) {
         if !self.0.is_empty()
             && let Some(hold) = self.0.get_mut(&destination.to_string())

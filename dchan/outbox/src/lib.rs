@@ -5,9 +5,10 @@
 //! # The path of a row
 //!
 //! 1. `relay` polls the table, and reconnects after any fault. `url` and `tls` say how to connect.
-//! 2. Each `pass` is one transaction, under a lock that keeps other relays out. `database` has its statements.
-//! 3. The pass reads the first rows of each queue and topic, and `row` turns them into jobs and events.
-//! 4. It pushes them in their order, and deletes those that the founders have confirmed.
+//! 2. Each `pass` works under a lock that keeps other relays out. `database` has its statements.
+//! 3. The pass selects the first rows of each queue and topic, and makes them durable. `row` turns them into jobs and
+//!    events, and `numbers` finds what that would round.
+//! 4. It pushes the rows that it can delete, in their order, and deletes those that the founders have confirmed.
 //! 5. `holds` slows down the rows of a queue or topic that has refused one.
 //!
 //! There is no cursor over the rows, because one with a lower number can commit later. A relay that dies between a push
@@ -16,6 +17,7 @@
 mod database;
 mod fault;
 mod holds;
+mod numbers;
 mod outbox;
 mod pass;
 mod relay;

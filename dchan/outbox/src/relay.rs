@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::{
     TARGET,
-    database::{Database, Head},
+    database::{Database, Head, Turn},
     fault::Fault,
     holds::Holds,
     pass::{Pass, Summary},
@@ -25,7 +25,9 @@ use crate::{
 
 /// The most destinations in one pass.
 const MAX_DESTINATIONS: usize = 1000;
-/// How often the rows with errors are counted.
+/// Up to this many rows with errors are counted in each pass.
+const FEW_ERRORS: u64 = 100;
+/// How often they are counted if they are more.
 const COUNT_PERIOD: Duration = Duration::from_secs(2);
 
 /// The range of the pause after a fault, which doubles while the faults go on.
@@ -105,15 +107,17 @@ impl<'a> Relay<'a> {
         let mut oldest = Duration::ZERO;
         let mut has_backlog = false;
         loop {
-            database.begin().await?;
-            let has_lock = database.try_lock().await?;
+            let turn = database.begin().await?;
+            if Instant::now() >= self.next_count {
+                self.review_parked(database, turn).await?;
+            }
 
             // A relay without the lock looks at the table too, so that it reports the rows which a frozen one holds up.
             let heads = database.heads(&after, MAX_DESTINATIONS).await?;
             oldest = heads.iter().map(|head| head.age).fold(oldest, Duration::max);
             self.raise_oldest(oldest);
 
-            let summary = self.finish_pass(database, &heads, has_lock).await?;
+            let summary = self.finish_pass(database, &heads, turn).await?;
             has_backlog |= summary.has_backlog();
 
             let is_complete = summary.heads == heads.len() && heads.len() < MAX_DESTINATIONS;
@@ -125,31 +129,48 @@ impl<'a> Relay<'a> {
         }
     }
 
+    /// Counts the rows with errors, and releases those that are passed over only because of an empty text.
+    async fn review_parked(&mut self, database: &Database<'_>, turn: Turn) -> Result<(), Fault> {
+        let mut parked = database.count_parked().await?;
+
+        let has_blanks = parked.blank_errors > 0 || parked.has_blank_queue;
+        let mut cleared = 0;
+        if has_blanks && turn.has_lock {
+            cleared = database.clear_blanks().await?;
+            if cleared == 0 && parked.blank_errors > 0 {
+                parked.failed += parked.blank_errors;
+                parked.failure = Some(
+                    "an empty text, which a lock or a trigger keeps the relay from clearing".into(),
+                );
+            }
+        }
+
+        if cleared == 0 && parked.failed > FEW_ERRORS {
+            self.next_count = Instant::now() + COUNT_PERIOD;
+        }
+
+        let mut metrics = self.metrics.lock();
+        metrics.failed = parked.failed;
+        metrics.failure = parked.failure;
+        Ok(())
+    }
+
     /// Relays the rows from these heads on if this relay has the lock, and commits.
     async fn finish_pass(
         &mut self,
         database: &Database<'_>,
         heads: &[Head],
-        has_lock: bool,
+        turn: Turn,
     ) -> Result<Summary, Fault> {
-        let mut summary = if has_lock {
+        let mut summary = if turn.has_lock {
             Pass::new(database, &mut self.pusher, &mut self.holds)
-                .run(heads, &self.stopping)
+                .run(turn, heads, &self.stopping)
                 .await?
         } else {
             Summary { heads: heads.len(), ..Summary::default() }
         };
-        if has_lock || heads.is_empty() {
+        if turn.has_lock || heads.is_empty() {
             self.cannot_push = summary.fault.is_some();
-        }
-
-        if Instant::now() >= self.next_count {
-            let (failed, failure) = database.count_errors().await?;
-            self.next_count = Instant::now() + COUNT_PERIOD;
-
-            let mut metrics = self.metrics.lock();
-            metrics.failed = failed;
-            metrics.failure = failure;
         }
 
         database.commit().await?;
@@ -175,6 +196,23 @@ impl<'a> Relay<'a> {
     }
 
     fn on_pass(&self, summary: &Summary) {
+        self.log_pass(summary);
+
+        // A row that cannot be deleted is a fault, until another row shows that the cause does not stop them all.
+        if summary.has_deleted() {
+            if summary.fault.is_none() {
+                self.end_fault();
+            }
+        } else if let Some(reason) = &summary.newly_undeletable {
+            self.on_fault(reason.clone());
+        }
+
+        let mut metrics = self.metrics.lock();
+        metrics.relayed += summary.relayed;
+        metrics.duplicates += summary.duplicates();
+    }
+
+    fn log_pass(&self, summary: &Summary) {
         let outbox = &self.name;
         if let Some((number, error)) = summary.errors.first()
             && self.log.pass("error").is_some()
@@ -188,18 +226,43 @@ impl<'a> Relay<'a> {
             }
         }
 
-        let mut metrics = self.metrics.lock();
-        metrics.relayed += summary.relayed;
-        metrics.duplicates += summary.duplicates;
+        if let Some(id) = summary.rounded.first()
+            && self.log.pass("rounded").is_some()
+        {
+            let rows = summary.rounded.len();
+            warn!(target: TARGET, outbox, rows, %id, "numbers in `job` were rounded to floats of 64 bits: write them as strings to keep all digits");
+        }
+
+        // The founders keep no content for a remembered id, so a repeat cannot be told from another job with that id.
+        if let Some(id) = summary.taken_ids.first()
+            && self.log.pass("taken id").is_some()
+        {
+            let rows = summary.taken_ids.len();
+            warn!(target: TARGET, outbox, rows, %id, "rows have added no job, as their `id` was taken: unless they are repeats, give each row its own");
+        }
+        if let Some(id) = summary.taken_keys.first()
+            && self.log.pass("taken key").is_some()
+        {
+            let rows = summary.taken_keys.len();
+            info!(target: TARGET, outbox, rows, %id, "rows have added no job, as their `unique_key` or `id` was taken");
+        }
     }
 
     fn on_round(&mut self) {
         self.pause_after_fault = FIRST_PAUSE;
         self.holds.expire(self.poll);
 
-        let mut metrics = self.metrics.lock();
-        metrics.held = self.holds.report();
-        if !self.cannot_push && metrics.fault.take().is_some() {
+        self.metrics.lock().held = self.holds.report();
+
+        // The fault of a row that cannot be deleted lasts as long as its hold.
+        let fault = self.metrics.lock().fault.clone();
+        if !self.cannot_push && fault.is_some_and(|fault| !self.holds.has_reason(&fault)) {
+            self.end_fault();
+        }
+    }
+
+    fn end_fault(&self) {
+        if self.metrics.lock().fault.take().is_some() {
             info!(target: TARGET, outbox = self.name, "the relay goes on");
         }
     }

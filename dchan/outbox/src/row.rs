@@ -9,23 +9,21 @@ use dchan_jobs::{
 };
 use serde::{Serialize, Serializer};
 
+use crate::numbers::{self, Precision};
+
 /// How long a queue knows the id of a row after its job is over. Each id takes memory on all founders: at 1,000 rows a
 /// second, a day would be more than 10 GB.
 const REMEMBER: Duration = Duration::from_secs(600);
 
-/// The expressions for the fields of [`Row`], in their order.
-pub(crate) const COLUMNS: &str = "quota.position, has_next IS NOT NULL, wanted::int8, number IS NULL, uuid_send(id), \
+/// The expressions for the fields of [`Row`] after its version, in their order.
+pub(crate) const COLUMNS: &str = "number::int8, uuid_send(id), \
     queue::text, topic::text, job::text, date_part('epoch', run_at) - date_part('epoch', statement_timestamp()), \
     priority::text, group_name::text, unique_key::text, attempts::int8, headers::text";
 
+/// A row as it is read. An empty text and zero attempts count as null, as Go, C# and Django write them for unset fields.
 pub(crate) struct Row<'a> {
-    /// The position of its destination among those that are being read, from 1.
-    pub(crate) position: i64,
-    /// Its destination has a later row.
-    pub(crate) has_next: bool,
+    pub(crate) version: &'a str,
     pub(crate) number: i64,
-    /// Another transaction has locked or just changed it, so the other fields are empty.
-    pub(crate) is_busy: bool,
     id: Option<&'a [u8]>,
     queue: Option<&'a str>,
     topic: Option<&'a str>,
@@ -39,28 +37,35 @@ pub(crate) struct Row<'a> {
     headers: Option<&'a str>,
 }
 
+/// A row that is ready to be pushed.
+pub(crate) struct Prepared {
+    pub(crate) number: i64,
+    pub(crate) id: JobId,
+    pub(crate) item: Item,
+    pub(crate) has_unique_key: bool,
+    pub(crate) precision: Precision,
+}
+
 impl<'a> Row<'a> {
     pub(crate) fn new(row: &'a tokio_postgres::Row) -> Result<Self, tokio_postgres::Error> {
         Ok(Self {
-            position: row.try_get(0)?,
-            has_next: row.try_get(1)?,
-            number: row.try_get(2)?,
-            is_busy: row.try_get(3)?,
-            id: row.try_get(4)?,
-            queue: row.try_get(5)?,
-            topic: row.try_get(6)?,
-            job: row.try_get(7)?,
-            delay: row.try_get(8)?,
-            priority: row.try_get(9)?,
-            group: row.try_get(10)?,
-            unique_key: row.try_get(11)?,
-            attempts: row.try_get(12)?,
-            headers: row.try_get(13)?,
+            version: row.try_get(0)?,
+            number: row.try_get(1)?,
+            id: row.try_get(2)?,
+            queue: unless_empty(row.try_get(3)?),
+            topic: unless_empty(row.try_get(4)?),
+            job: row.try_get(5)?,
+            delay: row.try_get(6)?,
+            priority: unless_empty(row.try_get(7)?),
+            group: unless_empty(row.try_get(8)?),
+            unique_key: unless_empty(row.try_get(9)?),
+            attempts: row.try_get(10)?,
+            headers: row.try_get(11)?,
         })
     }
 
     /// Returns the job or event, or else the text for the column `error`.
-    pub(crate) fn to_item(&self, pusher: &OrderedPusher<'_>) -> Result<Item, String> {
+    pub(crate) fn prepare(&self, pusher: &OrderedPusher<'_>) -> Result<Prepared, String> {
         let id = self.id.and_then(|id| id.try_into().ok()).ok_or("`id` is null")?;
         let id = JobId(u128::from_be_bytes(id));
 
@@ -73,7 +78,16 @@ impl<'a> Row<'a> {
             attempts: self.attempts()?,
             headers: self.headers()?,
         };
-        pusher.item(self.destination()?, id, &self.message()?, options)
+        let job = self.job.ok_or("`job` is null")?;
+        let precision = numbers::check(job)?;
+
+        Ok(Prepared {
+            number: self.number,
+            id,
+            item: pusher.item(self.destination()?, id, &message(job)?, options)?,
+            has_unique_key: self.unique_key.is_some(),
+            precision,
+        })
     }
 
     fn destination(&self) -> Result<Destination, String> {
@@ -82,12 +96,6 @@ impl<'a> Row<'a> {
             (None, Some(topic)) => Ok(Destination::Topic(name("topic", topic)?)),
             _ => Err("expected exactly one of `queue` and `topic`".into()),
         }
-    }
-
-    fn message(&self) -> Result<StoredMessage, String> {
-        let text = self.job.ok_or("`job` is null")?;
-        StoredMessage::with_names(&Json(text.into()))
-            .map_err(|why| format!("`job` cannot be read: {why}"))
     }
 
     fn delay(&self) -> Result<Duration, &'static str> {
@@ -105,7 +113,7 @@ impl<'a> Row<'a> {
     }
 
     fn attempts(&self) -> Result<Option<u32>, String> {
-        let Some(attempts) = self.attempts else {
+        let Some(attempts) = self.attempts.filter(|attempts| *attempts != 0) else {
             return Ok(None);
         };
         match u32::try_from(attempts) {
@@ -138,6 +146,15 @@ impl Serialize for Json {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         serde_transcode::transcode(&mut serde_json::Deserializer::from_str(&self.0), to)
     }
+}
+
+fn message(job: &str) -> Result<StoredMessage, String> {
+    StoredMessage::with_names(&Json(job.into()))
+        .map_err(|why| format!("`job` cannot be read: {why}"))
+}
+
+fn unless_empty(text: Option<&str>) -> Option<&str> {
+    text.filter(|text| !text.is_empty())
 }
 
 fn name(column: &str, text: &str) -> Result<Namespace, String> {

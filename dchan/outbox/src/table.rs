@@ -20,6 +20,12 @@ impl Table {
         Some(Self { name: name.into(), quoted })
     }
 
+    /// Returns an expression for the table's oid, for requests with several statements, which can have no parameters.
+    pub(crate) fn oid(&self) -> String {
+        let escaped = self.quoted.replace('\\', "\\\\").replace('\'', "''");
+        format!("E'{escaped}'::regclass::oid")
+    }
+
     pub(crate) fn schema(&self) -> String {
         include_str!("schema.sql").replace("{table}", &self.quoted)
     }

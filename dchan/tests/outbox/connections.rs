@@ -112,9 +112,9 @@ async fn three_relays_take_turns_through_pgbouncer() {
     }
 
     for round in 0..5 {
-        insert(&database, "queue", "q", 100 * round, 100 * round + 99).await;
+        insert(&database, "queue", "q", 100 * round + 1, 100 * round + 100).await;
         until_left(&database, 0).await;
     }
-    assert_eq!(ids(&node, "q").await, Vec::from_iter(0..500));
+    assert_eq!(ids(&node, "q").await, Vec::from_iter(1..=500));
     assert_eq!(metrics(&node).duplicates, 0);
 }

@@ -1,8 +1,11 @@
 //! The outbox, against a real PostgreSQL.
 
 mod connections;
+mod deletions;
+mod durability;
 mod rows;
 pub(crate) mod servers;
+mod values;
 
 use std::time::Duration;
 

@@ -94,15 +94,16 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
 
 #[tokio::test]
 async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
-    const BAD: [(&str, &str, &str); 11] = [
+    const BAD: [(&str, &str, &str); 12] = [
         ("job", "'1'", "exactly one"),
         ("queue, topic, job", "'q', 't', '1'", "exactly one"),
         ("queue, job", "repeat('q', 9000), '1'", "`queue`"),
         ("topic, job", "'a..b', '1'", "topic"),
         ("topic, job, attempts", "'t', '1', 2", "neither"),
         ("topic, job", "'t', to_jsonb(repeat('x', 300000))", "expected at most 262144"),
-        ("queue, job", "'q', '1e999'", "`job`"),
-        ("queue, job, attempts", "'q', '1', 0", "`attempts`"),
+        ("queue, job", "'q', '1e999'", "integer of 1000 digits"),
+        ("queue, job, attempts", "'q', '1', -1", "`attempts`"),
+        ("queue, job", "'q', '[[25000000000000000001]]'", "integer of 20 digits"),
         ("queue, job, run_at", "'q', '1', 'infinity'", "`run_at`"),
         ("queue, job, headers", "'q', '1', '{\"dchan.topic\": \"t\"}'", "reserved"),
         ("queue, job, priority", "'q', '1', 'urgent'", "`priority`"),
@@ -218,25 +219,4 @@ async fn a_row_that_is_being_changed_holds_up_only_those_behind_it() {
     operator.batch_execute("COMMIT").await.unwrap();
     until_left(&database, 0).await;
     assert_eq!(ids(&node, "q").await, [1, 3, 4]);
-}
-
-#[tokio::test]
-async fn a_trigger_that_keeps_rows_is_a_fault() {
-    let Some((server, database)) = Postgres::start().await else {
-        return;
-    };
-    let (_cluster, node) = start_node().await;
-    let trigger =
-        "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
-         CREATE TRIGGER keep BEFORE DELETE ON dchan_outbox FOR EACH ROW EXECUTE FUNCTION keep()";
-    database.batch_execute(trigger).await.unwrap();
-
-    insert(&database, "queue", "q", 1, 2).await;
-    tokio::spawn(node.outbox(server.url()).run());
-    let fault = WAIT.until("the relay has a fault", || metrics(&node).fault).await;
-    assert!(fault.contains("trigger"), "{fault}");
-
-    database.batch_execute("DROP TRIGGER keep ON dchan_outbox").await.unwrap();
-    until_left(&database, 0).await;
-    assert_eq!(ids(&node, "q").await, [1, 2]);
 }

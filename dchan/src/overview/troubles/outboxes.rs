@@ -33,6 +33,11 @@ fn fault(outbox: &OutboxRow) -> Option<Trouble> {
 fn waiting(outbox: &OutboxRow) -> Option<Trouble> {
     let name = &outbox.name;
     let trouble = if let Some((first, reason)) = outbox.held.first_key_value() {
+        // A row that cannot be deleted can also be a relay's fault, which is stated once.
+        if outbox.held.len() == 1 && outbox.faults.values().next() == Some(reason) {
+            return None;
+        }
+
         // Relays report only some of them, so their number is unknown.
         let mut held: Vec<_> = outbox.held.keys().take(MAX_NAMED).map(String::as_str).collect();
         if outbox.held.len() > MAX_NAMED {

@@ -1,0 +1,110 @@
+//! Columns that an application leaves unset, and values that do not reach a job.
+
+use std::{process::Command, time::Duration};
+
+use dchan::JobState;
+use dchan_test_support::{Process, soon};
+use tokio_postgres::Client;
+
+use super::{WAIT, ids, insert, metrics, servers::Postgres, start_node, trouble, until_left};
+use crate::ports::free_addresses;
+
+/// Inserts the numbers up to 20 as a Go program does that sets only the job and where it goes.
+async fn insert_with_zeros(database: &Client, queue: &str, topic: &str, error: Option<&str>) {
+    let statement = "INSERT INTO dchan_outbox
+             (queue, topic, error, job, id, run_at, priority, group_name, unique_key, attempts, headers, created_at)
+         SELECT $1, $2, $3, to_jsonb(n), repeat('0', 32)::uuid, '0001-01-01', '', '', '', 0, 'null', '0001-01-01'
+         FROM generate_series(1, 20) AS n";
+    database.execute(statement, &[&queue, &topic, &error]).await.unwrap();
+}
+
+#[tokio::test]
+async fn zero_values_are_unset_in_the_table_of_0_6() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (_cluster, node) = start_node().await;
+    database.batch_execute("DROP TABLE dchan_outbox").await.unwrap();
+    database
+        .batch_execute(include_str!("../../../tests/compat/outbox-0.6.0.sql"))
+        .await
+        .unwrap();
+    database
+        .batch_execute("GRANT SELECT, UPDATE, DELETE ON dchan_outbox TO shop")
+        .await
+        .unwrap();
+
+    insert_with_zeros(&database, "q", "", Some("")).await;
+    insert_with_zeros(&database, "", "t", None).await;
+    insert(&database, "queue", "q", 21, 22).await;
+    insert(&database, "topic", "t", 21, 22).await;
+    for _ in 0..3 {
+        tokio::spawn(node.outbox(server.url()).run());
+    }
+
+    assert!(trouble(&node, "outbox-waits").await.what.contains("topic t"));
+    assert!(metrics(&node).oldest < Duration::from_secs(3600));
+    node.jobs::<u32>("subscriber").subscribe("t").await.unwrap();
+    until_left(&database, 0).await;
+
+    for name in ["q", "subscriber"] {
+        let queue = node.jobs::<u32>(name).await.unwrap();
+        let jobs = queue.jobs(JobState::Waiting, None, 99).await.unwrap();
+        assert_eq!(jobs.len(), 22);
+        assert!(jobs.iter().all(|job| job.group.is_none() && job.unique.is_none()));
+
+        let mut worker = node.worker::<u32>(name).at_once(1).await.unwrap();
+        for expected in 1..=22 {
+            let job = soon("the job", worker.recv()).await.unwrap().unwrap();
+            assert_eq!(*job, expected);
+            job.done();
+        }
+    }
+}
+
+#[tokio::test]
+async fn rows_get_their_ids_through_a_view() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (_cluster, node) = start_node().await;
+    database
+        .batch_execute("CREATE VIEW renamed AS TABLE dchan_outbox")
+        .await
+        .unwrap();
+    insert_with_zeros(&database, "q", "", None).await;
+
+    tokio::spawn(node.outbox(server.admin_url()).table("renamed").run());
+    until_left(&database, 0).await;
+    assert_eq!(ids(&node, "q").await.len(), 20);
+}
+
+#[tokio::test]
+async fn the_log_tells_of_rounded_numbers_and_of_rows_that_add_no_job() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let rows = "INSERT INTO dchan_outbox (queue, job, id, unique_key) VALUES
+         ('q', '[1234567890.12345678]', repeat('1', 32)::uuid, 'key'),
+         ('q', '2', repeat('1', 32)::uuid, NULL),
+         ('q', '3', DEFAULT, 'key')";
+    database.batch_execute(rows).await.unwrap();
+
+    let address = free_addresses::<1>().remove(0);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dchan"));
+    command.env_clear().args(["node", "--listen", &address, "--peers", &address]);
+    command.arg("--data").arg(server.path("founder"));
+    let _founder = Process::start(&mut command, server.path("founder.log"));
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dchan"));
+    command
+        .env_clear()
+        .args(["outbox", "--listen", "127.0.0.1:0", "--peers", &address]);
+    command.arg("--url").arg(server.url());
+    let relay = Process::start(&mut command, server.path("relay.log"));
+
+    for expected in ["were rounded", "their `id` was taken", "their `unique_key` or `id` was taken"]
+    {
+        WAIT.until(expected, || relay.stderr().contains(expected)).await;
+    }
+}
