@@ -27,6 +27,7 @@ use crate::{
     },
     info::{
         JobPage,
+        failures::ReasonChange,
         listed::{FoundJob, JobList, Selection},
         status::{JobEnd, JobStatus},
     },
@@ -224,6 +225,12 @@ pub(crate) enum Action {
     BeginFormat3,
     /// Begins a [run](crate::entry::Step::BeginRun).
     BeginRun,
+    /// Retries or discards what a report has counted for a reason. Release 0.6 cannot decode it, nor those that follow.
+    ChangeReason(ReasonChange, Option<Cursor>),
+    /// Like `RetryGroup`, for at most this many jobs.
+    RetryGroupUpTo(Box<str>, usize, Option<Cursor>),
+    /// Like `CancelGroup`, but ends as [`Outcome::HasJobs`] and changes nothing if the group has more jobs than this.
+    CancelGroupUpTo(Box<str>, usize),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -463,6 +470,16 @@ impl Request {
         }
     }
 
+    /// Returns whether the request has a bulk change with a maximum number of jobs.
+    pub(crate) fn has_limited_change(&self) -> bool {
+        self.commands().iter().any(|command| {
+            matches!(
+                command.action,
+                Action::ChangeReason(..) | Action::RetryGroupUpTo(..) | Action::CancelGroupUpTo(..)
+            )
+        })
+    }
+
     /// Returns the service to which the request is sent.
     pub(crate) fn service(&self) -> u8 {
         match self {
@@ -584,6 +601,8 @@ impl Action {
             | Self::LimitWithGroupRate(..)
             | Self::CancelGroup(_)
             | Self::RetryGroup(..)
+            | Self::RetryGroupUpTo(..)
+            | Self::CancelGroupUpTo(..)
             | Self::SetSchedulePaused(..)
             | Self::RunSchedule(..)
             | Self::Restore(..)
@@ -616,7 +635,10 @@ impl Action {
                 limits.check()?;
                 rate.check("rate_per_group")
             }
-            Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
+            Self::CancelGroup(name)
+            | Self::RetryGroup(name, _)
+            | Self::RetryGroupUpTo(name, ..)
+            | Self::CancelGroupUpTo(name, _) => check_name("group", name),
             Self::Limit(limits, _) => limits.check(),
             Self::SetBound(bound) => check_bound(*bound),
             Self::Subscribe { pattern, .. } | Self::Unsubscribe(pattern) => check_pattern(pattern),
@@ -759,7 +781,10 @@ impl Command {
             Action::SetSchedulePaused(name, _)
             | Action::Unschedule(name)
             | Action::CancelGroup(name)
-            | Action::RetryGroup(name, _) => name.len(),
+            | Action::RetryGroup(name, _)
+            | Action::RetryGroupUpTo(name, ..)
+            | Action::CancelGroupUpTo(name, _) => name.len(),
+            Action::ChangeReason(change, _) => change.reason.len(),
             Action::Push { job, content, options, extras, .. } => {
                 // An arrival has up to two origins: that of the job, and that of its predecessor.
                 let of_arrival = if job.arrival.is_some() { 2 * ORIGIN_WEIGHT } else { 0 };

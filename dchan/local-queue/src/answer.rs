@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, task::Poll};
 
 use dchan_core::{Namespace, OpenError, internal::environment};
-use dchan_jobs::{JobState, PushOutcome, QueueChange};
+use dchan_jobs::{JobState, PushOutcome, QueueChange, internal::ReasonChange};
 use futures::{FutureExt, future::BoxFuture, poll};
 
 use crate::{
@@ -67,6 +67,9 @@ impl Queues {
                 Answer::Jobs(self.find_intact(&queue)?.map(list).unwrap_or_default())
             }
             Request::Change { queue, change } => Answer::Changed(self.change(queue, change).await?),
+            Request::ChangeReason { queue, change } => {
+                Answer::Changed(self.change_reason(&queue, change).await?)
+            }
             Request::Read { queue, job } => {
                 let read = self.read_job(&queue, move |home| home.read(job)).await?;
                 Answer::Read(read.map(|(_, message)| (message.schema, message.value)))
@@ -184,6 +187,23 @@ impl Queues {
         let changed = environment::spawn_blocking(move || home.change(&change)).await;
         changed.map_err(|error| error.to_string())?
     }
+
+    async fn change_reason(
+        self: &Arc<Self>,
+        queue: &Namespace,
+        change: ReasonChange,
+    ) -> Result<usize, String> {
+        self.opened().await;
+        let Some(home) = self.find_intact(queue)? else {
+            return Ok(0);
+        };
+
+        let changing = environment::spawn_blocking(move || {
+            home.check_unheld(None)?;
+            Ok(home.change_reason(&change))
+        });
+        changing.await.map_err(|error| error.to_string())?
+    }
 }
 
 /// Builds the answer to a push. `is_current` means that the pushing node is newer than release 0.3.
@@ -215,11 +235,18 @@ impl Home {
             QueueChange::Discard(Some(job)) => self.discard(*job).into(),
             QueueChange::Discard(None) => self.discard_all(Some(JobState::Failed)),
             QueueChange::DiscardAll(state) => self.discard_all(*state),
-            QueueChange::RetryReason(reason, newest) => {
-                self.change_by_reason(reason, *newest, |job| self.retry(job))
-            }
-            QueueChange::DiscardReason(reason, newest) => {
-                self.change_by_reason(reason, *newest, |job| self.discard(job))
+            QueueChange::RetryReason(reason, newest)
+            | QueueChange::DiscardReason(reason, newest) => {
+                let Some(until) = self.store.failed_at(newest.0) else {
+                    return Ok(0);
+                };
+                let discards = matches!(change, QueueChange::DiscardReason(..));
+                self.change_reason(&ReasonChange {
+                    discards,
+                    reason: reason.clone(),
+                    until,
+                    most: usize::MAX,
+                })
             }
             QueueChange::Pause | QueueChange::Resume => {
                 let pause = (*change == QueueChange::Pause).then_some(Pause::Everywhere);

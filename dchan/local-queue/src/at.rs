@@ -8,7 +8,7 @@ use dchan_core::{
 };
 use dchan_jobs::{
     JobState, QueueChange, QueueError, QueueJob, QueueStatus,
-    internal::{Client, QUEUES_TAG, Replicated, excerpt, members},
+    internal::{Client, QUEUES_TAG, ReasonChange, Replicated, excerpt, members},
 };
 use futures::future::join_all;
 use tracing::warn;
@@ -136,6 +136,20 @@ async fn change_replicated(
         Err(_) => leader,
     };
     Some((leader, made.map_err(QueueError::from)))
+}
+
+/// Retries or discards the jobs that the node `at` has counted for a reason in its local queue. Returns their number.
+pub async fn change_reason_at(
+    node: &Node,
+    at: NodeId,
+    queue: &Namespace,
+    change: ReasonChange,
+) -> Result<usize, QueueError> {
+    let request = Request::ChangeReason { queue: queue.clone(), change };
+    match checked(ask_only(node, at, OPERATIONS, request, BULK_TIMEOUTS).await)? {
+        Answer::Changed(jobs) => Ok(jobs),
+        _ => Err(QueueError::Unsupported),
+    }
 }
 
 impl QueueAt {

@@ -17,9 +17,8 @@ use dchan_core::{
 };
 use dchan_jobs::{
     JobState, PushOutcome, QueueJob, QueueStatus,
-    internal::{Redeliveries, hash_u64},
+    internal::{ReasonChange, Redeliveries, hash_u64},
 };
-use dchan_report::internal::reason_matches;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -322,19 +321,13 @@ impl Home {
         }
     }
 
-    /// Applies `change` to the failed jobs with this reason: `newest` and all that failed before
-    /// it. Returns the number of changed jobs.
-    pub(crate) fn change_by_reason(
-        &self,
-        reason: &str,
-        newest: JobId,
-        change: impl Fn(JobId) -> bool,
-    ) -> usize {
-        let failed = self.store.last_failed(usize::MAX);
-        let seen = failed.iter().skip_while(|job| job.id != newest.0);
-        let same =
-            seen.filter(|job| reason_matches(reason, job.reason.as_deref().unwrap_or_default()));
-        same.filter(|job| change(JobId(job.id))).count()
+    /// Retries or discards the failed jobs that a change covers, and returns their number. Blocks.
+    pub(crate) fn change_reason(&self, change: &ReasonChange) -> usize {
+        if change.discards {
+            self.discard_by(|store| store.change_reason(change))
+        } else {
+            self.store.change_reason(change).len()
+        }
     }
 
     /// Pauses or resumes the queue. If the write fails, the error is logged, and the change applies

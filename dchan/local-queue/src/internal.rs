@@ -1,7 +1,7 @@
 //! What the crate `dchan` uses of this one. It is not part of the public API, and can change in any release.
 
 pub use crate::{
-    at::{change_everywhere, nodes_with_queues},
+    at::{change_everywhere, change_reason_at, nodes_with_queues},
     keepers::{FOR_ALL, OWN},
     moving::replicate_everywhere,
     owner::other_owner,

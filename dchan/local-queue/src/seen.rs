@@ -12,7 +12,7 @@ use std::{
 };
 
 use dchan_core::JobId;
-use dchan_jobs::internal::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING};
+use dchan_jobs::internal::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING, ReasonCache};
 use dchan_report::internal::{QueueReport, SeenQueue};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
@@ -38,6 +38,7 @@ pub(crate) struct Seen {
     /// The number of pushes that wait for the disk, and when the first began or the last ended.
     pending: Mutex<(usize, Instant)>,
     texts: Mutex<HashMap<u128, String>>,
+    reasons: ReasonCache,
 }
 
 /// Counts a push as pending until it is dropped.
@@ -53,9 +54,9 @@ struct LastRefusal {
 impl Seen {
     /// `dir` is the directory of the queue. Blocks.
     pub(crate) fn new(dir: &Path, news: Arc<Notify>) -> Self {
-        let (pushed, done, refusal, texts) = Default::default();
+        let (pushed, done, refusal, texts, reasons) = Default::default();
         let pending = Mutex::new((0, Instant::now()));
-        Self { store: StoreId::of(dir), news, pushed, done, refusal, pending, texts }
+        Self { store: StoreId::of(dir), news, pushed, done, refusal, pending, texts, reasons }
     }
 
     pub(crate) fn begin_push(&self) -> PendingPush<'_> {
@@ -138,10 +139,18 @@ impl Home {
         report.unreadable = self.redeliveries.lock().unreadable();
         report.refusal = self.seen.refusal(|len| self.store.has_room(len));
         report.has_copies = self.settings().copies() > 0;
+
+        let store = self.store.clone();
+        let failed = self.seen.reasons.rows(
+            report,
+            self.store.failure_version(),
+            move |first| store.failure_page(first),
+            |failure| self.store.describe_failure(failure).map(Into::into),
+        );
         let listed = Listed {
             oldest: self.store.longest_wait(),
             running: self.jobs(State::Running, None, MAX_SHOWN_RUNNING),
-            failed: self.store.last_failed(MAX_SCANNED_JOBS).into_iter().map(Into::into).collect(),
+            failed,
             delayed: self.jobs(State::Delayed, None, MAX_SCANNED_JOBS),
         };
         listed.add_to(report, |job| texts.of(job.id.0));

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use dchan_core::{
     CallError, Headers, JobId, Namespace, Node, NodeId, StoredMessage, internal::Erased,
 };
-use dchan_jobs::{JobState, PushOutcome, QueueChange, QueueJob, QueueStatus, internal::JobPage};
+use dchan_jobs::{
+    JobState, PushOutcome, QueueChange, QueueJob, QueueStatus,
+    internal::{JobPage, ReasonChange},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -93,6 +96,11 @@ pub enum Request {
     ReadWhole {
         queue: Namespace,
         job: JobId,
+    },
+    /// Retries or discards what a report has counted for a reason. Release 0.6 does not know it.
+    ChangeReason {
+        queue: Namespace,
+        change: ReasonChange,
     },
 }
 

@@ -6,6 +6,7 @@ pub use crate::json::{
 };
 pub use crate::{
     bytes::ByteSize,
+    reason_counter::ReasonCounter,
     reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_matches},
     report::{
         CopyReport, FailedJob, FailedReport, FailureReport, LeaderReport, LinkReport, LossReport,

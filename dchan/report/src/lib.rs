@@ -13,6 +13,7 @@ pub mod internal;
 mod job_row;
 #[cfg(feature = "json")]
 mod json;
+mod reason_counter;
 mod reasons;
 #[allow(missing_docs, reason = "only `internal` exports its items")]
 mod report;

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 /// Stands for a variable that differs within a group.
-const WILDCARD: &str = "<*>";
+pub(crate) const WILDCARD: &str = "<*>";
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
 
 /// Failures with the same fixed text.
@@ -25,9 +25,9 @@ pub struct ReasonGroup<T> {
 }
 
 /// A reason that is split at its variables. Fixed text comes before and after each variable.
-struct Template<'a> {
-    fixed: Vec<&'a str>,
-    variables: Vec<&'a str>,
+pub(crate) struct Template<'a> {
+    pub(crate) fixed: Vec<&'a str>,
+    pub(crate) variables: Vec<&'a str>,
 }
 
 /// A group while its members are collected.
@@ -40,6 +40,8 @@ struct PartialGroup<'a, T> {
 
 /// Groups members, each with its reason and the number of failures that it stands for. The largest group comes first.
 /// The reason of a group can be grouped again.
+///
+/// Unlike a [`ReasonCounter`](crate::reason_counter::ReasonCounter), this suits attempts, whose reasons repeat ids.
 pub fn group_reasons<'a, T>(
     all: impl IntoIterator<Item = (&'a str, usize, T)>,
 ) -> Vec<ReasonGroup<T>> {
@@ -77,19 +79,30 @@ pub fn are_reasons_alike(a: &str, b: &str) -> bool {
 
 /// Returns whether a reason equals `pattern`, in which `<*>` stands for any variable.
 pub fn reason_matches(pattern: &str, reason: &str) -> bool {
-    if !pattern.contains(WILDCARD) {
+    let Some((start, _)) = pattern.split_once(WILDCARD) else {
         return pattern == reason;
+    };
+    if !reason.starts_with(start) {
+        return false;
     }
 
-    let pattern = Template::of(pattern);
-    let reason = Template::of(reason);
-    let mut pairs = pattern.variables.into_iter().zip(reason.variables);
-    pattern.fixed == reason.fixed
-        && pairs.all(|(wanted, found)| wanted == WILDCARD || wanted == found)
+    // Only the reason is split. Wildcards change the length of a text, so the pattern may have other quotations.
+    let Template { fixed, variables } = Template::of(reason);
+    let Some(mut rest) = pattern.strip_prefix(fixed[0]) else {
+        return false;
+    };
+    for (variable, following) in variables.into_iter().zip(&fixed[1..]) {
+        let mut forms = [variable, WILDCARD].into_iter();
+        match forms.find_map(|form| rest.strip_prefix(form)?.strip_prefix(following)) {
+            Some(after) => rest = after,
+            None => return false,
+        }
+    }
+    rest.is_empty()
 }
 
 impl<'a> Template<'a> {
-    fn of(reason: &'a str) -> Self {
+    pub(crate) fn of(reason: &'a str) -> Self {
         let mut fixed = Vec::new();
         let mut variables = Vec::new();
 
@@ -97,6 +110,12 @@ impl<'a> Template<'a> {
         let mut start = 0;
         let mut at = 0;
         while let Some(next) = reason[at..].chars().next() {
+            // Nearly every second step meets a space, which begins no variable.
+            if next == ' ' {
+                at += 1;
+                continue;
+            }
+
             let before = &reason[start..at];
             let rest = &reason[at..];
             let word = word_at(rest);
@@ -130,7 +149,7 @@ impl<'a> Template<'a> {
     }
 
     /// Joins the fixed texts and the variables again.
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         for (index, fixed) in self.fixed.iter().enumerate() {
             text.push_str(fixed);
@@ -149,7 +168,9 @@ fn word_at(text: &str) -> &str {
         return WILDCARD;
     }
 
-    let end = text.find(|char: char| !char.is_alphanumeric() && !"_-./\\@~".contains(char));
+    let end = text.find(|char: char| {
+        !char.is_alphanumeric() && !matches!(char, '_' | '-' | '.' | '/' | '\\' | '@' | '~')
+    });
     let word = &text[..end.unwrap_or(text.len())];
     match word.trim_end_matches('.') {
         // Dots alone are one word, so that a long row of them is scanned only once.
@@ -165,7 +186,8 @@ fn is_variable(before: &str, word: &str, after: &str) -> bool {
         return word == WILDCARD;
     }
 
-    let is_number_or_path = word.contains(|char: char| char.is_numeric() || "./\\@".contains(char));
+    let is_number_or_path =
+        word.contains(|char: char| char.is_numeric() || matches!(char, '.' | '/' | '\\' | '@'));
     let is_value = before.ends_with('=');
     let is_between_colons = before.ends_with(": ") && after.starts_with(": ");
 

@@ -83,6 +83,8 @@ pub struct LeaderReport {
     pub batches: Vec<crate::BatchRow>,
     /// The number of all batches that have not ended.
     pub batch_count: usize,
+    /// A topic that has refused an event, and by how many queues it exceeds the limit on subscribers.
+    pub crowded_topic: Option<(String, usize)>,
 }
 
 /// The founders' memory or disks, when they get short.
@@ -278,6 +280,11 @@ pub struct QueueReport {
     pub past_done: Option<Vec<u64>>,
     /// The same for the jobs that have failed permanently.
     pub past_failed: Option<Vec<u64>>,
+    /// The last failure that `failed` counts, by the queue's own order of failures. Releases up to 0.6 do not tell, and
+    /// count only some of the jobs.
+    pub failed_until: Option<u64>,
+    /// The age of `failed` in seconds, or 0 if it is up to date. It is `f64::MAX` until the first count has ended.
+    pub failed_age: f64,
 }
 
 /// A queue on disk, with counters since it was opened.

@@ -11,16 +11,16 @@ mod queues {
     use dchan_core::{JobId, Namespace, Node, NodeId};
     use dchan_jobs::{
         JobStatus, PushOutcome, QueueChange, QueueError,
-        internal::{Client, ClientError},
+        internal::{Client, ClientError, ReasonChange},
     };
     use dchan_local_queue::{
         QueueAt,
-        internal::{change_everywhere, nodes_with_queues},
+        internal::{change_everywhere, change_reason_at, nodes_with_queues},
     };
     use futures::future::join_all;
 
     use super::*;
-    use crate::overview::Act;
+    use crate::overview::{Act, reasons::Share};
 
     /// Makes a change on all nodes that have the queue. Returns the confirmation for the user.
     pub(in crate::overview) async fn act(
@@ -31,6 +31,13 @@ mod queues {
         let queue = Namespace::new(&action.channel).map_err(|_| no_queue())?;
         let node = &overview.node;
         let client = overview.client();
+
+        if matches!(action.act, Act::RetryShown | Act::DiscardShown | Act::CancelShown)
+            || action.cursor.is_some()
+            || action.most.is_some()
+        {
+            return change_shown(overview, &queue, action).await;
+        }
 
         // These actions exist only for replicated queues.
         if let Some(name) = &action.schedule {
@@ -79,6 +86,105 @@ mod queues {
         }
 
         Ok(confirmation(action, changed)? + note)
+    }
+
+    /// Makes a change that is limited to what the user has seen. It refuses any field that it would have to ignore.
+    async fn change_shown(
+        overview: &Overview,
+        queue: &Namespace,
+        action: &Action,
+    ) -> Result<String, ActError> {
+        let has_other_target =
+            action.id.is_some() || action.newest.is_some() || action.schedule.is_some();
+
+        match (&action.reason, &action.cursor, &action.group, action.most) {
+            (Some(reason), Some(cursor), None, None) if !has_other_target => {
+                change_reason(overview, queue, action.act, reason, cursor).await
+            }
+            (None, None, Some(group), Some(_)) if !has_other_target => {
+                change_group(overview.client(), queue, group, action).await
+            }
+            _ => Err(ActError::NotFound(
+                "expected only `reason` with `cursor`, or `group` with `most`".into(),
+            )),
+        }
+    }
+
+    /// Has each queue that has contributed to a row change its share.
+    async fn change_reason(
+        overview: &Overview,
+        queue: &Namespace,
+        act: Act,
+        reason: &str,
+        cursor: &str,
+    ) -> Result<String, ActError> {
+        let done = match act {
+            Act::RetryShown => "requeued",
+            Act::DiscardShown => "discarded",
+            _ => {
+                return Err(ActError::NotFound(
+                    "a cursor needs `retry-shown` or `discard-shown`".into(),
+                ));
+            }
+        };
+
+        // All shares are checked first, so that a refusal changes nothing.
+        let mut changes = Vec::new();
+        for line in cursor.split('\n') {
+            let Some(share) = Share::parse(line) else {
+                return Err(ActError::NotFound("the cursor is invalid".into()));
+            };
+            let Some(until) = share.until else {
+                return Err(ActError::NoAnswer(format!(
+                    "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {}, or use `dchan jobs`",
+                    share.node
+                )));
+            };
+
+            let discards = act == Act::DiscardShown;
+            let change = ReasonChange { discards, reason: reason.into(), until, most: share.count };
+            changes.push(change_share(overview, queue, share, change));
+        }
+
+        let mut changed = 0;
+        let mut errors = Vec::new();
+        for result in join_all(changes).await {
+            match result {
+                Ok(jobs) => changed += jobs,
+                Err(error) => errors.push(error),
+            }
+        }
+
+        let summary = format!("{} {done}", count_jobs(changed));
+        match (changed, &errors[..]) {
+            (0, []) => {
+                Err(ActError::NotFound("these jobs are retried or discarded already".into()))
+            }
+            (_, []) => Ok(format!("{summary}.")),
+            (0, _) => Err(ActError::NoAnswer(errors.join("; "))),
+            _ => Err(ActError::NoAnswer(format!("{summary}, but {}", errors.join("; ")))),
+        }
+    }
+
+    async fn change_share(
+        overview: &Overview,
+        queue: &Namespace,
+        share: Share<'_>,
+        change: ReasonChange,
+    ) -> Result<usize, String> {
+        if share.is_replicated {
+            let changed = overview.client().change_reason(queue, &change).await;
+            return changed.map_err(|error| error.to_string());
+        }
+
+        let view = overview.node.view().borrow().clone();
+        let found = view.nodes.iter().find(|(_, entry)| entry.addr.as_str() == share.node);
+        let Some((&at, _)) = found else {
+            return Err(format!("node {} has left the cluster", share.node));
+        };
+
+        let changed = change_reason_at(&overview.node, at, queue, change).await;
+        changed.map_err(|error| format!("node {}: {error}", share.node))
     }
 
     /// Returns whether the node `at` has the queue, or fails to tell.
@@ -134,9 +240,20 @@ mod queues {
         }
         check_replicated(client, queue).await?;
 
-        let (changed, done) = match action.act {
-            Act::Cancel => (client.cancel_group(queue, group).await, "cancelled"),
-            Act::Retry => (client.retry_group(queue, group).await, "requeued"),
+        let (changed, done) = match (action.act, action.most) {
+            (Act::Cancel, None) => (client.cancel_group(queue, group).await, "cancelled"),
+            (Act::Retry, None) => (client.retry_group(queue, group).await, "requeued"),
+            (Act::CancelShown, Some(most)) => {
+                (client.cancel_group_up_to(queue, group, most).await, "cancelled")
+            }
+            (Act::RetryShown, Some(most)) => {
+                (client.retry_group_up_to(queue, group, most).await, "requeued")
+            }
+            (_, Some(_)) => {
+                return Err(ActError::NotFound(
+                    "`most` needs `retry-shown` or `cancel-shown`".into(),
+                ));
+            }
             _ => return Err(ActError::NotFound("a group can only be retried or cancelled".into())),
         };
         let changed = changed.map_err(no_answer)?;

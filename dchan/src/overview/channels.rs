@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use dchan_core::JobId;
-use dchan_report::internal::{FailedReport, QueueReport, ReasonGroup, WorkerReport, group_reasons};
+use dchan_report::internal::{QueueReport, WorkerReport};
 
 use super::{
-    ChannelRow, JobRow, ReasonRow, WorkerRow,
+    ChannelRow, WorkerRow,
     parts::{ChannelParts, Parts},
+    reasons,
     replicated::Replicated,
 };
 
@@ -123,30 +124,13 @@ fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
         running: Some(sum(|queue| queue.counts.running)),
         later: Some(sum(|queue| queue.counts.delayed)),
         failed: sum(|queue| queue.counts.failed),
-        reasons: reasons(all()),
+        reasons: reasons::rows(queues),
         dispatch: all()
             .find(|queue| queue.is_replicated)
             .map(|queue| queue.dispatch.clone())
             .unwrap_or_default(),
         ..row
     }
-}
-
-/// The failed jobs of all nodes with the queue, by reason. The most frequent reasons come first.
-fn reasons<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> Vec<ReasonRow> {
-    let failed = queues.flat_map(|queue| &queue.failed);
-    let groups = group_reasons(failed.map(|failed| (&*failed.reason, failed.count, failed)));
-    groups.into_iter().map(reason_row).collect()
-}
-
-fn reason_row(group: ReasonGroup<&FailedReport>) -> ReasonRow {
-    let jobs = group
-        .members
-        .iter()
-        .flat_map(|failed| &failed.jobs)
-        .map(|job| JobRow::new(job.id, job.text.clone(), job.attempts, job.age))
-        .collect();
-    ReasonRow { reason: group.reason, count: group.count, jobs }
 }
 
 /// Adds rates. Unlike [`Iterator::sum`], it returns 0.0 for none, and not -0.0.

@@ -15,6 +15,7 @@ mod names;
 mod nodes;
 mod outboxes;
 mod parts;
+mod reasons;
 #[cfg(test)]
 mod recorded_tests;
 mod recorder;
@@ -53,6 +54,8 @@ pub const SHOWS_TAG: &str = "dchan.shows";
 
 /// The minimum time between two snapshots.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the warm-up waits for nodes that count their failed jobs.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Takes snapshots of a cluster, and applies [`Action`]s to its queues. Created by
 /// [`Node::overview`](crate::Node::overview).
@@ -73,6 +76,8 @@ pub struct Overview {
     debouncer: Debouncer,
     /// The earliest time at which the nodes are queried again.
     next_query: Instant,
+    /// When the nodes were first queried.
+    first_query: Option<Instant>,
 }
 
 /// The error returned by [`Overview::act`].
@@ -101,6 +106,7 @@ impl Overview {
             stalls: Stalls::default(),
             debouncer: Debouncer::default(),
             next_query: Instant::now(),
+            first_query: None,
         }
     }
 
@@ -120,6 +126,7 @@ impl Overview {
         Erased::new(async move {
             self.stalls.during(sleep_until(self.next_query)).await;
             self.next_query = Instant::now() + REFRESH_INTERVAL;
+            self.first_query.get_or_insert_with(Instant::now);
 
             let view = self.view_without_monitors();
             // This updates `self.known` with the nodes' reports. The result is only a problem that may have arisen.
@@ -180,9 +187,18 @@ impl Overview {
 
     /// Returns whether the snapshots so far may lack problems that exist already, because a node has neither answered
     /// nor been silent for long enough to be reported, or because the replicated queues may be electing a leader.
-    /// This ends a few seconds after the first snapshot at the latest.
+    /// It is also `true` while a node first counts the reasons of many failed jobs. This ends a few seconds after the
+    /// first snapshot at the latest.
     pub fn is_warming_up(&self) -> bool {
-        self.debouncer.is_warming_up()
+        self.debouncer.is_warming_up() || self.awaits_reasons()
+    }
+
+    /// Returns whether a node has reported reasons that were out of date before the first snapshot.
+    fn awaits_reasons(&self) -> bool {
+        let waited = self.first_query.map(|at| at.elapsed()).unwrap_or_default();
+        let reports = self.known.nodes.values().filter_map(|node| node.report.as_ref());
+        let mut queues = reports.flat_map(|report| &report.queues);
+        waited < COUNT_TIMEOUT && queues.any(|queue| queue.failed_age > waited.as_secs_f64())
     }
 
     /// Begins anew after a time without snapshots. Otherwise the problems that have arisen meanwhile would be held back
@@ -191,6 +207,7 @@ impl Overview {
     pub(crate) fn warm_up_again(&mut self) {
         self.debouncer = Debouncer::default();
         self.known = Known::default();
+        self.first_query = None;
     }
 
     /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.

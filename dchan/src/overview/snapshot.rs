@@ -146,7 +146,8 @@ pub struct ChannelRow {
     pub failed: u64,
     /// The channel's workers and plain receivers.
     pub workers: Vec<WorkerRow>,
-    /// The failed jobs of a queue, grouped by failure reason.
+    /// The failed jobs of a queue, grouped by failure reason. Rare reasons may have no row. With tens of thousands of
+    /// failed jobs, the rows can be a few seconds older than `failed`.
     pub reasons: Vec<ReasonRow>,
     /// The limits, priorities, groups, schedules and subscriptions of a replicated queue.
     pub dispatch: Dispatch,
@@ -193,6 +194,8 @@ pub struct ReasonRow {
     pub count: usize,
     /// The jobs that failed most recently: up to 20 from each node that stores the queue.
     pub jobs: Vec<JobRow>,
+    /// Tells [`Action::shown`] which jobs were counted. Its form can change in any release.
+    pub cursor: String,
 }
 
 /// The statistics of a service, across all of its servers.
@@ -252,8 +255,8 @@ pub struct Action {
     /// Selects all jobs that failed for this reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Required with `reason`: the id of the most recently failed job that the user has seen. Jobs that failed after it
-    /// are not affected.
+    /// Required with `reason` unless there is a `cursor`: the id of the most recently failed job that the user has seen.
+    /// Jobs that failed after it are not affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest: Option<String>,
     /// Selects the jobs of this group: the failed ones to retry, or all to cancel.
@@ -262,6 +265,12 @@ pub struct Action {
     /// The name of the schedule to pause, resume or run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
+    /// The [`ReasonRow::cursor`] that goes with `reason`, for [`Act::RetryShown`] and [`Act::DiscardShown`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// The number of jobs that goes with `group`, for [`Act::RetryShown`] and [`Act::CancelShown`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub most: Option<usize>,
 }
 
 /// The kind of an [`Action`].
@@ -287,6 +296,13 @@ pub enum Act {
     RunSchedule,
     /// Makes a delayed job of a replicated queue ready. Unlike a retry, this keeps its attempts and its expiry.
     RunNow,
+    /// Like `Retry` for a reason or a group, and for no more jobs than were shown. A node of release 0.6 refuses this
+    /// and the following kinds.
+    RetryShown,
+    /// Like `Discard` for a reason, and for no more jobs than were shown.
+    DiscardShown,
+    /// Like `Cancel` for a group, but refused if the group has more jobs than were shown.
+    CancelShown,
 }
 
 impl Action {
@@ -301,9 +317,15 @@ impl Action {
     }
 
     /// Creates an action that retries or discards all jobs that failed for `reason`, up to and including the job with
-    /// the id `newest`.
+    /// the id `newest`. To change no more jobs than a row has counted, use [`shown`](Self::shown).
     pub fn reason(act: Act, channel: &str, reason: &str, newest: &str) -> Self {
         Self { reason: Some(reason.into()), newest: Some(newest.into()), ..Self::new(act, channel) }
+    }
+
+    /// Creates an action with [`Act::RetryShown`] or [`Act::DiscardShown`] for the `reason` and the `cursor` of a
+    /// [`ReasonRow`]. It changes at most the row's `count` jobs, and spares those that have failed since the count.
+    pub fn shown(act: Act, channel: &str, reason: &str, cursor: &str) -> Self {
+        Self { reason: Some(reason.into()), cursor: Some(cursor.into()), ..Self::new(act, channel) }
     }
 
     /// Creates an action that retries the failed jobs of a group, or cancels all of its jobs.
@@ -325,6 +347,8 @@ impl Action {
             newest: None,
             group: None,
             schedule: None,
+            cursor: None,
+            most: None,
         }
     }
 }

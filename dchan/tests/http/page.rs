@@ -185,8 +185,11 @@ fn a_failed_job_is_tried_again(browser: &Browser, server: &Pretended) {
     browser.run("clock = 1000; all.click()");
     browser.until("!find('#reasons-card')");
     let discard = server.take_actions().pop().unwrap();
-    assert_eq!((discard.act, discard.reason.as_deref()), (Act::Discard, Some("out of memory")));
-    assert!(discard.newest.is_some_and(|newest| Some(&*newest) != job.as_str()));
+    assert_eq!(
+        (discard.act, discard.reason.as_deref()),
+        (Act::DiscardShown, Some("out of memory"))
+    );
+    assert_eq!(discard.cursor.as_deref(), Some("first count"));
 }
 
 fn everything_is_done_by_keyboard(browser: &Browser, server: &Pretended) {

@@ -3,6 +3,7 @@
 mod absent;
 mod failures;
 mod history;
+mod reasons;
 mod topics_and_batches;
 
 use std::time::Duration;

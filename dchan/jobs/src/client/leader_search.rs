@@ -220,6 +220,12 @@ impl LeaderSearch {
                     Some(entry) => entry.addr.to_string(),
                     None => format!("node {at}"),
                 };
+                if request.has_limited_change() {
+                    return Ok(Answer::Refused(format!(
+                        "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {leader}, or use `dchan jobs`"
+                    )));
+                }
+
                 // A query needs no format, but release 0.4 lacks some queries.
                 let format = request.format().max(Format::Two);
                 Ok(Answer::Refused(needs_upgrade(format, &leader)))

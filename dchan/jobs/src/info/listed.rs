@@ -8,12 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobState, JobStatus, QueueJob};
 
-/// The maximum number of jobs that are scanned for failure reasons.
+/// The maximum number of delayed jobs that are scanned for failure reasons.
 pub const MAX_SCANNED_JOBS: usize = 10_000;
-/// How many failure reasons are shown.
-const MAX_SHOWN_REASONS: usize = 10;
-/// How many jobs are shown for each reason.
-const MAX_SHOWN_PER_REASON: usize = 20;
 /// How many running jobs are shown.
 pub const MAX_SHOWN_RUNNING: usize = 100;
 /// How far the jobs of a group are counted for a [`JobList`], in each state. Counting holds up commits.
@@ -75,8 +71,8 @@ pub struct Listed {
     pub oldest: Option<Duration>,
     /// The jobs that workers have.
     pub running: Vec<QueueJob>,
-    /// The failed jobs. The most recent failure comes first.
-    pub failed: Vec<QueueJob>,
+    /// The failed jobs by their reasons, each with its most recent failures.
+    pub failed: Vec<ReasonGroup<QueueJob>>,
     /// The delayed jobs, whose reasons tell why jobs are retried.
     pub delayed: Vec<QueueJob>,
 }
@@ -86,20 +82,19 @@ impl Listed {
     pub fn add_to(self, report: &mut QueueReport, mut text: impl FnMut(&QueueJob) -> String) {
         report.oldest = self.oldest.map(|wait| wait.as_secs_f64());
         report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
-        report.failed = by_reason(&self.failed, text);
+        report.failed = failed_reports(self.failed, text);
         report.retried = most_frequent(&self.delayed);
     }
 }
 
-/// Groups failed jobs by their reason. The most frequent reasons come first.
-fn by_reason(failed: &[QueueJob], mut text: impl FnMut(&QueueJob) -> String) -> Vec<FailedReport> {
-    let reasons = failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job));
-    let groups = group_reasons(reasons);
-
+fn failed_reports(
+    groups: Vec<ReasonGroup<QueueJob>>,
+    mut text: impl FnMut(&QueueJob) -> String,
+) -> Vec<FailedReport> {
     let mut reports = Vec::new();
-    for ReasonGroup { reason, count, members } in groups.into_iter().take(MAX_SHOWN_REASONS) {
+    for ReasonGroup { reason, count, members } in groups {
         let mut jobs = Vec::new();
-        for job in members.into_iter().take(MAX_SHOWN_PER_REASON) {
+        for job in &members {
             jobs.push(FailedJob {
                 id: job.id,
                 text: text(job),

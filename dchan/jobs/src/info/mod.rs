@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 pub(crate) mod excerpt;
 pub(crate) mod exported;
+pub(crate) mod failures;
 pub(crate) mod listed;
 pub(crate) mod status;
 pub(crate) mod topic;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dchan_jobs::internal::ReasonChange;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
@@ -103,6 +104,37 @@ impl Store {
             self.shared.ready.notify_one();
         });
         restarted
+    }
+
+    /// Restarts or removes the failed jobs that a change covers, and returns their ids. Blocks for a
+    /// time proportional to the number of failed jobs.
+    pub(crate) fn change_reason(&self, change: &ReasonChange) -> Vec<u128> {
+        let mut changed = Vec::new();
+        self.in_batches(State::Failed, |log, ids| {
+            let covered = ids.iter().copied().filter(|id| self.is_covered(*id, change));
+            let ids: Vec<_> = covered.take(change.most - changed.len()).collect();
+            if ids.is_empty() {
+                return;
+            }
+
+            if change.discards {
+                log.finish(&ids);
+            } else {
+                log.restart(&ids, Now::read());
+                self.shared.ready.notify_one();
+            }
+            changed.extend(ids);
+        });
+        changed
+    }
+
+    fn is_covered(&self, id: u128, change: &ReasonChange) -> bool {
+        let catalog = self.shared.catalog.lock();
+        let Some(details) = catalog.index.details(id) else {
+            return false;
+        };
+        let reason = details.reason.as_deref().unwrap_or_default();
+        details.failure.is_some_and(|at| change.covers(at, reason))
     }
 
     /// Calls `change` for the jobs in a state that were pushed before this call, and releases the lock after each batch.

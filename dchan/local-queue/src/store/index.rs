@@ -26,9 +26,8 @@ pub(super) struct Index {
     hasher: IdHasher,
     /// For each [`Status`], the slots by sequence number, which is push order.
     by_status: [BTreeMap<u64, u32>; Status::COUNT],
-    /// The slots of the failed jobs, in the order of their failure.
-    failures: BTreeMap<u64, u32>,
-    next_failure: u64,
+    /// The sequence number of the next failure.
+    pub(super) next_failure: u64,
     /// The slots of the delayed jobs, by due time.
     due: BTreeSet<(Instant, u32)>,
     /// The optional fields of jobs, by slot.
@@ -108,7 +107,7 @@ pub(super) struct Details {
     pub(super) reason: Option<Box<str>>,
     /// The current delay, or the delay that applies once the job is fsynced.
     pub(super) delay: Option<Delay>,
-    /// The job's key in [`Index::failures`].
+    /// The sequence number of the job's failure, while it is failed.
     pub(super) failure: Option<u64>,
 }
 
@@ -157,7 +156,7 @@ impl Index {
         self.free.push(slot);
         if self.ids.is_empty() && self.slots.len() > 1000 {
             // This releases the memory of a large backlog.
-            *self = Self::default();
+            *self = Self { next_failure: self.next_failure, ..Self::default() };
         }
         Some(job)
     }
@@ -246,12 +245,11 @@ impl Index {
         since
     }
 
-    /// Iterates over the failed jobs, most recent failure first.
-    pub(super) fn last_failed(&self) -> impl Iterator<Item = (&Job, &Details)> {
-        self.failures
-            .values()
-            .rev()
-            .filter_map(|slot| Some((&self.slots[*slot as usize], &**self.details.get(slot)?)))
+    /// Iterates over the failed jobs from the sequence number `first` on, in push order.
+    pub(super) fn failed_from(&self, first: u64) -> impl Iterator<Item = (&Job, &Details)> {
+        let slots = self.by_status[Status::Failed as usize].range(first..);
+        slots
+            .filter_map(|(_, slot)| Some((&self.slots[*slot as usize], &**self.details.get(slot)?)))
     }
 
     /// Returns the jobs that were pushed at or after `time` (seconds since 1970), in push order.
@@ -300,7 +298,6 @@ impl Index {
             self.due.insert((delay.expect("a delayed job has a delay").due, slot));
         } else if job.status == Status::Failed {
             self.details.entry(slot).or_default().failure = Some(self.next_failure);
-            self.failures.insert(self.next_failure, slot);
             self.next_failure += 1;
         }
     }
@@ -318,9 +315,8 @@ impl Index {
                 self.interrupted.remove(&job.number);
             }
             Status::Failed => {
-                let details = self.details.get_mut(&slot);
-                if let Some(failure) = details.and_then(|details| details.failure.take()) {
-                    self.failures.remove(&failure);
+                if let Some(details) = self.details.get_mut(&slot) {
+                    details.failure = None;
                 }
             }
             _ => {}

@@ -47,6 +47,7 @@ mod writer;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use dchan_core::{LogLimit, QueueActivity};
+use dchan_jobs::internal::{FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion};
 use tokio::time::{Instant, timeout_at};
 
 use self::{catalog::Catalog, clock::Now, index::Status, log::Attempt, writer::Shared};
@@ -246,12 +247,38 @@ impl Store {
         all
     }
 
-    /// Lists up to `most` failed jobs, most recent failure first.
-    pub(crate) fn last_failed(&self, most: usize) -> Vec<JobInfo> {
-        let (now, catalog) = (Instant::now(), self.shared.catalog.lock());
-        let jobs = catalog.index.last_failed().take(most);
-        jobs.map(|(job, details)| JobInfo::new(State::Failed, job, Some(details), now))
-            .collect()
+    pub(crate) fn failure_version(&self) -> FailureVersion {
+        let index = &self.shared.catalog.lock().index;
+        FailureVersion {
+            jobs: index.count(Status::Failed),
+            failures: index.next_failure,
+            last: None,
+        }
+    }
+
+    /// Returns the next failed jobs from the sequence number `first` on.
+    pub(crate) fn failure_page(&self, first: u64) -> FailurePage {
+        let catalog = self.shared.catalog.lock();
+        let jobs = catalog.index.failed_from(first).filter_map(|(job, details)| {
+            let failure = Failure { at: details.failure?, number: job.number };
+            Some((failure, details.reason.clone().unwrap_or_default()))
+        });
+        jobs.take(FAILURES_PER_PAGE).collect()
+    }
+
+    /// Describes a failed job, unless it has been retried or removed since this failure.
+    pub(crate) fn describe_failure(&self, failure: Failure) -> Option<JobInfo> {
+        let catalog = self.shared.catalog.lock();
+        let (job, details) = catalog.index.failed_from(failure.number).next()?;
+        if details.failure != Some(failure.at) {
+            return None;
+        }
+        Some(JobInfo::new(State::Failed, job, Some(details), Instant::now()))
+    }
+
+    /// Returns the sequence number of a job's failure, or `None` unless the job is failed.
+    pub(crate) fn failed_at(&self, id: u128) -> Option<u64> {
+        self.shared.catalog.lock().index.details(id)?.failure
     }
 
     pub fn counts(&self) -> Counts {

@@ -2,7 +2,7 @@
 
 const HAS_ACTIONS = document.documentElement.classList.contains("actions");
 /** These cannot be undone, so their buttons must be pressed twice. */
-const DESTRUCTIVE_ACTS = ["discard", "cancel"];
+const DESTRUCTIVE_ACTS = ["discard", "cancel", "discard-shown", "cancel-shown"];
 /** A second press within this time is a double click, and no confirmation. */
 const DOUBLE_CLICK_MILLIS = 400;
 const CONFIRM_MILLIS = 4000;
@@ -18,7 +18,7 @@ function actionButton(label, action) {
   if (!HAS_ACTIONS) return null;
 
   // The focus stays on a button that turns from Pause to Resume, and never passes to one that does something else.
-  const key = JSON.stringify({ ...action, act: action.act.replace("resume", "pause"), newest: null });
+  const key = JSON.stringify({ ...action, act: action.act.replace("resume", "pause"), cursor: null, most: null });
   const isArmed = armed?.key === key;
   const properties = { key, class: isArmed && "armed", onclick: (event) => press(event.target, key, action) };
   return el("button.action", properties, isArmed ? "Confirm" : label);
@@ -63,7 +63,7 @@ async function act(action) {
 }
 
 async function outcomeOf(action) {
-  const subject = `${capitalized(action.act.replace("-", " "))} (queue “${action.channel}”)`;
+  const subject = `${capitalized(action.act.replace("-shown", "").replace("-", " "))} (queue “${action.channel}”)`;
   try {
     const { ok, text } = await request("act", { body: JSON.stringify(action) });
     return ok ? { text } : { text: `${subject}. Error: ${text}`, isError: true };

@@ -80,8 +80,19 @@ function listTools(channel, state, group) {
     el("datalist", { id: "largest" }, largest.map((row) => el("option", { value: row.group }))),
     !group && state === "failed" && el("a", { href: reasonsAddress(channel) }, "Show by reason"),
     group && buttons(
-      actionButton("Retry the group's failed jobs", { act: "retry", channel, group }),
-      actionButton("Cancel all jobs of the group", { act: "cancel", channel, group })));
+      groupButton("Retry the group's failed jobs", { act: "retry", channel, group }, ["failed"]),
+      groupButton("Cancel all jobs of the group", { act: "cancel", channel, group }, STATES)));
+}
+
+/** A button that changes no more jobs than the tabs of these states show. */
+function groupButton(label, action, states) {
+  const { counts, counted_up_to: limit } = loadedJobs();
+  if (!counts) return null;
+
+  // A tab that shows "10,000+" names no maximum.
+  const shown = states.map((state) => counts[state]);
+  if (shown.some((count) => count >= limit)) return actionButton(label, action);
+  return actionButton(label, { ...action, act: `${action.act}-shown`, most: sum(shown) });
 }
 
 /** The columns cannot be sorted, because the page has only a part of the list. */

@@ -117,16 +117,18 @@ function reasonsCard(queue) {
   const title = el("span", "Failed jobs of ", el("bdi", queue.name), " by reason");
   return card({ id: "reasons", title, count: whole(queue.failed), aside },
     queue.reasons.map((reason) => reasonGroup(queue, reason)),
-    others > 0 && el("footer", `With other reasons, or too old for this summary: ${counted(others, "job")}`));
+    others > 0 && el("footer", `With other reasons, or not counted yet: ${counted(others, "job")}`));
 }
 
-function reasonGroup({ name: channel, replicated }, { reason, count, jobs }) {
-  // `newest` spares the jobs that fail after the user has looked.
-  const seen = { channel, reason, newest: jobs[0]?.id };
+function reasonGroup({ name: channel, replicated }, { reason, count, jobs, cursor }) {
+  // The cursor limits a change to the jobs that were counted.
+  const seen = { channel, reason, cursor };
   const header = el("header",
     badge(counted(count, "job"), "failed"),
     el("pre", reason),
-    buttons(actionButton("Retry all", { act: "retry", ...seen }), actionButton("Discard all", { act: "discard", ...seen })));
+    buttons(
+      actionButton("Retry all", { act: "retry-shown", ...seen }),
+      actionButton("Discard all", { act: "discard-shown", ...seen })));
 
   return el("div.reason", { key: reason }, header, jobs.length > 0 && table({
     id: `reason ${channel} ${reason}`,

@@ -311,8 +311,6 @@ fn server_cells(server: &ServerRow, terminal: Capabilities) -> Vec<Cell> {
 
 /// The table of the newest jobs that have failed for one reason.
 fn failed_jobs(failed: &ReasonRow, terminal: Capabilities) -> Grid {
-    let newest = failed.jobs.first().map(|job| job.id.clone()).unwrap_or_default();
-
     let mut rows = Vec::new();
     for job in &failed.jobs {
         let name = escaped(&job.job, terminal);
@@ -321,7 +319,7 @@ fn failed_jobs(failed: &ReasonRow, terminal: Capabilities) -> Grid {
             name: name.clone(),
             reason: failed.reason.clone(),
             count: failed.count,
-            newest: newest.clone(),
+            cursor: failed.cursor.clone(),
         });
         rows.push(Row::new(name, job_cells(job), target));
     }

@@ -170,16 +170,16 @@ impl State {
     /// Retries or discards the selected job or, with a capital letter, all jobs that have failed for its reason. Jobs that
     /// have failed since the snapshot on the screen are spared.
     fn change_jobs(&mut self, key: char, queue: &str, job: &FailedJob) -> KeyOutcome {
-        let all = |act| Action::reason(act, queue, &job.reason, &job.newest);
+        let all = |act| Action::shown(act, queue, &job.reason, &job.cursor);
         match key {
             'r' => self.begin(Action::job(Act::Retry, queue, &job.id)),
-            'R' => self.begin(all(Act::Retry)),
+            'R' => self.begin(all(Act::RetryShown)),
             'd' => {
                 let name = cut(&job.name, MAX_NAME_WIDTH, self.terminal);
                 self.confirm_discard(&name, Action::job(Act::Discard, queue, &job.id))
             }
-            _ if job.count == 1 => self.confirm_discard("1 job", all(Act::Discard)),
-            _ => self.confirm_discard(&format!("{} jobs", job.count), all(Act::Discard)),
+            _ if job.count == 1 => self.confirm_discard("1 job", all(Act::DiscardShown)),
+            _ => self.confirm_discard(&format!("{} jobs", job.count), all(Act::DiscardShown)),
         }
     }
 

@@ -73,8 +73,8 @@ pub(super) struct FailedJob {
     pub(super) reason: String,
     /// How many jobs have this reason.
     pub(super) count: usize,
-    /// The id of the newest job with this reason.
-    pub(super) newest: String,
+    /// Tells which jobs were counted.
+    pub(super) cursor: String,
 }
 
 impl Target {

@@ -88,7 +88,7 @@ fn a_running_job_is_cancelled_after_a_question() {
 fn failed_jobs_are_retried_at_once_and_discarded_after_a_question() {
     let mut state = shop();
     state.open("channel/pictures".into());
-    let (newest, second) = ("0000000000000000000000009f3c0000", "0000000000000000000000009f3c0001");
+    let second = "0000000000000000000000009f3c0001";
     assert_eq!(
         type_keys(&mut state, "jr"),
         KeyOutcome::Do(Action::job(Act::Retry, "pictures", second))
@@ -100,8 +100,8 @@ fn failed_jobs_are_retried_at_once_and_discarded_after_a_question() {
     assert_eq!(type_keys(&mut state, "y"), KeyOutcome::Nothing, "nothing was asked");
     let discard = Action::job(Act::Discard, "pictures", second);
     assert_eq!(type_keys(&mut state, "dy"), KeyOutcome::Do(discard));
-    let all = |act| KeyOutcome::Do(Action::reason(act, "pictures", "out of memory", newest));
-    assert_eq!(type_keys(&mut state, "R"), all(Act::Retry));
+    let all = |act| KeyOutcome::Do(Action::shown(act, "pictures", "out of memory", "first count"));
+    assert_eq!(type_keys(&mut state, "R"), all(Act::RetryShown));
 
     type_keys(&mut state, "D");
     assert_eq!(said(&state), " Permanently discard 38 jobs? y/N");
@@ -112,8 +112,9 @@ fn failed_jobs_are_retried_at_once_and_discarded_after_a_question() {
     let mut job = failed.jobs[0].clone();
     job.id = "new".into();
     failed.jobs.insert(0, job);
+    failed.cursor = "second count".into();
     state.update(news(later));
-    assert_eq!(type_keys(&mut state, "y"), all(Act::Discard));
+    assert_eq!(type_keys(&mut state, "y"), all(Act::DiscardShown));
 }
 
 #[test]

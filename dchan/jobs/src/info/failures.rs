@@ -1,0 +1,222 @@
+//! Counts all failed jobs of a queue by their reasons, in pages, and keeps the result until they change.
+//!
+//! A first pass samples the reasons, so that rare ones cannot take the room of frequent ones. A second pass counts.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use dchan_core::internal::environment;
+use dchan_report::internal::{
+    QueueReport, ReasonCounter, ReasonGroup, group_reasons, reason_matches,
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{QueueJob, base::hash::hash_u64};
+
+/// How many failed jobs are read while the queue is locked.
+pub const FAILURES_PER_PAGE: usize = 512;
+/// A report waits for the count of up to this many jobs. More are counted in the background.
+const MAX_AWAITED_JOBS: usize = 20_000;
+/// About how many reasons are sampled.
+const SAMPLE_LEN: usize = 4096;
+/// How many families of reasons are counted. The sample chooses half of them.
+const MAX_COUNTED_FAMILIES: usize = 64;
+/// How many of them are shown.
+const MAX_SHOWN_FAMILIES: usize = 10;
+/// How many rows are long. The others list fewer jobs, because each job is read from the disk.
+const MAX_LONG_ROWS: usize = 10;
+const JOBS_PER_LONG_ROW: usize = 20;
+const JOBS_PER_SHORT_ROW: usize = 3;
+
+/// Held during a count in the background, so that all queues of a process together take one core at most.
+static BACKGROUND_TURN: Mutex<()> = Mutex::new(());
+
+/// The last count of the failed jobs of one queue. Clones share it.
+#[derive(Clone, Default)]
+pub struct ReasonCache(Arc<Mutex<Cached>>);
+
+#[derive(Default)]
+struct Cached {
+    last: Option<Arc<Count>>,
+    is_counting: bool,
+}
+
+struct Count {
+    version: FailureVersion,
+    /// The members of a row are its last failures, the newest first.
+    rows: Vec<ReasonGroup<Reverse<Failure>>>,
+    /// No failure after this one is counted.
+    until: u64,
+    began: Instant,
+    ended: Instant,
+}
+
+/// A job that has failed for good. If it is retried and fails again, that is another failure.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Failure {
+    /// When it has failed: the Raft time, or a sequence number in a local queue.
+    pub at: u64,
+    /// The job's number.
+    pub number: u64,
+}
+
+/// Up to [`FAILURES_PER_PAGE`] failed jobs with their reasons, in push order.
+pub type FailurePage = Vec<(Failure, Box<str>)>;
+
+/// Changes whenever the failed jobs of a queue do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct FailureVersion {
+    /// The number of failed jobs.
+    pub jobs: usize,
+    /// A counter of the failures so far.
+    pub failures: u64,
+    /// The last failed job in push order, if `failures` misses the jobs that are imported as failed.
+    pub last: Option<u64>,
+}
+
+/// A retry or a discard of the jobs that a report has counted for a reason.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ReasonChange {
+    /// Whether the jobs are discarded. Otherwise they are retried.
+    pub discards: bool,
+    /// The reason, in which `<*>` stands for any variable.
+    pub reason: String,
+    /// The jobs that have failed after this [moment](Failure::at) are spared.
+    pub until: u64,
+    /// The maximum number of jobs to change.
+    pub most: usize,
+}
+
+impl ReasonChange {
+    /// Returns whether the change is meant for a job that has failed at this moment, and for this reason.
+    pub fn covers(&self, at: u64, reason: &str) -> bool {
+        at <= self.until && reason_matches(&self.reason, reason)
+    }
+}
+
+impl ReasonCache {
+    /// Returns the failed jobs by their reasons, and notes in the `report` how recent that count is. Blocks.
+    ///
+    /// `read` returns the page from a job's number on. `describe` returns a job unless its failure is over.
+    pub fn rows(
+        &self,
+        report: &mut QueueReport,
+        version: FailureVersion,
+        read: impl Fn(u64) -> FailurePage + Send + 'static,
+        describe: impl Fn(Failure) -> Option<QueueJob>,
+    ) -> Vec<ReasonGroup<QueueJob>> {
+        if version.jobs == 0 {
+            return Vec::new();
+        }
+
+        self.refresh(version, read);
+        let Some(count) = self.0.lock().last.clone() else {
+            report.failed_age = f64::MAX;
+            return Vec::new();
+        };
+        report.failed_until = Some(count.until);
+        if count.version != version {
+            report.failed_age = count.began.elapsed().as_secs_f64();
+        }
+
+        let mut rows = Vec::new();
+        for row in &count.rows {
+            let most = if rows.len() < MAX_LONG_ROWS {
+                JOBS_PER_LONG_ROW
+            } else {
+                JOBS_PER_SHORT_ROW
+            };
+            let jobs = row.members.iter().filter_map(|Reverse(failure)| describe(*failure));
+            let members: Vec<_> = jobs.take(most).collect();
+
+            // A row without jobs has been retried or discarded since the count.
+            if !members.is_empty() {
+                rows.push(ReasonGroup { reason: row.reason.clone(), count: row.count, members });
+            }
+        }
+        rows
+    }
+
+    /// Counts again if the failed jobs have changed, or begins to if they are many.
+    fn refresh(&self, version: FailureVersion, read: impl Fn(u64) -> FailurePage + Send + 'static) {
+        let mut cached = self.0.lock();
+        if cached.is_counting || cached.last.as_ref().is_some_and(|last| last.version == version) {
+            return;
+        }
+        if version.jobs <= MAX_AWAITED_JOBS {
+            cached.last = Some(Arc::new(Count::take(version, &read)));
+            return;
+        }
+
+        // While jobs keep failing, each count is followed by a pause of its own length.
+        if cached
+            .last
+            .as_ref()
+            .is_some_and(|last| last.ended.elapsed() < last.ended - last.began)
+        {
+            return;
+        }
+
+        cached.is_counting = true;
+        let cache = Arc::downgrade(&self.0);
+        environment::spawn_reading(move || {
+            let _turn = BACKGROUND_TURN.lock();
+            // An empty page ends the count, which must not keep a closed queue open.
+            let count = Count::take(version, &|first| match cache.upgrade() {
+                Some(_) => read(first),
+                None => Vec::new(),
+            });
+
+            if let Some(cache) = cache.upgrade() {
+                *cache.lock() = Cached { last: Some(Arc::new(count)), is_counting: false };
+            }
+        });
+    }
+}
+
+impl Count {
+    fn take(version: FailureVersion, read: &dyn Fn(u64) -> FailurePage) -> Self {
+        let began = Instant::now();
+
+        // Hashed numbers choose the sample, because reasons can alternate with any period.
+        let stride = version.jobs.div_ceil(SAMPLE_LEN) as u64;
+        let mut sample = Vec::new();
+        let mut until = 0;
+        for (failure, reason) in pages(read).flatten() {
+            until = until.max(failure.at);
+            if hash_u64(failure.number).is_multiple_of(stride) {
+                sample.push(reason);
+            }
+        }
+
+        let mut counter = ReasonCounter::new(MAX_COUNTED_FAMILIES, JOBS_PER_LONG_ROW);
+        let frequent = group_reasons(sample.iter().map(|reason| (&**reason, 1, reason)));
+        for group in frequent.into_iter().take(MAX_COUNTED_FAMILIES / 2) {
+            counter.reserve(group.members[0]);
+        }
+
+        for mut page in pages(read) {
+            // This pass would see only some of the later failures, but a change up to one of them would find all.
+            page.retain(|(failure, _)| failure.at <= until);
+
+            // Most jobs share their reason with others, which is then parsed once for the page.
+            page.sort_unstable_by(|(_, a), (_, b)| a.cmp(b));
+            for same in page.chunk_by(|(_, a), (_, b)| a == b) {
+                let (_, reason) = &same[0];
+                counter.add(reason, same.len(), same.iter().map(|(failure, _)| Reverse(*failure)));
+            }
+        }
+
+        let rows = counter.into_rows(MAX_SHOWN_FAMILIES);
+        Self { version, rows, until, began, ended: Instant::now() }
+    }
+}
+
+/// Reads pages until one is not full.
+fn pages(read: &dyn Fn(u64) -> FailurePage) -> impl Iterator<Item = FailurePage> {
+    std::iter::successors(Some(read(0)), move |page| {
+        let (last, _) = page.get(FAILURES_PER_PAGE - 1)?;
+        Some(read(last.number + 1))
+    })
+}
