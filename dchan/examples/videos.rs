@@ -125,7 +125,7 @@ async fn transcode(video: Job<Video>, mails: ReplicatedQueue<String>) -> anyhow:
     // If this job runs again, its follow-up is not added twice.
     mails
         .push(format!("{} is ready", video.file))
-        .id(video.id().child("mail"))
+        .id(Job::idempotency_key(&video).child("mail"))
         .remember(30 * DAY)
         .await?;
     Ok(())

@@ -180,7 +180,9 @@ fn a_slow_start_does_not_count_towards_the_time_limit() {
     wait_until_empty(&cluster);
     worker.signal("-TERM");
     worker.ends_with(0);
-    assert!(output(&cluster).ends_with("\"attempt\":1,\"headers\":{},\"job\":\"a\"}\n"));
+    let task: serde_json::Value = output(&cluster).parse().unwrap();
+    assert_eq!(task["attempt"], 1);
+    assert_eq!(task["job"], "a");
 }
 
 #[test]

@@ -140,14 +140,16 @@ impl Resident {
     /// Submits the request of a call, which is JSON, as the first attempt of a job.
     pub(crate) async fn submit_call(&self, headers: &Headers, request: &[u8]) -> Submitted {
         let id = JobId(environment::unique_id());
-        let line = protocol::job_line(id, 1, None, headers, request);
+        let line = protocol::job_line(id, 1, None, None, headers, request);
         self.submit(id, line).await
     }
 
     /// Submits the job of a worker, which may have been published to a `topic`. The command gets the jobs in the order
     /// of these calls.
     pub(crate) async fn submit_job(&self, job: &Job<Text>, topic: Option<&str>) -> Submitted {
-        let line = protocol::job_line(job.id(), job.attempt(), topic, job.headers(), job);
+        let key = Job::idempotency_key(job);
+        let line =
+            protocol::job_line(job.id(), job.attempt(), Some(key), topic, job.headers(), job);
         self.submit(job.id(), line).await
     }
 

@@ -228,6 +228,7 @@ impl WorkLoop<'_> {
                         ("DCHAN_CHANNEL", channel.as_str()),
                         ("DCHAN_ATTEMPT", &job.attempt().to_string()),
                         ("DCHAN_JOB_ID", &job.id().to_string()),
+                        ("DCHAN_IDEMPOTENCY_KEY", &Job::idempotency_key(&job).to_string()),
                         // It is set for every job, so that no command inherits the topic of another.
                         ("DCHAN_TOPIC", topic.as_deref().unwrap_or_default()),
                     ];

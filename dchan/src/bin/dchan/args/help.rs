@@ -259,7 +259,7 @@ Examples:
   dchan work pictures --keep-running -- python3 thumbs.py
 
 With --keep-running, the command reads one line for each job, and writes and flushes one line for it:
-  {\"id\": ID, \"attempt\": 1, \"headers\": {}, \"job\": VALUE}, with a \"topic\" if it was published
+  {\"id\": ID, \"attempt\": 1, \"idempotency_key\": KEY, \"headers\": {}, \"job\": VALUE}, with a \"topic\" if it was published
   {\"id\": ID, \"outcome\": \"done\"}, or \"fail\" or \"refuse\" with a \"reason\", or \"snooze\" with \"seconds\"
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that job. If it ends, it is started again.
 
@@ -272,10 +272,11 @@ On Linux, stdin is a file that holds the whole job. Elsewhere, or beyond `ulimit
 if the worker is killed. The command inherits a limit of at least 256 open files plus three for each of --at-once.
 
 The command gets these environment variables:
-  DCHAN_CHANNEL  the name of the channel
-  DCHAN_ATTEMPT  the attempt number, starting at 1
-  DCHAN_JOB_ID   the job's unique id, which is the same in every attempt; use it as an idempotency key
-  DCHAN_TOPIC    the topic of a published job; empty for any other job
+  DCHAN_CHANNEL          the name of the channel
+  DCHAN_ATTEMPT          the attempt number, starting at 1
+  DCHAN_JOB_ID           the id by which the queue knows the job; the jobs of one event share it
+  DCHAN_IDEMPOTENCY_KEY  the same in every attempt, but not for two subscribers; use it to recognise repeated work
+  DCHAN_TOPIC            the topic of a published job; empty for any other job
 
 A `dchan` that the command starts finds the same cluster through the inherited DCHAN_* variables, but listens on its
 own port. The command has no terminal, so it cannot prompt for a password.

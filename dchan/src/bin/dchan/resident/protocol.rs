@@ -33,10 +33,12 @@ pub(super) enum OutputLine {
     Output,
 }
 
-/// Returns the line for a job, which is JSON on one line. Only a job that was published has the key `topic`.
+/// Returns the line for a job, which is JSON on one line. Only a job that was published has the key `topic`. A call has
+/// no idempotency key, because a repeat of it gets another id.
 pub(super) fn job_line(
     id: JobId,
     attempt: u32,
+    idempotency_key: Option<JobId>,
     topic: Option<&str>,
     headers: &Headers,
     job: &[u8],
@@ -46,13 +48,17 @@ pub(super) fn job_line(
         .map(|(key, value)| format!("{}:{}", JsonText(key), JsonText(value)))
         .collect();
     let headers = headers.join(",");
+    let key = match idempotency_key {
+        Some(key) => format!(r#""idempotency_key":"{key}","#),
+        None => String::new(),
+    };
     let topic = match topic {
         Some(topic) => format!(r#""topic":{},"#, JsonText(topic)),
         None => String::new(),
     };
 
     let start =
-        format!(r#"{{"id":"{id}","attempt":{attempt},{topic}"headers":{{{headers}}},"job":"#);
+        format!(r#"{{"id":"{id}","attempt":{attempt},{key}{topic}"headers":{{{headers}}},"job":"#);
     [start.as_bytes(), job, b"}\n"].concat().into()
 }
 
@@ -201,8 +207,14 @@ mod tests {
 
     #[test]
     fn a_job_is_one_line_whatever_its_headers_have() {
-        let line =
-            job_line(JobId(7), 2, None, &Headers::from_iter([("a\"", "b\n"), ("c", "")]), b"[1]");
+        let line = job_line(
+            JobId(7),
+            2,
+            None,
+            None,
+            &Headers::from_iter([("a\"", "b\n"), ("c", "")]),
+            b"[1]",
+        );
         assert_eq!(memchr::memchr(b'\n', &line), Some(line.len() - 1));
         let headers = json!({"a\"": "b\n", "c": ""});
         let expected =
@@ -212,7 +224,7 @@ mod tests {
 
     #[test]
     fn an_event_has_its_topic() {
-        let line = job_line(JobId(7), 1, Some("a.\"b"), &Headers::default(), b"1");
+        let line = job_line(JobId(7), 1, None, Some("a.\"b"), &Headers::default(), b"1");
         assert_eq!(serde_json::from_slice::<Value>(&line).unwrap()["topic"], "a.\"b");
     }
 
