@@ -1,4 +1,5 @@
-//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports and imports.
+//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports, imports and
+//! deletions.
 //!
 //! A *copy*, or *replica*, is one node's log and state of all queues. A node that has one is a *member* of their Raft
 //! group. A founder is *listed* while it is in the view.
@@ -7,11 +8,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use dchan_core::{CallError, JobId, MembershipError, Namespace, NodeId, internal::Erased};
 use dchan_raft::internal::{ReplicaState, Status};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
+use tokio::time::sleep;
 
 use super::{Client, ClientError};
 use crate::{
-    JobState, PushOutcome,
+    JobState, PushOutcome, QueueStatus,
     entry::{NewJob, Outcome, Past, PushOptions, Role, millis},
     info::{
         JobPage,
@@ -20,14 +22,18 @@ use crate::{
         truncated,
     },
     options::retry::Retries,
-    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
-    view::tags::has_members,
+    protocol::{Action, Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
+    view::tags::{has_members, members},
 };
 
 /// How long a node may take to tell what it knows of the group.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the founders get for a second answer, if too few of them have given a first one.
 const LATE_STATUS_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a request to a member waits before each check of whether that member is silent.
+const SILENCE_CHECK_PERIOD: Duration = Duration::from_millis(50);
+/// How long a member whose copy the leader misses gets to show that it runs.
+const LIVENESS_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
@@ -140,6 +146,46 @@ impl Client {
         Erased::new(async move { self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await })
     }
 
+    /// Waits until `at` is a member that answers neither the leader nor this node, and returns this node's error.
+    ///
+    /// Race it against a request to that node. The leader hears from its followers all the time, so it knows of a frozen
+    /// one long before a request of a new process times out.
+    pub fn wait_until_silent(&self, at: NodeId) -> Erased<'_, CallError> {
+        Erased::new(async move {
+            loop {
+                sleep(SILENCE_CHECK_PERIOD).await;
+                if !self.is_copy_missing(at).await {
+                    continue;
+                }
+
+                // A node that runs can lack its copy too, for example while it starts or its disk is full.
+                let answer: Result<Status, _> = self
+                    .node
+                    .ask_live_node(at, STATUS, (), LIVENESS_TIMEOUT, LIVENESS_TIMEOUT)
+                    .await;
+                if let Err(error @ (CallError::Busy { .. } | CallError::TimedOut { .. })) = answer {
+                    return error;
+                }
+            }
+        })
+    }
+
+    /// Returns whether a leader says that the copy of the founder `at` is missing.
+    async fn is_copy_missing(&self, at: NodeId) -> bool {
+        let view = self.node.view().borrow().clone();
+        let is_member = members(&view).any(|(id, _)| *id == at);
+        if !is_member {
+            return false;
+        }
+
+        // Without a leader, the caller's request ends by its own timeout.
+        let Ok(copies) = self.copies().await else {
+            return false;
+        };
+        let copy = copies.all.iter().find(|copy| copy.node == at && copy.is_founder);
+        copy.is_some_and(|copy| matches!(copy.state, ReplicaState::Missing(_)))
+    }
+
     /// Returns why a node could not keep a copy of the queues as they are now.
     pub(crate) async fn why_unfit(&self, node: NodeId) -> Result<Option<String>, ClientError> {
         match self.ask_if_known(Request::Query(Query::WhyUnfit(node))).await? {
@@ -205,6 +251,60 @@ impl Client {
             Answer::AllJobs(page) => Ok(page),
             _ => Err(ClientError::unexpected()),
         }
+    }
+
+    /// Like [`delete`](Self::delete), but first removes the queue's *sources*: its subscriptions and schedules. The founders
+    /// delete only an empty queue, and these would fill it again after its jobs are discarded.
+    pub fn delete_with_sources<'a>(
+        &'a self,
+        queue: &'a Namespace,
+    ) -> Erased<'a, Result<usize, ClientError>> {
+        Erased::new(async move {
+            let Some(status) = self.status(queue).await? else {
+                return Ok(0);
+            };
+
+            // `delete` refuses a queue with running jobs, which must then go on getting its events and ticks.
+            let has_sources = status.subscriptions > 0 || status.schedules > 0;
+            if !has_sources || status.jobs.running > 0 {
+                return self.delete(queue).await;
+            }
+
+            self.remove_sources(&status).await.map_err(|error| {
+                ClientError::Unconfirmed(format!(
+                    "the queue may have lost subscriptions and schedules, so repeat its deletion: {error}"
+                ))
+            })?;
+
+            self.delete(queue).await.map_err(|error| {
+                let reason =
+                    format!("{error}; the queue's subscriptions and schedules are removed already");
+                match error {
+                    ClientError::NoQuorum(_) | ClientError::Unconfirmed(_) => {
+                        ClientError::Unconfirmed(reason)
+                    }
+                    _ => ClientError::Refused(reason),
+                }
+            })
+        })
+    }
+
+    async fn remove_sources(&self, status: &QueueStatus) -> Result<(), ClientError> {
+        let queue = &status.name;
+
+        // A leader of release 0.5 or before knows no subscriptions, and would refuse the question.
+        let mut removals = Vec::new();
+        if status.subscriptions > 0 {
+            for subscription in self.subscriptions(queue).await? {
+                removals.push(Action::Unsubscribe(subscription.pattern.into()));
+            }
+        }
+        for schedule in self.schedules(queue).await? {
+            removals.push(Action::Unschedule(schedule.name.into()));
+        }
+
+        try_join_all(removals.into_iter().map(|removal| self.submit(queue, removal))).await?;
+        Ok(())
     }
 
     /// Adds a job with its past, and keeps its id taken for the time `remember` after its end.

@@ -24,6 +24,8 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a query waits for the next witness once one has answered.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(700);
+/// The same once most witnesses have answered. They pass on what they know, so the last one rarely adds anything.
+const MINORITY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A request to a witness. Fields may be added.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -90,9 +92,16 @@ pub(super) async fn ask_all(node: &Node, request: Request) -> Result<Records, Qu
             Err(error) => failure = Some(error),
         }
     }
-    while let Ok(Some(answer)) = timeout(STRAGGLER_TIMEOUT, calls.next()).await {
-        answer.into_iter().for_each(|answer| records.add_absent(answer.absent));
+
+    // One witness has answered by now, unless none is left. The second of the three makes a majority.
+    let mut patience = STRAGGLER_TIMEOUT;
+    while let Ok(Some(answer)) = timeout(patience, calls.next()).await {
+        if let Ok(answer) = answer {
+            records.add_absent(answer.absent);
+            patience = MINORITY_TIMEOUT;
+        }
     }
+
     let view = node.view().borrow().clone();
     records.follow(|node| view.nodes.contains_key(&node));
     failure.map_or(Ok(records), |error| Err(QueueError::NoAnswer(error)))
