@@ -14,10 +14,13 @@ pub use dchan_local_queue::internal::other_owner;
 
 #[cfg(feature = "queue")]
 pub use self::queues::{
-    copies, find_job, has_replicated_queues, import, own_queues, queue_client, read_job, unopened,
+    copies, find_job, has_replicated_queues, import, own_queues, own_statuses, queue_client,
+    read_job, unopened,
 };
 #[cfg(all(feature = "http", feature = "queue"))]
 pub use crate::http::describe_batch;
 pub use crate::node_name::{check_node_name, name_with_addr, node_name};
 #[cfg(feature = "http")]
-pub use crate::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};
+pub use crate::parse::{
+    backoff, delay, duration, job_id, positive, rate, timestamp, unset_key_warning,
+};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
 use dchan_jobs::{
-    PushError, PushOutcome, QueueError, ReplicatedQueue,
+    PushError, PushOutcome, QueueError, QueueStatus, ReplicatedQueue,
     internal::{Client, ExportedJob, FoundJob, copy_rows},
 };
 use dchan_local_queue::QueueAt;
@@ -14,6 +14,16 @@ use crate::{Node, overview::CopyRow};
 /// Returns a handle for the local queues of the node `at`, without the replicated ones that it may lead.
 pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {
     QueueAt::new(node, at)
+}
+
+/// Returns the status of the local queues of the node `at`. It fails early if that is a founder that is known to be silent.
+pub async fn own_statuses(node: &Node, at: NodeId) -> Result<Vec<QueueStatus>, QueueError> {
+    let queues = own_queues(node, at);
+    tokio::select! {
+        biased;
+        statuses = queues.try_status() => statuses,
+        error = queue_client(node).wait_until_silent(at) => Err(QueueError::NoAnswer(error)),
+    }
 }
 
 /// Returns the node's client of the replicated queues, which follows their leader.

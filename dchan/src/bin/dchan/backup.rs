@@ -79,10 +79,7 @@ async fn write_backup(args: &NodeArgs, file: &Path, stop: &Stop) -> Result<Strin
 
 /// Names the local queues that have jobs, because no backup contains those.
 async fn warn_of_local_queues(node: &Node) {
-    let asking = node
-        .nodes_with_queues()
-        .into_iter()
-        .map(async |id| internal::own_queues(node, id).try_status().await);
+    let asking = node.nodes_with_queues().into_iter().map(|id| internal::own_statuses(node, id));
     let (statuses, stranded) = join(join_all(asking), node.stranded_jobs()).await;
 
     let mut names = BTreeSet::new();

@@ -96,20 +96,13 @@ impl Api {
         access: &Access,
         exchange: &Exchange,
     ) -> Answer {
-        // A client that relies on a key which has no effect could repeat its request unsafely, so it gets a warning.
-        let ignores_key = request.headers().contains_key(IDEMPOTENCY_KEY)
-            && request.method() == Method::POST
-            && !Target::of(request.uri().path())
-                .is_ok_and(|target| matches!(target.route, Route::Jobs | Route::Publish));
-
+        let warning = unused_part_warning(&request);
         let mut answer = self
             .try_answer(request, access, exchange)
             .await
             .unwrap_or_else(Problem::into_answer);
 
-        if ignores_key {
-            let warning =
-                "`Idempotency-Key` has no effect here: only a push or a publish is deduplicated";
+        if let Some(warning) = warning {
             answer.headers_mut().insert("dchan-warning", HeaderValue::from_static(warning));
         }
         answer
@@ -214,6 +207,32 @@ impl Api {
             Route::Call => calls::call(node, &name, params, body.await?).await,
         }
     }
+}
+
+/// Returns a warning if a part of the request has no effect, and is not refused either.
+fn unused_part_warning(request: &Request<Incoming>) -> Option<&'static str> {
+    // A client that relies on a key which has no effect could repeat its request unsafely.
+    if request.method() == Method::POST
+        && request.headers().contains_key(IDEMPOTENCY_KEY)
+        && !has_route(request, &[Route::Jobs, Route::Publish])
+    {
+        return Some(
+            "`Idempotency-Key` has no effect here: only a push or a publish is deduplicated",
+        );
+    }
+
+    // Some clients send `{}` with every request. The routes that change many jobs refuse even that.
+    if request.method() == Method::DELETE
+        && !request.body().is_end_stream()
+        && has_route(request, &[Route::Job])
+    {
+        return Some("the body has no effect here: the path alone names the job");
+    }
+    None
+}
+
+fn has_route(request: &Request<Incoming>, routes: &[Route]) -> bool {
+    Target::of(request.uri().path()).is_ok_and(|target| routes.contains(&target.route))
 }
 
 /// Checks that the connection is safe for a token, that no web page of another origin has sent the request, and that it

@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration}
 
 use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
-    JobEnd, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome, QueueStatus,
-    ReplicatedPush, ReplicatedQueue,
+    JobEnd, JobState, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome,
+    QueueStatus, ReplicatedPush, ReplicatedQueue,
     internal::{
         Client, ClientError, LocalQueues, Replicated, delay_until, inherit_pause, push_warnings,
     },
@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::{Backend, IDEMPOTENCY_KEY, JsonBody, Params, Problem, json};
 use crate::{
     http::answers::Answer,
-    parse::{backoff, delay, duration, job_id, positive, rate, timestamp},
+    parse::{backoff, delay, duration, job_id, positive, rate, timestamp, unset_key_warning},
 };
 
 /// How long an idempotency key stays taken after its job is over, unless the request has `remember`.
@@ -136,6 +136,7 @@ pub(super) async fn push(
     job: JsonBody,
 ) -> Result<Answer, Problem> {
     let mut key_id = id_of_key(&name, headers)?;
+    let mut warnings = key_warnings(&params, headers);
     let queues = queues(backend)?;
 
     let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated.clone());
@@ -151,7 +152,8 @@ pub(super) async fn push(
     if let Some((id, remember)) = take_id(&mut params, key_id)? {
         push = push.id(id).remember(remember);
     }
-    let (push, warnings) = with_options(push, params)?;
+    let (push, option_warnings) = with_options(push, params)?;
+    warnings.extend(option_warnings.into_iter().map(String::from));
 
     // An operator may have paused this name on all nodes before it had a replicated queue. `inherit_pause` then creates
     // the queue as a paused one, before this push would create it as a running one (protocol rule 63). The check asks
@@ -163,11 +165,28 @@ pub(super) async fn push(
     }
 
     let outcome = push.await?;
+    if matches!(outcome, PushOutcome::Known { state: Some(JobState::Failed), .. }) {
+        warnings.push(
+            "the job with this key or id has failed, so nothing runs until it is retried or discarded".into(),
+        );
+    }
     Ok(push_answer(outcome, &warnings))
 }
 
+/// Returns a warning for each key or id of a request that its client seems to have left unset.
+pub(super) fn key_warnings(params: &Params, headers: &HeaderMap) -> Vec<String> {
+    let keys = [
+        ("`Idempotency-Key`", headers.get(IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok())),
+        ("`id`", params.peek("id")),
+        ("`unique`", params.peek("unique")),
+    ];
+    keys.into_iter()
+        .filter_map(|(name, key)| unset_key_warning(name, key?))
+        .collect()
+}
+
 /// Returns the response to a push. Its status tells whether a job was added.
-pub(super) fn push_answer(outcome: PushOutcome, warnings: &[&str]) -> Answer {
+pub(super) fn push_answer(outcome: PushOutcome, warnings: &[String]) -> Answer {
     let is_added = matches!(outcome, PushOutcome::Added(_));
     let mut body = json!({"id": outcome.id().to_string(), "added": is_added});
     if !warnings.is_empty() {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{
     Backend, JsonBody, Params, Problem, json,
-    queues::{any_text, id_of_key, parse_priority, queues, take_id},
+    queues::{any_text, id_of_key, key_warnings, parse_priority, queues, take_id},
 };
 use crate::{
     http::answers::Answer,
@@ -22,6 +22,7 @@ pub(super) async fn publish(
     event: JsonBody,
 ) -> Result<Answer, Problem> {
     let key_id = id_of_key(&name, headers)?;
+    let mut warnings = key_warnings(&params, headers);
     let topic = Topic::new(backend.node.clone(), queues(backend)?.replicated, name.as_str());
     let topic = topic.map_err(Problem::invalid)?;
 
@@ -43,11 +44,12 @@ pub(super) async fn publish(
     params.finish()?;
 
     let published = publish.await?;
-    Ok(answer(&published, push_warnings(None, after, expiry).collect()))
+    warnings.extend(push_warnings(None, after, expiry).map(String::from));
+    Ok(answer(&published, warnings))
 }
 
 /// Returns the response to a publish. Its status tells whether any job was added.
-fn answer(published: &Published, mut warnings: Vec<&str>) -> Answer {
+fn answer(published: &Published, mut warnings: Vec<String>) -> Answer {
     let mut body = json!({
         "id": published.id().to_string(),
         "queues": published.queues(),
@@ -56,7 +58,7 @@ fn answer(published: &Published, mut warnings: Vec<&str>) -> Answer {
     });
 
     if published.queues() == 0 && published.missed() == 0 {
-        warnings.push("no queue subscribes to this topic, so the event is dropped");
+        warnings.push("no queue subscribes to this topic, so the event is dropped".into());
     }
     if !warnings.is_empty() {
         body["warning"] = warnings.join("; ").into();
