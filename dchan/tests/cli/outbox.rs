@@ -24,8 +24,14 @@ async fn a_relay_that_is_killed_between_its_push_and_its_deletion_adds_no_job_tw
     let (cluster, _node) = one();
     let args = ["outbox", "--url", &server.url()];
 
+    // The relay rehearses the deletion of the five rows before it pushes them. A sequence outlasts that rollback.
     let hold_up_deletions = "
-        CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN OLD; END';
+        CREATE SEQUENCE deletions;
+        GRANT USAGE ON SEQUENCE deletions TO PUBLIC;
+        CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF nextval('deletions') > 5 THEN PERFORM pg_advisory_xact_lock(1); END IF;
+            RETURN OLD;
+        END $$;
         CREATE TRIGGER wait BEFORE DELETE ON dchan_outbox FOR EACH ROW EXECUTE FUNCTION wait();
         SELECT pg_advisory_lock(1)";
     database.batch_execute(hold_up_deletions).await.unwrap();
