@@ -1,6 +1,8 @@
 //! The command line, end to end: real processes, real files.
 
 #[cfg(unix)]
+mod accidents;
+#[cfg(unix)]
 mod backups;
 mod binary;
 #[cfg(unix)]
@@ -49,6 +51,8 @@ mod promised_fifth;
 #[cfg(unix)]
 mod promised_fourth;
 mod promised_second;
+#[cfg(unix)]
+mod promised_sixth;
 #[cfg(unix)]
 mod promised_third;
 #[cfg(unix)]

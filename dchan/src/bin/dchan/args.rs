@@ -7,6 +7,7 @@ mod backup;
 mod batch;
 mod call;
 mod capacity;
+mod combinations;
 mod forms;
 mod founders;
 mod help;
@@ -23,6 +24,7 @@ mod serve;
 mod tag;
 mod timeout;
 mod top;
+mod unset;
 mod variables;
 mod web;
 #[cfg(unix)]
@@ -67,6 +69,9 @@ pub(crate) struct Args {
     /// Log more to stderr: -v for info, -vv for debug, -vvv for trace
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
+    /// What the log has to say about options that have no effect, or can hardly be meant.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]

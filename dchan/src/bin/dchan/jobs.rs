@@ -54,7 +54,6 @@ const MAX_QUERIES: usize = 16;
 
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
-    args.check().map_err(|reason| Failure::new(Exit::Usage, anyhow!(reason)))?;
     // Where a payload is shown as JSON, its uuids and addresses are strings. This holds for the whole process.
     Text::set_style(Style::TextForms);
     let if_stopped = if args.export {
@@ -246,7 +245,7 @@ impl<'a> QueueQuery<'a> {
     async fn find(&mut self, only: Option<&Namespace>) -> Vec<FoundQueue> {
         let node = self.node;
         let asking = node.nodes_with_queues().into_iter().map(|id| async move {
-            let answer = internal::own_queues(node, id).try_status().await;
+            let answer = internal::own_statuses(node, id).await;
             (id, answer)
         });
         let (mut answers, replicated) = join(join_all(asking), find_replicated(node)).await;

@@ -15,6 +15,7 @@ mod exit;
 mod export;
 mod founders;
 mod guest;
+mod import;
 mod input;
 mod input_counts;
 mod job_control;
@@ -126,6 +127,9 @@ fn main() -> ExitCode {
     #[cfg(unix)]
     open_files::raise_limit(&args.command);
 
+    for warning in &args.warnings {
+        tracing::warn!(target: log::TARGET, "{warning}");
+    }
     block_on(log::reporting_suppressed(run(args.command)))
 }
 

@@ -71,7 +71,7 @@ impl PushTarget for Publisher {
         true
     }
 
-    fn push(&self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Published>, String> {
+    fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Published>, String> {
         let event = Payload::read(message, self.args.input.json, None)?;
         let publish = self.publish(event, id);
         Ok(async move { publish.await.map_err(NotPushed::from) }.boxed())

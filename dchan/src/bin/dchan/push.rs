@@ -10,7 +10,7 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{
     Headers, JobId, JobState, Node, OpenQueueError, Push, PushOutcome, Queue, ReplicatedPush,
-    ReplicatedQueue, internal,
+    ReplicatedQueue,
 };
 use dchan_jobs::internal::push_warnings;
 use futures::{FutureExt, future::join_all};
@@ -20,8 +20,8 @@ use tracing::{info, warn};
 use crate::{
     args::PushArgs,
     exit::{Exit, Failure},
+    import::Importer,
     input::describe_excess,
-    job_line,
     jobs::count_jobs,
     log::TARGET,
     node::{give_up_when_cut_off, shut_down, start_with_http},
@@ -33,8 +33,6 @@ use crate::{
     stop::Stop,
 };
 
-/// How long the id of an imported job stays taken after its end, unless `--remember` is given.
-const REMEMBER_IMPORTED: Duration = Duration::from_secs(3600);
 /// How long to wait for the queue's present limit of attempts, which is needed only for a warning.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The highest limit of attempts that a local queue supports.
@@ -83,11 +81,24 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
 
-    let base_id = args.ids;
-    let pusher = Pusher { target, args, headers, has_warned_of_failed_job: false };
-    let mut session = PushSession::new(pusher, input, base_id);
-    let result = session.push_all(&stop).await;
+    // An import pushes through the node. Opening has created the queue, and has applied `--attempts`.
+    if args.import {
+        let importer = Importer::new(&node, &args);
+        return run_session(PushSession::new(importer, input, None), node, &stop).await;
+    }
 
+    let base_id = args.ids;
+    let pusher = Pusher { target, args, headers, answered: 0, has_warned_of_failed_job: false };
+    run_session(PushSession::new(pusher, input, base_id), node, &stop).await
+}
+
+/// Pushes the input, stops the node, and prints the summary.
+async fn run_session(
+    mut session: PushSession<impl PushTarget>,
+    node: Node,
+    stop: &Stop,
+) -> Result<Exit, Failure> {
+    let result = session.push_all(stop).await;
     shut_down(node).await;
     session.report(result)
 }
@@ -100,13 +111,7 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
             warn_of_other_attempts(vec![QueueStore::replicated(node)], args, attempts).await;
             opening = opening.attempts(attempts);
         }
-        let queue = opening.await?;
-
-        // An import pushes through the node. Opening has created the queue, and has applied `--attempts`.
-        if args.import {
-            return Ok(Target::Import(node.clone()));
-        }
-        return Ok(Target::Replicated(queue));
+        return Ok(Target::Replicated(opening.await?));
     }
 
     // The queue is first opened without `--attempts`, because it reports its present limit only while it is open.
@@ -199,8 +204,6 @@ enum Target {
     /// The local queue on a keeper, or on the disk of this node.
     Local(Queue<Payload>),
     Replicated(ReplicatedQueue<Payload>),
-    /// The replicated queue, for jobs that were exported.
-    Import(Node),
 }
 
 /// Pushes messages to a queue, with the options of the command.
@@ -208,6 +211,8 @@ struct Pusher {
     target: Target,
     args: PushArgs,
     headers: Headers,
+    /// How many messages were added or known.
+    answered: u64,
     /// Whether the log has said that a failed job holds the unique key.
     has_warned_of_failed_job: bool,
 }
@@ -222,7 +227,7 @@ impl PushTarget for Pusher {
         self.args.is_replicated()
     }
 
-    fn push(&self, message: Bytes, id: Option<JobId>) -> Result<Pushing<PushOutcome>, String> {
+    fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<PushOutcome>, String> {
         match &self.target {
             Target::Local(queue) => {
                 let job = Payload::read(message, self.args.input.json, None)?;
@@ -234,17 +239,6 @@ impl PushTarget for Pusher {
                 let push = self.replicated_push(queue, job, id);
                 Ok(async move { push.await.map_err(NotPushed::from) }.boxed())
             }
-            Target::Import(node) => {
-                let job =
-                    job_line::read(&message).map_err(|why| format!("is no exported job: {why}"))?;
-                let node = node.clone();
-                let queue = self.args.queue.clone();
-                let remember = self.args.remember.unwrap_or(REMEMBER_IMPORTED);
-                let import = async move {
-                    internal::import(&node, &queue, job, remember).await.map_err(NotPushed::from)
-                };
-                Ok(import.boxed())
-            }
         }
     }
 
@@ -253,13 +247,20 @@ impl PushTarget for Pusher {
     }
 
     fn count(&mut self, outcome: PushOutcome) -> Counted {
+        self.answered += 1;
+        if self.answered == 2 {
+            self.warn_of_shared_key();
+        }
+
         let PushOutcome::Known { id, state } = outcome else {
             return Counted::Pushed;
         };
+        if self.args.after_batch.is_some() {
+            warn!(target: TARGET, "--after-batch: the batch has got its one follow-up before, so this job is not added. That is right only if this command repeats an earlier one");
+        }
 
         // A repeated input finds the failed jobs that it has added before, which needs no warning.
-        let is_repeatable =
-            self.args.import || self.args.ids.is_some() || self.args.after_batch.is_some();
+        let is_repeatable = self.args.ids.is_some() || self.args.after_batch.is_some();
         let is_blocked =
             state == Some(JobState::Failed) && (self.args.unique.is_some() || !is_repeatable);
         if is_blocked && !self.has_warned_of_failed_job {
@@ -268,16 +269,21 @@ impl PushTarget for Pusher {
         }
         Counted::Known
     }
-
-    fn warn_of_empty_input(&self) {
-        // An export that fails at once leaves the import at the other end of the pipe with an empty input.
-        if self.args.import {
-            warn!(target: TARGET, "the input has no jobs: check that its export has succeeded");
-        }
-    }
 }
 
 impl Pusher {
+    /// Warns if the messages of an input are duplicates of each other. That is no error, because a stream of messages
+    /// with one key can be meant to debounce.
+    fn warn_of_shared_key(&self) {
+        if self.args.id.is_some() {
+            warn!(target: TARGET, "--id gives all messages of the input the same id, so the later ones are skipped while it is taken: --ids gives each its own");
+        } else if self.args.replace {
+            warn!(target: TARGET, "--unique gives all messages of the input the same key, so each replaces the one before it, unless that has begun");
+        } else if self.args.unique.is_some() {
+            warn!(target: TARGET, "--unique gives all messages of the input the same key, so they are skipped while one of them is in the queue");
+        }
+    }
+
     /// Builds a push to a local queue, with the options of the command.
     fn local_push(&self, queue: &Queue<Payload>, job: Payload) -> Push<Payload> {
         let mut push = queue.push(job).headers(self.headers.clone());

@@ -13,6 +13,7 @@
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{JobId, PushError};
+use dchan_jobs::internal::as_list;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tracing::{error, warn};
 
@@ -31,7 +32,7 @@ use crate::{
 
 /// The maximum number of concurrent pushes. They can share one fsync (group commit).
 const MAX_IN_FLIGHT: usize = 256;
-/// A replicated queue may take a job above this size in parts, so that later jobs could overtake it. They wait instead.
+/// Jobs above this size go to a replicated queue one at a time, which bounds the memory of those in flight.
 const LARGE_JOB: usize = 128 << 10;
 
 /// Where a [`PushSession`] puts the messages: a queue or a topic.
@@ -47,7 +48,8 @@ pub(crate) trait PushTarget {
     fn is_replicated(&self) -> bool;
 
     /// Returns the future that pushes a message, or why the message cannot be pushed. `id` follows from `--ids`.
-    fn push(&self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Self::Outcome>, String>;
+    fn push(&mut self, message: Bytes, id: Option<JobId>)
+    -> Result<Pushing<Self::Outcome>, String>;
 
     /// Says that a message of `size` bytes is too large, in words that follow its name.
     fn describe_excess(size: u64) -> String;
@@ -57,6 +59,9 @@ pub(crate) trait PushTarget {
 
     /// Called once if the input has ended without a message.
     fn warn_of_empty_input(&self) {}
+
+    /// Called once before the summary, to say what its counts would hide.
+    fn explain_counts(&self) {}
 
     /// Returns further counts for the summary, each with a space before it.
     fn more_counts(&self) -> String {
@@ -143,6 +148,10 @@ impl<T: PushTarget> PushSession<T> {
     /// Pushes the messages of the input until its end, the first error or a stop. Then waits for the pushes in flight, so
     /// that each is accounted for. Returns the first error.
     pub(crate) async fn push_all(&mut self, stop: &Stop) -> anyhow::Result<()> {
+        as_list(self.push_list(stop)).await
+    }
+
+    async fn push_list(&mut self, stop: &Stop) -> anyhow::Result<()> {
         let input = self.input.read()?;
         let progress = Progress::of_input(&self.input.source);
         let mut in_flight = InFlight::new();
@@ -287,6 +296,7 @@ impl<T: PushTarget> PushSession<T> {
         if self.is_input_over && self.last_number == 0 {
             self.target.warn_of_empty_input();
         }
+        self.target.explain_counts();
         if self.base_id.is_some() && self.known > 0 {
             warn!(target: TARGET, "--ids: skipped {} as known. That is right only if this input repeats an earlier one from its start: give each other input its own ID", plural::count(self.known, "message"));
         }

@@ -53,6 +53,10 @@ impl Change {
 }
 
 impl FoundersArgs {
+    pub(super) fn is_removal(&self) -> bool {
+        self.change == Some(Change::Remove)
+    }
+
     /// The change to make, if any. Fails if the number of addresses does not fit it.
     pub(crate) fn change(&self) -> Result<Option<FounderChange>, Failure> {
         let Some(change) = self.change else {

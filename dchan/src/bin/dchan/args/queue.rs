@@ -118,6 +118,12 @@ pub(crate) struct PushArgs {
         conflicts_with_all = ["replace", "priority", "group", "expires_after"]
     )]
     pub(crate) import: bool,
+    /// With --import: bring back the jobs that the queue knows as discarded, cancelled, replaced or expired
+    ///
+    /// Their ids may still be taken, so they get new ones, and with those new idempotency keys. The import stays safe to
+    /// repeat, as long as each repeat has this option too.
+    #[arg(long)]
+    pub(crate) revive: bool,
     #[command(flatten)]
     pub(crate) http: HttpArgs,
     #[command(flatten)]
@@ -145,7 +151,7 @@ pub(crate) struct JobsArgs {
     /// Show this job of a replicated queue, with its content, headers, attempts and last error
     #[arg(value_name = "ID", value_parser = job_id, conflicts_with_all = ["change", "state", "group", "count", "LimitArgs"])]
     pub(crate) job: Option<JobId>,
-    /// List only jobs in this state
+    /// List or export only jobs in this state
     #[arg(long, value_enum, value_name = "STATE", requires = "queue")]
     pub(crate) state: Option<ShownState>,
     /// Count and list only the jobs of this group, or change them with `--retry failed` or `--cancel all`
@@ -188,7 +194,7 @@ pub(crate) struct JobsArgs {
     /// Remove the subscription with exactly this pattern. Its jobs stay
     #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"])]
     pub(crate) unsubscribe: Option<String>,
-    /// Delete the queue permanently, with all of its jobs and settings
+    /// Delete the queue permanently, with all of its jobs, settings, schedules and subscriptions
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) delete: bool,
     /// Pause the queue: stop delivering its jobs to workers. The pause survives a restart
@@ -221,38 +227,6 @@ pub(crate) struct JobsArgs {
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
-}
-
-impl JobsArgs {
-    /// Checks the conflicts that depend on the values of options, which clap does not check.
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
-        if self.cancel == Some(Cancelled::Group) && self.group.is_none() {
-            return Err("`--cancel all` needs --group. `--discard all` empties a whole queue");
-        }
-
-        // clap would waive this requirement beside any option that conflicts with `--subscribe`.
-        if self.may_miss && self.subscribe.is_none() {
-            return Err("--may-miss needs --subscribe");
-        }
-
-        let names_one_job = matches!(self.cancel, Some(Cancelled::One(_)))
-            || matches!(self.retry, Some(WhichJobs::One(_)));
-        if names_one_job && self.group.is_some() {
-            return Err("expected the id of a job or --group, not both");
-        }
-
-        // `--state` does not narrow a discard, which would then delete jobs that were meant to stay.
-        if let Some(state) = self.state
-            && let Some(Discarded::All(discarded)) = self.discard
-            && discarded != Some(state.into())
-        {
-            return Err(
-                "--state only selects what is listed. Name the state instead, as in `--discard failed`",
-            );
-        }
-
-        Ok(())
-    }
 }
 
 /// The limits of a replicated queue. Those that are not given stay as they are.

@@ -9,7 +9,7 @@ use clap::{
 };
 use dchan::core::internal::secrets;
 
-use super::{Args, path::unwrapped};
+use super::{Args, combinations, path::unwrapped, unset};
 use crate::node::HTTP_TOKEN;
 
 impl Args {
@@ -29,10 +29,15 @@ impl Args {
         }
     }
 
-    fn try_read(command: &mut Command, given: &[OsString]) -> Result<Self, Error> {
+    pub(super) fn try_read(command: &mut Command, given: &[OsString]) -> Result<Self, Error> {
         check_names()?;
         let matches = command.try_get_matches_from_mut(given)?;
-        Self::from_arg_matches(&matches)
+        let mut args = Self::from_arg_matches(&matches)?;
+
+        args.warnings = combinations::check(&args.command, command, &matches)
+            .map_err(|reason| Error::raw(ErrorKind::ArgumentConflict, reason + "\n"))?;
+        args.warnings.extend(unset::warnings(&args.command, &matches));
+        Ok(args)
     }
 }
 
