@@ -24,6 +24,7 @@ pub mod own;
 pub mod queues;
 pub mod raft;
 pub mod second;
+pub mod seventh;
 pub mod sixth;
 pub mod third;
 pub mod tls;

@@ -7,6 +7,7 @@ mod fourth_program;
 mod log_targets;
 mod program;
 mod second_program;
+mod seventh_program;
 mod sixth_program;
 mod third_program;
 
