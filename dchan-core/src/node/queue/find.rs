@@ -133,6 +133,15 @@ impl QueueHost<'_> {
         self.0.inner().peers.is_presumed_gone(node, process)
     }
 
+    /// Returns for how long a node has been silent on its connection, or its port has been closed. Zero if that is unknown.
+    pub fn unresponsive_for(self, node: NodeId) -> Duration {
+        self.0
+            .inner()
+            .peers
+            .known(node)
+            .map_or(Duration::ZERO, |peer| peer.unresponsive_for())
+    }
+
     /// Asks one node for the state of jobs, in as many requests as their number needs.
     pub(super) async fn ask_for_jobs(
         self,

@@ -165,7 +165,11 @@ impl QueueSender {
         };
 
         let meta = Meta { headers, job: Some(id), receipt: Some(lent.0.clone()), ..meta };
-        self.router.send_queued(message.to_bytes(), attempts, may_have_run, meta);
+
+        // The lane makes another copy, and a large job should not be in memory three times.
+        let bytes = message.to_bytes();
+        drop(message);
+        self.router.send_queued(bytes, attempts, may_have_run, meta);
         lent
     }
 

@@ -174,6 +174,18 @@ impl Peer {
         }
         self.publish();
     }
+
+    /// Closes the connection of a silent peer if that frees slots for the leader of the replicated queues. The peer is
+    /// usually the previous leader, and would otherwise keep them until it counts as dead.
+    fn free_withheld_slots(&self, epoch: Epoch) {
+        let lanes = self.incoming.lock().open_lanes();
+        if lanes
+            .iter()
+            .any(|(inbox, account)| inbox.read(|core| core.holds_up_queue(*account)))
+        {
+            self.disconnect(epoch);
+        }
+    }
 }
 
 impl Endpoint for Arc<Peer> {
@@ -205,6 +217,9 @@ impl Endpoint for Arc<Peer> {
         self.set_suspect(epoch, health != PeerHealth::Alive);
         // This may dial the peer, to see whether its process still listens.
         self.probe_if_needed(epoch);
+        if health == PeerHealth::Suspect {
+            self.free_withheld_slots(epoch);
+        }
 
         self.flush_inboxes();
         self.release_idle_lanes();

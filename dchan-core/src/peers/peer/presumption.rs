@@ -185,6 +185,18 @@ impl Peer {
         last_heartbeat.max(state.link.connected_at())
     }
 
+    /// Returns for how long the peer has surely failed to answer. That is zero if it merely has no connection.
+    pub(crate) fn unresponsive_for(&self) -> Duration {
+        let state = self.state.lock();
+        let presumption = &state.detector.presumption;
+        let is_suspect = state.link.is_connected() && state.link.is_suspect;
+        if is_suspect || presumption.is_gone() {
+            presumption.silence().unwrap_or_default()
+        } else {
+            Duration::ZERO
+        }
+    }
+
     /// Whether the peer is connected, and not silent.
     pub(in crate::peers) fn is_heard(&self) -> bool {
         self.state.lock().link.is_heard()
