@@ -220,7 +220,8 @@ impl Builder {
         self
     }
 
-    /// Sets the memory that this process may use as a founder, in bytes. `None` lifts the limit.
+    /// Sets the memory that this process may use as a founder, in bytes. `None` lifts the limit, and one below 1 MB is
+    /// ignored with a warning.
     ///
     /// The founders refuse pushes with [`PushError::Disk`](crate::PushError::Disk) before the one with the smallest limit
     /// would exceed it, and those to the large queues first. The jobs get somewhat more than half of it.

@@ -15,6 +15,7 @@ pub use crate::{
     },
     client::{
         Client, ClientError,
+        list::as_list,
         ordered::{Destination, Fate, Item, ItemOptions, OrderedPusher},
         time_limit,
     },
@@ -23,6 +24,9 @@ pub use crate::{
         JobPage,
         excerpt::{excerpt, padded, start_of},
         exported::ExportedJob,
+        failures::{
+            FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion, ReasonCache, ReasonChange,
+        },
         listed::{
             FoundJob, JobList, JobView, Listed, MAX_COUNTED, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING,
             Selection,

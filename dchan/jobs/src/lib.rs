@@ -33,7 +33,7 @@
 //!    and its indexes. `state/sessions` recognises a bundle that a client has repeated.
 //! 4. **Deliver.** The queue's feeder sends lent jobs to workers. Only the leader knows which lent jobs are running
 //!    (`leader/loans`).
-//! 5. **Finish.** The outcome waits up to 5 ms for an entry. The job counts as running until that entry is committed.
+//! 5. **Finish.** The outcome waits up to 25 ms for an entry. The job counts as running until that entry is committed.
 //!
 //! `leader/turns` chooses the next jobs by priority and group. It is a pure function of `state/ready`, an index of the
 //! jobs that may be lent. `leader/pacer` enforces the rate, `leader/timetable` makes the ticks of schedules, and
@@ -49,7 +49,8 @@
 //! for an event, and `state/topics` adds its jobs. `state/batch_rules` keeps the counts of batches, and ends them.
 //!
 //! `state/usage` counts the memory and the disk that each queue takes. `leader/capacity` compares that with the founders'
-//! budget (`view/budget`), and refuses the pushes that do not fit.
+//! budget (`view/budget`), and refuses the pushes that do not fit. `leader/content_pool` does the same for running jobs, and
+//! `client/list` stops a list at its first refusal. `leader/losses` has the policy for a job that may kill its workers.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

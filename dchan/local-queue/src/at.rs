@@ -84,8 +84,15 @@ pub fn change_everywhere<'a>(
         let is_own_only = replicated.is_none();
         let change_at = async |at: QueueAt| {
             // A pause would create the queue on each keeper.
-            if !is_own_only && at.try_status().await?.iter().all(|status| status.name != *queue) {
-                return Ok(0);
+            if !is_own_only {
+                let statuses = tokio::select! {
+                    biased;
+                    statuses = at.try_status() => statuses?,
+                    error = client.wait_until_silent(at.at) => return Err(QueueError::NoAnswer(error)),
+                };
+                if statuses.iter().all(|status| status.name != *queue) {
+                    return Ok(0);
+                }
             }
             at.try_change(queue, change.clone()).await
         };

@@ -29,7 +29,7 @@ const RESUME_CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) async fn of_new_queue(node: &Node, client: &Client, name: &Namespace) -> Option<Pause> {
     let others = nodes_with_queues(node).into_iter().filter(|at| *at != node.id());
     let replicated = timeout(QUERY_TIMEOUTS.total, is_replicated_paused(client, name));
-    match join(is_paused_at(node, others, name), replicated).await {
+    match join(is_paused_at(node, client, others, name), replicated).await {
         (_, Ok(Ok(true))) => Some(Pause::WithReplicated),
         (true, _) => Some(Pause::Everywhere),
         (false, Ok(Ok(false))) => None,
@@ -42,7 +42,8 @@ pub(crate) async fn of_new_queue(node: &Node, client: &Client, name: &Namespace)
 
 impl LocalQueues for Queues {
     fn is_paused<'a>(&'a self, name: &'a Namespace) -> BoxFuture<'a, bool> {
-        Box::pin(is_paused_at(self.node(), nodes_with_queues(self.node()), name))
+        let client = self.replicated().client();
+        Box::pin(is_paused_at(self.node(), client, nodes_with_queues(self.node()), name))
     }
 
     fn hand_over(self: Arc<Self>, name: &Namespace) -> BoxFuture<'_, Result<(), OpenQueueError>> {
@@ -94,12 +95,11 @@ async fn is_replicated_paused(client: &Client, name: &Namespace) -> Result<bool,
 /// pause is sent to every keeper.
 async fn is_paused_at(
     node: &Node,
+    client: &Client,
     nodes: impl IntoIterator<Item = NodeId>,
     name: &Namespace,
 ) -> bool {
-    let ask = async |at| match ask_only(node, at, BETWEEN_KEEPERS, Request::Status, QUERY_TIMEOUTS)
-        .await
-    {
+    let ask = async |at| match ask_for_status(node, client, at).await {
         Ok(Answer::Status(queues)) => {
             queues.iter().any(|queue| queue.name == *name && queue.is_paused_everywhere)
         }
@@ -110,4 +110,13 @@ async fn is_paused_at(
         }
     };
     join_all(nodes.into_iter().map(ask)).await.contains(&true)
+}
+
+/// Asks a node for its queues, without waiting for a founder that is known to be silent.
+async fn ask_for_status(node: &Node, client: &Client, at: NodeId) -> Result<Answer, CallError> {
+    tokio::select! {
+        biased;
+        answer = ask_only(node, at, BETWEEN_KEEPERS, Request::Status, QUERY_TIMEOUTS) => answer,
+        error = client.wait_until_silent(at) => Err(error),
+    }
 }

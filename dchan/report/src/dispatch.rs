@@ -13,7 +13,7 @@ pub struct Dispatch {
     pub limits: String,
     /// The number of waiting jobs, if a limit keeps all of them from beginning. Otherwise 0.
     pub held_back: u64,
-    /// That limit: `at_once`, `at_once_per_group` or `rate`.
+    /// That limit: `at_once`, `at_once_per_group`, `rate`, `rate_per_group`, or the founders' `max_memory`.
     pub held_back_by: String,
     /// The priorities that have waiting jobs. Empty if all of these are normal.
     pub priorities: Vec<PriorityRow>,

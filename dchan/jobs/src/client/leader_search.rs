@@ -306,7 +306,11 @@ impl LeaderSearch {
 
     /// Returns the nodes that may lead. Former founders are among them until the group has moved to the new ones.
     async fn candidates(&self) -> Result<Vec<NodeId>, ClientError> {
-        let mut all: Vec<_> = self.founders().await?.iter().map(|founder| founder.id).collect();
+        // The leader of the membership comes first. It is known to run, while any other founder may be frozen.
+        let mut founders = self.founders().await?;
+        founders.sort_by_key(|founder| !founder.leads);
+
+        let mut all: Vec<_> = founders.iter().map(|founder| founder.id).collect();
         let view = self.node.view().borrow().clone();
         all.extend(members(&view).map(|(id, _)| *id));
 

@@ -11,13 +11,21 @@ mod batches;
 mod ends;
 mod inspect;
 mod leader_search;
+pub(crate) mod list;
 pub(crate) mod ordered;
 mod orphans;
 mod session;
 mod topics;
 mod window;
 
-use std::{future::ready, sync::Arc, time::Duration};
+use std::{
+    future::ready,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use dchan_core::{
@@ -31,13 +39,17 @@ use tracing::warn;
 use self::{
     ends::EndWatcher,
     leader_search::{Attempts, LeaderSearch},
+    list::{List, Turn},
     session::Session,
 };
 use crate::{
     JobState, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     base::content::{self, PART_LEN},
     entry::{Cursor, Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
-    info::status::{JobEnd, JobStatus},
+    info::{
+        failures::ReasonChange,
+        status::{JobEnd, JobStatus},
+    },
     options::{
         limits::{Limits, Rate},
         warnings,
@@ -54,8 +66,12 @@ use crate::{
 const MAX_PARTS_IN_FLIGHT: usize = 4;
 
 /// The warning for a handler that pushes a job with the id of its own job.
-const OWN_ID: &str = "a push has added nothing, because it has the id of a job that this node is running. A follow-up \
-    needs an id of its own, such as `job.id().child(label)`";
+const OWN_ID: &str = "a push has added nothing, because it has the id of a job that this node is running. A new job \
+    needs an id of its own, such as `Job::idempotency_key(&job).child(label)`";
+
+/// Why a cancellation with a maximum is refused.
+const GROUP_HAS_GROWN: &str = "the group has more jobs than were shown, so none is cancelled: try again, or cancel \
+    any number of them with `dchan jobs QUEUE --group GROUP --cancel all`";
 
 /// Sends the commands and queries of one node to the leader.
 pub struct Client {
@@ -65,6 +81,8 @@ pub struct Client {
     ends: Arc<EndWatcher>,
     /// Has a permit for each part of a large job that may be in flight.
     parts: Semaphore,
+    /// The last large job was added, so the next one is uploaded without asking whether it would be.
+    was_upload_added: AtomicBool,
     /// Limits the warnings about how queues are used.
     log: LogLimit,
 }
@@ -105,6 +123,7 @@ impl Client {
             ends: EndWatcher::new(search.clone()),
             search,
             parts: Semaphore::new(MAX_PARTS_IN_FLIGHT),
+            was_upload_added: AtomicBool::new(false),
             log: LogLimit::default(),
         }
     }
@@ -190,31 +209,85 @@ impl Client {
 
         // This happens before the future is first polled, so that pushes keep the order of their calls.
         let content = content::encode(headers, &message);
-        let submitted = self.submit_push(queue, job, size, content, options, extras);
+        let is_large = content.len() > PART_LEN;
+        let push = Action::Push { job, size, content, options, extras };
+        let submitted = self.submit_push(queue, push, is_large);
 
         // An async block would hold the inner future twice, and a bulk push has thousands of these.
         Either::Right(submitted.map(move |outcome| self.on_pushed(queue, id, size, outcome?)))
     }
 
-    /// Submits the push of a small job at once, and that of a large job after the upload of its first parts.
+    /// Submits a push at once, unless it or an earlier one of its list has parts to upload first.
     fn submit_push<'a>(
         &'a self,
         queue: &'a Namespace,
-        mut job: NewJob,
-        size: u64,
-        mut content: Bytes,
-        options: PushOptions,
-        extras: Option<Box<PushExtras>>,
+        mut push: Action,
+        is_large: bool,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
-        if content.len() <= PART_LEN {
-            let push = Action::Push { job, size, content, options, extras };
+        let mut turn = Turn::take(is_large);
+        if !is_large && turn.is_none() {
             return Either::Left(self.submit(queue, push));
         }
 
         Either::Right(Erased::new(async move {
-            job.upload = Some(self.upload(split_first_parts(&mut content)).await?);
-            self.submit(queue, Action::Push { job, size, content, options, extras }).await
+            let uploaded = self.upload_first_parts(queue, &mut push).await;
+            if let Some(turn) = &mut turn {
+                turn.wait().await;
+            }
+
+            // A job that is too large for the leader is left out, as it could never be added.
+            if let Err(error) = &uploaded
+                && !matches!(error, ClientError::Refused(_))
+                && let Some(list) = List::current()
+            {
+                list.stop();
+            }
+            uploaded?;
+
+            let submitted = self.submit(queue, push);
+            drop(turn);
+            let outcome = submitted.await;
+            if is_large {
+                self.was_upload_added.store(outcome == Ok(Outcome::Added), Relaxed);
+            }
+            outcome
         }))
+    }
+
+    /// Uploads the first parts of a job if it is large, and leaves the last one in its push.
+    async fn upload_first_parts(
+        &self,
+        queue: &Namespace,
+        push: &mut Action,
+    ) -> Result<(), ClientError> {
+        let Action::Push { job, size, content, options, extras } = push else {
+            return Ok(());
+        };
+        if content.len() <= PART_LEN {
+            return Ok(());
+        }
+
+        // A full queue should not get parts written again and again. A push without its parts adds nothing, but meets
+        // the same refusal. It is a list of its own, so that it stops no earlier job.
+        if !self.was_upload_added.load(Relaxed) {
+            let upload = Some(Upload { id: environment::unpredictable(), parts: 1 });
+            let probe = Action::Push {
+                job: NewJob { upload, ..job.clone() },
+                size: *size,
+                content: Bytes::new(),
+                options: options.clone(),
+                extras: extras.clone(),
+            };
+            let probed = list::as_list(async { self.submit(queue, probe).await }).await;
+            match probed {
+                Ok(_) => {}
+                Err(ClientError::Unconfirmed(reason)) => return Err(ClientError::NoQuorum(reason)),
+                Err(error) => return Err(error),
+            }
+        }
+
+        job.upload = Some(self.upload(split_first_parts(content)).await?);
+        Ok(())
     }
 
     /// Refuses a push that is invalid, and warns of options that can hardly be meant.
@@ -307,7 +380,7 @@ impl Client {
             (0, None) => Action::Change(QueueChange::Retry(Some(id)), None),
             _ => Action::RunNow(id),
         };
-        let changed = self.repeat_change(queue, &|_| action.clone()).await?;
+        let changed = self.repeat_change(queue, &|_, _| action.clone()).await?;
         Ok(changed.is_some_and(|jobs| jobs > 0))
     }
 
@@ -376,21 +449,65 @@ impl Client {
         change: QueueChange,
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
-            self.repeat_change(queue, &|cursor| Action::Change(change.clone(), cursor))
+            self.repeat_change(queue, &|cursor, _| Action::Change(change.clone(), cursor))
                 .await
         })
     }
 
     /// Cancels all jobs of a group, and returns their number.
     pub async fn cancel_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
-        let cancelled = self.repeat_change(queue, &|_| Action::CancelGroup(group.into())).await?;
+        let cancelled =
+            self.repeat_change(queue, &|_, _| Action::CancelGroup(group.into())).await?;
         Ok(cancelled.unwrap_or(0))
     }
 
     /// Retries the failed jobs of a group, and returns their number.
     pub async fn retry_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
         let retried = self
-            .repeat_change(queue, &|cursor| Action::RetryGroup(group.into(), cursor))
+            .repeat_change(queue, &|cursor, _| Action::RetryGroup(group.into(), cursor))
+            .await?;
+        Ok(retried.unwrap_or(0))
+    }
+
+    /// Retries or discards the jobs that were counted for a reason, and returns their number.
+    pub async fn change_reason(
+        &self,
+        queue: &Namespace,
+        change: &ReasonChange,
+    ) -> Result<usize, ClientError> {
+        let changed = self
+            .repeat_change(queue, &|cursor, changed| {
+                let most = change.most.saturating_sub(changed);
+                Action::ChangeReason(ReasonChange { most, ..change.clone() }, cursor)
+            })
+            .await?;
+        Ok(changed.unwrap_or(0))
+    }
+
+    /// Like [`cancel_group`](Self::cancel_group), but refused if the group has more than `most` jobs.
+    pub async fn cancel_group_up_to(
+        &self,
+        queue: &Namespace,
+        group: &str,
+        most: usize,
+    ) -> Result<usize, ClientError> {
+        let cancelled = self
+            .repeat_change(queue, &|_, _| Action::CancelGroupUpTo(group.into(), most))
+            .await?;
+        Ok(cancelled.unwrap_or(0))
+    }
+
+    /// Like [`retry_group`](Self::retry_group), for the first `most` jobs in push order.
+    pub async fn retry_group_up_to(
+        &self,
+        queue: &Namespace,
+        group: &str,
+        most: usize,
+    ) -> Result<usize, ClientError> {
+        let retried = self
+            .repeat_change(queue, &|cursor, retried| {
+                Action::RetryGroupUpTo(group.into(), most.saturating_sub(retried), cursor)
+            })
             .await?;
         Ok(retried.unwrap_or(0))
     }
@@ -398,16 +515,17 @@ impl Client {
     /// Applies a change that may take several entries. Returns the number of affected jobs, or `None` if there is no queue.
     ///
     /// While jobs remain, the leader answers with a cursor, from which `action` makes the next command.
+    /// It also gets the number of jobs that are changed so far.
     fn repeat_change<'a>(
         &'a self,
         queue: &'a Namespace,
-        action: &'a (dyn Fn(Option<Cursor>) -> Action + Sync),
+        action: &'a (dyn Fn(Option<Cursor>, usize) -> Action + Sync),
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
             let mut total = 0;
             let mut cursor = None;
             loop {
-                match self.submit(queue, action(cursor)).await {
+                match self.submit(queue, action(cursor, total)).await {
                     Ok(Outcome::Changed { jobs, rest }) => {
                         total += jobs as usize;
                         cursor = rest;
@@ -415,6 +533,9 @@ impl Client {
                     Ok(Outcome::NoQueue) if cursor.is_none() => return Ok(None),
                     // The queue was deleted between two commands.
                     Ok(Outcome::NoQueue) => return Ok(Some(total)),
+                    Ok(Outcome::HasJobs) => {
+                        return Err(ClientError::Refused(GROUP_HAS_GROWN.into()));
+                    }
                     Ok(_) => return Err(ClientError::unexpected()),
                     Err(error) if total == 0 => return Err(error),
                     // By itself, the error might say that nothing has changed.
@@ -525,6 +646,10 @@ impl Client {
     async fn send_part(&self, part: Request) -> Result<(), ClientError> {
         // The semaphore is never closed.
         let _permit = self.parts.acquire().await;
+        if List::current().is_some_and(|list| list.is_stopped()) {
+            return Err(list::skipped());
+        }
+
         match self.ask(part).await? {
             Answer::Committed => Ok(()),
             Answer::Full(reason) => Err(ClientError::Full(reason)),
@@ -766,7 +891,7 @@ fn check_limits(outcome: Outcome) -> Result<Outcome, ClientError> {
             "the cluster has {MAX_QUEUES} replicated queues already: use one for several kinds of jobs"
         ))),
         Outcome::TooManySubscribers => Err(ClientError::Refused(format!(
-            "more than {MAX_SUBSCRIBERS} queues subscribe to the topic: unsubscribe some"
+            "a topic cannot have more than {MAX_SUBSCRIBERS} queues as subscribers: unsubscribe some"
         ))),
         outcome => Ok(outcome),
     }

@@ -24,6 +24,7 @@ use tokio::{
 use super::{
     ClientError,
     leader_search::{Attempts, LeaderSearch},
+    list::{self, List},
     window::Window,
 };
 use crate::{
@@ -48,6 +49,7 @@ struct Caller {
     reply: oneshot::Sender<Result<Outcome, ClientError>>,
     /// When the command was first submitted.
     since: Instant,
+    list: Option<Arc<List>>,
 }
 
 /// Why the leader has refused one command.
@@ -100,6 +102,22 @@ struct Flight {
 /// The result of each command of a bundle, or why the whole bundle has failed.
 type Sent = Result<Vec<Result<Outcome, Refused>>, ClientError>;
 
+impl Caller {
+    /// Returns whether an earlier command of the same list has failed.
+    fn is_skipped(&self) -> bool {
+        self.list.as_ref().is_some_and(|list| list.is_stopped())
+    }
+
+    fn answer(self, result: Result<Outcome, ClientError>) {
+        if matches!(result, Err(_) | Ok(Outcome::PartsMissing))
+            && let Some(list) = &self.list
+        {
+            list.stop();
+        }
+        let _has_stopped_waiting = self.reply.send(result);
+    }
+}
+
 impl Waiting {
     /// Takes as many of the oldest commands as fit into one bundle. Returns `None` if no caller waits.
     fn take_bundle(&mut self) -> Option<Bundle> {
@@ -107,6 +125,7 @@ impl Waiting {
         let mut callers = Vec::new();
         let mut newest = None;
         let mut weight = 0;
+        let mut has_list = false;
 
         while commands.len() < self.bundle_len
             && let Some((command, caller)) = self.commands.pop_front()
@@ -115,17 +134,26 @@ impl Waiting {
             if caller.reply.is_closed() {
                 continue;
             }
+            if caller.is_skipped() {
+                caller.answer(Err(list::skipped()));
+                continue;
+            }
+
+            // Any other command could make room between two jobs of a list.
+            let only_adds = matches!(command.action, Action::Push { .. } | Action::Publish { .. });
 
             // The first command is taken whatever it weighs, so that it cannot block those behind it.
             weight += command.weight();
             if let Some(first) = commands.first()
                 && (weight > MAX_BUNDLE_WEIGHT
+                    || (has_list && !only_adds)
                     || self.format_for(first) != self.format_for(&command))
             {
                 self.commands.push_front((command, caller));
                 break;
             }
 
+            has_list |= caller.list.is_some();
             newest = newest.max(Some(caller.since));
             commands.push(command);
             callers.push(caller);
@@ -204,7 +232,7 @@ impl Session {
         command: Command,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
         let (reply, replied) = oneshot::channel();
-        self.enqueue(command, Caller { reply, since: Instant::now() });
+        self.enqueue(command, Caller { reply, since: Instant::now(), list: List::current() });
 
         replied.unwrap_or_else(|_| {
             Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()))
@@ -245,7 +273,7 @@ impl Session {
                 window.stop_sending_ahead();
 
                 // The others must still be polled meanwhile, as they may be before it in the queue for the leader's credit.
-                flights.push_front(self.fly(flight.into_ordinary()));
+                flights.push_front(self.fly(flight.into_ordinary(window.oldest())));
                 continue;
             }
 
@@ -262,7 +290,7 @@ impl Session {
                     flights = FuturesOrdered::new();
                     let error = flight.attempts.final_error(error);
                     for caller in callers.into_iter().chain(window.give_up().flatten()) {
-                        let _has_stopped_waiting = caller.reply.send(Err(error.clone()));
+                        caller.answer(Err(error.clone()));
                     }
                 }
             }
@@ -303,11 +331,16 @@ impl Session {
         caller: Caller,
         result: Result<Outcome, Refused>,
     ) {
+        // `OK` is the outcome of the stand-in for a skipped command.
+        if matches!(result, Err(_) | Ok(Outcome::OK)) && caller.is_skipped() {
+            return caller.answer(Err(list::skipped()));
+        }
+
         let is_held_up = matches!(result, Err(Refused { cause: Cause::CancelledJob, .. }));
 
         // The push of a large job cannot be repeated, because the founders have dropped its parts.
         if !is_held_up || command.has_parts() || caller.since.elapsed() >= STOPPING_TIMEOUT {
-            let _has_stopped_waiting = caller.reply.send(result.map_err(Refused::into_error));
+            caller.answer(result.map_err(Refused::into_error));
             return;
         }
 
@@ -429,11 +462,19 @@ impl Flight {
         Self { id, request: Arc::new(request), attempts: Attempts::since(since) }
     }
 
-    /// Returns the same bundle in a request that names no earlier ones.
-    fn into_ordinary(self) -> Self {
+    /// Returns the same bundle in a request that names no earlier ones, without the commands that are skipped by now.
+    fn into_ordinary(self, callers: &[Caller]) -> Self {
         // The id stays as it was first sent. A later `seen` would be wrong if one of those attempts has run.
         let request = match Arc::unwrap_or_clone(self.request) {
-            Request::BundleAhead(id, commands, _) => Request::bundle(id, commands),
+            Request::BundleAhead(id, mut commands, _) => {
+                // If an attempt has run, the answer has its outcomes. So a command that does nothing keeps each position.
+                for (command, caller) in commands.iter_mut().zip(callers) {
+                    if caller.is_skipped() {
+                        command.action = Action::Release(Vec::new(), 0);
+                    }
+                }
+                Request::bundle(id, commands)
+            }
             request => request,
         };
 

@@ -50,6 +50,11 @@ impl<T> Window<T> {
         self.is_open = false;
     }
 
+    pub(super) fn oldest(&self) -> &T {
+        let (_, waiters) = self.in_flight.front().expect("a bundle is in flight");
+        waiters
+    }
+
     /// Removes the oldest bundle, which has succeeded or failed. `seen` is from the last answer.
     pub(super) fn remove_oldest(&mut self, seen: u64) -> T {
         let (id, waiters) = self.in_flight.pop_front().expect("a bundle is in flight");

@@ -10,10 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::Namespace;
 
-use super::capacity::{Capacity, Resources};
+use super::{
+    capacity::{Capacity, Resources},
+    losses,
+};
 use crate::{
     entry::{JobNumber, NewJob, PushOptions, Role},
-    state::{QueueNumber, State, Usage, usage},
+    protocol::{Action, Command},
+    state::{Job, QueueNumber, State, Usage, usage},
 };
 
 /// Replaces a reason for which there is no memory. It is so short that it takes the allocator's smallest block.
@@ -31,6 +35,10 @@ pub(super) struct Admission<'a> {
     disk: Option<Capacity<'a>>,
     /// The queues for which this entry has accepted a push so far. `None` stands for those that do not exist yet.
     pushed_to: BTreeSet<Option<QueueNumber>>,
+    /// The queues with a bound in which this entry may have made room so far.
+    relieved: BTreeSet<QueueNumber>,
+    /// A command of this entry may have made room in a queue that refuses pushes.
+    may_have_room_again: bool,
     pub(super) reasons: Reasons,
 }
 
@@ -50,8 +58,45 @@ impl<'a> Admission<'a> {
             memory: resources.memory(state),
             disk: resources.disk(state),
             pushed_to: BTreeSet::new(),
+            relieved: BTreeSet::new(),
+            may_have_room_again: false,
             reasons: Reasons::new(),
         }
+    }
+
+    /// Notes that this entry may remove a job from a queue.
+    pub(super) fn note_removal(&mut self, queue: QueueNumber) {
+        if self.state.bound(queue).is_some() {
+            self.relieved.insert(queue);
+        }
+    }
+
+    /// Notes a command that the entry takes. Any that is not listed here is assumed to make room in its queue.
+    pub(super) fn on_command(&mut self, command: &Command) {
+        let only_adds = matches!(
+            command.action,
+            Action::Push { .. } | Action::Publish { .. } | Action::BeginRun | Action::Open(_)
+        );
+        if only_adds {
+            return;
+        }
+
+        if let Some(queue) = self.state.number_of(&command.queue) {
+            self.note_removal(queue);
+            self.may_have_room_again |= self.state.bound(queue).is_some()
+                || self.state.is_restoring(queue)
+                || matches!(command.action, Action::SetBound(_));
+        }
+    }
+
+    /// Returns whether a queue may accept a push although it has refused an earlier one of this entry.
+    pub(super) fn may_have_room_again(&self) -> bool {
+        self.may_have_room_again
+    }
+
+    /// Returns whether its bound is sure to refuse a new job of a queue, whose content then need not be written.
+    fn stays_at_bound(&self, queue: QueueNumber) -> bool {
+        self.state.is_at_bound(queue) && !self.relieved.contains(&queue)
     }
 
     /// Decides on a push, and counts the memory of an accepted job against the later pushes of this entry. `queue` is
@@ -69,7 +114,17 @@ impl<'a> Admission<'a> {
         // such favour, as a runaway producer could add any number of those.
         let closes_batch =
             matches!(role, Some(Role::FollowUp(id)) if self.state.batches().get(*id).is_some());
-        if self.admits(queue) || (closes_batch && self.full.is_none()) {
+
+        // A bound refuses neither a follow-up nor a push that replaces a job.
+        let is_follow_up = matches!(role, Some(Role::FollowUp(_)));
+        let key_holder = self.key_holder(queue, job);
+        let may_replace =
+            key_holder.is_some() || (options.replaces && self.pushed_to.contains(&queue));
+        if !is_follow_up && !may_replace && queue.is_some_and(|queue| self.stays_at_bound(queue)) {
+            return Decision::OnlyIfKnown;
+        }
+
+        if self.admits(queue) || (closes_batch && self.admits_exception(queue)) {
             if let Some(memory) = &mut self.memory {
                 let of_role =
                     role.map_or(0, |role| usage::of_role(role) + usage::BATCH + usage::PAGE);
@@ -80,14 +135,12 @@ impl<'a> Admission<'a> {
         }
 
         // A push with `replaces` removes the job that has its unique key, if that job is waiting, delayed or held. The
-        // queue then does not grow. A running or failed job would stay, and only lose the key. Full disks cannot even
-        // hold both jobs for a moment.
-        let key_holder = queue
-            .zip(job.unique.as_deref())
-            .and_then(|(queue, key)| self.state.jobs().by_key(queue, key));
-        let is_replaceable =
-            key_holder.is_some_and(|(number, holder)| holder.is_replaceable(|| is_held(number)));
-        if options.replaces && is_replaceable && self.full.is_none() {
+        // queue then does not grow, unless the id of that job stays behind, or a batch counts the new one. A running or
+        // failed job would stay, and only lose the key.
+        let is_replaceable = key_holder.is_some_and(|(number, holder)| {
+            holder.is_replaceable(|| is_held(number)) && !holder.will_be_remembered()
+        });
+        if options.replaces && is_replaceable && role.is_none() && self.admits_exception(queue) {
             self.pushed_to.insert(queue);
             return Decision::Accept;
         }
@@ -100,6 +153,18 @@ impl<'a> Admission<'a> {
         } else {
             Decision::Refuse
         }
+    }
+
+    /// Returns the job that has the unique key of a new one.
+    fn key_holder(&self, queue: Option<QueueNumber>, job: &NewJob) -> Option<(JobNumber, &'a Job)> {
+        self.state.jobs().by_key(queue?, job.unique.as_deref()?)
+    }
+
+    /// Returns whether a queue that may not grow still takes a replacement or the follow-up of a batch. These have a limit
+    /// too, because a replacement can be the larger job, and there can be many batches to close.
+    fn admits_exception(&self, queue: Option<QueueNumber>) -> bool {
+        let mut capacities = self.memory.iter().chain(&self.disk);
+        self.full.is_none() && capacities.all(|capacity| capacity.admits_exception(queue))
     }
 
     /// Returns whether a queue, as one of so many `subscribers`, has room for the job of an event.
@@ -115,7 +180,7 @@ impl<'a> Admission<'a> {
             }
             return false;
         }
-        true
+        !self.stays_at_bound(queue)
     }
 
     /// Counts the job of an admitted event against the rest of this entry.
@@ -131,7 +196,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Returns whether applying a push may find that its job is a duplicate.
-    fn may_be_known(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
+    pub(super) fn may_be_known(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
         let is_stored = queue.is_some_and(|queue| {
             self.state.jobs().by_id(queue, job.id).is_some()
                 || self.state.is_remembered(queue, job.id)
@@ -183,7 +248,8 @@ impl<'a> Admission<'a> {
         let Some(job) = self.state.jobs().get(number) else {
             return;
         };
-        if self.state.jobs().shares_reason(job, reason) {
+        // The reason of a loss decides whether the job waits after the next one.
+        if losses::is_loss(reason) || self.state.jobs().shares_reason(job, reason) {
             return;
         }
 

@@ -21,8 +21,8 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
 use super::{
-    leases::SingletonLeases, lending::Lending, timetable::Timetable, topic_activity::TopicActivity,
-    watches::Watches,
+    leases::SingletonLeases, lending::Lending, losses, timetable::Timetable,
+    topic_activity::TopicActivity, watches::Watches,
 };
 use crate::{
     entry::{JobNumber, Op, Return, millis},
@@ -156,6 +156,16 @@ impl Agenda {
         self.queues.get(&job.queue)?.loans.is_sought(number).then_some(job)
     }
 
+    /// Lets the later jobs of a queue be lent, although the search has not accounted for some earlier ones.
+    pub(super) fn go_on_without_search(&mut self, queue: QueueNumber) {
+        if let Some(lending) = self.queues.get_mut(&queue)
+            && lending.awaits_search
+        {
+            lending.awaits_search = false;
+            self.needing_loans.insert(queue);
+        }
+    }
+
     /// Returns whether this leader has handed out a job, and has no outcome for it.
     pub(super) fn is_sent(&self, state: &State, number: JobNumber) -> bool {
         let lending = state.jobs().get(number).and_then(|job| self.queues.get(&job.queue));
@@ -231,6 +241,9 @@ impl Agenda {
             }
             // Any return removes a cancelled job, so it is not reported as failed.
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
+            Retry::After(_) if losses::is_loss(reason) && losses::was_lost(job) => {
+                losses::retry_later(&policy, attempt, reason)
+            }
             Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
             Retry::GiveUp => {
                 let line = match failure {

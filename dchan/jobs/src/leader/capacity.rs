@@ -24,6 +24,10 @@ const RESERVE_DIVISOR: u64 = 8;
 const LARGE_QUEUE_DIVISOR: u64 = 16;
 /// The reasons of failed attempts may exceed the limits by one in so many parts of the capacity.
 const REASON_MARGIN_DIVISOR: u64 = 32;
+/// So may replacements and the follow-ups of batches.
+const EXCEPTION_MARGIN_DIVISOR: u64 = 16;
+/// Topics whose subscribers are large together leave one in so many parts of the capacity to the other small queues.
+const LAST_RESERVE_DIVISOR: u64 = 16;
 
 /// The memory and the disk space of the founders, as far as they are known.
 #[derive(Clone, Default)]
@@ -31,6 +35,8 @@ pub(super) struct Resources {
     pub(super) budget: Option<Budget>,
     /// The bytes that a majority of the disks has free, beyond the minimum that Raft keeps free.
     pub(super) spare_disk: Option<u64>,
+    /// The memory that the contents of running jobs take on the leader.
+    pub(super) contents: u64,
 }
 
 /// One resource, and how much of it the queues take.
@@ -53,18 +59,19 @@ enum Kind<'a> {
 impl Resources {
     pub(super) fn memory<'a>(&'a self, state: &'a State) -> Option<Capacity<'a>> {
         let budget = self.budget.as_ref()?;
-        Some(Capacity::new(state, Kind::Memory(budget), budget.capacity()))
+        let used = state.total_usage().memory + self.contents;
+        Some(Capacity::new(state, Kind::Memory(budget), budget.capacity(), used))
     }
 
     pub(super) fn disk<'a>(&self, state: &'a State) -> Option<Capacity<'a>> {
-        let size = state.total_usage().disk.saturating_add(self.spare_disk?);
-        Some(Capacity::new(state, Kind::Disk, size))
+        let used = state.total_usage().disk;
+        let size = used.saturating_add(self.spare_disk?);
+        Some(Capacity::new(state, Kind::Disk, size, used))
     }
 }
 
 impl<'a> Capacity<'a> {
-    fn new(state: &'a State, kind: Kind<'a>, size: u64) -> Self {
-        let used = kind.of(state.total_usage());
+    fn new(state: &'a State, kind: Kind<'a>, size: u64, used: u64) -> Self {
         let mut capacity = Self { state, kind, size, used, used_by_small: 0 };
         if capacity.is_short() {
             let usages = state.queues_after(None).map(|queue| capacity.used_by(queue));
@@ -79,15 +86,23 @@ impl<'a> Capacity<'a> {
         self.admits_with(queue, 0)
     }
 
-    /// Returns whether a queue may get an event that goes to so many `subscribers`. Together they may hold only as much as
-    /// one small queue, or else a runaway publisher could fill the reserve through many of them.
+    /// Returns whether a queue may get an event that goes to so many `subscribers`. If they hold more together than one
+    /// small queue, they get only half of the reserve, or else a runaway publisher could fill it through many of them.
     pub(super) fn admits_event(&self, queue: QueueNumber, subscribers: usize) -> bool {
         if !self.is_short() {
             return true;
         }
 
         let share = self.size / LARGE_QUEUE_DIVISOR / subscribers.max(1) as u64;
-        self.used_by(queue) <= share && self.admits(Some(queue))
+        let last_reserve = self.size / LAST_RESERVE_DIVISOR;
+        let leaves_last_reserve = self.used + last_reserve < self.size
+            || self.used_by_small + last_reserve < self.size / RESERVE_DIVISOR;
+        (leaves_last_reserve || self.used_by(queue) <= share) && self.admits(Some(queue))
+    }
+
+    /// Returns whether a queue may get a replacement or the follow-up of a batch.
+    pub(super) fn admits_exception(&self, queue: Option<QueueNumber>) -> bool {
+        self.admits_with(queue, self.size / EXCEPTION_MARGIN_DIVISOR)
     }
 
     /// Returns whether a job of a queue may gain a reason. Reasons get a little more space than pushes, because the reasons

@@ -190,7 +190,9 @@ impl Lending {
 
         // If jobs are waiting but none is next, their groups are what holds them back.
         let has_next = !self.loans.held().is_empty() || state.jobs().ready().best(queue).is_some();
-        let limit = if has_next {
+        let limit = if self.lacks_memory {
+            "max_memory"
+        } else if has_next {
             match self.reached_limit(now)? {
                 ReachedLimit::AtOnce => "at_once",
                 ReachedLimit::Rate(_) => "rate",

@@ -3,11 +3,14 @@
 //! The leader looks the subscribers up in the state before the entry. They are those of the publish's place in the log,
 //! because an entry takes no publish after a command that may change a subscription.
 
+use std::collections::BTreeSet;
+
 use dchan_core::Namespace;
 
 use super::admission::Admission;
 use crate::{
     entry::{Event, NewJob, Role, Subscriber, Subscribers},
+    options::topic::intersection,
     protocol::{Action, MAX_SUBSCRIBERS},
     state::{State, Usage, usage},
 };
@@ -22,6 +25,8 @@ pub(super) struct FanOut {
     jobs: usize,
     bytes: usize,
     has_new_subscriptions: bool,
+    /// The queues and patterns of the subscriptions that the entry adds.
+    added: Vec<(Namespace, Box<str>)>,
 }
 
 impl FanOut {
@@ -41,6 +46,50 @@ impl FanOut {
                 | Action::Delete
                 | Action::Restore(..)
         );
+    }
+
+    /// Decides on a new subscription. It is refused if a topic would get too many subscribers, which would stop it for all.
+    ///
+    /// This looks where the pattern overlaps with any one other. A topic that only three patterns single out can still
+    /// get too many, as it can by a restore. The overview names such a topic once it refuses an event.
+    pub(super) fn admit_subscription(
+        &mut self,
+        state: &State,
+        queue: &Namespace,
+        pattern: &str,
+    ) -> bool {
+        let subscriptions = state.subscriptions();
+        if subscriptions.len() + self.added.len() >= MAX_SUBSCRIBERS {
+            let others =
+                subscriptions.patterns().chain(self.added.iter().map(|(_, other)| &**other));
+            let topics: BTreeSet<_> =
+                others.filter_map(|other| intersection(pattern, other)).collect();
+            if topics
+                .iter()
+                .any(|topic| self.count_others(state, queue, topic) >= MAX_SUBSCRIBERS)
+            {
+                return false;
+            }
+        }
+
+        self.added.push((queue.clone(), pattern.into()));
+        true
+    }
+
+    /// Counts the subscribers of a topic besides `queue`, with those of this entry. The topic may have wildcards.
+    fn count_others(&self, state: &State, queue: &Namespace, topic: &str) -> usize {
+        let mut names = BTreeSet::new();
+        for number in state.subscriptions().subscribers(topic).into_keys() {
+            names.extend(state.queue(number).map(|queue| &queue.name));
+        }
+        for (name, pattern) in &self.added {
+            if intersection(pattern, topic).is_some_and(|common| common == topic) {
+                names.insert(name);
+            }
+        }
+
+        names.remove(queue);
+        names.len()
     }
 
     /// Returns the queues for an event whose content has `len` bytes, or `None` if they are too many.

@@ -39,15 +39,17 @@ use tracing::{debug, error};
 use super::{
     LEASE_CHECK_PERIOD, Leader,
     agenda::Agenda,
+    content_pool::{ContentPool, Share},
     lending::is_outranked,
-    read_ahead::{Content, ReadAhead},
-    search::missing,
+    losses::missing,
+    read_ahead::{Content, ReadAhead, Room},
 };
 use crate::{
     base::content,
     entry::{JobNumber, Return, millis},
     state::{Job, Options, PacedState, QueueNumber, State, raft_time},
     targets,
+    view::budget::Budget,
 };
 
 /// The maximum number of jobs that are handed out before the feeder looks at outcomes again.
@@ -61,6 +63,9 @@ const MIN_SLOT_TIMEOUT: Duration = Duration::from_millis(50);
 /// The longest wait for a Raft time, after which that clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
+/// The memory that a job takes besides its content while it is handed out, in bytes.
+const SENT_JOB_OVERHEAD: u64 = 512;
+
 /// Begins the reason of a job that has failed without a further attempt, because its queue has got fewer attempts.
 pub(super) const NO_FURTHER_ATTEMPT: &str = "the queue allows no further attempt";
 
@@ -70,7 +75,12 @@ struct Feeder {
     sender: Arc<QueueSender>,
     /// The jobs that were handed out, and have no outcome yet.
     sent: HashMap<JobId, Sent, RandomState>,
+    /// The memory that these take, in bytes. Their lanes keep them until their outcomes.
+    sent_bytes: u64,
     read_ahead: ReadAhead,
+    share: Share,
+    /// The room that the pool had when it was last asked, less the jobs that were handed out since.
+    room: Option<Room>,
     /// When the rate limit allows the next job, or a held job expires.
     wake_at: Option<Instant>,
 }
@@ -81,6 +91,7 @@ struct Sent {
     /// The sender's handle for the job. While it exists, even a worker that was considered lost can complete the job.
     lent: LentJob,
     began: Instant,
+    bytes: u64,
 }
 
 /// A job on its way to a worker.
@@ -117,6 +128,8 @@ enum Need {
     Loan,
     /// The content of the next job. The feeder keeps its slot.
     Content,
+    /// Memory for that content.
+    Memory,
     /// A new job, the end of a pause, or a limit that allows another job.
     News,
     /// The renewal of the leader's lease: a majority must answer again, so that no other leader can have been elected.
@@ -141,12 +154,16 @@ pub(super) async fn run(
     meet_workers(&sender).await;
 
     let read_ahead = ReadAhead::new(leader.raft.clone());
+    let share = Share::new(leader.contents.clone(), wake.clone());
     let mut feeder = Feeder {
         leader,
         queue,
         sender: sender.clone(),
         sent: HashMap::default(),
+        sent_bytes: 0,
         read_ahead,
+        share,
+        room: None,
         wake_at: None,
     };
     let mut outcomes = Vec::new();
@@ -158,18 +175,21 @@ pub(super) async fn run(
         // A feeder that always finds work must still let other tasks run.
         consume_budget().await;
         let need = feeder.deliver_some(&mut slot);
+        feeder.update_share();
+        feeder.share.set_waiting(need == Need::Memory);
 
         // A reserved slot is withheld from other nodes, so the feeder keeps it only for a job that is about to come.
         match need {
             Need::Loan | Need::Content => {}
-            Need::Slot | Need::News | Need::LeaderLease => slot = None,
+            Need::Slot | Need::Memory | Need::News | Need::LeaderLease => slot = None,
             Need::End => return,
         }
 
         let wake_at = feeder.wake_at.take();
         tokio::select! {
             biased;
-            _ = recalls.tick(), if !feeder.sent.is_empty() => sender.recall(),
+            // This also has the feeder look whether other queues need the memory of what it has read ahead.
+            _ = recalls.tick(), if !feeder.share.is_empty() => sender.recall(),
             () = sender.outcomes(&mut outcomes) => feeder.settle(&mut outcomes),
             read = feeder.read_ahead.finish() => if let Err(error) = read {
                 return error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
@@ -182,7 +202,7 @@ pub(super) async fn run(
             },
             () = wake.notified() => {}
             () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
-            () = sleep(LEASE_CHECK_PERIOD), if need == Need::LeaderLease => {}
+            () = sleep(LEASE_CHECK_PERIOD), if matches!(need, Need::LeaderLease | Need::Memory) => {}
         }
     }
 }
@@ -216,6 +236,8 @@ impl Feeder {
     /// Hands out jobs while workers have free slots, and returns what to wait for. `slot` is a slot that is reserved already.
     fn deliver_some(&mut self, slot: &mut Option<impl Send>) -> Need {
         let leader = self.leader.clone();
+        self.room = None;
+
         for _ in 0..MAX_DELIVERIES_IN_A_ROW {
             // Without the lease, another leader may be lending the same jobs.
             if !self.leader.term.has_lease() {
@@ -340,12 +362,17 @@ impl Feeder {
         let has_held = !lending.loans.held().is_empty();
         let may_begin = lending.reached_limit(now).is_none() && (has_waiting || has_held);
 
+        lending.lacks_memory = false;
+
         // The contents that were read ahead are kept while early jobs remain, which need theirs soon.
-        if !has_held && lending.loans.early().is_empty() {
+        let are_contents_needed = has_held || !lending.loans.early().is_empty();
+        let must_wait = !has_usable_slot || !may_begin || !has_held;
+        if !are_contents_needed || (must_wait && self.leader.contents.is_contended()) {
             self.read_ahead.clear();
         } else if !has_usable_slot && !self.sent.is_empty() {
             // No job can go out now, but workers have jobs, and will soon want the next ones.
-            self.read_ahead.request(state, lending.loans.held());
+            let room = self.room(state);
+            self.read_ahead.request(state, lending.loans.held(), room);
         }
 
         // A loan would not let any job begin now, so no slot counts as idle.
@@ -368,8 +395,17 @@ impl Feeder {
             self.ask_for_loans(&mut agenda.needing_loans);
             return Err(Need::Loan);
         };
+
+        let room = self.room(state);
+        if room.bytes == 0 && !self.read_ahead.may_have(number) {
+            // What was read for other jobs must not be in the way of this one.
+            self.read_ahead.clear();
+            lending.lacks_memory = true;
+            lending.idle_slots = 0;
+            return Err(Need::Memory);
+        }
         let Some(content) = self.read_ahead.take(number, job) else {
-            self.read_ahead.request(state, lending.loans.held());
+            self.read_ahead.request(state, lending.loans.held(), room);
             return Err(Need::Content);
         };
 
@@ -410,6 +446,26 @@ impl Feeder {
         })
     }
 
+    /// Returns how much memory further jobs may take. The pool is asked once for many small jobs.
+    fn room(&mut self, state: &State) -> Room {
+        if let Some(room) = self.room.filter(|room| room.bytes > 0) {
+            return room;
+        }
+
+        self.update_share();
+        let capacity = self.leader.budget.borrow().as_ref().map_or(u64::MAX, Budget::capacity);
+        let size = ContentPool::size(capacity, state.total_usage().memory);
+        let job_len = state.usage(self.queue).disk / state.jobs().total(self.queue).max(1) as u64;
+
+        // Each byte that the queue takes also lowers its limit.
+        let bytes = self.share.room(size, job_len).div_ceil(2);
+        *self.room.insert(Room { bytes, job_len })
+    }
+
+    fn update_share(&mut self) {
+        self.share.set(self.sent_bytes + self.read_ahead.bytes());
+    }
+
     /// Tells the proposer that the queue may need more loans, unless it has been told.
     fn ask_for_loans(&self, needing_loans: &mut BTreeSet<QueueNumber>) {
         let is_news = needing_loans.insert(self.queue);
@@ -435,10 +491,19 @@ impl Feeder {
             return self.fail_unsent(number, &Failure::Refused(reason.into()));
         };
 
+        // This also lets go of the content, which the sender then frees as soon as it has a copy.
+        let bytes = SENT_JOB_OVERHEAD + content.map_or(0, |content| content.len() as u64);
+
         observe(|| environment::Step::HandedOut { fence: loan.fence });
         let job = QueuedJob { id, attempts, headers, message };
         let lent = self.sender.lend_fenced(job, loan, lost);
-        self.sent.insert(id, Sent { number, lent, began: Instant::now() });
+
+        let earlier = self.sent.insert(id, Sent { number, lent, began: Instant::now(), bytes });
+        self.sent_bytes += bytes;
+        self.sent_bytes -= earlier.map_or(0, |earlier| earlier.bytes);
+        if let Some(room) = &mut self.room {
+            room.bytes = room.bytes.saturating_sub(bytes);
+        }
     }
 
     fn fail_unsent(&self, number: JobNumber, failure: &Failure) {
@@ -489,7 +554,9 @@ impl Feeder {
             return;
         }
 
-        let Sent { number, lent, began } = sent;
+        let Sent { number, lent, began, bytes } = sent;
+        self.sent_bytes -= bytes;
+
         let has_run = matches!(
             outcome,
             JobOutcome::Done | JobOutcome::Failed { .. } | JobOutcome::Refused { .. }

@@ -21,6 +21,7 @@ use tokio::{sync::Notify, time::Instant};
 use super::{
     group_pacers::GroupPacers,
     loans::Loans,
+    losses::{self, Stagger},
     pacer::{self, Pacer},
     turns::{Choice, Turn, Turns},
 };
@@ -28,8 +29,9 @@ use crate::{
     JobState, Priority,
     base::redeliveries::Redeliveries,
     entry::{JobNumber, Op},
+    info::failures::ReasonCache,
     options::limits::Limits,
-    state::{GroupKey, Job, Options, Phase, QueueNumber, State, Tally, UNGROUPED},
+    state::{GroupKey, Job, Options, Phase, QueueNumber, State, Tally, UNGROUPED, raft_time},
 };
 
 /// The bounds of the window, in jobs.
@@ -58,6 +60,10 @@ pub(super) struct Lending {
     /// and whenever the feeder finds that a loan would let no job begin. Jobs that must not be lent ahead are lent
     /// only while it is above 0.
     pub(super) idle_slots: usize,
+    /// The search may soon return jobs that an earlier leader has lent. No other job is lent, so that none overtakes them.
+    pub(super) awaits_search: bool,
+    /// The next job waits until running jobs have freed some of the leader's memory.
+    pub(super) lacks_memory: bool,
     /// Wakes the feeder, once the queue has one.
     pub(super) feeder: Option<Arc<Notify>>,
     /// The jobs whose workers were lost, or could not decode them.
@@ -66,6 +72,8 @@ pub(super) struct Lending {
     pub(super) activity: QueueActivity,
     /// The excerpts of the jobs in the last report for the overview.
     pub(super) texts: BTreeMap<JobNumber, String>,
+    /// The failed jobs by their reasons, for that report.
+    pub(super) reasons: ReasonCache,
     /// The limits under which the held jobs were lent.
     pub(super) limits: Limits,
     /// A commit has changed the queue since the held jobs were compared with the others of their groups.
@@ -74,6 +82,7 @@ pub(super) struct Lending {
     pub(super) group_pacers: GroupPacers,
     /// Enforces the rate of the whole queue.
     pacer: Pacer,
+    stagger: Stagger,
     window: Window,
     /// For each priority, the group of the last job that was lent.
     last_lent: [GroupKey; 3],
@@ -130,6 +139,7 @@ impl Lending {
         };
 
         Self {
+            awaits_search: loans.has_unclaimed(),
             loans,
             pacer: Pacer::after(last_begun),
             group_pacers: GroupPacers::new(state, queue, now),
@@ -152,6 +162,10 @@ impl Lending {
             return Quota::default();
         }
 
+        if self.awaits_search && self.loans.has_unclaimed() {
+            return Quota::default();
+        }
+
         self.window.shrink();
         let round = Round::new(self, state, queue);
         let Choice { turns, best_unlent } = self.choose(&round, queue, most, now);
@@ -159,6 +173,11 @@ impl Lending {
         for &Turn { job, priority, group } in &turns {
             self.last_lent[priority as usize] = group;
             ops.push(Op::Lend { job, is_counted: must_count(state, job) });
+
+            // Only a lent job can be delayed. Its loan ends in the same entry, so it uses no attempt even in a failover.
+            if let Some(back) = self.stagger.postpone(state, job, raft_time(now)) {
+                ops.push(Op::Back(job, back));
+            }
         }
         self.best_unlent = best_unlent;
 
@@ -580,10 +599,9 @@ pub(super) fn successor(state: &State, queue: QueueNumber, done: JobNumber) -> O
 /// Returns whether a job is lent only when a worker has a slot for it, and uses an attempt even if it is missing afterwards.
 /// That keeps a job from running more often than its last attempt allows, or from killing leaders forever.
 fn must_count(state: &State, number: JobNumber) -> bool {
-    state
-        .jobs()
-        .get(number)
-        .is_some_and(|job| job.misses >= MAX_MISSES || state.is_last_attempt(number, job))
+    state.jobs().get(number).is_some_and(|job| {
+        job.misses >= MAX_MISSES || losses::was_lost(job) || state.is_last_attempt(number, job)
+    })
 }
 
 /// Returns whether a job may be what kills the leaders. It is lent alone, so that no other job is blamed with it.

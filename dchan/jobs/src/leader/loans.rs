@@ -253,6 +253,11 @@ impl Loans {
         !self.unclaimed.is_empty()
     }
 
+    /// Returns whether an earlier leader has lent the job, and no worker has said that it has it.
+    pub(super) fn is_unclaimed(&self, job: JobNumber) -> bool {
+        self.unclaimed.contains(&job)
+    }
+
     /// Returns whether a worker is known to have the job.
     pub(super) fn is_at_worker(&self, job: JobNumber) -> bool {
         matches!(self.states.get(&job), Some(LoanState::Running(_) | LoanState::Found))

@@ -37,6 +37,7 @@ mod browse;
 mod canceller;
 mod capacity;
 mod clocks;
+mod content_pool;
 mod dispatch;
 mod drain;
 mod fan_out;
@@ -48,6 +49,7 @@ mod handover;
 mod leases;
 mod lending;
 mod loans;
+mod losses;
 mod pacer;
 mod proposal;
 mod proposer;
@@ -66,8 +68,11 @@ mod watches;
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{LogLimit, Node, internal::FencedOutcome};
-use dchan_raft::internal::{Group, Term, VersionError};
+use dchan_core::{
+    Addr, LogLimit, Node,
+    internal::{FencedOutcome, QueueHost},
+};
+use dchan_raft::internal::{Group, ReplicaState, Term, VersionError};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OnceCell, oneshot, watch},
@@ -75,7 +80,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{agenda::Agenda, capacity::Resources};
+use self::{agenda::Agenda, capacity::Resources, content_pool::ContentPool};
 use crate::{
     base::wall_clock::WallClock,
     entry::Format,
@@ -115,6 +120,7 @@ pub struct Leader {
     wall_clock: WallClock,
     /// The smallest limit on memory among the founders, if any is known.
     budget: watch::Receiver<Option<Budget>>,
+    contents: Arc<ContentPool>,
     log: LogLimit,
     /// When the leader last checked whether memory or disk space is getting short.
     shortages_checked_at: Mutex<Instant>,
@@ -143,6 +149,7 @@ impl Leader {
             prepared: OnceCell::new(),
             wall_clock,
             budget,
+            contents: Arc::default(),
             log: LogLimit::default(),
             shortages_checked_at: Mutex::new(Instant::now()),
             shortage_log: LogLimit::new(1, Duration::from_secs(60)),
@@ -238,7 +245,14 @@ impl Leader {
             return None;
         }
 
-        match self.raft.confirm_version(format as u32).await {
+        // A node's other commands wait behind this one, so it does not wait for a founder that is known to be silent.
+        let confirmed = tokio::select! {
+            biased;
+            confirmed = self.raft.confirm_version(format as u32) => confirmed,
+            addr = self.silent_founder() => Err(VersionError::Unknown(format!("{addr} does not answer"))),
+        };
+
+        match confirmed {
             Ok(()) => None,
             Err(VersionError::Older(founders)) => {
                 Some(Answer::Refused(needs_upgrade(format, &founders)))
@@ -250,13 +264,40 @@ impl Leader {
         }
     }
 
+    /// Waits until a founder is silent, and returns its address.
+    async fn silent_founder(&self) -> Addr {
+        loop {
+            let copies = self.raft.status().borrow().copies.clone();
+            let links = self.node.links().borrow().clone();
+            for copy in copies.into_iter().filter(|copy| copy.is_founder) {
+                // A connection that is silent shows it first. After its end, the founder's copy is missing.
+                let is_silent = match links.get(&copy.node) {
+                    Some(link) if link.alive => false,
+                    _ if matches!(copy.state, ReplicaState::Missing(_)) => true,
+                    _ => !QueueHost(&self.node).unresponsive_for(copy.node).is_zero(),
+                };
+                if is_silent
+                    && copy.node != self.node.id()
+                    && let Some(addr) = copy.addr
+                {
+                    return addr;
+                }
+            }
+            sleep(LEASE_CHECK_PERIOD).await;
+        }
+    }
+
     fn resources(&self) -> Resources {
         // The jobs of an event share its bytes in the log, but a compaction or a snapshot writes each copy.
         let spare_disk = self
             .term
             .spare_space()
             .map(|spare| spare.saturating_sub(self.raft.shared_bytes()));
-        Resources { budget: self.budget.borrow().clone(), spare_disk }
+        Resources {
+            budget: self.budget.borrow().clone(),
+            spare_disk,
+            contents: self.contents.used(),
+        }
     }
 
     /// Returns the number of recoveries of the cluster.

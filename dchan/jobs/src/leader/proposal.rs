@@ -26,20 +26,22 @@ use tokio::sync::oneshot;
 
 use super::{
     admission::{Admission, Decision, Reasons},
-    agenda::Agenda,
+    agenda::{Agenda, Settlement},
     capacity::Resources,
     fan_out::FanOut,
     lending::{Quota, successor},
+    losses,
     refusals::BundleOutline,
     timetable::{NO_JOB, with_tick},
 };
 use crate::{
     JobState, QueueChange,
     entry::{
-        Cursor, Entry, Event, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome,
+        BundleId, Cursor, Entry, Event, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome,
         PushOptions, Recurring, RestorePosition, Return, Role, Step, Tick,
         backup::{self, Record},
     },
+    info::failures::ReasonChange,
     options::retry::Retries,
     protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
@@ -52,6 +54,8 @@ const MAX_TICK_BYTES: usize = 96 << 10;
 const MAX_LOANS: usize = 16 << 10;
 /// How many jobs the bulk changes of one entry may look at together. A change that has more goes on with a [`Cursor`].
 const MAX_SCANNED: usize = 20_000;
+/// How many of them a change by reason may look at. It parses their reasons while the state is locked.
+const MAX_MATCHED: usize = 5_000;
 /// The bytes that a tick counts for, besides the name of its schedule and the content of its job.
 const TICK_WEIGHT: usize = 128;
 
@@ -187,10 +191,29 @@ impl Builder<'_> {
             commands.filter_map(|command| loses_attempts(self.state, command)).collect();
 
         for queue in queues {
-            self.agenda.give_back(self.state, queue, |_| true);
-            // A queue that has a quota counts as decided, so it gets no loans.
-            self.quotas.insert(queue, Quota::default());
+            self.return_held_jobs(queue);
             self.suspend(queue);
+        }
+    }
+
+    /// Gives back the held jobs of a queue, and lends none in this entry. The next entry lends its jobs in their order.
+    fn return_held_jobs(&mut self, queue: QueueNumber) {
+        self.agenda.give_back(self.state, queue, |_| true);
+        // A queue that has a quota counts as decided, so it gets no loans.
+        self.quotas.insert(queue, Quota::default());
+    }
+
+    /// Returns whether a job is ready again after the loss of its worker or its leader. It then goes before the jobs that
+    /// were lent meanwhile.
+    fn keeps_its_place(&self, outcome: &Settlement) -> bool {
+        match &outcome.back {
+            Some(Return::Missing) => true,
+            Some(Return::Retry { delay: 0, reason }) => losses::is_loss(reason),
+            Some(Return::Unbegun) => {
+                let lending = self.agenda.queues.get(&outcome.queue);
+                lending.is_some_and(|lending| lending.loans.is_unclaimed(outcome.job))
+            }
+            _ => false,
         }
     }
 
@@ -205,6 +228,12 @@ impl Builder<'_> {
             }
             bytes += outcome.weight();
             self.proposal.settled.push((outcome.queue, outcome.job));
+            if outcome.back.is_none() {
+                self.admission.note_removal(outcome.queue);
+            }
+            if self.keeps_its_place(&outcome) {
+                self.return_held_jobs(outcome.queue);
+            }
 
             // A job that is done makes way for the next job of its group, unless the queue gets no loans in this entry.
             if outcome.back.is_none()
@@ -282,6 +311,8 @@ impl Builder<'_> {
             let must_wait = match request {
                 // The answer promises that the reported outcomes are committed, so the request waits for the last of them.
                 Request::Outcomes(_) => !self.agenda.outcomes.is_empty(),
+                // A limited change comes first in its entry, because the state does not show what earlier requests do.
+                _ if !self.proposal.waiters.is_empty() && request.has_limited_change() => true,
                 // A bundle with a publish that this entry cannot take comes first in the next one.
                 _ => {
                     bytes > MAX_REQUEST_BYTES
@@ -307,9 +338,7 @@ impl Builder<'_> {
         self.proposal.entry.format = self.proposal.entry.format.max(request.format());
 
         let op = match request {
-            Request::BundleAhead(_, _, earlier)
-                if !self.state.are_last_bundles(&earlier, &self.proposal.entry) =>
-            {
+            Request::BundleAhead(_, _, earlier) if !self.may_follow(&earlier) => {
                 return Waiter::Fixed(Answer::OutOfTurn);
             }
             Request::Bundle(id, commands)
@@ -354,6 +383,14 @@ impl Builder<'_> {
         Waiter::Fixed(Answer::Committed)
     }
 
+    /// Returns whether a bundle that was sent ahead may be applied behind these. Its pushes must overtake none that was
+    /// refused there. Within one entry, they are refused as well, unless a command has made room in between.
+    fn may_follow(&self, earlier: &[BundleId]) -> bool {
+        !self.admission.may_have_room_again()
+            && !earlier.iter().any(|bundle| self.state.has_refused(*bundle))
+            && self.state.are_last_bundles(earlier, &self.proposal.entry)
+    }
+
     /// Decides on the loans of the queues that may need some. The queues beyond the entry's limit wait for the next entry.
     fn add_loans(&mut self) {
         while self.loans.len() < MAX_LOANS
@@ -375,6 +412,7 @@ impl Builder<'_> {
                 break;
             }
             self.fan_out.on_command(&command.action);
+            self.admission.on_command(&command);
             steps.push(self.resolve(command));
         }
 
@@ -460,11 +498,26 @@ impl Builder<'_> {
                 Step::CancelGroup { queue: name, group, held: Vec::new() }
             }
             (Action::RetryGroup(group, cursor), Some(queue)) => {
-                self.retry_group(queue, &group, cursor)
+                self.retry_group(queue, &group, usize::MAX, cursor)
             }
-            (Action::Change(..) | Action::RetryGroup(..) | Action::RunSchedule(..), None) => {
-                Step::Answer(Outcome::NoQueue)
+            (Action::ChangeReason(change, cursor), Some(queue)) => {
+                self.change_reason(queue, &change, cursor)
             }
+            (Action::RetryGroupUpTo(group, most, cursor), Some(queue)) => {
+                self.retry_group(queue, &group, most, cursor)
+            }
+            (Action::CancelGroupUpTo(group, most), Some(queue)) => {
+                self.cancel_group_up_to(name, queue, group, most)
+            }
+            (
+                Action::Change(..)
+                | Action::RetryGroup(..)
+                | Action::ChangeReason(..)
+                | Action::RetryGroupUpTo(..)
+                | Action::CancelGroupUpTo(..)
+                | Action::RunSchedule(..),
+                None,
+            ) => Step::Answer(Outcome::NoQueue),
         }
     }
 
@@ -523,6 +576,7 @@ impl Builder<'_> {
             self.fan_out
                 .route(self.state, &mut self.admission, &topic, &event, content.len());
         let Some(mut subscribers) = routed else {
+            self.agenda.topics.crowded = Some(topic);
             return Step::Answer(Outcome::TooManySubscribers);
         };
         // The client of a run keeps the event until there is a subscriber, so it must not be counted as lost.
@@ -538,8 +592,13 @@ impl Builder<'_> {
             }
         }
 
-        // If no queue has room, the step can only find duplicates and count misses.
-        let payload = if subscribers.values().any(|subscriber| subscriber.has_room) {
+        // If no queue gets a job, the step can only find duplicates and count misses.
+        let is_blocked = subscribers.iter().any(|(queue, subscriber)| {
+            !subscriber.has_room
+                && !subscriber.may_miss
+                && !self.admission.may_be_known(Some(*queue), &job)
+        });
+        let payload = if !is_blocked && subscribers.values().any(|subscriber| subscriber.has_room) {
             self.add_payload(content)
         } else {
             NO_PAYLOAD
@@ -553,6 +612,9 @@ impl Builder<'_> {
         let present = number.and_then(|queue| self.state.subscriptions().get(queue, &pattern));
         if present.is_none() && !self.admission.has_memory_for(number) {
             return self.refuse(&queue);
+        }
+        if present.is_none() && !self.fan_out.admit_subscription(self.state, &queue, &pattern) {
+            return Step::Answer(Outcome::TooManySubscribers);
         }
 
         Step::Subscribe { queue, pattern, may_miss }
@@ -809,7 +871,28 @@ impl Builder<'_> {
         if matches!(change, QueueChange::Retry(_) | QueueChange::RetryReason(..)) {
             return Step::Retry(jobs, rest);
         }
+        self.discard(queue, jobs, rest)
+    }
 
+    fn change_reason(
+        &mut self,
+        queue: QueueNumber,
+        change: &ReasonChange,
+        cursor: Option<Cursor>,
+    ) -> Step {
+        let cursor = cursor.unwrap_or(Cursor { failed_until: change.until, ..self.first_cursor() });
+        let (mut jobs, rest) = self.scan(queue, &[JobState::Failed], cursor, Some(&change.reason));
+
+        jobs.truncate(change.most);
+        let rest = rest.filter(|_| jobs.len() < change.most);
+        if change.discards {
+            self.discard(queue, jobs, rest)
+        } else {
+            Step::Retry(jobs, rest)
+        }
+    }
+
+    fn discard(&mut self, queue: QueueNumber, jobs: Vec<JobNumber>, rest: Option<Cursor>) -> Step {
         // The jobs to discard may be held, and must not reach a worker before they are removed.
         self.suspend(queue);
         let ids: Vec<u128> = jobs
@@ -819,6 +902,32 @@ impl Builder<'_> {
         self.agenda.queues.entry(queue).or_default().redeliveries.forget(&ids);
 
         Step::Discard(jobs, rest)
+    }
+
+    /// Cancels a group unless it has more than `most` jobs. No step cancels only a part of a group.
+    fn cancel_group_up_to(
+        &mut self,
+        name: Namespace,
+        queue: QueueNumber,
+        group: Box<str>,
+        most: usize,
+    ) -> Step {
+        // A tick of this entry may add a job to the group. The cursor makes the client repeat the command.
+        let mut ops = self.proposal.entry.ops.iter();
+        if ops.any(|op| matches!(op, Op::Tick(tick) if tick.queue == queue)) {
+            return Step::Answer(Outcome::Changed { jobs: 0, rest: Some(self.first_cursor()) });
+        }
+
+        let jobs = self.state.jobs();
+        let surplus = Phase::ALL
+            .into_iter()
+            .flat_map(|phase| jobs.of_group(queue, &group, phase, 0))
+            .filter(|job| !jobs.options(*job).is_cancelled)
+            .nth(most);
+        if surplus.is_some() {
+            return Step::Answer(Outcome::HasJobs);
+        }
+        self.cancel_group(name, queue, group)
     }
 
     fn cancel_group(&mut self, name: Namespace, queue: QueueNumber, group: Box<str>) -> Step {
@@ -843,10 +952,16 @@ impl Builder<'_> {
         Step::CancelGroup { queue: name, group, held }
     }
 
-    fn retry_group(&mut self, queue: QueueNumber, group: &str, cursor: Option<Cursor>) -> Step {
+    fn retry_group(
+        &mut self,
+        queue: QueueNumber,
+        group: &str,
+        most: usize,
+        cursor: Option<Cursor>,
+    ) -> Step {
         let cursor = cursor.unwrap_or(self.first_cursor());
         let failed = self.state.jobs().of_group(queue, group, Phase::Failed, cursor.first);
-        let (jobs, rest) = self.next_part(failed, cursor);
+        let (jobs, rest) = self.next_part(failed.take(most), cursor);
         Step::Retry(jobs, rest)
     }
 
@@ -902,9 +1017,14 @@ impl Builder<'_> {
         let most = MAX_SCANNED.saturating_sub(self.scanned);
         let lending = self.agenda.queues.entry(queue).or_default();
         let jobs = lending.list(self.state, queue, states, cursor.first, most + 1);
-        let (mut jobs, rest) = self.next_part(jobs.into_iter(), cursor);
+        let (mut jobs, mut rest) = self.next_part(jobs.into_iter(), cursor);
 
         if let Some(pattern) = reason {
+            if let Some(&first) = jobs.get(MAX_MATCHED) {
+                rest = Some(Cursor { first, ..cursor });
+                jobs.truncate(MAX_MATCHED);
+            }
+
             jobs.retain(|number| {
                 let Some(job) = self.state.jobs().get(*number) else {
                     return false;

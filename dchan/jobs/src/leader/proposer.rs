@@ -34,6 +34,8 @@ use crate::{
 
 /// How often the proposer checks whether the disks and the leader's lease allow a tick again, in milliseconds.
 const TICK_CHECK_PERIOD: Millis = 100;
+/// How long expired ids wait for an entry that is needed anyway, in milliseconds. Only an entry frees their memory.
+const FORGETTING_LINGER: Millis = 1000;
 /// The longest wait for a delayed job, after which the Raft time is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
@@ -152,8 +154,10 @@ fn next_deadline(agenda: &mut Agenda, state: &State, conditions: &Conditions) ->
     };
     let tick_due = agenda.timetable.first_due().map(|due| due.max(earliest_tick));
 
+    let forgetting_due = state.next_forgetting().map(|due| due.saturating_add(FORGETTING_LINGER));
+
     // Ticks and the state go by Raft time, and the other deadlines by the clock of this process.
-    let first_due = state.next_due().into_iter().chain(tick_due).min();
+    let first_due = [state.next_due(), tick_due, forgetting_due].into_iter().flatten().min();
     let timer_due = first_due.map(|due| {
         let wait = Duration::from_millis(due.saturating_sub(now));
         Instant::now() + wait.min(MAX_SLEEP)
@@ -193,9 +197,9 @@ fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applie
         }
     }
     for (queue, job) in &applied.lent {
-        // A later step of the same entry may have removed the job.
+        // A later step of the same entry may have removed or postponed the job.
         if let Some(lending) = agenda.queues.get_mut(queue)
-            && state.jobs().get(*job).is_some()
+            && state.jobs().get(*job).is_some_and(|job| job.phase == Phase::Lent)
         {
             lending.loans.hold(*job, state.jobs().options(*job));
         }

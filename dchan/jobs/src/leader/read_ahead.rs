@@ -36,17 +36,40 @@ pub(super) struct ReadAhead {
     contents: HashMap<JobNumber, Content, RandomState>,
     /// The read that is under way.
     reading: Option<BoxFuture<'static, io::Result<Contents>>>,
+    /// The size of `contents`, and what the read is expected to add, in bytes.
+    kept_bytes: usize,
+    expected_bytes: usize,
+}
+
+/// How much memory the next jobs may take.
+#[derive(Clone, Copy)]
+pub(super) struct Room {
+    /// The last job may exceed this.
+    pub(super) bytes: u64,
+    /// The average size of the queue's jobs. That of a single job is unknown until it is read.
+    pub(super) job_len: u64,
 }
 
 impl ReadAhead {
     pub(super) fn new(raft: Group<State>) -> Self {
-        Self { raft, contents: HashMap::default(), reading: None }
+        Self { raft, contents: HashMap::default(), reading: None, kept_bytes: 0, expected_bytes: 0 }
+    }
+
+    /// Returns the memory that the contents take, with those that are being read.
+    pub(super) fn bytes(&self) -> u64 {
+        (self.kept_bytes + self.expected_bytes) as u64
+    }
+
+    /// Returns whether the content of a job is read, or may be once the present read has ended.
+    pub(super) fn may_have(&self, number: JobNumber) -> bool {
+        self.reading.is_some() || self.contents.contains_key(&number)
     }
 
     /// Takes the content of a job. Returns `None` if that must be read first, and `Some(None)` if a read has found it
     /// released.
     pub(super) fn take(&mut self, number: JobNumber, job: &Job) -> Option<Content> {
         if let Some(content) = self.contents.remove(&number) {
+            self.kept_bytes -= content.as_ref().map_or(0, Bytes::len);
             return Some(content);
         }
 
@@ -64,28 +87,26 @@ impl ReadAhead {
     }
 
     /// Begins to read the next held jobs, unless the first of them is in memory or a read is under way.
-    pub(super) fn request(&mut self, state: &State, held: &RoundRobin) {
+    pub(super) fn request(&mut self, state: &State, held: &RoundRobin, room: Room) {
         let job_of = |number| Some((number, state.jobs().get(number)?));
         let Some((first, job)) = held.upcoming().next().and_then(job_of) else {
             return;
         };
-        if self.reading.is_some()
-            || self.contents.contains_key(&first)
-            || self.recent(first, job).is_some()
-        {
+        if room.bytes == 0 || self.may_have(first) || self.recent(first, job).is_some() {
             return;
         }
 
         // Jobs that were given back or removed never take their contents.
         self.contents.retain(|number, _| held.contains(*number));
-        let kept_bytes: usize = self.contents.values().flatten().map(Bytes::len).sum();
-        if kept_bytes > MAX_KEPT_BYTES {
-            self.contents.clear();
+        self.count_kept();
+        if self.kept_bytes > MAX_KEPT_BYTES {
+            self.clear();
         }
 
         // A large job is read by itself, and only when it is the next.
         if job.has_parts() {
-            let blobs = job.blobs(first).collect();
+            let blobs: Vec<_> = job.blobs(first).collect();
+            self.expected_bytes = blobs.len() * PART_LEN;
             self.reading = Some(read_parts(self.raft.clone(), first, blobs).boxed());
             return;
         }
@@ -97,7 +118,12 @@ impl ReadAhead {
             .filter(|(number, job)| !job.has_parts() && !self.contents.contains_key(number))
             .map(|(number, _)| number)
             .collect();
-        let blobs = self.raft.read_blobs(numbers.clone(), MAX_READ_BYTES);
+
+        let max_bytes = room.bytes.min(MAX_READ_BYTES as u64) as usize;
+        let job_len = room.job_len.min(PART_LEN as u64) as usize;
+        self.expected_bytes = (numbers.len() * job_len).min(max_bytes + job_len);
+
+        let blobs = self.raft.read_blobs(numbers.clone(), max_bytes);
         self.reading = Some(
             async move {
                 // The read may end early, and then has the contents of only the first jobs.
@@ -116,14 +142,21 @@ impl ReadAhead {
 
         let read = reading.await;
         self.reading = None;
+        self.expected_bytes = 0;
         self.contents.extend(read?);
+        self.count_kept();
         Ok(())
     }
 
-    /// Frees the memory, because no job is held.
+    fn count_kept(&mut self) {
+        self.kept_bytes = self.contents.values().flatten().map(Bytes::len).sum();
+    }
+
+    /// Frees the contents that have been read.
     pub(super) fn clear(&mut self) {
         if !self.contents.is_empty() {
             self.contents = HashMap::default();
+            self.kept_bytes = 0;
         }
     }
 }

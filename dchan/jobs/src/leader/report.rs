@@ -1,26 +1,32 @@
 //! What the leader tells the overview and the metrics about the queues, topics and batches.
 
-use std::{cmp::Reverse, collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use dchan_core::{JobId, QueueLeaderMetrics};
 use dchan_report::{
     BatchRow, SingletonRow, TopicRow,
-    internal::{QueueReport, SeenQueue, ShortageReport},
+    internal::{QueueReport, ReasonGroup, SeenQueue, ShortageReport},
 };
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::{
-    Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe_all,
+    Leader,
+    agenda::Agenda,
+    dispatch::running_rows,
+    lending::Lending,
+    queries::{describe, describe_all},
 };
 use crate::{
-    JobState, Priority,
+    JobState, Priority, QueueJob,
     base::content::{self, PART_LEN},
     entry::{JobNumber, Millis},
     info::{
         excerpt::{excerpt, padded},
+        failures::{FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion},
         listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
     },
+    protocol::MAX_SUBSCRIBERS,
     state::{Batch, Phase, QueueNumber, State, raft_time},
     targets,
 };
@@ -89,6 +95,15 @@ impl Leader {
         self.agenda.lock().topics.rows()
     }
 
+    /// Returns a topic that refuses its events, and how many subscribers it has too many.
+    pub(crate) fn crowded_topic(&self) -> Option<(String, usize)> {
+        self.with(|agenda, state| {
+            let topic = agenda.topics.crowded.as_ref()?.as_str();
+            let subscribers = state.subscriptions().subscribers(topic).len();
+            (subscribers > MAX_SUBSCRIBERS).then(|| (topic.into(), subscribers - MAX_SUBSCRIBERS))
+        })
+    }
+
     /// Describes the oldest batches that have not ended. Each kind has its own limit, so that none hides another.
     pub(crate) fn batch_rows(&self) -> Vec<BatchRow> {
         let now = raft_time(self.raft.now());
@@ -138,7 +153,7 @@ impl Leader {
             metrics.full |= disk.as_ref().is_some_and(|disk| disk.is_refusing());
             metrics.disk = state.total_usage().disk;
             metrics.disk_capacity = disk.map(|disk| disk.size);
-            metrics.memory = state.total_usage().memory;
+            metrics.memory = state.total_usage().memory + resources.contents;
             metrics.memory_capacity = resources.memory(state).map(|memory| memory.size);
 
             for topic in agenda.topics.rows() {
@@ -226,12 +241,13 @@ impl Leader {
     /// Adds the dispatch and the listed jobs to the report of a queue. Blocks.
     fn add_details(&self, queue: QueueNumber, report: &mut QueueReport) {
         let now = raft_time(self.raft.now());
+        let failed = self.failed_by_reason(queue, report, now).unwrap_or_default();
         let found = self.with(|agenda, state| {
             report.dispatch = self.describe_dispatch(agenda, state, queue)?;
             let lending = agenda.queues.get_mut(&queue)?;
             report.unreadable = lending.redeliveries.unreadable();
 
-            let listed = list(lending, state, queue, now);
+            let listed = list(lending, state, queue, failed, now);
             let cached = std::mem::take(&mut lending.texts);
             Some((listed, cached))
         });
@@ -259,6 +275,55 @@ impl Leader {
             lending.texts = texts;
         }
     }
+
+    /// Returns the failed jobs of a queue by their reasons, or `None` if it has none. Blocks.
+    fn failed_by_reason(
+        &self,
+        queue: QueueNumber,
+        report: &mut QueueReport,
+        now: Millis,
+    ) -> Option<Vec<ReasonGroup<QueueJob>>> {
+        if report.counts.failed == 0 {
+            return None;
+        }
+
+        let (cache, version) = self.with(|agenda, state| {
+            let lending = agenda.queues.get(&queue)?;
+            let version = FailureVersion {
+                jobs: state.jobs().count(queue, Phase::Failed),
+                failures: lending.activity.failed,
+                last: state.jobs().in_phase(queue, Phase::Failed, 0).next_back(),
+            };
+            Some((lending.reasons.clone(), version))
+        })?;
+
+        let raft = self.raft.clone();
+        Some(cache.rows(
+            report,
+            version,
+            move |first| raft.read(|state| failure_page(state, queue, first)),
+            |failure| self.raft.read(|state| describe_failure(state, failure, now)),
+        ))
+    }
+}
+
+fn failure_page(state: &State, queue: QueueNumber, first: JobNumber) -> FailurePage {
+    let mut page = Vec::new();
+    for number in state.jobs().in_phase(queue, Phase::Failed, first).take(FAILURES_PER_PAGE) {
+        if let Some(job) = state.jobs().get(number) {
+            page.push((Failure { at: job.time, number }, job.reason().unwrap_or_default().into()));
+        }
+    }
+    page
+}
+
+/// Describes a failed job, unless it has been retried or removed since this failure.
+fn describe_failure(state: &State, failure: Failure, now: Millis) -> Option<QueueJob> {
+    let job = state.jobs().get(failure.number)?;
+    if job.phase != Phase::Failed || job.time != failure.at {
+        return None;
+    }
+    Some(describe(state, failure.number, job, JobState::Failed, now))
 }
 
 /// Returns the report of a queue without details, or `None` if the queue is deleted.
@@ -276,7 +341,13 @@ fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<See
 }
 
 /// Lists the jobs of a queue that its report describes.
-fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Listed {
+fn list(
+    lending: &Lending,
+    state: &State,
+    queue: QueueNumber,
+    failed: Vec<ReasonGroup<QueueJob>>,
+    now: Millis,
+) -> Listed {
     let backlogs = Priority::ALL.map(|priority| lending.backlog(state, queue, priority, now));
     let oldest = backlogs
         .iter()
@@ -284,18 +355,13 @@ fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Li
         .map(|backlog| backlog.oldest)
         .max();
 
-    // Of the failed jobs, those that were pushed last are looked at, and the most recent failure comes first.
-    let failed = state.jobs().in_phase(queue, Phase::Failed, 0).rev().take(MAX_SCANNED_JOBS);
-    let mut failed: Vec<_> = failed.collect();
-    failed.sort_by_cached_key(|number| Reverse(state.jobs().get(*number).map(|job| job.time)));
-
     let running = lending.list(state, queue, &[JobState::Running], 0, MAX_SHOWN_RUNNING);
     let delayed = lending.list(state, queue, &[JobState::Delayed], 0, MAX_SCANNED_JOBS);
 
     Listed {
         oldest,
         running: describe_all(state, running, JobState::Running, now),
-        failed: describe_all(state, failed, JobState::Failed, now),
+        failed,
         delayed: describe_all(state, delayed, JobState::Delayed, now),
     }
 }

@@ -1,7 +1,8 @@
 //! Failover: finds the jobs that earlier leaders have lent.
 //!
 //! The new leader asks all processes for these jobs. The question *fences* a process: from then on, it begins no job of
-//! an earlier leader. So a job that no process has can be lent again. All other jobs are served meanwhile.
+//! an earlier leader. So a job that no process has can be lent again. The later jobs of its queue wait for that only
+//! briefly, and not for a worker that is silent.
 //!
 //! A job is *sought* until its loan is settled. A process is *known* once it has answered or ended. A *bystander* is a process
 //! for which the view shows no worker of the job's queue.
@@ -30,7 +31,7 @@ use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::info;
 
-use super::{Leader, agenda::Agenda, loans::LoanId};
+use super::{Leader, agenda::Agenda, loans::LoanId, losses::missing};
 use crate::{
     JobState, QueueChange,
     entry::{JobNumber, Return},
@@ -42,8 +43,11 @@ use crate::{
 
 /// The time between two questions to a process that has not answered yet, or still has jobs.
 const ROUND_PERIOD: Duration = Duration::from_millis(200);
-/// How long a job waits for the answer of a bystander, which has the job only if its worker is closing.
+/// For how long a bystander may be silent before a job goes on without its answer. It has the job only if its worker is
+/// closing.
 const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(2);
+/// For how long after the start of a failover the later jobs of a queue wait for the sought ones.
+const ORDER_TIMEOUT: Duration = BYSTANDER_TIMEOUT;
 
 /// For how long after the start of the term a request waits for the search. It covers [`BYSTANDER_TIMEOUT`] and a commit.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(3);
@@ -72,6 +76,8 @@ struct Search<'a> {
 struct Process {
     /// The process has answered or ended, so it has no jobs but those in `in_hand`.
     is_known: bool,
+    /// For how long the process had been silent when the search began. The previous leader usually has.
+    earlier_silence: Duration,
     /// A question to the process is under way.
     is_asked: bool,
     /// The sought jobs that its workers had at its last answer.
@@ -232,8 +238,17 @@ impl<'a> Search<'a> {
         let host = QueueHost(&self.leader.node);
         let view = self.leader.node.view().borrow().clone();
 
+        let links = self.leader.node.links().borrow().clone();
         for (node, entry) in &view.nodes {
-            self.processes.entry((*node, entry.boot)).or_default();
+            let process = self.processes.entry((*node, entry.boot)).or_default();
+
+            // The silence of a node's earlier process says nothing about this one.
+            if links.get(node).is_some_and(|link| link.boot == entry.boot && !link.alive) {
+                let silence = host.unresponsive_for(*node).saturating_sub(self.began.elapsed());
+                process.earlier_silence = process.earlier_silence.max(silence);
+            } else {
+                process.earlier_silence = Duration::ZERO;
+            }
         }
 
         // A job waits without a time limit for each process that has had a worker for its queue.
@@ -332,10 +347,16 @@ impl<'a> Search<'a> {
             processes.values().flat_map(|process| &process.in_hand).collect();
 
         // At first, no job is taken for absent until all processes are known, even the bystanders.
-        let mut absent: Vec<JobNumber> = Vec::new();
-        if unknown.is_empty() || began.elapsed() >= BYSTANDER_TIMEOUT {
-            absent.extend(sought.values().copied().filter(|number| !in_hand.contains(number)));
-        }
+        let elapsed = began.elapsed();
+        let awaits_bystander = unknown
+            .iter()
+            .any(|process| process.earlier_silence + elapsed < BYSTANDER_TIMEOUT);
+        let is_failover_young = processes
+            .values()
+            .all(|process| process.earlier_silence + elapsed < ORDER_TIMEOUT);
+
+        let mut absent: Vec<_> =
+            sought.values().copied().filter(|number| !in_hand.contains(number)).collect();
         // The order of a hash map must not decide that of the outcomes.
         absent.sort_unstable();
 
@@ -346,9 +367,14 @@ impl<'a> Search<'a> {
                 };
 
                 // A silent process with a worker for the queue may be running the job.
-                if let Some(queue) = state.queue(job.queue)
-                    && unknown.iter().any(|process| process.channels.contains(&queue.name))
-                {
+                let awaits_worker = state.queue(job.queue).is_some_and(|queue| {
+                    unknown.iter().any(|process| process.channels.contains(&queue.name))
+                });
+                if awaits_worker || awaits_bystander {
+                    // Processes that are well answer within a round.
+                    if elapsed >= ROUND_PERIOD && (awaits_worker || !is_failover_young) {
+                        agenda.go_on_without_search(job.queue);
+                    }
                     continue;
                 }
 
@@ -368,9 +394,13 @@ impl<'a> Search<'a> {
             // The search goes on for the unsettled jobs. Their loans learn which of them are at a worker.
             sought.retain(|_, number| agenda.sought(state, *number).is_some());
             for number in sought.values() {
-                let queue = state.jobs().get(*number).map(|job| job.queue);
-                if let Some(lending) = queue.and_then(|queue| agenda.queues.get_mut(&queue)) {
+                if let Some(job) = state.jobs().get(*number)
+                    && let Some(lending) = agenda.queues.get_mut(&job.queue)
+                {
                     lending.loans.set_found(*number, in_hand.contains(number));
+                    if !lending.loans.has_unclaimed() {
+                        agenda.go_on_without_search(job.queue);
+                    }
                 }
             }
         });
@@ -398,14 +428,6 @@ impl Process {
         jobs.sort_unstable();
         jobs
     }
-}
-
-/// Returns the failure of a job that no process has, and whose loan counts as an attempt. If the job has another
-/// attempt, that follows without a delay.
-pub(super) fn missing() -> Failure {
-    let reason =
-        "it was handed out when the leader changed, and no worker has it: it may never have begun";
-    Failure::Failed(reason.into(), Some(Duration::ZERO))
 }
 
 /// Returns `None` for an outcome that is no failed attempt.

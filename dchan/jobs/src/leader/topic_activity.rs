@@ -20,6 +20,8 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(super) struct TopicActivity {
     named: BTreeMap<Namespace, Counters>,
     others: Option<Counters>,
+    /// The last topic that has refused an event because it has too many subscribers.
+    pub(super) crowded: Option<Namespace>,
 }
 
 struct Counters {

@@ -32,6 +32,7 @@ impl Replicated {
             topics: leader.topic_rows(),
             batches: leader.batch_rows(),
             batch_count: leader.batch_count(),
+            crowded_topic: leader.crowded_topic(),
         });
 
         // A node that is elected without a majority reports only what it waits for, and the names of its queues.

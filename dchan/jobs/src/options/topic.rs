@@ -43,6 +43,28 @@ pub fn check_pattern(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the pattern for the topics that match both of these, or `None` if no topic does.
+pub(crate) fn intersection(one: &str, other: &str) -> Option<String> {
+    let mut ones = one.split('.');
+    let mut others = other.split('.');
+    let mut parts = Vec::new();
+    loop {
+        match (ones.next(), others.next()) {
+            (None, None) => break,
+            (Some(ANY_REST), Some(part)) | (Some(part), Some(ANY_REST)) => {
+                // The pattern with `>` has no further parts.
+                parts.push(part);
+                parts.extend(ones.chain(others));
+                break;
+            }
+            (Some(ANY_PART), Some(part)) | (Some(part), Some(ANY_PART)) => parts.push(part),
+            (Some(part), Some(same)) if part == same => parts.push(part),
+            _ => return None,
+        }
+    }
+    Some(parts.join("."))
+}
+
 /// Checks what topics and patterns have in common. `kind` says in the error which of them the text is.
 fn check_parts(kind: &str, text: &str) -> Result<(), String> {
     let len = text.len();

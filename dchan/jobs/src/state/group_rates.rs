@@ -75,6 +75,10 @@ impl GroupRates {
         }
     }
 
+    pub(super) fn first_expiry(&self) -> Option<Millis> {
+        self.expiries.first().map(|(expires, _)| *expires)
+    }
+
     pub(super) fn recent(&self) -> &OrdMap<Key, LastLoan> {
         &self.recent
     }

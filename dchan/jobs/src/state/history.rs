@@ -117,6 +117,10 @@ impl History {
         forgotten
     }
 
+    pub(super) fn first_expiry(&self) -> Option<Millis> {
+        self.ends.get_min().map(|((until, _), _)| *until)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.ends.len()
     }

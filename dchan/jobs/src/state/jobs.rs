@@ -229,7 +229,7 @@ impl Job {
     }
 
     /// Returns whether the id stays taken after the job is over.
-    pub(super) fn will_be_remembered(&self) -> bool {
+    pub(crate) fn will_be_remembered(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.remember > 0)
     }
 
@@ -460,7 +460,7 @@ impl Jobs {
     }
 
     /// Returns the number of a queue's jobs, without the dead ones.
-    pub(super) fn total(&self, queue: QueueNumber) -> usize {
+    pub(crate) fn total(&self, queue: QueueNumber) -> usize {
         Phase::ALL.into_iter().map(|phase| self.count(queue, phase)).sum()
     }
 

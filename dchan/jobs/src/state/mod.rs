@@ -177,7 +177,7 @@ impl State {
         self.bounds.get(&queue).copied()
     }
 
-    fn is_at_bound(&self, queue: QueueNumber) -> bool {
+    pub(crate) fn is_at_bound(&self, queue: QueueNumber) -> bool {
         let Some(bound) = self.bound(queue) else {
             return false;
         };
@@ -350,6 +350,26 @@ impl State {
         let of_jobs = deadlines.into_iter().flatten().map(|(due, _)| due);
         let of_batches = batch_rules::next_to_expire(self).map(|(due, _)| due);
         of_jobs.chain(of_batches).min()
+    }
+
+    /// Returns the time from which an entry would forget something that counts as used memory.
+    pub(crate) fn next_forgetting(&self) -> Option<Millis> {
+        let outcomes = self.outcomes.len() + self.swept.len();
+        let do_outcomes_count = usage::beyond_reserve(outcomes, self.sessions.memory()) > 0;
+
+        let expiries = [
+            self.remembered.first_expiry(),
+            self.receipts.first_expiry(),
+            self.group_rates.first_expiry(),
+            self.outcomes.first_expiry().filter(|_| do_outcomes_count),
+            self.swept.first_expiry().filter(|_| do_outcomes_count),
+        ];
+        expiries.into_iter().flatten().min()
+    }
+
+    /// Returns whether a bundle has been applied, and a queue has had no room for one of its pushes.
+    pub(crate) fn has_refused(&self, bundle: BundleId) -> bool {
+        self.sessions.has_refused(bundle)
     }
 
     /// Returns whether the next entry would apply the steps of this bundle.

@@ -74,6 +74,10 @@ impl Receipts {
         }
     }
 
+    pub(super) fn first_expiry(&self) -> Option<Millis> {
+        self.expiries.first().map(|(until, _)| *until)
+    }
+
     pub(super) fn all(&self) -> &OrdMap<Origin, Receipt> {
         &self.all
     }

@@ -74,6 +74,21 @@ impl Sessions {
             .is_some_and(|last| last.sequence == bundle.sequence)
     }
 
+    /// Returns whether this is the last bundle of its session, and a queue has had no room for one of its pushes.
+    pub(super) fn has_refused(&self, bundle: BundleId) -> bool {
+        let Some(last) = self.by_id.get(&bundle.session) else {
+            return false;
+        };
+
+        last.sequence == bundle.sequence
+            && last.outcomes.iter().any(|outcome| {
+                matches!(
+                    outcome,
+                    Outcome::Full | Outcome::AtBound | Outcome::PartsMissing | Outcome::Restoring
+                )
+            })
+    }
+
     /// Records the outcomes of a bundle in the entry with the number `entry`.
     pub(super) fn record(&mut self, bundle: BundleId, entry: u64, outcomes: Vec<Outcome>) {
         self.insert(bundle.session, Session { sequence: bundle.sequence, used: entry, outcomes });

@@ -120,7 +120,10 @@ impl Subscriptions {
             for prefix in std::mem::take(&mut prefixes) {
                 patterns.push([&prefix, separator, ANY_REST].concat());
                 prefixes.push([&prefix, separator, ANY_PART].concat());
-                prefixes.push([&prefix, separator, part].concat());
+                // A pattern can stand in for a topic. Each of its stars would otherwise double the prefixes.
+                if part != ANY_PART {
+                    prefixes.push([&prefix, separator, part].concat());
+                }
             }
             prefixes.retain(|prefix| self.has_prefix(prefix));
             separator = ".";

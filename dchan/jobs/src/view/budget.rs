@@ -6,10 +6,19 @@ use std::collections::BTreeMap;
 
 use dchan_core::{Addr, Founder, Node, NodeEntry, NodeId, View};
 use tokio::sync::watch;
+use tracing::warn;
+
+use crate::targets;
 
 /// The tag with a node's memory limit. Its value is the limit in bytes, followed by `" detected"` unless the user has set it.
 pub const MEMORY_TAG: &str = "dchan.memory";
 const DETECTED: &str = " detected";
+/// The tag in which a founder repeats the limits of those that are down, so that these outlast a rolling restart. It has
+/// items such as `ID=VALUE` between commas, each with the value of that founder's [`MEMORY_TAG`].
+const ABSENT_MEMORY_TAG: &str = "dchan.memory.absent";
+
+/// A lower limit was meant in another unit, and would stop the whole cluster.
+const MIN_LIMIT: u64 = 1_000_000;
 
 /// What a busy founder needs besides the queues: the program, connections, the latest entries of the log, and the
 /// outcomes of the last jobs.
@@ -40,6 +49,10 @@ impl MaxMemory {
     pub fn tag(self) -> Option<String> {
         match self {
             Self::Detected => system::memory_limit().map(|bytes| format!("{bytes}{DETECTED}")),
+            Self::Bytes(bytes) if bytes < MIN_LIMIT => {
+                warn!(target: targets::REPLICATED, "`max_memory` is ignored, as it is only {bytes} bytes: expected at least {MIN_LIMIT}");
+                Self::Detected.tag()
+            }
             Self::Bytes(bytes) => Some(bytes.to_string()),
             Self::Unlimited => None,
         }
@@ -49,16 +62,39 @@ impl MaxMemory {
 impl Budget {
     /// Returns the budget that a node has announced, if it has.
     pub(crate) fn of(node: &NodeEntry) -> Option<Self> {
-        let value = node.tags.get(MEMORY_TAG)?;
-        let detected = value.strip_suffix(DETECTED);
-        let limit = detected.unwrap_or(value).parse().ok()?;
-        Some(Self { founder: node.addr.clone(), limit, is_set_by_hand: detected.is_none() })
+        Self::parse(&node.addr, node.tags.get(MEMORY_TAG)?)
     }
 
-    /// Returns the smallest budget of the founders that are in the view. Unlike [`follow`], it knows nothing of those that
-    /// are down, so it suits a node that has only just joined.
+    /// Returns the budget of a founder that is down, as the others repeat it.
+    fn of_absent(founder: &Founder, founders: &[Founder], view: &View) -> Option<Self> {
+        let prefix = format!("{}=", founder.id);
+        founders
+            .iter()
+            .filter_map(|other| view.nodes.get(&other.id)?.tags.get(ABSENT_MEMORY_TAG))
+            .flat_map(|items| items.split(','))
+            .filter_map(|item| Self::parse(&founder.addr, item.strip_prefix(&prefix)?))
+            .min_by_key(|budget| budget.limit)
+    }
+
+    fn parse(founder: &Addr, value: &str) -> Option<Self> {
+        let detected = value.strip_suffix(DETECTED);
+        // A founder of release 0.6 announces any limit.
+        let limit = detected.unwrap_or(value).parse().ok().filter(|limit| *limit >= MIN_LIMIT)?;
+        Some(Self { founder: founder.clone(), limit, is_set_by_hand: detected.is_none() })
+    }
+
+    /// Returns the item for [`ABSENT_MEMORY_TAG`].
+    fn item(&self, founder: NodeId) -> String {
+        let suffix = if self.is_set_by_hand { "" } else { DETECTED };
+        format!("{founder}={}{suffix}", self.limit)
+    }
+
+    /// Returns the smallest budget of the founders, as far as the view tells.
     pub(crate) fn smallest(founders: &[Founder], view: &View) -> Option<Self> {
-        let all = founders.iter().filter_map(|founder| Self::of(view.nodes.get(&founder.id)?));
+        let all = founders.iter().filter_map(|founder| match view.nodes.get(&founder.id) {
+            Some(entry) => Self::of(entry),
+            None => Self::of_absent(founder, founders, view),
+        });
         all.min_by_key(|budget| budget.limit)
     }
 
@@ -88,6 +124,7 @@ impl Budget {
 pub(crate) async fn follow(node: Node, smallest: watch::Sender<Option<Budget>>) {
     let mut view = node.view();
     let mut known: BTreeMap<NodeId, Budget> = BTreeMap::new();
+    let mut repeated = Vec::new();
     loop {
         let present = view.borrow_and_update().clone();
         // A membership without votes has no founders.
@@ -95,16 +132,27 @@ pub(crate) async fn follow(node: Node, smallest: watch::Sender<Option<Budget>>) 
 
         // Former founders drop out, because only the present ones are put back.
         let mut earlier = std::mem::take(&mut known);
-        for founder in founders {
+        for founder in &founders {
             let budget = match present.nodes.get(&founder.id) {
                 Some(entry) => Budget::of(entry),
-                None => earlier.remove(&founder.id),
+                None => earlier
+                    .remove(&founder.id)
+                    .or_else(|| Budget::of_absent(founder, &founders, &present)),
             };
             if let Some(budget) = budget {
                 known.insert(founder.id, budget);
             }
         }
         smallest.send_replace(known.values().min_by_key(|budget| budget.limit).cloned());
+
+        let is_founder = founders.iter().any(|founder| founder.id == node.id());
+        let absent = known.iter().filter(|(id, _)| is_founder && !present.nodes.contains_key(*id));
+        let items: Vec<_> = absent.map(|(id, budget)| budget.item(*id)).collect();
+        if items != repeated {
+            let value = if items.is_empty() { None } else { Some(items.join(",")) };
+            node.set_reserved_tag(ABSENT_MEMORY_TAG, value);
+            repeated = items;
+        }
 
         tokio::select! {
             biased;

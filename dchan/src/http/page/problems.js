@@ -27,6 +27,7 @@ const STATE_OF_PROBLEM = {
 /** The entries of the menu whose views also show these problems. */
 const SECTION_OF_PROBLEM = {
   "no-subscriber": "topics",
+  "too-many-subscribers": "topics",
   "batch-open": "batches",
   "no-leader": "nodes",
   "queues-no-leader": "nodes",

@@ -33,7 +33,7 @@ pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Tr
     let unreadable = unreadable(row, parts);
     let has_unreadable = unreadable.is_some();
     troubles.extend(unreadable);
-    troubles.extend(behind(row));
+    troubles.extend(lacks_memory(row).or_else(|| behind(row)));
     troubles.extend(stuck(row));
     troubles.extend(failures::find(row, parts, has_unreadable));
     troubles
@@ -89,6 +89,21 @@ fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
             .why(why)
             .todo(todo),
     )
+}
+
+/// Reports jobs that wait although workers have free slots, because the leader has no memory for their contents.
+fn lacks_memory(row: &ChannelRow) -> Option<Trouble> {
+    if row.dispatch.held_back_by != "max_memory" {
+        return None;
+    }
+
+    let what = format!("jobs of {} wait for the memory of the founders", row.name);
+    let trouble = Trouble::new(WARNING, "memory-limits-jobs", what)
+        .on("channel", &row.name)
+        .cells(&["waiting"])
+        .why("The leader keeps each running job in memory, and has no room for more of them.")
+        .todo("Give the founders more memory (--max-memory), or make the jobs smaller. More workers do not help.");
+    Some(trouble)
 }
 
 /// Reports the jobs that no worker could decode at their last attempt.

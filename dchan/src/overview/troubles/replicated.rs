@@ -257,7 +257,11 @@ fn shortages(leader: &LeaderReport) -> impl Iterator<Item = Trouble> {
         None => leader.disk.as_ref().map(|report| shortage("disk", "disk space", report)),
     };
     let memory = leader.memory.as_ref().map(|report| shortage("memory", "memory", report));
-    disk.into_iter().chain(memory)
+    let crowded = leader
+        .crowded_topic
+        .as_ref()
+        .map(|(topic, excess)| super::topics::crowded(topic, *excess));
+    disk.into_iter().chain(memory).chain(crowded)
 }
 
 /// `kind` begins the kind of the problem, and `resource` names the same thing in a sentence.

@@ -1,6 +1,6 @@
 //! Detects events that have reached no queue.
 
-use super::{Trouble, WARNING, count, list};
+use super::{CRITICAL, Trouble, WARNING, count, list};
 use crate::overview::{TopicRow, units::time};
 
 /// For how many seconds a topic is reported after its last publish without a subscriber. A new subscriber does not end
@@ -36,4 +36,12 @@ pub(super) fn find(topics: &[TopicRow]) -> Option<Trouble> {
         .why(why)
         .todo("Check the topic's name, or run `dchan jobs NAME --subscribe PATTERN`.");
     Some(trouble)
+}
+
+/// Reports a topic that has `excess` more subscribers than an event can have.
+pub(super) fn crowded(topic: &str, excess: usize) -> Trouble {
+    let queues = count(excess as u64, "queue");
+    Trouble::new(CRITICAL, "too-many-subscribers", format!("the topic {topic} refuses all events"))
+        .why("More queues subscribe to it than one event can reach.")
+        .todo(format!("Run `dchan jobs NAME --unsubscribe PATTERN` for at least {queues}."))
 }

@@ -223,3 +223,54 @@ async fn a_new_leader_lists_no_waiting_jobs_while_a_silent_worker_may_have_some(
     let error = queue.jobs(crate::JobState::Waiting, None, 10).await.unwrap_err();
     assert!(error.to_string().contains("which jobs of \"q\" are waiting"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn jobs_go_on_soon_and_in_order_after_their_leader_falls_silent() {
+    // The worker must not wait until its connection to the old leader counts as dead.
+    let cluster = Cluster::start(5)
+        .founders(3)
+        .config(|config| config.times.silence = SECOND * 20)
+        .await;
+    let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
+    queue.push_all(0..200).await.unwrap();
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+
+    for expected in 0..200 {
+        let began = Instant::now();
+        let job = next(&mut worker).await;
+        assert_eq!(*job, expected);
+        assert!(began.elapsed() < SECOND * 6, "{:?} of virtual time", began.elapsed());
+
+        if expected == 20 {
+            cluster.isolate(leader(&cluster, &queue).await);
+        }
+        sleep(SECOND / 50).await;
+        job.done();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_no_worker_has_had_keep_their_place_when_all_founders_restart() {
+    let (cluster, queue) = start().await;
+    queue.push_all(0..30).await.unwrap();
+    // The next leader waits for this node, which might have had a worker.
+    cluster.isolate(WORKER);
+    for at in FOUNDERS {
+        cluster.kill(at).await;
+    }
+    for at in FOUNDERS {
+        cluster.restart(at).await;
+    }
+    let are_back = async || queue.counts().await.unwrap().waiting == 30;
+    Wait::at_most(LONG)
+        .every(SECOND / 2)
+        .until_async("the search is over", are_back)
+        .await;
+
+    let mut worker = worker(&cluster.node(CLIENT), 1).await;
+    for expected in 0..30 {
+        let job = next(&mut worker).await;
+        assert_eq!(*job, expected);
+        job.done();
+    }
+}

@@ -1,5 +1,6 @@
 //! Replicated queues in test clusters, in virtual time.
 
+mod accidents;
 mod attempts;
 mod backups;
 mod batches;

@@ -106,7 +106,103 @@ async fn the_limit_of_a_founder_holds_while_it_is_down() {
         || cluster.node(CLIENT).nodes_with(MEMORY_TAG, &MAX_MEMORY.to_string()).is_empty();
     Wait::at_most(LONG).until("the founder has left the view", is_gone).await;
 
+    // It also outlasts a rolling restart of the others.
+    for at in FOUNDERS.into_iter().filter(|at| *at != first_leader) {
+        queue.counts().await.unwrap();
+        cluster.restart(at).await;
+    }
     assert!(fill(&queue, 0).await.0 < 110);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limit_of_a_few_bytes_is_ignored() {
+    let (cluster, queue) = start().await;
+    let node = cluster.node(leader(&cluster, &queue).await);
+    node.set_reserved_tag(MEMORY_TAG, Some("512".into()));
+    Wait::at_most(LONG)
+        .until("the limit is known", || !node.nodes_with(MEMORY_TAG, "512").is_empty())
+        .await;
+
+    queue.push_all(0..100).await.unwrap();
+}
+
+async fn used_memory(cluster: &Cluster, queue: &ReplicatedQueue<u32>) -> u64 {
+    let metrics = cluster.node(leader(cluster, queue).await).metrics();
+    metrics.replica.unwrap().leader.unwrap().memory
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_running_jobs_count_and_leave_room_for_other_queues() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+
+    let mut workers = Vec::new();
+    let mut running = Vec::new();
+    for name in ["a", "b"] {
+        let large = cluster.node(CLIENT).jobs::<String>(name).await.unwrap();
+        large.push_all(vec!["x".repeat(50_000); 30]).await.unwrap();
+
+        let mut worker = cluster.node(WORKER).worker::<String>(name).at_once(30).await.unwrap();
+        running.push(next(&mut worker).await);
+        while let Ok(job) = timeout(SECOND * 3, worker.recv()).await {
+            running.push(job.unwrap().unwrap());
+        }
+        workers.push(worker);
+    }
+    assert!(running.len() <= 10, "{} jobs run", running.len());
+    assert!(used_memory(&cluster, &queue).await > 50_000 * running.len() as u64);
+    shown(&cluster, "memory-limits-jobs").await;
+
+    queue.push(7).await.unwrap();
+    next(&mut worker(&cluster.node(WORKER), 1).await).await.done();
+
+    for job in running {
+        job.done();
+    }
+    for worker in &mut workers {
+        next(worker).await.done();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_that_leaves_an_id_behind_is_refused_in_a_full_queue() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+    queue.push(0).id(JobId(5000)).remember(HOUR).unique("key").await.unwrap();
+    fill(&queue, 0).await;
+
+    let pushed = queue.push(0).id(JobId(5001)).remember(HOUR).unique("key").replace().await;
+    assert!(matches!(pushed, Err(PushError::Disk { .. })), "{pushed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_ids_stop_counting_in_an_idle_cluster() {
+    let (cluster, queue) = start().await;
+    queue.push_all(0..1000).ids(JobId(1)).remember(SECOND * 10).await.unwrap();
+    queue.change(QueueChange::DiscardAll(None)).await.unwrap();
+    assert!(used_memory(&cluster, &queue).await > 100_000);
+
+    let is_freed = async || used_memory(&cluster, &queue).await < 10_000;
+    Wait::at_most(LONG)
+        .every(SECOND / 2)
+        .until_async("the ids are forgotten", is_freed)
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_runaway_queue_does_not_stop_a_topic_of_small_subscribers() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+    let node = cluster.node(CLIENT);
+    for number in 0..10 {
+        let subscriber =
+            node.jobs::<u32>(format!("s{number}").as_str()).subscribe("t").await.unwrap();
+        heavy(&subscriber, 0).await.unwrap();
+    }
+    fill(&queue, 0).await;
+
+    let topic = node.topic::<u32>("t").await.unwrap();
+    assert_eq!(topic.publish(0).await.unwrap().queues(), 10);
 }
 
 #[tokio::test(start_paused = true)]

@@ -159,13 +159,63 @@ async fn what_exceeds_a_limit_is_refused_and_adds_nothing() {
 
     let large = topic.publish("x".repeat(256 << 10)).await;
     assert!(matches!(large, Err(PushError::TooLarge { limit: 262_144, .. })));
-    subscribe(&node, "another", "*").await;
-    let error = topic.publish("x".into()).await.unwrap_err();
-    assert!(
-        matches!(&error, PushError::Refused { reason, .. } if reason.contains("256 queues")),
-        "{error}"
-    );
 
     let ids: Vec<_> = published.iter().map(|event| event.id()).collect();
     assert_eq!(waiting(&queues[255]).await, ids);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_subscription_that_would_stop_a_topic_is_refused() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    let names: Vec<_> = (0..260).map(|number| format!("pod{number}")).collect();
+    let subscribing = names
+        .iter()
+        .map(|name| node.jobs::<u32>(name.as_str()).subscribe("order.*").into_future());
+    let subscribed = join_all(subscribing).await;
+    assert_eq!(subscribed.iter().flatten().count(), 256);
+
+    for pattern in ["order.placed", "*.placed", "order.>", ">"] {
+        let error = node.jobs::<u32>("debug").subscribe(pattern).await.unwrap_err();
+        assert!(error.to_string().contains("256"), "{error}");
+    }
+    subscribe(&node, "debug", "order.*.late").await;
+    subscribe(&node, "pod0", ">").await;
+    // The leader's work must not double with each star.
+    subscribe(&node, "debug", &["*"; 60].join(".")).await;
+    subscribe(&node, "pod1", &["*"; 60].join(".")).await;
+
+    assert_eq!(topic(&node, "order.placed").await.publish(0).await.unwrap().queues(), 256);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_publishes_beside_a_silent_founder_hold_up_no_push() {
+    let (cluster, queue) = start().await;
+    let topic = topic(&cluster.node(CLIENT), "t").await;
+    cluster.isolate((leader(&cluster, &queue).await + 1) % FOUNDERS.len());
+
+    let rounds = (0..20).map(async |job| tokio::join!(topic.publish(job), queue.push(job)));
+    let rounds = timeout(SECOND * 3, join_all(rounds)).await.expect("the pushes were held up");
+    for (published, pushed) in rounds {
+        assert!(matches!(published, Err(PushError::NoQuorum { .. })));
+        pushed.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_has_got_too_many_subscribers_is_named() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    let patterns = ["a.*.*", "*.b.*", "*.*.c"];
+    let subscribing = (0..257)
+        .map(async |number| subscribe(&node, &format!("pod{number}"), patterns[number % 3]).await);
+    let queues = join_all(subscribing).await;
+
+    let topic = topic(&node, "a.b.c").await;
+    assert!(matches!(topic.publish(0).await, Err(PushError::Refused { .. })));
+    let trouble = overload::shown(&cluster, "too-many-subscribers").await;
+    assert!(trouble.what.contains("a.b.c") && trouble.todo.ends_with("1 queue."), "{trouble:?}");
+
+    queues[0].unsubscribe(patterns[0]).await.unwrap();
+    topic.publish(0).await.unwrap();
 }

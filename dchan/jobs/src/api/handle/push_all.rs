@@ -26,6 +26,7 @@ use super::push;
 use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
     base::wall_clock::delay_until,
+    client::list::{SKIPPED, as_list},
     entry::{NewJob, PushOptions, Role, millis},
     options::warnings,
     protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT, PushExtras},
@@ -157,6 +158,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         let mut known = 0;
         let mut added = Vec::new();
         let mut errors = Vec::new();
+        let mut unsent = Vec::new();
         let mut in_flight = FuturesOrdered::new();
         loop {
             // After an error, no push begins. Those in flight are still awaited, so that each job is accounted for.
@@ -195,6 +197,9 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
                         known += usize::from(matches!(outcome, PushOutcome::Known { .. }));
                         added.push(outcome.id());
                     }
+                    Err(PushError::Refused { job, reason }) if reason == SKIPPED => {
+                        unsent.push(job)
+                    }
                     Err(error) => errors.push(error),
                 }
             }
@@ -203,7 +208,8 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         let result = if errors.is_empty() {
             Ok(added)
         } else {
-            Err(PushAllError { added, errors, unsent: self.jobs.into() })
+            unsent.extend(self.jobs);
+            Err(PushAllError { added, errors, unsent })
         };
 
         // A list that does not fit yet is repeated until it does, and gets its warning then.
@@ -254,7 +260,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for PushAll<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(as_list(self.run()))
     }
 }
 

@@ -1,0 +1,123 @@
+//! Shares the leader's memory for the contents of jobs among the queues, by dynamic thresholds.
+//!
+//! The leader has the content of a job in memory from its read until its outcome. A queue may take more only while it has
+//! less than is still free, so that the long jobs of one queue always leave room for others. Like a push, the job that
+//! reaches the limit is still admitted, whatever its size.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Even full queues leave one in so many parts of their capacity to the pool, because only running jobs can empty them.
+const MIN_POOL_DIVISOR: u64 = 16;
+/// A queue of small jobs may always take so many bytes, so that no huge job of another queue stops it.
+const SMALL_SHARE: u64 = 64 << 10;
+const SMALL_JOB: u64 = 4 << 10;
+
+#[derive(Default)]
+pub(super) struct ContentPool {
+    /// The bytes of all shares.
+    used: AtomicU64,
+    /// The feeders that have nothing, in the order in which they are served.
+    line: Mutex<VecDeque<Arc<Notify>>>,
+}
+
+/// What one queue has of the pool.
+pub(super) struct Share {
+    pool: Arc<ContentPool>,
+    /// Wakes the queue's feeder.
+    wake: Arc<Notify>,
+    bytes: u64,
+    is_in_line: bool,
+}
+
+impl ContentPool {
+    /// Returns the size of the pool, if the queues have this capacity and their state takes `stored` bytes of it.
+    pub(super) fn size(capacity: u64, stored: u64) -> u64 {
+        // The other half stays for pushes.
+        let half_of_rest = capacity.saturating_sub(stored) / 2;
+        half_of_rest.max(capacity / MIN_POOL_DIVISOR)
+    }
+
+    pub(super) fn used(&self) -> u64 {
+        self.used.load(Relaxed)
+    }
+
+    /// Returns whether any queue waits for its first bytes.
+    pub(super) fn is_contended(&self) -> bool {
+        !self.line.lock().is_empty()
+    }
+
+    fn wake_first(&self) {
+        if let Some(first) = self.line.lock().front() {
+            first.notify_one();
+        }
+    }
+}
+
+impl Share {
+    pub(super) fn new(pool: Arc<ContentPool>, wake: Arc<Notify>) -> Self {
+        Self { pool, wake, bytes: 0, is_in_line: false }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Returns how many more bytes the queue may take of a pool of this size. `job_len` is the size of its usual job.
+    pub(super) fn room(&self, size: u64, job_len: u64) -> u64 {
+        let has_turn =
+            self.pool.line.lock().front().is_none_or(|first| Arc::ptr_eq(first, &self.wake));
+
+        let mut limit = if has_turn {
+            size.saturating_sub(self.pool.used())
+        } else {
+            0
+        };
+        if job_len <= SMALL_JOB {
+            limit = limit.max(SMALL_SHARE);
+        }
+        limit.saturating_sub(self.bytes)
+    }
+
+    /// Notes how many bytes the queue has now.
+    pub(super) fn set(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if bytes > before {
+            self.pool.used.fetch_add(bytes - before, Relaxed);
+        } else if bytes < before {
+            self.pool.used.fetch_sub(before - bytes, Relaxed);
+            self.pool.wake_first();
+        }
+    }
+
+    /// Notes whether the queue waits for room. If it has nothing, no other queue gets more before it.
+    pub(super) fn set_waiting(&mut self, is_waiting: bool) {
+        let is_in_line = is_waiting && self.is_empty();
+        if is_in_line == self.is_in_line {
+            return;
+        }
+
+        self.is_in_line = is_in_line;
+        if is_in_line {
+            self.pool.line.lock().push_back(self.wake.clone());
+        } else {
+            self.pool.line.lock().retain(|other| !Arc::ptr_eq(other, &self.wake));
+            self.pool.wake_first();
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set_waiting(false);
+        self.set(0);
+    }
+}
