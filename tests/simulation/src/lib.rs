@@ -1,6 +1,7 @@
 //! A deterministic simulation of whole clusters. A seed makes a random program and random faults, and a model checks
 //! the resulting history against what the manual promises. `README.md` explains how to run and extend it.
 
+mod applications;
 mod coverage;
 mod faults;
 mod history;
@@ -18,5 +19,5 @@ mod world;
 
 pub use coverage::Coverage;
 pub use log::record_log;
-pub use run::{Report, operate, replicate, restore, simulate, stress};
+pub use run::{Report, misbehave, operate, replicate, restore, simulate, stress};
 pub use sweep::sweep;

@@ -11,7 +11,9 @@ use std::{
 };
 
 use clap::{Parser, value_parser};
-use dchan_simulation::{Report, operate, record_log, replicate, restore, simulate, stress, sweep};
+use dchan_simulation::{
+    Report, misbehave, operate, record_log, replicate, restore, simulate, stress, sweep,
+};
 use tokio::time::Instant;
 use tracing::Level;
 
@@ -61,6 +63,9 @@ struct Args {
     /// Run only the scenario of founders that are started from copies of their volumes
     #[arg(long, conflicts_with_all = ["stress", "operator", "replicated"])]
     restores: bool,
+    /// Run only the scenario of applications that behave badly
+    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores"])]
+    applications: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -73,6 +78,7 @@ impl Args {
             Self { operator: true, .. } => operate,
             Self { replicated: true, .. } => replicate,
             Self { restores: true, .. } => restore,
+            Self { applications: true, .. } => misbehave,
             _ => simulate,
         }
     }

@@ -290,6 +290,51 @@ pub(crate) enum Focus {
     Operator,
     /// A restored majority is noticed. The scenario of [`restores`](crate::restores) replaces the program and the faults.
     Restores,
+    /// An application behaves badly. The scenario of [`applications`](crate::applications) replaces the program and the
+    /// faults.
+    Application(Application),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Application {
+    Poison(Layout),
+    List,
+    LargeJobs,
+}
+
+/// Where the workers of an application run. The founders are on the first machines, and a client is on the last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    pub(crate) founders: usize,
+    /// The number of workers that have a process of their own. With 0, the founders are the workers.
+    separate_workers: usize,
+    pub(crate) slots: usize,
+}
+
+impl Application {
+    /// Consecutive seeds go through these.
+    pub(crate) const ALL: [Self; 10] = [
+        Self::Poison(Layout { founders: 1, separate_workers: 0, slots: 8 }),
+        Self::Poison(Layout { founders: 3, separate_workers: 1, slots: 64 }),
+        Self::List,
+        Self::LargeJobs,
+        Self::Poison(Layout { founders: 3, separate_workers: 0, slots: 8 }),
+        Self::Poison(Layout { founders: 1, separate_workers: 0, slots: 64 }),
+        Self::Poison(Layout { founders: 3, separate_workers: 0, slots: 64 }),
+        Self::Poison(Layout { founders: 3, separate_workers: 1, slots: 8 }),
+        Self::Poison(Layout { founders: 3, separate_workers: 3, slots: 8 }),
+        Self::Poison(Layout { founders: 3, separate_workers: 3, slots: 64 }),
+    ];
+}
+
+impl Layout {
+    /// Returns the machines that have a worker.
+    pub(crate) fn workers(self) -> std::ops::Range<usize> {
+        match self.separate_workers {
+            0 => 0..self.founders,
+            workers => self.founders..self.founders + workers,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -459,6 +504,7 @@ impl Plan {
                 (first.has_queue, first.has_workers) = (!first.has_replicated, true);
             }
             Focus::Replicated => {}
+            Focus::Application(application) => self.focus_on_application(application),
             Focus::Restores => {
                 let machine =
                     |_| MachinePlan { has_disk: true, is_keeper: false, has_strict_names: false };
@@ -599,6 +645,24 @@ impl Plan {
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.is_keeper = machine.has_disk && (at == 0 || chance(0.6));
         }
+    }
+
+    fn focus_on_application(&mut self, application: Application) {
+        self.founders = 3;
+        let mut client = self.founders;
+        if let Application::Poison(layout) = application {
+            self.founders = layout.founders;
+            client = layout.workers().end;
+        }
+
+        let has_disks = (0..=client).map(|at| at < self.founders);
+        self.machines = has_disks
+            .map(|has_disk| MachinePlan { has_disk, is_keeper: false, has_strict_names: false })
+            .collect();
+        self.has_overload = application == Application::LargeJobs;
+        self.features.clear();
+        self.channels.clear();
+        self.faults.clear();
     }
 
     /// A recovery could undo the jobs of rows that are deleted already.

@@ -16,10 +16,11 @@ use parking_lot::Mutex;
 use tokio::runtime::Builder;
 
 use crate::{
+    applications,
     coverage::Coverage,
     history::{Entry, Event},
     model, operator,
-    plan::{Clock, Focus, Plan},
+    plan::{Application, Clock, Focus, Plan},
     restores, scenario,
     world::{Scheduler, World},
 };
@@ -68,6 +69,12 @@ pub fn restore(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Restores))
 }
 
+/// Like [`simulate`], but the run is always that of an application which behaves badly.
+pub fn misbehave(seed: u64) -> Report {
+    let turn = seed % Application::ALL.len() as u64;
+    in_virtual_time(seed, Some(Focus::Application(Application::ALL[turn as usize])))
+}
+
 fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
     supervised(seed, move |_| {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -76,6 +83,10 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
             let mut plan = Plan::draw(Clock::Virtual);
             // The operator's plan has no channels, which the focus on restores expects.
             while focus == Some(Focus::Restores) && plan.focus == Some(Focus::Operator) {
+                plan = Plan::draw(Clock::Virtual);
+            }
+            // An application brings its own queues, and none of another focus.
+            while matches!(focus, Some(Focus::Application(_))) && plan.focus.is_some() {
                 plan = Plan::draw(Clock::Virtual);
             }
             if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
@@ -122,6 +133,9 @@ async fn play(world: &Arc<World>) -> Result<(), String> {
     let result = match world.plan.focus {
         Some(Focus::Operator) => world.simulator.run(operator::play(world.clone())).await,
         Some(Focus::Restores) => world.simulator.run(restores::play(world.clone())).await,
+        Some(Focus::Application(application)) => {
+            world.simulator.run(applications::play(world.clone(), application)).await
+        }
         _ => world.simulator.run(scenario::play(world.clone())).await,
     };
     result.unwrap_or_else(|| Err("the simulator has panicked".into()))
@@ -168,11 +182,10 @@ impl Report {
             .for_each(|left| left.stop());
         let history = world.history.take();
         let mut failures = model::check(&world.plan, &history, result.is_ok());
-        let is_operator = matches!(world.plan.focus, Some(Focus::Operator | Focus::Restores));
-        let promise = if is_operator {
-            "the cluster forgives its operator"
-        } else {
-            "all work ends"
+        let promise = match world.plan.focus {
+            Some(Focus::Operator | Focus::Restores) => "the cluster forgives its operator",
+            Some(Focus::Application(_)) => "the cluster forgives its applications",
+            _ => "all work ends",
         };
         failures.extend(result.err().map(|left| format!("{promise}: {left}")));
         let coverage = Coverage::of(&history);

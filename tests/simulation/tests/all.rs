@@ -2,7 +2,9 @@
 
 use std::{ops::Range, process::Command};
 
-use dchan_simulation::{Coverage, Report, operate, replicate, restore, simulate, stress, sweep};
+use dchan_simulation::{
+    Coverage, Report, misbehave, operate, replicate, restore, simulate, stress, sweep,
+};
 
 /// These seeds always run.
 const SEEDS: Range<u64> = 0..60;
@@ -18,6 +20,8 @@ const DISK_SEEDS: Range<u64> = 7..23;
 const LEADERLESS_SEEDS: Range<u64> = 860_014..860_015;
 /// These seeds always run with the scenario of restored volumes.
 const RESTORE_SEEDS: Range<u64> = 0..16;
+/// These seeds always run with the scenario of bad applications.
+const APPLICATION_SEEDS: Range<u64> = 0..5;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
@@ -36,12 +40,17 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     assert_eq!(coverage.unreached(), [""; 0], "extend the program:\n{coverage}");
 }
 
+#[test]
+fn bad_applications_harm_no_other_job() {
+    run(APPLICATION_SEEDS, misbehave);
+}
+
 fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
     let mut failures = Vec::new();
     let coverage = sweep(seeds, 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }

@@ -1,6 +1,6 @@
 //! A producer without a worker that fills the founders' memory, and a queue with a bound.
 
-use dchan::{JobId, PushError, PushOutcome, QueueChange, ReplicatedPush};
+use dchan::{JobId, PushError, PushOutcome, QueueChange, ReplicatedPush, ReplicatedQueue};
 use futures::future::join_all;
 
 use super::{App, troubles::despite_full_disks};
@@ -18,6 +18,8 @@ pub(super) fn start(app: &App) {
     app.repeat("the runaway producer".into(), 1500, move || run_away(own.clone()));
     let own = app.clone();
     app.repeat("a push to the bounded queue".into(), 1500, move || push_and_discard(own.clone()));
+    let own = app.clone();
+    app.repeat("a list for the bounded queue".into(), 4000, move || push_list(own.clone()));
 }
 
 /// Empties both queues, after which there must be memory for the large one again.
@@ -69,16 +71,55 @@ async fn push_and_discard(app: App) -> Option<()> {
     let pushes = (0..2).map(async |_| {
         let id = JobId(app.next_id().0.into());
         if push(&app, BOUNDED, id, queue.push(())).await == Admitted::Yes {
-            app.pause(2000).await;
-            app.record(Event::OverloadDiscarding(id));
-            // A new leader answers `false` for a job that is lent, until it knows that no worker has it.
-            if matches!(queue.discard(id).await, Ok(true)) {
-                app.record(Event::OverloadDiscarded(id));
-            }
+            discard_later(&app, &queue, id).await;
         }
     });
     join_all(pushes).await;
     Some(())
+}
+
+/// Pushes a list that does not fit, while other processes make room. Only its first jobs may be added.
+async fn push_list(app: App) -> Option<()> {
+    let queue = app.node.jobs::<()>(BOUNDED).at_most(BOUND as u64).await.ok()?;
+    let base = JobId(app.next_id().0.into());
+    let ids: Vec<_> = (0..3 * BOUND).map(|position| base.child(&position.to_string())).collect();
+    for id in &ids {
+        app.record(Event::OverloadOffered(BOUNDED, *id));
+    }
+
+    let (added, errors) = match queue.push_all(vec![(); ids.len()]).ids(base).await {
+        Ok(added) => (added, Vec::new()),
+        Err(error) => (error.added, error.errors),
+    };
+    if !ids.starts_with(&added) {
+        app.record(Event::Unexpected(format!("the list {ids:?} has added {added:?}")));
+    }
+
+    let mut results = vec![Admitted::Yes; added.len()];
+    results.extend(errors.into_iter().map(|error| admitted(&Err(error))));
+    // Jobs that were skipped can come before those that are unconfirmed.
+    let of_rest = if results.contains(&Admitted::Perhaps) {
+        Admitted::Perhaps
+    } else {
+        Admitted::No
+    };
+    results.resize(ids.len(), of_rest);
+    // The later jobs come first, so that they cannot excuse the refusal.
+    for (id, result) in ids.iter().zip(results).rev() {
+        app.record(Event::OverloadPushed(BOUNDED, *id, result));
+    }
+
+    join_all(added.iter().map(|id| discard_later(&app, &queue, *id))).await;
+    Some(())
+}
+
+async fn discard_later(app: &App, queue: &ReplicatedQueue<()>, id: JobId) {
+    app.pause(2000).await;
+    app.record(Event::OverloadDiscarding(id));
+    // A new leader answers `false` for a job that is lent, until it knows that no worker has it.
+    if matches!(queue.discard(id).await, Ok(true)) {
+        app.record(Event::OverloadDiscarded(id));
+    }
 }
 
 async fn push(app: &App, queue: &'static str, id: JobId, push: ReplicatedPush<()>) -> Admitted {

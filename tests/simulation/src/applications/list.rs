@@ -1,0 +1,57 @@
+//! A list goes into one ordered group of a bounded queue, and is repeated until it fits. Its rows run once, and in their
+//! order (`docs/jobs.md`).
+
+use std::{sync::Arc, time::Duration};
+
+use dchan::{JobId, Node, ReplicatedQueue, internal::queue_client};
+use futures::future::try_join;
+use tokio::time::sleep;
+
+use super::{TIMEOUT, Verdict, on_client, patiently, supervise_with_failovers};
+use crate::{program::describe, random::pick, world::World};
+
+const QUEUE: &str = "rows";
+const ROWS: usize = 80;
+
+pub(super) async fn play(world: Arc<World>) -> Verdict {
+    supervise_with_failovers(&world);
+    on_client(&world, |node| async move {
+        // Several bundles of the list are then in flight.
+        queue_client(&node).shorten_bundles(pick(&[2, 5, 16]));
+
+        let bound = pick(&[3, 10, 30]);
+        let queue =
+            patiently(|| node.jobs(QUEUE).at_most(bound).at_once_per_group(1).into_future()).await;
+        try_join(push(&queue), work(&node)).await.map(drop)
+    })
+    .await
+}
+
+async fn push(queue: &ReplicatedQueue<usize>) -> Verdict {
+    while let Err(error) = queue.push_all(0..ROWS).group("g").ids(JobId(1)).remember(TIMEOUT).await
+    {
+        if error.added.len() + error.errors.len() + error.unsent.len() != ROWS {
+            return Err(format!("a push does not account for all rows: {error}"));
+        }
+        sleep(Duration::from_millis(fastrand::u64(..300))).await;
+    }
+    Ok(())
+}
+
+async fn work(node: &Node) -> Verdict {
+    let mut worker = patiently(|| node.worker::<usize>(QUEUE).into_future()).await;
+    for row in 0..ROWS {
+        let job = worker
+            .recv()
+            .await
+            .map_err(|error| describe(&error))?
+            .ok_or("the worker has closed")?;
+        if *job != row {
+            return Err(format!("row {} runs in the place of row {row}", *job));
+        }
+
+        sleep(Duration::from_millis(fastrand::u64(..200))).await;
+        job.done();
+    }
+    Ok(())
+}
