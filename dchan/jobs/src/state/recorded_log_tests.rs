@@ -5,6 +5,7 @@
 //! each. If a test fails, fix the code and not the bytes or the checksums.
 
 mod format_2;
+mod format_3;
 
 use std::{collections::BTreeMap, time::Duration};
 
