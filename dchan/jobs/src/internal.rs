@@ -15,7 +15,7 @@ pub use crate::{
     },
     client::{
         Client, ClientError,
-        list::as_list,
+        list::{as_list, stop_list},
         ordered::{Destination, Fate, Item, ItemOptions, OrderedPusher},
         time_limit,
     },

@@ -9,7 +9,7 @@
 //! A *format* is a version of the log (`entry::Format`). A *service* is the number under which a node takes one kind of
 //! calls. Each admits only so many calls at a time.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::FencedOutcome};
@@ -83,6 +83,10 @@ const MAX_SCHEDULED_LEN: usize = 32 << 10;
 pub(crate) const MAX_ENDS: usize = 500;
 /// The maximum number of queues that get one event.
 pub(crate) const MAX_SUBSCRIBERS: usize = 256;
+
+/// How long a command waits for a cancelled job that is in its way. Such a job keeps its id, and keeps its queue from
+/// being deleted, until its worker has stopped it.
+pub(crate) const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the push of a follow-up with one of these options is refused.
 pub(crate) const FOLLOW_UP_OPTIONS: &str = "the follow-up of a batch takes no id, unique key, delay or expiry, and cannot be a member of a batch";

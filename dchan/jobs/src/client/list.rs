@@ -3,18 +3,24 @@
 //! The first refusal *stops* the list, and the session then skips its later commands. Those in the same entry meet the same
 //! lack of room. Those that were sent ahead come back from the leader as out of turn.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::ClientError;
 
 /// The reason with which a skipped command fails.
 pub(crate) const SKIPPED: &str = "it was not added, because an earlier one of its list has failed";
+
+/// How many jobs of a list are uploaded at a time. Those behind a refused one are uploaded in vain.
+const MAX_UPLOADS: usize = 4;
 
 tokio::task_local! {
     static CURRENT: Arc<List>;
@@ -23,20 +29,35 @@ tokio::task_local! {
 #[derive(Default)]
 pub(super) struct List {
     is_stopped: AtomicBool,
-    /// Closes when the last job that has taken a [`Turn`] is submitted.
-    last_turn: Mutex<Option<oneshot::Receiver<()>>>,
+    /// For each of the last jobs that have taken a [`Turn`], a token that is cancelled once it is submitted.
+    turns: Mutex<VecDeque<CancellationToken>>,
 }
 
 /// The place of a job that cannot be submitted at once, because it or an earlier one is being uploaded. Dropping this lets
-/// the next job go on.
+/// the next job go on. The default is that of a job outside a list.
+#[derive(Default)]
 pub(super) struct Turn {
-    previous: Option<oneshot::Receiver<()>>,
-    _next: oneshot::Sender<()>,
+    previous: Option<CancellationToken>,
+    /// The job after whose submission this one may be uploaded.
+    before_upload: Option<CancellationToken>,
+    _own: Option<DropGuard>,
 }
 
 /// Makes one list of all pushes and publishes that `future` begins.
 pub fn as_list<F: Future>(future: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(Arc::default(), future)
+}
+
+/// Stops the list of the running future, because one of its jobs has failed before it was submitted.
+pub fn stop_list() {
+    if let Some(list) = List::current() {
+        list.stop();
+    }
+}
+
+/// Returns whether the running future has a list that is stopped.
+pub(super) fn has_stopped() -> bool {
+    List::current().is_some_and(|list| list.is_stopped())
 }
 
 /// Returns the error of a command that is skipped.
@@ -66,20 +87,33 @@ impl Turn {
     }
 
     fn take_in(list: &List, is_large: bool) -> Option<Self> {
-        let mut last = list.last_turn.lock();
-        last.take_if(|last| last.try_recv() == Err(TryRecvError::Closed));
-        if last.is_none() && !is_large {
+        let mut turns = list.turns.lock();
+        let previous = turns.back().filter(|last| !last.is_cancelled()).cloned();
+        if previous.is_none() && !is_large {
             return None;
         }
 
-        let (next, passed) = oneshot::channel();
-        Some(Self { previous: last.replace(passed), _next: next })
+        let before_upload = if turns.len() == MAX_UPLOADS {
+            turns.pop_front()
+        } else {
+            None
+        };
+        let own = CancellationToken::new();
+        turns.push_back(own.clone());
+        Some(Self { previous, before_upload, _own: Some(own.drop_guard()) })
+    }
+
+    /// Waits until only a few earlier jobs are not submitted.
+    pub(super) async fn wait_to_upload(&self) {
+        if let Some(earlier) = &self.before_upload {
+            earlier.cancelled().await;
+        }
     }
 
     /// Waits until all earlier jobs are submitted.
-    pub(super) async fn wait(&mut self) {
-        if let Some(previous) = self.previous.take() {
-            let _closed = previous.await;
+    pub(super) async fn wait(&self) {
+        if let Some(previous) = &self.previous {
+            previous.cancelled().await;
         }
     }
 }

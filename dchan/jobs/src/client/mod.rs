@@ -10,6 +10,7 @@
 mod batches;
 mod ends;
 mod inspect;
+mod large_push;
 mod leader_search;
 pub(crate) mod list;
 pub(crate) mod ordered;
@@ -18,14 +19,7 @@ mod session;
 mod topics;
 mod window;
 
-use std::{
-    future::ready,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{
@@ -33,13 +27,14 @@ use dchan_core::{
     internal::{Erased, FencedOutcome, QueueHost, environment},
 };
 use futures::{FutureExt, StreamExt, TryStreamExt, future::Either, stream};
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::warn;
 
 use self::{
     ends::EndWatcher,
     leader_search::{Attempts, LeaderSearch},
-    list::{List, Turn},
+    list::Turn,
     session::Session,
 };
 use crate::{
@@ -81,8 +76,8 @@ pub struct Client {
     ends: Arc<EndWatcher>,
     /// Has a permit for each part of a large job that may be in flight.
     parts: Semaphore,
-    /// The last large job was added, so the next one is uploaded without asking whether it would be.
-    was_upload_added: AtomicBool,
+    /// The queue that has added the last large job. Its next one is uploaded without asking whether it has room.
+    last_upload: Mutex<Option<Namespace>>,
     /// Limits the warnings about how queues are used.
     log: LogLimit,
 }
@@ -123,7 +118,7 @@ impl Client {
             ends: EndWatcher::new(search.clone()),
             search,
             parts: Semaphore::new(MAX_PARTS_IN_FLIGHT),
-            was_upload_added: AtomicBool::new(false),
+            last_upload: Mutex::default(),
             log: LogLimit::default(),
         }
     }
@@ -221,73 +216,24 @@ impl Client {
     fn submit_push<'a>(
         &'a self,
         queue: &'a Namespace,
-        mut push: Action,
+        push: Action,
         is_large: bool,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
-        let mut turn = Turn::take(is_large);
-        if !is_large && turn.is_none() {
-            return Either::Left(self.submit(queue, push));
-        }
-
-        Either::Right(Erased::new(async move {
-            let uploaded = self.upload_first_parts(queue, &mut push).await;
-            if let Some(turn) = &mut turn {
+        match Turn::take(is_large) {
+            turn if is_large => Either::Right(Erased::new(large_push::run(
+                self,
+                queue,
+                push,
+                turn.unwrap_or_default(),
+            ))),
+            None => Either::Left(self.submit(queue, push)),
+            Some(turn) => Either::Right(Erased::new(async move {
                 turn.wait().await;
-            }
-
-            // A job that is too large for the leader is left out, as it could never be added.
-            if let Err(error) = &uploaded
-                && !matches!(error, ClientError::Refused(_))
-                && let Some(list) = List::current()
-            {
-                list.stop();
-            }
-            uploaded?;
-
-            let submitted = self.submit(queue, push);
-            drop(turn);
-            let outcome = submitted.await;
-            if is_large {
-                self.was_upload_added.store(outcome == Ok(Outcome::Added), Relaxed);
-            }
-            outcome
-        }))
-    }
-
-    /// Uploads the first parts of a job if it is large, and leaves the last one in its push.
-    async fn upload_first_parts(
-        &self,
-        queue: &Namespace,
-        push: &mut Action,
-    ) -> Result<(), ClientError> {
-        let Action::Push { job, size, content, options, extras } = push else {
-            return Ok(());
-        };
-        if content.len() <= PART_LEN {
-            return Ok(());
+                let submitted = self.submit(queue, push);
+                drop(turn);
+                submitted.await
+            })),
         }
-
-        // A full queue should not get parts written again and again. A push without its parts adds nothing, but meets
-        // the same refusal. It is a list of its own, so that it stops no earlier job.
-        if !self.was_upload_added.load(Relaxed) {
-            let upload = Some(Upload { id: environment::unpredictable(), parts: 1 });
-            let probe = Action::Push {
-                job: NewJob { upload, ..job.clone() },
-                size: *size,
-                content: Bytes::new(),
-                options: options.clone(),
-                extras: extras.clone(),
-            };
-            let probed = list::as_list(async { self.submit(queue, probe).await }).await;
-            match probed {
-                Ok(_) => {}
-                Err(ClientError::Unconfirmed(reason)) => return Err(ClientError::NoQuorum(reason)),
-                Err(error) => return Err(error),
-            }
-        }
-
-        job.upload = Some(self.upload(split_first_parts(content)).await?);
-        Ok(())
     }
 
     /// Refuses a push that is invalid, and warns of options that can hardly be meant.
@@ -626,8 +572,7 @@ impl Client {
     }
 
     /// Sends the first parts of a large job. They have no effect until its push follows.
-    async fn upload(&self, content: Bytes) -> Result<Upload, ClientError> {
-        let upload = environment::unpredictable();
+    async fn upload(&self, upload: u64, content: Bytes) -> Result<Upload, ClientError> {
         let parts = (content.len() / PART_LEN) as u32;
 
         stream::iter(0..parts)
@@ -646,7 +591,7 @@ impl Client {
     async fn send_part(&self, part: Request) -> Result<(), ClientError> {
         // The semaphore is never closed.
         let _permit = self.parts.acquire().await;
-        if List::current().is_some_and(|list| list.is_stopped()) {
+        if list::has_stopped() {
             return Err(list::skipped());
         }
 

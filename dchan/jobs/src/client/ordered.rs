@@ -7,7 +7,7 @@ use std::{fmt, time::Duration};
 
 use dchan_core::{
     Headers, JobId, Namespace, StoredMessage,
-    internal::{Erased, QueueHost},
+    internal::{Erased, QueueHost, environment},
 };
 
 use super::{Client, ClientError, check_limits, split_first_parts, window};
@@ -145,7 +145,11 @@ impl<'a> OrderedPusher<'a> {
                 &mut commands[..]
                 && content.len() > PART_LEN
             {
-                match self.client.upload(split_first_parts(content)).await {
+                match self
+                    .client
+                    .upload(environment::unpredictable(), split_first_parts(content))
+                    .await
+                {
                     Ok(upload) => job.upload = Some(upload),
                     Err(ClientError::Full(reason)) => return Ok(vec![Fate::Refused(reason)]),
                     // The job exceeds the limit of the leader.

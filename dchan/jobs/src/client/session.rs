@@ -31,15 +31,13 @@ use crate::{
     entry::{BundleId, Format, Outcome},
     protocol::{
         Action, Answer, Cause, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT, Refusal, Request,
+        STOPPING_TIMEOUT,
     },
 };
 
 /// How often the sending task yields without getting a command, before it stops waiting for the callers of its last bundle.
 const MAX_IDLE_YIELDS: usize = 4;
 
-/// How long a command waits for a cancelled job that is in its way. Such a job keeps its id, and keeps its queue from
-/// being deleted, until its worker has stopped it.
-const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The range of the pause before a command is repeated that waits for a cancelled job. Each repeat costs a commit.
 const MIN_REPEAT_PAUSE: Duration = Duration::from_millis(50);
 const MAX_REPEAT_PAUSE: Duration = Duration::from_secs(1);

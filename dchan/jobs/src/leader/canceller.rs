@@ -10,10 +10,14 @@ use std::{
 
 use dchan_core::{NodeId, internal::QueueHost};
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::{Leader, loans::LoanId};
-use crate::entry::JobNumber;
+use super::{LEASE_CHECK_PERIOD, Leader, loans::LoanId};
+use crate::{
+    entry::JobNumber,
+    protocol::{Action, Command, Request, STOPPING_TIMEOUT},
+    state::State,
+};
 
 /// The longest time between two rounds of questions, while any job is cancelled.
 const ROUND_PERIOD: Duration = Duration::from_millis(100);
@@ -120,4 +124,48 @@ fn begin_round(
     });
 
     questions
+}
+
+/// Holds a bundle back while a cancelled job has the id of one of its pushes, and a later push of the same group would
+/// overtake that one. Otherwise it is the client that waits, and only with the one push.
+pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
+    // A run stops at such a push by itself.
+    let commands = request.commands();
+    if matches!(commands, [] | [_] | [Command { action: Action::BeginRun, .. }, ..]) {
+        return;
+    }
+
+    let began = Instant::now();
+    while leader.raft.read(|state| would_be_reordered(state, commands))
+        && leader.term.has_lease()
+        && began.elapsed() < STOPPING_TIMEOUT
+    {
+        sleep(LEASE_CHECK_PERIOD).await;
+    }
+}
+
+fn would_be_reordered(state: &State, commands: &[Command]) -> bool {
+    let jobs = state.jobs();
+    if jobs.cancelled().is_empty() {
+        return false;
+    }
+
+    let mut held_up = Vec::new();
+    for Command { queue, action } in commands {
+        if let Action::Push { job, options, .. } = action
+            && let Some(group) = &options.group
+        {
+            if held_up.contains(&(queue, group)) {
+                return true;
+            }
+
+            let holder = state.number_of(queue).and_then(|queue| jobs.by_id(queue, job.id));
+            if holder.is_some_and(|(number, holder)| {
+                jobs.options(number).is_cancelled && !holder.will_be_remembered()
+            }) {
+                held_up.push((queue, group));
+            }
+        }
+    }
+    false
 }

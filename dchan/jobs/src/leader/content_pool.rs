@@ -15,16 +15,23 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::base::content::PART_LEN;
+
 /// Even full queues leave one in so many parts of their capacity to the pool, because only running jobs can empty them.
 const MIN_POOL_DIVISOR: u64 = 16;
 /// A queue of small jobs may always take so many bytes, so that no huge job of another queue stops it.
 const SMALL_SHARE: u64 = 64 << 10;
 const SMALL_JOB: u64 = 4 << 10;
+/// So may any queue whose next job has no parts, while the *modest* shares take less than one in so many parts of the pool.
+const MODEST_DIVISOR: u64 = 8;
+/// The size up to which a share is modest. It has room for such a job.
+const MODEST_SHARE: u64 = 2 * PART_LEN as u64;
 
 #[derive(Default)]
 pub(super) struct ContentPool {
     /// The bytes of all shares.
     used: AtomicU64,
+    used_by_modest: AtomicU64,
     /// The feeders that have nothing, in the order in which they are served.
     line: Mutex<VecDeque<Arc<Notify>>>,
 }
@@ -71,8 +78,9 @@ impl Share {
         self.bytes == 0
     }
 
-    /// Returns how many more bytes the queue may take of a pool of this size. `job_len` is the size of its usual job.
-    pub(super) fn room(&self, size: u64, job_len: u64) -> u64 {
+    /// Returns how many more bytes the queue may take of a pool of this size. `job_len` is the size of its usual job,
+    /// and `has_parts` describes its next one.
+    pub(super) fn room(&self, size: u64, job_len: u64, has_parts: bool) -> u64 {
         let has_turn =
             self.pool.line.lock().front().is_none_or(|first| Arc::ptr_eq(first, &self.wake));
 
@@ -81,7 +89,9 @@ impl Share {
         } else {
             0
         };
-        if job_len <= SMALL_JOB {
+
+        let has_modest_room = self.pool.used_by_modest.load(Relaxed) < size / MODEST_DIVISOR;
+        if !has_parts && (job_len <= SMALL_JOB || has_modest_room) {
             limit = limit.max(SMALL_SHARE);
         }
         limit.saturating_sub(self.bytes)
@@ -90,6 +100,13 @@ impl Share {
     /// Notes how many bytes the queue has now.
     pub(super) fn set(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        if before <= MODEST_SHARE {
+            self.pool.used_by_modest.fetch_sub(before, Relaxed);
+        }
+        if bytes <= MODEST_SHARE {
+            self.pool.used_by_modest.fetch_add(bytes, Relaxed);
+        }
+
         if bytes > before {
             self.pool.used.fetch_add(bytes - before, Relaxed);
         } else if bytes < before {

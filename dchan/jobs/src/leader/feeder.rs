@@ -371,7 +371,8 @@ impl Feeder {
             self.read_ahead.clear();
         } else if !has_usable_slot && !self.sent.is_empty() {
             // No job can go out now, but workers have jobs, and will soon want the next ones.
-            let room = self.room(state);
+            let next = lending.loans.held().peek().and_then(|number| state.jobs().get(number));
+            let room = self.room(state, next.is_some_and(Job::has_parts));
             self.read_ahead.request(state, lending.loans.held(), room);
         }
 
@@ -391,12 +392,16 @@ impl Feeder {
 
             // A worker has a free slot and a job is waiting, so only the job's loan is lacking. This sets `idle_slots`,
             // and lets the proposer lend more jobs ahead.
-            lending.on_starved(self.sender.free_places());
+            // A slot counts only if there is memory for its job, because a last attempt that is held fails in a failover.
+            let room = self.room(state, false);
+            let jobs_that_fit =
+                room.bytes.div_ceil(room.job_len.max(1)).try_into().unwrap_or(usize::MAX);
+            lending.on_starved(self.sender.free_places().min(jobs_that_fit));
             self.ask_for_loans(&mut agenda.needing_loans);
             return Err(Need::Loan);
         };
 
-        let room = self.room(state);
+        let room = self.room(state, job.has_parts());
         if room.bytes == 0 && !self.read_ahead.may_have(number) {
             // What was read for other jobs must not be in the way of this one.
             self.read_ahead.clear();
@@ -447,8 +452,8 @@ impl Feeder {
     }
 
     /// Returns how much memory further jobs may take. The pool is asked once for many small jobs.
-    fn room(&mut self, state: &State) -> Room {
-        if let Some(room) = self.room.filter(|room| room.bytes > 0) {
+    fn room(&mut self, state: &State, next_has_parts: bool) -> Room {
+        if let Some(room) = self.room.filter(|room| room.bytes > 0 && !next_has_parts) {
             return room;
         }
 
@@ -458,7 +463,7 @@ impl Feeder {
         let job_len = state.usage(self.queue).disk / state.jobs().total(self.queue).max(1) as u64;
 
         // Each byte that the queue takes also lowers its limit.
-        let bytes = self.share.room(size, job_len).div_ceil(2);
+        let bytes = self.share.room(size, job_len, next_has_parts).div_ceil(2);
         *self.room.insert(Room { bytes, job_len })
     }
 

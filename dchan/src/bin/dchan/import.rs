@@ -10,7 +10,7 @@ use dchan::{
     JobId, JobStatus, Namespace, Node, PushOutcome,
     internal::{self, ExportedJob},
 };
-use dchan_jobs::internal::ClientError;
+use dchan_jobs::internal::{ClientError, stop_list};
 use futures::{FutureExt, future::join};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
@@ -179,6 +179,9 @@ impl Destination {
             previous.cancelled().await;
         }
 
+        if chosen.is_err() {
+            stop_list();
+        }
         let id = chosen.map_err(|error| error.for_push(()))?;
         let has_new_id = id != job.id;
         let adding = self.add(ExportedJob { id, ..job });

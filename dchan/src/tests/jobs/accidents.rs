@@ -143,3 +143,36 @@ async fn what_a_bound_refuses_is_not_written() {
     assert!(logs.contains("<stored>"));
     assert!(!logs.contains("<refused>"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_list_keeps_its_order_while_a_cancelled_job_has_its_first_id() {
+    let (cluster, _) = start().await;
+    let queue = cluster.node(CLIENT).jobs::<u32>("q").at_once_per_group(1).await.unwrap();
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let ids = queue.push_all([0]).group("g").ids(JobId(1)).await.unwrap();
+    let cancelled = next(&mut worker).await;
+    queue.cancel(ids[0]).await.unwrap();
+
+    let stop_slowly = async {
+        tokio::time::sleep(SECOND).await;
+        drop(cancelled);
+    };
+    let (pushed, ()) = tokio::join!(queue.push_all(0..3).group("g").ids(JobId(1)), stop_slowly);
+    pushed.unwrap();
+    for expected in 0..3 {
+        let job = next(&mut worker).await;
+        assert_eq!(*job, expected);
+        job.done();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_of_large_jobs_stops_at_its_bound_each_time() {
+    let (cluster, _) = start().await;
+    let queue = cluster.node(CLIENT).jobs::<String>("large").at_most(7).await.unwrap();
+    for _ in 0..2 {
+        let error = queue.push_all(vec!["x".repeat(270_000); 20]).ids(JobId(1)).await.unwrap_err();
+        assert_eq!((error.added.len(), error.errors.len(), error.unsent.len()), (7, 1, 12));
+        assert!(error.is_full(), "{error}");
+    }
+}

@@ -395,3 +395,20 @@ async fn a_queue_that_is_full_of_failed_jobs_needs_no_more_workers() {
     };
     Wait::at_most(LONG).until_async("the advice has changed", advises_retry).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_exceeds_the_memory_for_running_jobs_stops_no_other_queue() {
+    let (cluster, _) = start().await;
+    limit_memory(&cluster, 0).await;
+
+    let mut running = Vec::new();
+    for (name, len) in [("huge", 700_000), ("mails", 20_000)] {
+        let queue = cluster.node(CLIENT).jobs::<String>(name).await.unwrap();
+        queue.push("x".repeat(len)).await.unwrap();
+
+        let mut worker = cluster.node(WORKER).worker::<String>(name).await.unwrap();
+        let job = next(&mut worker).await;
+        assert_eq!(job.len(), len);
+        running.push((worker, job));
+    }
+}

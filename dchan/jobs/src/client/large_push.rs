@@ -1,0 +1,95 @@
+//! Pushes a job whose first parts must be uploaded, without leaving the parts of refused jobs on the founders' disks.
+//!
+//! A *probe* is the job's push with parts that do not exist. It adds nothing, but meets the same duplicate or refusal as the
+//! job would, and makes the founders drop what they have of its upload.
+
+use bytes::Bytes;
+use dchan_core::{Namespace, internal::environment};
+
+use super::{
+    Client, ClientError,
+    list::{self, Turn},
+    split_first_parts,
+};
+use crate::{
+    entry::{NewJob, Outcome, Upload},
+    protocol::Action,
+};
+
+/// Uploads the first parts of a push, and submits it in its turn.
+pub(super) async fn run(
+    client: &Client,
+    queue: &Namespace,
+    mut push: Action,
+    turn: Turn,
+) -> Result<Outcome, ClientError> {
+    let Action::Push { job, size, content, options, extras } = &mut push else {
+        return client.submit(queue, push).await;
+    };
+    let upload = environment::unpredictable();
+    let probe = Action::Push {
+        job: NewJob { upload: Some(Upload { id: upload, parts: u32::MAX }), ..job.clone() },
+        size: *size,
+        content: Bytes::new(),
+        options: options.clone(),
+        extras: extras.clone(),
+    };
+
+    turn.wait_to_upload().await;
+    let needs_probe = client.last_upload.lock().as_ref() != Some(queue);
+    if needs_probe {
+        turn.wait().await;
+    }
+    if list::has_stopped() {
+        return Err(list::skipped());
+    }
+    if needs_probe {
+        match send_probe(client, queue, probe.clone()).await {
+            Ok(Outcome::PartsMissing | Outcome::OutOfTurn) => {}
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => return Err(fail(error)),
+        }
+    }
+
+    let uploaded = client.upload(upload, split_first_parts(content)).await;
+    turn.wait().await;
+    let result = match uploaded {
+        Ok(upload) => {
+            job.upload = Some(upload);
+            let submitted = client.submit(queue, push);
+            drop(turn);
+            submitted.await
+        }
+        Err(error) => Err(fail(error)),
+    };
+    *client.last_upload.lock() = (result == Ok(Outcome::Added)).then(|| queue.clone());
+
+    if result == Err(list::skipped()) {
+        // This usually meets the refusal that has stopped the list. If it does not arrive, the parts expire.
+        let _has_dropped_parts = send_probe(client, queue, probe).await;
+    }
+    result
+}
+
+async fn send_probe(
+    client: &Client,
+    queue: &Namespace,
+    probe: Action,
+) -> Result<Outcome, ClientError> {
+    // Its missing parts would stop the list of the job, so it has a list of its own.
+    match list::as_list(async { client.submit(queue, probe).await }).await {
+        // Whatever has become of the probe, the job is not stored.
+        Err(ClientError::Unconfirmed(reason)) => Err(ClientError::NoQuorum(reason)),
+        result => result,
+    }
+}
+
+/// Stops the list of a job that is not submitted, and returns the error of that job.
+fn fail(error: ClientError) -> ClientError {
+    if list::has_stopped() {
+        return list::skipped();
+    }
+
+    list::stop_list();
+    error
+}
