@@ -136,7 +136,7 @@ mod queues {
             };
             let Some(until) = share.until else {
                 return Err(ActError::NoAnswer(format!(
-                    "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {}, or use `dchan jobs`",
+                    "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {}",
                     share.node
                 )));
             };

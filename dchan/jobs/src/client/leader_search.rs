@@ -222,7 +222,7 @@ impl LeaderSearch {
                 };
                 if request.has_limited_change() {
                     return Ok(Answer::Refused(format!(
-                        "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {leader}, or use `dchan jobs`"
+                        "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {leader}"
                     )));
                 }
 

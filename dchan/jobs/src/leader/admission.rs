@@ -221,6 +221,19 @@ impl<'a> Admission<'a> {
         self.memory.as_ref().is_none_or(|memory| memory.admits(queue))
     }
 
+    /// Decides on a queue that is opened for the first time. Only a great number of queues can keep it from opening.
+    pub(super) fn admit_queue(&mut self) -> bool {
+        let Some(memory) = self.memory.as_mut().filter(|memory| memory.has_many_queues()) else {
+            return true;
+        };
+
+        let is_admitted = memory.admits(None);
+        if is_admitted {
+            memory.add_usage(None, usage::QUEUE);
+        }
+        is_admitted
+    }
+
     /// Notes why a queue is not admitted, for the answer to its client.
     pub(super) fn note_refusal(&mut self, name: &Namespace) {
         if self.reasons.contains_key(name) {

@@ -59,8 +59,12 @@ enum Kind<'a> {
 impl Resources {
     pub(super) fn memory<'a>(&'a self, state: &'a State) -> Option<Capacity<'a>> {
         let budget = self.budget.as_ref()?;
-        let used = state.total_usage().memory + self.contents;
-        Some(Capacity::new(state, Kind::Memory(budget), budget.capacity(), used))
+        Some(Capacity::new(state, Kind::Memory(budget), budget.capacity(), self.used_memory(state)))
+    }
+
+    /// Returns the memory that the queues take on the leader.
+    pub(super) fn used_memory(&self, state: &State) -> u64 {
+        state.total_usage().memory + state.queue_overhead() + self.contents
     }
 
     pub(super) fn disk<'a>(&self, state: &'a State) -> Option<Capacity<'a>> {
@@ -143,7 +147,16 @@ impl<'a> Capacity<'a> {
     }
 
     fn is_large(&self, queue: Option<QueueNumber>) -> bool {
-        queue.is_some_and(|queue| self.used_by(queue) > self.size / LARGE_QUEUE_DIVISOR)
+        match queue {
+            Some(queue) => self.used_by(queue) > self.size / LARGE_QUEUE_DIVISOR,
+            None => self.has_many_queues(),
+        }
+    }
+
+    /// Returns whether the queues themselves take as much as a large one. New queues are then refused like its jobs.
+    pub(super) fn has_many_queues(&self) -> bool {
+        matches!(self.kind, Kind::Memory(_))
+            && self.state.queue_overhead() > self.size / LARGE_QUEUE_DIVISOR
     }
 
     fn used_by(&self, queue: QueueNumber) -> u64 {
@@ -161,7 +174,8 @@ impl<'a> Capacity<'a> {
             return false;
         }
 
-        self.state.queues_after(None).any(|queue| !self.admits(Some(queue)))
+        self.has_many_queues()
+            || self.state.queues_after(None).any(|queue| !self.admits(Some(queue)))
             || self
                 .state
                 .subscriptions()
@@ -215,6 +229,10 @@ impl<'a> Capacity<'a> {
 
     fn remedy(&self) -> &'static str {
         match self.kind {
+            Kind::Memory(_) if self.state.queue_overhead() > self.used / 2 => {
+                "Each queue takes memory even if it is empty. Delete those that you do not need, or give the founders more \
+                 memory (--max-memory)."
+            }
             Kind::Memory(_) => {
                 "Run workers for the largest queue, discard the jobs that you do not need, or give the founders more \
                  memory (--max-memory)."

@@ -1,8 +1,8 @@
 //! Shares the leader's memory for the contents of jobs among the queues, by dynamic thresholds.
 //!
 //! The leader has the content of a job in memory from its read until its outcome. A queue may take more only while it has
-//! less than is still free, so that the long jobs of one queue always leave room for others. Like a push, the job that
-//! reaches the limit is still admitted, whatever its size.
+//! less than is still free, so that the long jobs of one queue always leave room for others. A job without parts may
+//! exceed that limit, as its size is unknown until it is read. A larger one must fit into the pool, or else runs alone.
 
 use std::{
     collections::VecDeque,
@@ -79,19 +79,21 @@ impl Share {
     }
 
     /// Returns how many more bytes the queue may take of a pool of this size. `job_len` is the size of its usual job,
-    /// and `has_parts` describes its next one.
-    pub(super) fn room(&self, size: u64, job_len: u64, has_parts: bool) -> u64 {
+    /// and `large_len` that of its next one if that has parts.
+    pub(super) fn room(&self, size: u64, job_len: u64, large_len: Option<u64>) -> u64 {
+        let used = self.pool.used();
+        let used_by_modest = self.pool.used_by_modest.load(Relaxed);
+        if large_len.is_some_and(|len| used + len > size) && used > used_by_modest {
+            return 0;
+        }
+
         let has_turn =
             self.pool.line.lock().front().is_none_or(|first| Arc::ptr_eq(first, &self.wake));
 
-        let mut limit = if has_turn {
-            size.saturating_sub(self.pool.used())
-        } else {
-            0
-        };
+        let mut limit = if has_turn { size.saturating_sub(used) } else { 0 };
 
-        let has_modest_room = self.pool.used_by_modest.load(Relaxed) < size / MODEST_DIVISOR;
-        if !has_parts && (job_len <= SMALL_JOB || has_modest_room) {
+        let has_modest_room = used_by_modest < size / MODEST_DIVISOR;
+        if large_len.is_none() && (job_len <= SMALL_JOB || has_modest_room) {
             limit = limit.max(SMALL_SHARE);
         }
         limit.saturating_sub(self.bytes)

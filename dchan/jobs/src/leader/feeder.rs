@@ -232,6 +232,12 @@ fn why_exhausted(job: &Job, attempts: u32, allowed: u32) -> Option<Failure> {
     None
 }
 
+/// Returns an upper bound for the size of a job, if it has parts.
+fn large_len(state: &State, number: JobNumber) -> Option<u64> {
+    let job = state.jobs().get(number).filter(|job| job.has_parts())?;
+    Some((job.blobs(number).count() * content::PART_LEN) as u64)
+}
+
 impl Feeder {
     /// Hands out jobs while workers have free slots, and returns what to wait for. `slot` is a slot that is reserved already.
     fn deliver_some(&mut self, slot: &mut Option<impl Send>) -> Need {
@@ -371,8 +377,7 @@ impl Feeder {
             self.read_ahead.clear();
         } else if !has_usable_slot && !self.sent.is_empty() {
             // No job can go out now, but workers have jobs, and will soon want the next ones.
-            let next = lending.loans.held().peek().and_then(|number| state.jobs().get(number));
-            let room = self.room(state, next.is_some_and(Job::has_parts));
+            let room = self.room(state, lending.loans.held().peek());
             self.read_ahead.request(state, lending.loans.held(), room);
         }
 
@@ -393,7 +398,7 @@ impl Feeder {
             // A worker has a free slot and a job is waiting, so only the job's loan is lacking. This sets `idle_slots`,
             // and lets the proposer lend more jobs ahead.
             // A slot counts only if there is memory for its job, because a last attempt that is held fails in a failover.
-            let room = self.room(state, false);
+            let room = self.room(state, None);
             let jobs_that_fit =
                 room.bytes.div_ceil(room.job_len.max(1)).try_into().unwrap_or(usize::MAX);
             lending.on_starved(self.sender.free_places().min(jobs_that_fit));
@@ -401,7 +406,7 @@ impl Feeder {
             return Err(Need::Loan);
         };
 
-        let room = self.room(state, job.has_parts());
+        let room = self.room(state, Some(number));
         if room.bytes == 0 && !self.read_ahead.may_have(number) {
             // What was read for other jobs must not be in the way of this one.
             self.read_ahead.clear();
@@ -452,18 +457,19 @@ impl Feeder {
     }
 
     /// Returns how much memory further jobs may take. The pool is asked once for many small jobs.
-    fn room(&mut self, state: &State, next_has_parts: bool) -> Room {
-        if let Some(room) = self.room.filter(|room| room.bytes > 0 && !next_has_parts) {
+    fn room(&mut self, state: &State, next: Option<JobNumber>) -> Room {
+        let large_len = next.and_then(|number| large_len(state, number));
+        if let Some(room) = self.room.filter(|room| room.bytes > 0 && large_len.is_none()) {
             return room;
         }
 
         self.update_share();
         let capacity = self.leader.budget.borrow().as_ref().map_or(u64::MAX, Budget::capacity);
-        let size = ContentPool::size(capacity, state.total_usage().memory);
+        let size = ContentPool::size(capacity, state.total_usage().memory + state.queue_overhead());
         let job_len = state.usage(self.queue).disk / state.jobs().total(self.queue).max(1) as u64;
 
         // Each byte that the queue takes also lowers its limit.
-        let bytes = self.share.room(size, job_len, next_has_parts).div_ceil(2);
+        let bytes = self.share.room(size, job_len, large_len).div_ceil(2);
         *self.room.insert(Room { bytes, job_len })
     }
 

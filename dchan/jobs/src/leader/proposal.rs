@@ -423,6 +423,13 @@ impl Builder<'_> {
     /// Turns a command into its step. The queue has no number if it does not exist before this entry.
     fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
+            (
+                Action::Open(_)
+                | Action::SetBound(_)
+                | Action::Limit(..)
+                | Action::LimitWithGroupRate(..),
+                None,
+            ) if !self.admission.admit_queue() => self.refuse(&name),
             (Action::Open(settings), _) => Step::Open(name, settings),
             (Action::Push { mut job, size, content, options, extras }, queue) => {
                 let extras = extras.map(|extras| *extras).unwrap_or_default();

@@ -153,7 +153,7 @@ impl Leader {
             metrics.full |= disk.as_ref().is_some_and(|disk| disk.is_refusing());
             metrics.disk = state.total_usage().disk;
             metrics.disk_capacity = disk.map(|disk| disk.size);
-            metrics.memory = state.total_usage().memory + resources.contents;
+            metrics.memory = resources.used_memory(state);
             metrics.memory_capacity = resources.memory(state).map(|memory| memory.size);
 
             for topic in agenda.topics.rows() {

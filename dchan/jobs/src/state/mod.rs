@@ -222,6 +222,11 @@ impl State {
         self.jobs.usages.total() + self.batches.usages.total() + Usage::memory(others)
     }
 
+    /// Returns the memory that the leader needs for the queues themselves, besides this state.
+    pub(crate) fn queue_overhead(&self) -> u64 {
+        usage::of_queues(self.queues.len())
+    }
+
     /// Returns whether this id stays taken although its job is over.
     pub(crate) fn is_remembered(&self, queue: QueueNumber, id: JobId) -> bool {
         self.remembered.get(queue, id, self.now).is_some()

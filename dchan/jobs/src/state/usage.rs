@@ -44,6 +44,11 @@ pub(super) const RECENT_GROUP: u64 = 150;
 /// outcomes of a busy cluster, which must not keep a queue from growing.
 const RESERVED_FOR_OUTCOMES: u64 = 24_500_000;
 
+/// What the leader needs for a queue that has had a job: its feeder, its router and its history for the overview.
+pub(crate) const QUEUE: u64 = 13_000;
+/// The base memory of a founder has room for so many queues.
+const RESERVED_QUEUES: usize = 256;
+
 /// What one queue takes, or all of them, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -148,6 +153,11 @@ pub(super) fn of_unindexed_details(details: &Details) -> u64 {
 pub(super) fn beyond_reserve(outcomes: usize, sessions: u64) -> u64 {
     // An outcome has the same tables as a remembered id.
     (outcomes as u64 * REMEMBERED_ID + sessions).saturating_sub(RESERVED_FOR_OUTCOMES)
+}
+
+/// Returns what so many queues take on the leader, even if they are empty.
+pub(super) fn of_queues(queues: usize) -> u64 {
+    queues.saturating_sub(RESERVED_QUEUES) as u64 * QUEUE
 }
 
 pub(super) fn of_schedule(name: &str, recurring: &Recurring) -> u64 {

@@ -120,7 +120,7 @@ impl PushTarget for Importer {
                 }
                 Imported::Removed => {
                     "in no queue: discarded, cancelled, replaced or expired, and the queue remembers the ids. To add \
-                     such jobs, repeat the import with --revive"
+                     such jobs, repeat the import with --revive. They then come behind those that are in the queue"
                 }
                 Imported::Ended => {
                     "in no queue: the queue remembers the ids, but has not said why. Repeat the import"

@@ -412,3 +412,17 @@ async fn a_job_that_exceeds_the_memory_for_running_jobs_stops_no_other_queue() {
         running.push((worker, job));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_program_that_opens_ever_more_queues_is_refused_before_they_fill_the_memory() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+    let node = cluster.node(CLIENT);
+    let open = async |number| node.jobs::<u32>(format!("tenant{number}").as_str()).await;
+    assert!(join_all((0..300).map(&open)).await.iter().all(Result::is_ok));
+
+    let opened = join_all((300..400).map(&open)).await;
+    let error = opened.into_iter().find_map(Result::err).expect("no queue was refused");
+    assert!(error.to_string().contains("Each queue takes memory"), "{error}");
+    queue.push(0).await.unwrap();
+}

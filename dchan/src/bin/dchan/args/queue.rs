@@ -194,7 +194,8 @@ pub(crate) struct JobsArgs {
     /// Remove the subscription with exactly this pattern. Its jobs stay
     #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"])]
     pub(crate) unsubscribe: Option<String>,
-    /// Delete the queue permanently, with all of its jobs, settings, schedules and subscriptions
+    /// Delete the queue permanently, with all of its jobs, settings, schedules and subscriptions. If jobs are running,
+    /// pause it first
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) delete: bool,
     /// Pause the queue: stop delivering its jobs to workers. The pause survives a restart
