@@ -42,7 +42,8 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
                 jobs.offered.insert(id, place);
             }
             Event::OverloadPushed(queue, id, admitted) => {
-                queues.entry(queue).or_default().on_pushed(queue, id, admitted)?;
+                let displaced = largest_contents(run, entry.at) / (2 * KEY_LEN);
+                queues.entry(queue).or_default().on_pushed(queue, id, admitted, displaced)?;
             }
             Event::OverloadDiscarding(id) => {
                 queues.entry(BOUNDED).or_default().surely_present.remove(&id);
@@ -56,8 +57,32 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     Ok(())
 }
 
+/// Returns the most memory that the running jobs of other queues can take at this time (`docs/jobs.md#large-jobs`).
+fn largest_contents(run: &Run<'_>, at: Duration) -> usize {
+    let mut all = 0;
+    let mut largest = 0;
+    for message in run.facts.messages.values() {
+        let is_replicated =
+            run.plan.channel(message.channel).is_some_and(|channel| channel.has_replicated);
+        if is_replicated && message.offered.at <= at {
+            all += message.content.len;
+            largest = largest.max(message.content.len);
+        }
+    }
+
+    // Running jobs get half of the memory, which the last of them may exceed.
+    all.min(MAX_MEMORY as usize / 8 / 2 + largest)
+}
+
 impl Jobs {
-    fn on_pushed(&mut self, queue: &str, id: JobId, admitted: Admitted) -> Verdict {
+    /// `displaced` is the number of the runaway producer's jobs whose memory running jobs may have.
+    fn on_pushed(
+        &mut self,
+        queue: &str,
+        id: JobId,
+        admitted: Admitted,
+        displaced: usize,
+    ) -> Verdict {
         let most = if queue == RUNAWAY { MEMORY_IN_JOBS } else { BOUND };
         let began = self.offered[&id];
         let is_duplicate = self.surely_present.contains(&id);
@@ -83,7 +108,7 @@ impl Jobs {
             Admitted::NoMemory => {
                 // The other queues of the run take some of the memory, too.
                 require!(
-                    queue == RUNAWAY && possible >= most / 2,
+                    queue == RUNAWAY && possible + displaced >= most / 2,
                     "{queue} lacks memory for {id}, with {possible} jobs"
                 );
                 require!(!is_duplicate, "{queue} refuses {id}, which it has");
