@@ -107,8 +107,13 @@ async fn a_worker_is_blamed_for_jobs_that_others_complete() {
     let (_dir, cluster, queue) = queue_with(15).await;
     work(&cluster, 1, |job| Some(format!("out of memory at job {job}"))).await;
     work(&cluster, 2, |_| None).await;
-    push(&queue, 0..100).await;
-    let blamed = trouble(&mut cluster.node(0).overview(), "worker-fails").await;
+
+    // Jobs must keep coming. On a slow machine, retries trip the circuit breaker before enough different jobs have failed.
+    let mut overview = cluster.node(0).overview();
+    let blamed = tokio::select! {
+        blamed = trouble(&mut overview, "worker-fails") => blamed,
+        () = push(&queue, 0..u32::MAX) => unreachable!("the wait has a deadline"),
+    };
     assert_eq!(blamed.what, "node-1:7001 fails every job of q");
     assert!(blamed.why.ends_with(": “out of memory at job <*>”."), "{blamed:?}");
 }
