@@ -15,7 +15,7 @@ use dchan_core::{ShutdownError, internal::Erased};
 #[cfg(feature = "queue")]
 use dchan_jobs::{
     Backup, Batch, OpenJobs, OpenQueueError, QueueChange, QueueError, Topic,
-    internal::{Replicated, change_founders},
+    internal::{LocalQueues, Replicated, change_founders},
 };
 #[cfg(feature = "queue")]
 use dchan_local_queue::{
@@ -188,7 +188,14 @@ impl Node {
     #[doc(alias = "persistent")]
     #[doc(alias = "quorum")]
     pub fn jobs<T>(&self, name: &str) -> OpenJobs<T> {
-        OpenJobs::new(self.core.clone(), self.replicated.clone(), self.local_queues.clone(), name)
+        OpenJobs::new(self.core.clone(), self.replicated.clone(), self.erased_local_queues(), name)
+    }
+
+    /// This has no type parameter, so that applications do not compile the destructor of the local queues.
+    #[cfg(feature = "queue")]
+    #[inline(never)]
+    fn erased_local_queues(&self) -> Arc<dyn LocalQueues> {
+        self.local_queues.clone()
     }
 
     /// Opens a topic, whose events each become a job in all [queues](Self::jobs) that

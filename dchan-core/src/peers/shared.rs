@@ -192,6 +192,11 @@ impl Shared {
 
     /// Spawns a task of the node that is cancelled when the node stops.
     pub(crate) fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed_until_stopped(Box::pin(task));
+    }
+
+    /// This has no type parameter, so that an application which starts a server does not compile it again.
+    fn spawn_boxed_until_stopped(&self, task: BoxFuture<'static, ()>) {
         let stopping = self.stopping.clone();
         self.spawn(async move {
             stopping.run_until_cancelled(task).await;
