@@ -27,6 +27,9 @@ const MAX_ZEROS: u64 = 256 << 10;
 /// Zeros are only written ahead if they have space for so many flushes of the present size.
 const MIN_FLUSHES_IN_ZEROS: u64 = 8;
 
+/// A buffer of up to so many bytes is used again, because a new one costs a page fault for each of its pages.
+const MAX_KEPT_BUFFER: usize = 2 << 20;
+
 /// The end of the log.
 pub(crate) struct LogWriter {
     disk: Arc<Disk>,
@@ -234,7 +237,7 @@ impl LogWriter {
     /// Writes and fsyncs the buffer. Its records end at the offset `end`, and zeros may follow them.
     fn write_buffer(&mut self, end: u64) -> io::Result<()> {
         let offset = self.tail.size();
-        let buffer = std::mem::take(&mut self.buffer);
+        let mut buffer = std::mem::take(&mut self.buffer);
         let written = self.handle.write_at(&buffer, offset);
         let synced = written.and_then(|()| self.disk.fsync.file(&self.handle));
         synced.map_err(|error| in_file(&self.tail.name())(error))?;
@@ -245,6 +248,11 @@ impl LogWriter {
         self.disk.on_logged(end - offset);
         self.allocated = allocated;
         self.tail.set_size(end);
+
+        if buffer.capacity() <= MAX_KEPT_BUFFER {
+            buffer.clear();
+            self.buffer = buffer;
+        }
         Ok(())
     }
 }
