@@ -15,8 +15,8 @@ pub use crate::{
     channel::describe_panic,
     lane::{Attempt, JobOutcome},
     node::{
-        BegunJob, FencedOutcome, FinalCalls, JobState, LentJob, Loan, QueueHost, QueueSender,
-        QueuedJob,
+        BegunJob, EncodedJob, FencedOutcome, FinalCalls, JobState, LentJob, Loan, QueueHost,
+        QueueSender, QueuedJob,
     },
     spans::{OpenSpan, begin_publishing, begin_pushing},
 };

@@ -72,7 +72,7 @@ pub use health::{Health, NotReady};
 pub use observe::metrics_of_used_peers;
 pub use open::{OpenReceiver, OpenSender};
 pub use queue::{
-    BegunJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
+    BegunJob, EncodedJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
 };
 pub use shutdown::{FinalCalls, ShutdownError};
 pub use tags::TagError;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 pub use self::{
     fence::{BegunJob, FencedOutcome},
     find::JobState,
-    sender::{LentJob, Loan, QueueSender, QueuedJob},
+    sender::{EncodedJob, LentJob, Loan, QueueSender, QueuedJob},
 };
 use super::Node;
 use crate::{

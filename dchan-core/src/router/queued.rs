@@ -21,7 +21,7 @@ impl Router {
     /// schema. If the job `may_have_run`, it is marked as redelivered even without earlier attempts.
     pub(crate) fn send_queued(
         &self,
-        message: Vec<u8>,
+        message: Bytes,
         earlier_attempts: u32,
         may_have_run: bool,
         meta: Meta,
@@ -34,7 +34,7 @@ impl Router {
             flags = flags.with(Flags::REDELIVERED);
         }
 
-        let pieces = vec![Bytes::from(message)];
+        let pieces = vec![message];
         let copy = self.is_tapped().then(|| TapCopy::new(pieces.clone(), Some(&meta)));
         let job = Message::encoded(flags, pieces, Encoding::SelfDescribing, meta);
 

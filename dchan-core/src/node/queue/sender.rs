@@ -8,6 +8,8 @@
 
 use std::{fmt, num::NonZeroU64, sync::Arc};
 
+use bytes::Bytes;
+
 use crate::{
     Headers, JobId, Namespace, StoredMessage,
     channel::{HostNode, OpenError},
@@ -50,6 +52,25 @@ pub struct QueuedJob {
     pub headers: Headers,
     /// The payload of the job.
     pub message: StoredMessage,
+}
+
+/// A [`QueuedJob`] whose message is in the form in which it is sent, and so needs no copy.
+#[derive(Clone, Debug)]
+pub struct EncodedJob {
+    /// The id of the job, which is visible to workers.
+    pub id: JobId,
+    /// The number of previous attempts.
+    pub attempts: u32,
+    /// The headers of the job.
+    pub headers: Headers,
+    /// The schema as a byte string of postcard, followed by the value.
+    pub message: Bytes,
+}
+
+impl From<QueuedJob> for EncodedJob {
+    fn from(QueuedJob { id, attempts, headers, message }: QueuedJob) -> Self {
+        Self { id, attempts, headers, message: message.to_bytes().into() }
+    }
 }
 
 /// How the leader of replicated queues lends a job.
@@ -129,14 +150,14 @@ impl QueueSender {
     /// attempt whose worker was lost; passing it ensures that only the first `done` counts.
     pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
         let meta = Meta { queued: Queued::with_stamp(stamp), ..Meta::default() };
-        self.lend_with(job, meta, false, lost)
+        self.lend_with(job.into(), meta, false, lost)
     }
 
     /// Like [`lend`](Self::lend), for a [`fenced_lender`](super::QueueHost::fenced_lender). If the process of the
     /// worker has seen a higher fence, the job does not begin, and its outcome is `Returned`.
     ///
     /// `lost` must be a handle from this sender.
-    pub fn lend_fenced(&self, job: QueuedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {
+    pub fn lend_fenced(&self, job: EncodedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {
         // A fence of 0 is raised to 1, so that the job does not count as unfenced.
         let fence = Some(NonZeroU64::new(loan.fence).unwrap_or(NonZeroU64::MIN));
         let meta = Meta {
@@ -151,12 +172,12 @@ impl QueueSender {
     /// Passes a job to the router. `meta` has the stamp and the fence, and the rest of it is filled in from `job`.
     fn lend_with(
         &self,
-        job: QueuedJob,
+        job: EncodedJob,
         meta: Meta,
         may_have_run: bool,
         lost: Option<LentJob>,
     ) -> LentJob {
-        let QueuedJob { id, attempts, headers, message } = job;
+        let EncodedJob { id, attempts, headers, message } = job;
 
         // The new attempt shares the receipt of the lost one, so that only the first `done` of the two counts.
         let lent = match lost {
@@ -165,11 +186,7 @@ impl QueueSender {
         };
 
         let meta = Meta { headers, job: Some(id), receipt: Some(lent.0.clone()), ..meta };
-
-        // The lane makes another copy, and a large job should not be in memory three times.
-        let bytes = message.to_bytes();
-        drop(message);
-        self.router.send_queued(bytes, attempts, may_have_run, meta);
+        self.router.send_queued(message, attempts, may_have_run, meta);
         lent
     }
 

@@ -37,7 +37,11 @@ fn lender(node: &Node) -> QueueSender {
 /// Lends a job, whose stamp is its fence, and waits until it has arrived.
 async fn lend(queue: &QueueSender, job: QueuedJob, fence: u64) {
     assert!(soon("room", queue.has_room()).await);
-    queue.lend_fenced(job, Loan { fence, stamp: fence, may_have_run: false, attempt: None }, None);
+    queue.lend_fenced(
+        job.into(),
+        Loan { fence, stamp: fence, may_have_run: false, attempt: None },
+        None,
+    );
     sleep(SECOND).await;
 }
 
@@ -134,7 +138,7 @@ async fn a_dropped_sender_leaves_workers_only_the_jobs_that_they_have_begun() {
         }
         // This one waits in the router.
         queue.lend_fenced(
-            number(4),
+            number(4).into(),
             Loan { fence: 1, stamp: 1, may_have_run: false, attempt: None },
             None,
         );

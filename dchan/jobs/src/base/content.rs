@@ -26,12 +26,20 @@ pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
 
 /// Reverses [`encode`]. Returns `None` if the bytes are malformed.
 pub fn decode(content: &Bytes) -> Option<(Headers, StoredMessage)> {
-    let ((headers, schema), value) =
-        postcard::take_from_bytes::<(Vec<(&str, &str)>, &[u8])>(content).ok()?;
+    let (headers, message) = split_headers(content)?;
+    let (schema, value) = postcard::take_from_bytes::<&[u8]>(&message).ok()?;
+
+    let message =
+        StoredMessage { schema: message.slice_ref(schema), value: message.slice_ref(value) };
+    Some((headers, message))
+}
+
+/// Like [`decode`], but leaves the schema in front of the value, which is how a worker gets them.
+pub(crate) fn split_headers(content: &Bytes) -> Option<(Headers, Bytes)> {
+    let (headers, message) = postcard::take_from_bytes::<Vec<(&str, &str)>>(content).ok()?;
     let headers: Headers = headers.into_iter().collect();
     headers.check().ok()?;
 
-    let message =
-        StoredMessage { schema: content.slice_ref(schema), value: content.slice_ref(value) };
-    Some((headers, message))
+    let has_schema = postcard::take_from_bytes::<&[u8]>(message).is_ok();
+    has_schema.then(|| (headers, content.slice_ref(message)))
 }

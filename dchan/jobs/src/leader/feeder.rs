@@ -23,7 +23,7 @@ use std::{
 use dchan_core::{
     JobId, Namespace,
     internal::{
-        Attempt, JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
+        Attempt, EncodedJob, JobOutcome, LentJob, Loan, QueueHost, QueueSender,
         environment::{self, observe},
         retry::Failure,
     },
@@ -407,7 +407,12 @@ impl Feeder {
         };
 
         let room = self.room(state, Some(number));
-        if room.bytes == 0 && !self.read_ahead.may_have(number) {
+        if room.bytes == 0 && !self.read_ahead.has(number) {
+            // The read has its memory already, and may bring this job.
+            if self.read_ahead.is_reading() {
+                return Err(Need::Content);
+            }
+
             // What was read for other jobs must not be in the way of this one.
             self.read_ahead.clear();
             lending.lacks_memory = true;
@@ -492,7 +497,7 @@ impl Feeder {
             return self.fail_unsent(number, &failure);
         }
 
-        let Some((headers, message)) = content.as_ref().and_then(content::decode) else {
+        let Some((headers, message)) = content.as_ref().and_then(content::split_headers) else {
             let reason = match content {
                 Some(content) if !content.is_empty() => "this version of dchan cannot read the job",
                 // A job without content is usually over, because a worker that was considered lost has completed it. The
@@ -506,7 +511,7 @@ impl Feeder {
         let bytes = SENT_JOB_OVERHEAD + content.map_or(0, |content| content.len() as u64);
 
         observe(|| environment::Step::HandedOut { fence: loan.fence });
-        let job = QueuedJob { id, attempts, headers, message };
+        let job = EncodedJob { id, attempts, headers, message };
         let lent = self.sender.lend_fenced(job, loan, lost);
 
         let earlier = self.sent.insert(id, Sent { number, lent, began: Instant::now(), bytes });

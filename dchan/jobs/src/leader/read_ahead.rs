@@ -60,9 +60,13 @@ impl ReadAhead {
         (self.kept_bytes + self.expected_bytes) as u64
     }
 
-    /// Returns whether the content of a job is read, or may be once the present read has ended.
-    pub(super) fn may_have(&self, number: JobNumber) -> bool {
-        self.reading.is_some() || self.contents.contains_key(&number)
+    /// Returns whether the content of a job has been read.
+    pub(super) fn has(&self, number: JobNumber) -> bool {
+        self.contents.contains_key(&number)
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading.is_some()
     }
 
     /// Takes the content of a job. Returns `None` if that must be read first, and `Some(None)` if a read has found it
@@ -92,7 +96,11 @@ impl ReadAhead {
         let Some((first, job)) = held.upcoming().next().and_then(job_of) else {
             return;
         };
-        if room.bytes == 0 || self.may_have(first) || self.recent(first, job).is_some() {
+        if room.bytes == 0
+            || self.is_reading()
+            || self.has(first)
+            || self.recent(first, job).is_some()
+        {
             return;
         }
 
