@@ -56,9 +56,9 @@ pub enum PushError<T> {
     /// A header is not valid.
     #[error(transparent)]
     Headers(HeadersError),
-    /// The job is larger than `limits.message`, or an event is larger than 256 KiB.
+    /// The job is larger than `limits.message` or than the founders have memory for, or an event is larger than 256 KiB.
     #[error(
-        "the job has {size} bytes: expected at most {limit}. Store the content elsewhere, or raise `limits.message` unless it is an event"
+        "the job has {size} bytes: expected at most {limit}. Store the content elsewhere, or raise `limits.message` or the founders' memory unless it is an event"
     )]
     TooLarge {
         /// The job that was pushed.

@@ -164,6 +164,9 @@ pub(crate) struct Command {
     /// The name of the queue, or for a publish that of the topic.
     pub(crate) queue: Namespace,
     pub(crate) action: Action,
+    /// The command belongs to a list, whose later commands must not overtake it. Release 0.6 ignores this.
+    #[serde(default)]
+    pub(crate) is_in_list: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     entry::{NewJob, Outcome, Upload},
     protocol::Action,
+    view::budget::JOB_WITHIN_BASE,
 };
 
 /// Uploads the first parts of a push, and submits it in its turn.
@@ -36,7 +37,8 @@ pub(super) async fn run(
     };
 
     turn.wait_to_upload().await;
-    let needs_probe = client.last_upload.lock().as_ref() != Some(queue);
+    let may_be_too_large = *size > JOB_WITHIN_BASE;
+    let needs_probe = may_be_too_large || client.last_upload.lock().as_ref() != Some(queue);
     if needs_probe {
         turn.wait().await;
     }
@@ -46,6 +48,9 @@ pub(super) async fn run(
     if needs_probe {
         match send_probe(client, queue, probe.clone()).await {
             Ok(Outcome::PartsMissing | Outcome::OutOfTurn) => {}
+            Ok(Outcome::TooLarge { limit }) => {
+                return Err(fail(ClientError::TooLarge { size: *size, limit }));
+            }
             Ok(outcome) => return Ok(outcome),
             Err(error) => return Err(fail(error)),
         }

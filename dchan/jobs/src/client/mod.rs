@@ -50,8 +50,8 @@ use crate::{
         warnings,
     },
     protocol::{
-        Action, Answer, Command, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN,
-        PushExtras, Query, Request, check_name,
+        Action, Answer, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN, PushExtras,
+        Query, Request, check_name,
     },
     state::{MAX_QUEUES, MAX_SCHEDULES, MAX_SUBSCRIPTIONS},
     targets,
@@ -567,7 +567,7 @@ impl Client {
             return Either::Left(ready(Err(ClientError::Refused(reason))));
         }
 
-        let submitted = self.session.submit(Command { queue: queue.clone(), action });
+        let submitted = self.session.submit(queue.clone(), action);
         Either::Right(submitted.map(|outcome| check_limits(outcome?)))
     }
 

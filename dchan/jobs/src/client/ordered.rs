@@ -219,7 +219,7 @@ impl Fate {
             Ok(Outcome::Added | Outcome::Published { .. }) => Self::Added,
             Ok(Outcome::OutOfTurn | Outcome::Deferred) => Self::Untried,
             Ok(Outcome::TooLarge { limit }) => Self::Invalid(format!(
-                "the job exceeds `limits.message` of the leader, which is {limit} bytes"
+                "the job exceeds the {limit} bytes that `limits.message` of the leader and the founders' memory allow"
             )),
             Ok(other) => Self::Refused(format!("the leader has answered {other:?}")),
             Err(error) => Self::Refused(error.to_string()),
@@ -234,7 +234,7 @@ impl Destination {
     }
 
     fn command(&self, action: Action) -> Command {
-        Command { queue: self.name().clone(), action }
+        Command { queue: self.name().clone(), action, is_in_list: false }
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use dchan_core::internal::environment;
+use dchan_core::{Namespace, internal::environment};
 use futures::{StreamExt, TryFutureExt, stream::FuturesOrdered};
 use parking_lot::Mutex;
 use tokio::{
@@ -107,9 +107,15 @@ impl Caller {
     }
 
     fn answer(self, result: Result<Outcome, ClientError>) {
-        if matches!(result, Err(_) | Ok(Outcome::PartsMissing))
-            && let Some(list) = &self.list
-        {
+        let has_failed = matches!(
+            result,
+            Err(_)
+                | Ok(Outcome::PartsMissing
+                    | Outcome::TooLarge { .. }
+                    | Outcome::TooManyQueues
+                    | Outcome::TooManySubscribers)
+        );
+        if has_failed && let Some(list) = &self.list {
             list.stop();
         }
         let _has_stopped_waiting = self.reply.send(result);
@@ -227,10 +233,14 @@ impl Session {
     /// Adds a command to the next bundle at once. It is not sent if the future is dropped before that bundle is taken.
     pub(super) fn submit(
         self: &Arc<Self>,
-        command: Command,
+        queue: Namespace,
+        action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
+        let list = List::current();
+        let command = Command { queue, action, is_in_list: list.is_some() };
+
         let (reply, replied) = oneshot::channel();
-        self.enqueue(command, Caller { reply, since: Instant::now(), list: List::current() });
+        self.enqueue(command, Caller { reply, since: Instant::now(), list });
 
         replied.unwrap_or_else(|_| {
             Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()))

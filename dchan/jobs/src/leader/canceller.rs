@@ -12,10 +12,10 @@ use dchan_core::{NodeId, internal::QueueHost};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::{LEASE_CHECK_PERIOD, Leader, loans::LoanId};
+use super::{LEASE_CHECK_PERIOD, Leader, loans::LoanId, refusals::STOPPING};
 use crate::{
     entry::JobNumber,
-    protocol::{Action, Command, Request, STOPPING_TIMEOUT},
+    protocol::{Action, Answer, Command, Request, STOPPING_TIMEOUT},
     state::State,
 };
 
@@ -126,46 +126,57 @@ fn begin_round(
     questions
 }
 
-/// Holds a bundle back while a cancelled job has the id of one of its pushes, and a later push of the same group would
-/// overtake that one. Otherwise it is the client that waits, and only with the one push.
-pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
-    // A run stops at such a push by itself.
-    let commands = request.commands();
-    if matches!(commands, [] | [_] | [Command { action: Action::BeginRun, .. }, ..]) {
-        return;
-    }
+/// Holds a bundle back while a cancelled job has an id that a list in it needs, because the rest of that list would
+/// overtake a push that its client repeats. Fails with the answer to the bundle if it cannot wait any longer.
+pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) -> Result<(), Answer> {
+    let (Request::Bundle(id, commands)
+    | Request::Bundle2(id, commands)
+    | Request::Bundle3(id, commands)
+    | Request::BundleAhead(id, commands, _)) = request
+    else {
+        return Ok(());
+    };
+
+    let is_held_up = |state: &State| {
+        !state.jobs().cancelled().is_empty()
+            && state.is_new(*id)
+            && commands
+                .iter()
+                .any(|command| command.is_in_list && needs_taken_id(state, command))
+    };
 
     let began = Instant::now();
-    while leader.raft.read(|state| would_be_reordered(state, commands))
-        && leader.term.has_lease()
-        && began.elapsed() < STOPPING_TIMEOUT
-    {
+    while leader.raft.read(is_held_up) && leader.term.has_lease() {
+        // It comes again in its turn, and waits then.
+        if matches!(request, Request::BundleAhead(..)) {
+            return Err(Answer::OutOfTurn);
+        }
+        if began.elapsed() >= STOPPING_TIMEOUT {
+            return Err(Answer::Full(STOPPING.into()));
+        }
         sleep(LEASE_CHECK_PERIOD).await;
     }
+    Ok(())
 }
 
-fn would_be_reordered(state: &State, commands: &[Command]) -> bool {
-    let jobs = state.jobs();
-    if jobs.cancelled().is_empty() {
-        return false;
-    }
+/// Returns whether a command would add a job, if a cancelled one did not have its id.
+fn needs_taken_id(state: &State, command: &Command) -> bool {
+    let is_taken = |queue, id| {
+        state.jobs().by_id(queue, id).is_some_and(|(number, holder)| {
+            state.jobs().options(number).is_cancelled && !holder.will_be_remembered()
+        })
+    };
 
-    let mut held_up = Vec::new();
-    for Command { queue, action } in commands {
-        if let Action::Push { job, options, .. } = action
-            && let Some(group) = &options.group
-        {
-            if held_up.contains(&(queue, group)) {
-                return true;
-            }
-
-            let holder = state.number_of(queue).and_then(|queue| jobs.by_id(queue, job.id));
-            if holder.is_some_and(|(number, holder)| {
-                jobs.options(number).is_cancelled && !holder.will_be_remembered()
-            }) {
-                held_up.push((queue, group));
-            }
+    match &command.action {
+        Action::Push { job, .. } => {
+            state.number_of(&command.queue).is_some_and(|queue| is_taken(queue, job.id))
         }
+        Action::Publish { event, .. } => {
+            let subscribers = state.subscriptions().subscribers(command.queue.as_str());
+            subscribers
+                .into_iter()
+                .any(|(queue, may_miss)| !may_miss && is_taken(queue, event.id))
+        }
+        _ => false,
     }
-    false
 }

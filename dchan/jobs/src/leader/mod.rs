@@ -188,7 +188,9 @@ impl Leader {
     /// Handles a request. Returns `None`, and has changed nothing, unless a majority follows this leader.
     pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
         search::wait_for_unclaimed(self, &request).await;
-        canceller::wait_for_ids(self, &request).await;
+        if let Err(refusal) = canceller::wait_for_ids(self, &request).await {
+            return Some(refusal);
+        }
 
         match request {
             Request::Query(query) => {

@@ -421,7 +421,7 @@ impl Builder<'_> {
     }
 
     /// Turns a command into its step. The queue has no number if it does not exist before this entry.
-    fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
+    fn resolve(&mut self, Command { queue: name, action, .. }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
             (
                 Action::Open(_)

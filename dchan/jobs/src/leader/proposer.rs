@@ -30,6 +30,7 @@ use crate::{
     entry::{Millis, Op, Outcome},
     protocol::{Answer, Cause, Refusal},
     state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, raft_time},
+    view::budget::Budget,
 };
 
 /// How often the proposer checks whether the disks and the leader's lease allow a tick again, in milliseconds.
@@ -58,8 +59,9 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
     });
 
     loop {
+        let largest_job = leader.budget.borrow().as_ref().map_or(u64::MAX, Budget::largest_job);
         let conditions = Conditions {
-            max_message: QueueHost(&leader.node).max_message(),
+            max_message: QueueHost(&leader.node).max_message().min(largest_job),
             full: leader.term.lack_of_room(),
             now: leader.raft.now(),
             wall: leader.wall_clock.now(),

@@ -16,7 +16,7 @@ use crate::{
 const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
     `dchan restore --resume`";
 
-const STOPPING: &str =
+pub(super) const STOPPING: &str =
     "a cancelled job is in the way until its worker has stopped it: try again later";
 
 /// The number of reasons that a client of an earlier release gets for one bundle.
@@ -198,7 +198,7 @@ mod tests {
             options: PushOptions::default(),
             extras: None,
         };
-        Command { queue: Namespace::new(queue).unwrap(), action }
+        Command { queue: Namespace::new(queue).unwrap(), action, is_in_list: false }
     }
 
     #[test]

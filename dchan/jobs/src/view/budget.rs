@@ -23,6 +23,8 @@ const MIN_LIMIT: u64 = 1_000_000;
 /// What a busy founder needs besides the queues: the program, connections, the latest entries of the log, and the
 /// outcomes of the last jobs.
 pub const BASE_MEMORY: u64 = 32_000_000;
+/// The base has room for a job of this size, however small the limit is.
+pub(crate) const JOB_WITHIN_BASE: u64 = 4 << 20;
 
 /// The memory that the process of a founder may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,6 +108,11 @@ impl Budget {
         // The queues get three quarters of what the base leaves, but between one and five eighths of the limit.
         let beyond_base = self.limit.saturating_sub(BASE_MEMORY) / 4 * 3;
         beyond_base.clamp(self.limit / 8, self.limit / 8 * 5)
+    }
+
+    /// Returns the size of the largest job that fits. The leader has it in memory twice while it hands it out.
+    pub(crate) fn largest_job(&self) -> u64 {
+        (self.capacity() / 2).max(JOB_WITHIN_BASE)
     }
 
     /// Returns the memory that all backups together may pin while the queues take `used`, in bytes.

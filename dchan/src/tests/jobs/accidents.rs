@@ -146,18 +146,23 @@ async fn what_a_bound_refuses_is_not_written() {
 
 #[tokio::test(start_paused = true)]
 async fn a_list_keeps_its_order_while_a_cancelled_job_has_its_first_id() {
-    let (cluster, _) = start().await;
-    let queue = cluster.node(CLIENT).jobs::<u32>("q").at_once_per_group(1).await.unwrap();
+    let (cluster, queue) = start().await;
     let mut worker = worker(&cluster.node(WORKER), 1).await;
-    let ids = queue.push_all([0]).group("g").ids(JobId(1)).await.unwrap();
+    let ids = queue.push_all([0]).ids(JobId(1)).await.unwrap();
     let cancelled = next(&mut worker).await;
     queue.cancel(ids[0]).await.unwrap();
 
+    let error = queue.push_all(0..3).ids(JobId(1)).await.unwrap_err();
+    assert!(error.to_string().contains("a cancelled job is in the way"), "{error}");
+    assert_eq!(queue.counts().await.unwrap().waiting, 0);
+
+    // Now the later jobs are in bundles of their own.
+    queue_client(&cluster.node(CLIENT)).shorten_bundles(1);
     let stop_slowly = async {
         tokio::time::sleep(SECOND).await;
         drop(cancelled);
     };
-    let (pushed, ()) = tokio::join!(queue.push_all(0..3).group("g").ids(JobId(1)), stop_slowly);
+    let (pushed, ()) = tokio::join!(queue.push_all(0..3).ids(JobId(1)), stop_slowly);
     pushed.unwrap();
     for expected in 0..3 {
         let job = next(&mut worker).await;

@@ -426,3 +426,16 @@ async fn a_program_that_opens_ever_more_queues_is_refused_before_they_fill_the_m
     assert!(error.to_string().contains("Each queue takes memory"), "{error}");
     queue.push(0).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_the_leader_could_not_hand_out_is_refused() {
+    let (cluster, _) = start().await;
+    let queue = cluster.node(CLIENT).jobs::<String>("large").await.unwrap();
+    limit_memory(&cluster, 0).await;
+    queue.push("x".repeat(1 << 20)).await.unwrap();
+
+    let error = queue.push_all(["x".repeat(5 << 20), "later".into()]).await.unwrap_err();
+    assert!(matches!(error.errors[..], [PushError::TooLarge { .. }]), "{error}");
+    assert_eq!(error.unsent, ["later"]);
+    assert_eq!(queue.counts().await.unwrap().waiting, 1);
+}
