@@ -73,6 +73,12 @@ impl Outbound {
         // The jobs that are still at the worker were begun, and not reported. They are retried without a delay.
         let mut begun = Vec::new();
         self.drain_jobs(&mut begun);
+        if self.namespace.is_service() && !self.namespace.is_unlisted() {
+            // An unknown outcome would tell the application's callers that their server is lost, but it has stopped.
+            for (_, request) in &begun {
+                request.meta.settle(Outcome::Failed);
+            }
+        }
         let failure = Failure::Failed("the worker stopped".into(), Some(Duration::ZERO));
         let mut returned = self.return_begun(begun, &failure);
 
