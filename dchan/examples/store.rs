@@ -56,7 +56,8 @@ async fn serve(node: &Node) -> Result<Server, OpenError> {
             }
         }
     };
-    node.serve("store", handler).await
+    // Each server applies the requests of one client in the order of its calls.
+    node.serve("store", handler).ordered().await
 }
 
 struct Store(Client<Request, Entry>);

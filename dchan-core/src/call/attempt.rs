@@ -11,16 +11,17 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    CallContext, Calls, Request,
+    CallContext, CallError, Calls, Request,
     envelope::TimeLeft,
     waiting::{RejectsType, Waiting},
 };
 use crate::{
     Headers, Namespace,
-    lane::ReceiptCell,
-    router::{OpenCall, Router},
+    lane::{Destination, Meta, ReceiptCell, Target},
+    router::{OpenCall, Outgoing, Router},
     spans::{OpenSpan, begin_call},
     trace_context::{self, TraceContext},
+    wire::Flags,
 };
 
 /// The default timeout of a call.
@@ -80,14 +81,19 @@ impl CallSettings {
 
     /// Returns whether the server may finish its handler after this node has stopped waiting for the answer: the call
     /// runs to completion, or it went to all servers and its quorum is decided.
-    fn may_finish(&self) -> bool {
+    pub(super) fn may_finish(&self) -> bool {
         self.to_completion
             || self.is_quorum_decided.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
+    /// Returns the error for a request that no server of the service `name` has accepted before the deadline.
+    pub(super) fn busy(&self, name: &str) -> CallError {
+        CallError::Busy { name: name.into(), within: self.within }
+    }
+
     /// Creates the request to send. It carries the remaining time, unless the call runs to completion, in which case
     /// the handler has no timeout.
-    pub(super) fn request<Req>(&self, call: &OpenRequest<'_>, body: Req) -> Request<Req> {
+    fn request<Req>(&self, call: &OpenRequest<'_>, body: Req) -> Request<Req> {
         let within = if self.to_completion {
             None
         } else {
@@ -104,7 +110,7 @@ impl CallSettings {
 
     /// Adds the `tracestate` of the call to the headers of a request. Servers of release 0.3 ignore the header.
     #[inline]
-    pub(super) fn add_headers(&self, headers: &mut Headers) {
+    fn add_headers(&self, headers: &mut Headers) {
         if let Some(trace) = &self.trace {
             trace.set_state_in(headers);
         }
@@ -113,8 +119,8 @@ impl CallSettings {
 
 /// One request to one server. Dropping it before it is answered cancels the request.
 pub(super) struct OpenRequest<'a> {
-    calls: &'a Arc<Calls>,
-    router: &'a Router,
+    pub(super) calls: &'a Arc<Calls>,
+    pub(super) router: &'a Arc<Router>,
     pub(super) settings: &'a CallSettings,
     pub(super) waiting: Waiting,
     pub(super) receipt: Arc<ReceiptCell>,
@@ -128,15 +134,34 @@ impl<'a> OpenRequest<'a> {
     /// answer is incompatible with the client's.
     pub(super) fn new(
         calls: &'a Arc<Calls>,
-        router: &'a Router,
+        router: &'a Arc<Router>,
         settings: &'a CallSettings,
+        receipt: Arc<ReceiptCell>,
         rejects: RejectsType,
     ) -> Self {
-        // The receipt tells the call if its request has failed. Success shows in the answer, so the server may delay
-        // its acknowledgement.
-        let receipt = Arc::new(ReceiptCell::with_delayed_ack());
         let waiting = calls.register(settings.deadline, rejects);
         Self { calls, router, settings, waiting, receipt, sent: None }
+    }
+
+    /// Wraps the application's request in a message for a server of `destination`.
+    pub(super) fn message<Req>(
+        &self,
+        body: Req,
+        destination: Destination,
+    ) -> Outgoing<Option<Request<Req>>> {
+        let request = self.settings.request(self, body);
+        let mut meta = Meta { destination, ..Meta::with_receipt(self.receipt.clone()) };
+        self.settings.add_headers(&mut meta.headers);
+        Outgoing::new(request, Flags::default(), Some(meta))
+    }
+
+    /// Updates the server's circuit breaker, which makes the router avoid a server that keeps failing. An error that is
+    /// not the server's fault counts neither way.
+    pub(super) fn update_breaker(&self, error: Option<&CallError>) {
+        let has_failed = error.is_some_and(CallError::is_fault_of_server);
+        if error.is_none() || has_failed {
+            self.router.on_call_ended(&self.receipt, has_failed);
+        }
     }
 
     /// Records that the lane to a server has accepted the request.
@@ -165,12 +190,7 @@ impl<'a> OpenRequest<'a> {
             return true;
         }
 
-        let Some(server) = self.router.withdraw(&self.receipt, sent.target) else {
-            // The request was withdrawn before any server had it.
-            return false;
-        };
-        self.calls.cancel(server.node, server.receiver.boot, self.waiting.id);
-        true
+        withdraw(self.calls, self.router, &self.receipt, sent.target, self.waiting.id)
     }
 }
 
@@ -178,4 +198,27 @@ impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         self.cancel();
     }
+}
+
+/// Creates the receipt of a request, which tells the call if the request has failed. Success shows in the answer, so
+/// the server may delay its acknowledgement.
+pub(super) fn new_receipt() -> Arc<ReceiptCell> {
+    Arc::new(ReceiptCell::with_delayed_ack())
+}
+
+/// Withdraws the request `id`, which the lane to `first` has accepted, or else tells its server to stop the handler.
+/// Returns whether a handler may have started or may still start.
+pub(super) fn withdraw(
+    calls: &Arc<Calls>,
+    router: &Router,
+    receipt: &Arc<ReceiptCell>,
+    first: Target,
+    id: u64,
+) -> bool {
+    let Some(server) = router.withdraw(receipt, first) else {
+        // The request was withdrawn before any server had it.
+        return false;
+    };
+    calls.cancel(server.node, server.receiver.boot, id);
+    true
 }

@@ -24,7 +24,9 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     answers::AnswerReceiver,
     envelope::{EncodedResponse, Response, Status, answer_receiver},
+    given_up::GivenUp,
     running::Running,
+    server_queues::ServerQueues,
     waiting::{RejectsType, UnverifiedType, Waiting, WaitingCalls},
 };
 use crate::{
@@ -49,6 +51,8 @@ pub(crate) struct Calls {
     next_id: AtomicU64,
     pub(super) waiting: Arc<WaitingCalls>,
     pub(super) running: Arc<Running>,
+    pub(crate) queues: ServerQueues,
+    pub(crate) given_up: Arc<GivenUp>,
     /// The routers to the answer receivers of other processes.
     routers: Mutex<BTreeMap<(Boot, SizeLimit), Arc<Router>>>,
     /// The node is stopping, so no more routers are created. Changed while `routers` is locked.
@@ -120,6 +124,8 @@ impl Calls {
             peers,
             waiting: Arc::default(),
             running: Arc::default(),
+            queues: ServerQueues::default(),
+            given_up: Arc::default(),
             routers: Mutex::default(),
             is_closed: AtomicBool::new(false),
             listening: Once::new(),

@@ -1,7 +1,7 @@
 //! The client side of a call: sends a request to a server, and retries or hedges it if the caller has allowed that.
 //!
 //! A *retry* follows a request that has failed. A *hedge* goes to a second server while the first one is still working.
-//! Each request passes through `Service::ask`, which writes the server that has accepted it into its argument
+//! Each request of `call` passes through `Service::ask`, which writes the server that has accepted it into its argument
 //! `accepted_by`. A caller that does not need to know passes `&Mutex::default()`.
 
 use std::{fmt, future::ready, marker::PhantomData, sync::Arc, time::Duration};
@@ -17,17 +17,17 @@ use tokio::{
 
 use super::{
     Answers, CallError, Calls, PendingCall, Request,
-    attempt::{CallSettings, OpenRequest},
+    attempt::{CallSettings, OpenRequest, new_receipt},
+    error::error_of,
     pending::Options,
     retries::RetryBudget,
     waiting::rejects,
 };
 use crate::{
     channel::Sender,
-    lane::{Destination, EncodeFault, Meta, Target},
+    lane::{Destination, ReceiptCell, Target},
     router::{OpenCall, Outgoing, Unassigned},
     timers::in_runtime,
-    wire::Flags,
 };
 
 /// The shortest delay of a hedged request. The delay repeats until a server has accepted the first request, so a delay
@@ -130,6 +130,9 @@ where
     /// The servers are chosen immediately, and the request is sent when the returned [`Answers`] is first polled.
     /// Answers are returned in the order in which they arrive. A server that is lost counts as an error immediately.
     ///
+    /// All servers get the requests of a client's `call_all`s in the same order, even if several tasks make them. An
+    /// [ordered](crate::OpenServer::ordered) server also begins its handlers in that order.
+    ///
     /// ```
     /// # use dchan_core::{Client, QuorumError};
     /// # async fn example(votes: Client<u64, bool>) -> Result<(), QuorumError<bool>> {
@@ -137,14 +140,15 @@ where
     /// # Ok(()) }
     /// ```
     pub fn call_all(&self, request: Req) -> Answers<Resp> {
-        let targets = self.service.sender.router().targets();
+        let router = self.service.sender.shared_router().clone();
+        let given_up = self.service.calls.given_up.clone();
         let service = self.service.clone();
 
-        Answers::new(targets, move |target, settings| {
+        Answers::new(router, given_up, move |target, settings, receipt| {
             let service = service.clone();
             let request = request.clone();
             Box::pin(async move {
-                let asking = Box::pin(service.ask_only(request, settings, target));
+                let asking = Box::pin(service.ask_only(request, settings, target, receipt));
                 in_runtime(service.runtime(), asking).await
             })
         })
@@ -288,23 +292,38 @@ where
 
     /// Sends a request to this specific server and returns its answer. Returns an error as soon as the server's process
     /// is considered gone, even if it is still in the membership view.
+    ///
+    /// The first poll fixes the place of the request, even if the task has exhausted its tokio budget.
     async fn ask_only(
-        &self,
+        self: &Arc<Self>,
         request: Req,
         mut settings: CallSettings,
         server: Target,
+        receipt: Arc<ReceiptCell>,
     ) -> Result<Resp, CallError> {
-        let destination = Destination::Only(server.receiver);
-        let accepted_by = Mutex::default();
         let span = settings.begin_span(self.sender.name());
+        let router = self.sender.shared_router();
+        let mut call = OpenRequest::new(&self.calls, router, &settings, receipt, rejects::<Resp>);
+
+        let message = Box::new(call.message(request, Destination::Only(server.receiver)));
+        let sent = self
+            .calls
+            .queues
+            .send(&mut call, message, server, &self.name, self.clone())
+            .await;
+        if let Err(error) = sent {
+            span.end(Some(error.kind()));
+            return Err(error);
+        }
 
         let answer = tokio::select! {
             biased;
-            answer = self.ask(request, &settings, destination, &accepted_by) => answer,
+            answer = self.answer_to(&mut call) => {
+                call.update_breaker(answer.as_ref().err());
+                answer
+            }
             () = self.calls.peers.wait_until_replaced_or_gone(server.node, server.receiver.boot) => {
-                // If the request was accepted, it may have arrived before the server was lost.
-                let was_accepted = accepted_by.lock().is_some();
-                Err(if was_accepted { CallError::ServerLost } else { self.no_server() })
+                Err(CallError::ServerLost)
             }
         };
 
@@ -321,21 +340,16 @@ where
         destination: Destination,
         accepted_by: &Mutex<Option<Target>>,
     ) -> Result<Resp, CallError> {
-        let router = self.sender.router();
-        let mut call = OpenRequest::new(&self.calls, router, settings, rejects::<Resp>);
+        let router = self.sender.shared_router();
+        let mut call =
+            OpenRequest::new(&self.calls, router, settings, new_receipt(), rejects::<Resp>);
 
         let sent = self.send(request, &call, destination).await?;
         *accepted_by.lock() = Some(sent.target);
         call.on_sent(sent);
 
         let answer = self.answer_to(&mut call).await;
-
-        // Update the server's circuit breaker, which makes the router avoid a server that keeps failing. An error that
-        // is not the server's fault counts neither way.
-        let has_failed = answer.as_ref().is_err_and(CallError::is_fault_of_server);
-        if answer.is_ok() || has_failed {
-            router.on_call_ended(&call.receipt, has_failed);
-        }
+        call.update_breaker(answer.as_ref().err());
         answer
     }
 
@@ -357,15 +371,13 @@ where
         call: &OpenRequest<'_>,
         destination: Destination,
     ) -> impl Future<Output = Result<OpenCall, CallError>> {
-        let request = call.settings.request(call, request);
-        let receipt = call.receipt.clone();
-        let mut meta = Meta { destination: destination.clone(), ..Meta::with_receipt(receipt) };
-        call.settings.add_headers(&mut meta.headers);
-        let mut message = Outgoing::new(request, Flags::default(), Some(meta));
+        let mut message = call.message(request, destination.clone());
 
         let assigned = self.sender.router().assign_to(&destination, &mut message);
         if !matches!(assigned, Err(Unassigned::Full)) {
-            return Either::Left(ready(assigned.map_err(|why| self.error_of(why, &message))));
+            return Either::Left(ready(
+                assigned.map_err(|why| error_of(&self.name, why, &message)),
+            ));
         }
 
         // Boxed, because few calls wait here. `unconstrained` lets a call join the queue at its first poll even if the
@@ -391,8 +403,8 @@ where
         };
 
         match waited {
-            Ok(assigned) => assigned.map_err(|why| self.error_of(why, message)),
-            Err(_late) => Err(CallError::Busy { name: self.name.clone(), within: settings.within }),
+            Ok(assigned) => assigned.map_err(|why| error_of(&self.name, why, message)),
+            Err(_late) => Err(settings.busy(&self.name)),
         }
     }
 
@@ -411,26 +423,5 @@ where
             }
             had_servers = has_servers;
         }
-    }
-
-    /// Converts the reason why no lane accepted a request into the error of the call.
-    fn error_of(&self, why: Unassigned, message: &Outgoing<Option<Request<Req>>>) -> CallError {
-        match why {
-            Unassigned::Faulty => {
-                let reason = message.fault.as_ref().map_or_else(String::new, reason_of);
-                CallError::Unencodable { reason }
-            }
-            // Only a wait for capacity gets here with `Full`. There it means that the only eligible server is gone.
-            Unassigned::Full => self.no_server(),
-            Unassigned::Closed => CallError::NodeStopped { may_have_run: false },
-        }
-    }
-}
-
-/// Describes why a request could not be sent.
-fn reason_of(fault: &EncodeFault) -> String {
-    match fault {
-        EncodeFault::Encode(error) => error.to_string(),
-        EncodeFault::TooLarge { len, max } => format!("{len} bytes: expected at most {max}"),
     }
 }

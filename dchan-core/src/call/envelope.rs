@@ -44,11 +44,11 @@ pub(super) enum TimeLeft {
 
 impl TimeLeft {
     /// Returns the time at which the caller stops waiting. For a caller in another process, the remaining time is
-    /// counted from `began`, when this process started to handle the request.
-    pub(super) fn deadline(self, began: Instant) -> Instant {
+    /// counted from `arrived`, when the server received the request.
+    pub(super) fn deadline(self, arrived: Instant) -> Instant {
         match self {
             Self::Until(deadline) => deadline,
-            Self::Millis(millis) => began + Duration::from_millis(millis.into()),
+            Self::Millis(millis) => arrived + Duration::from_millis(millis.into()),
         }
     }
 }

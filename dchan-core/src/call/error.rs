@@ -2,7 +2,11 @@
 
 use std::{fmt, time::Duration};
 
-use crate::NodeId;
+use crate::{
+    NodeId,
+    lane::EncodeFault,
+    router::{Outgoing, Unassigned},
+};
 
 /// The error returned when a call produces no answer.
 ///
@@ -131,6 +135,27 @@ impl CallError {
     }
 }
 
+/// Converts the reason why no lane accepted a request to the service `name` into the error of the call.
+pub(super) fn error_of(name: &str, why: Unassigned, message: &Outgoing) -> CallError {
+    match why {
+        Unassigned::Faulty => {
+            let reason = message.fault.as_ref().map_or_else(String::new, reason_of);
+            CallError::Unencodable { reason }
+        }
+        // Only a wait for capacity gets here with `Full`. There it means that the only eligible server is gone.
+        Unassigned::Full => CallError::NoServer { name: name.into() },
+        Unassigned::Closed => CallError::NodeStopped { may_have_run: false },
+    }
+}
+
+/// Describes why a request could not be sent.
+fn reason_of(fault: &EncodeFault) -> String {
+    match fault {
+        EncodeFault::Encode(error) => error.to_string(),
+        EncodeFault::TooLarge { len, max } => format!("{len} bytes: expected at most {max}"),
+    }
+}
+
 /// The error returned when too few servers answer a [`call_all`](crate::Client::call_all).
 #[derive(Clone)]
 #[non_exhaustive]
@@ -142,6 +167,8 @@ pub struct QuorumError<Resp> {
     pub servers: usize,
     /// The answers that arrived.
     pub answers: Vec<(NodeId, Resp)>,
+    /// How many of the answers did not [count](crate::Answers::counting). They are the last ones in `answers`.
+    pub uncounted: usize,
     /// The errors of the servers that failed to answer.
     pub errors: Vec<(NodeId, CallError)>,
 }
@@ -153,6 +180,7 @@ impl<Resp> fmt::Debug for QuorumError<Resp> {
             .field("needed", &self.needed)
             .field("servers", &self.servers)
             .field("answers", &self.answers.len())
+            .field("uncounted", &self.uncounted)
             .field("errors", &self.errors)
             .finish()
     }
@@ -160,8 +188,12 @@ impl<Resp> fmt::Debug for QuorumError<Resp> {
 
 impl<Resp> fmt::Display for QuorumError<Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { needed, servers, answers, errors } = self;
-        write!(f, "{} of {servers} servers answered: expected {needed}", answers.len())?;
+        let Self { needed, servers, answers, uncounted, errors } = self;
+        write!(f, "{} of {servers} servers answered", answers.len())?;
+        if *uncounted > 0 {
+            write!(f, ", of which {uncounted} did not count")?;
+        }
+        write!(f, ": expected {needed}")?;
         if let Some((node, error)) = errors.first() {
             write!(f, " (node {node}: {error})")?;
         }

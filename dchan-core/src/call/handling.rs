@@ -1,6 +1,8 @@
 //! Handles one request at a server, from the call of its handler to the answer.
 
 use std::{
+    future::poll_fn,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -9,9 +11,9 @@ use std::{
     time::Duration,
 };
 
-use futures::poll;
+use futures::FutureExt;
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::{task::coop::unconstrained, time::Instant};
 
 use super::{Calls, envelope::Status, running::CallKey};
 use crate::{Boot, metrics::CallTimes};
@@ -81,7 +83,7 @@ pub(super) struct Handling {
     pub(super) began: Instant,
     /// `None` if the handler runs to completion.
     pub(super) deadline: Option<Instant>,
-    /// The policy that learns how long the first poll took. `None` if the handler was spawned from the start.
+    /// The policy that learns how long the first poll took. `None` if that poll is not in the server's task.
     pub(super) spawn_policy: Option<Arc<SpawnPolicy>>,
     pub(super) times: Arc<CallTimes>,
 }
@@ -92,29 +94,45 @@ impl Handling {
         self,
         mut handler: impl Future<Output = std::thread::Result<T>> + Unpin,
     ) -> Option<(Status, Option<T>)> {
-        let first_poll = poll!(&mut handler);
-        let took = self.began.elapsed();
-        if let Some(spawn_policy) = &self.spawn_policy {
-            spawn_policy.record(took);
-        }
-        if let Poll::Ready(answer) = first_poll {
-            return Some(self.handled(answer, took));
-        }
+        // A handler that uses up the task's tokio budget in each poll must not hide its cancellation.
+        let mut cancelled = pin!(unconstrained(self.wait_until_cancelled()));
+        let mut spawn_policy = self.spawn_policy.as_deref();
 
-        // Register only now, because most handlers need neither a timer nor an entry in the table. A handler without a
-        // deadline runs to completion, so the loss of its caller must not cancel it.
+        // Each poll runs the handler only once, so that what follows its first suspension runs in a task of its own.
+        poll_fn(|cx| {
+            let polled = handler.poll_unpin(cx);
+            let took = self.began.elapsed();
+            if let Some(spawn_policy) = spawn_policy.take() {
+                spawn_policy.record(took);
+            }
+
+            match polled {
+                Poll::Ready(answer) => Poll::Ready(Some(self.handled(answer, took))),
+                Poll::Pending if cancelled.as_mut().poll(cx).is_ready() => Poll::Ready(None),
+                Poll::Pending => Poll::Pending,
+            }
+        })
+        .await
+    }
+
+    /// Waits until the caller cancels the call or is lost, or the deadline passes. Most handlers end before this is
+    /// polled, and so need neither a timer nor an entry in the table.
+    async fn wait_until_cancelled(&self) {
+        // A handler without a deadline runs to completion, so the loss of its caller must not cancel it.
         let watched_caller = if self.deadline.is_some() {
             Some(self.caller)
         } else {
             None
         };
-        let mut running = self.calls.running.begin(self.call, watched_caller)?;
+        let Some(mut running) = self.calls.running.begin(self.call, watched_caller) else {
+            return;
+        };
 
         // If the caller was lost before the registration, the task that watches callers has missed this handler.
         let peers = &self.calls.peers;
         let (caller_node, _) = self.call;
         if watched_caller.is_some_and(|process| peers.has_lost(caller_node, process)) {
-            return None;
+            return;
         }
 
         let timers = &peers.shared.timers;
@@ -126,12 +144,8 @@ impl Handling {
         };
         tokio::select! {
             biased;
-            answer = handler => Some(self.handled(answer, self.began.elapsed())),
-            _ = &mut running.cancelled => None,
-            () = timed_out => {
-                self.times.add_failed();
-                None
-            }
+            _ = &mut running.cancelled => {}
+            () = timed_out => self.times.add_failed(),
         }
     }
 

@@ -15,9 +15,10 @@
 //! A call passes through these modules:
 //!
 //! 1. `pending` collects its options, or `scatter_gather` if it goes to all servers.
-//! 2. `client` opens a request (`attempt`), registers it in the table of `waiting` calls, and sends it.
+//! 2. `client` opens a request (`attempt`), registers it in the table of `waiting` calls, and sends it. A request
+//!    for one particular server may wait in `server_queues`, and `given_up` reports it if it is lost after a quorum.
 //! 3. `server` receives the request and calls the handler, and `handling` polls the handler to its end. Meanwhile,
-//!    `running` lets the caller cancel the handler.
+//!    `running` lets the caller cancel the handler. An ordered server begins its handlers in `turns`.
 //! 4. `calls` sends the answer. In the calling process, `answers` receives it and passes it to the waiting call.
 //! 5. `outcome` turns the answer, the timeout or the loss of the server into the result of the call.
 
@@ -28,6 +29,7 @@ mod client;
 mod context;
 mod envelope;
 mod error;
+mod given_up;
 mod handling;
 mod outcome;
 mod pending;
@@ -35,12 +37,14 @@ mod retries;
 mod running;
 mod scatter_gather;
 mod server;
+mod server_queues;
+mod turns;
 mod waiting;
 
 pub(crate) use self::{
     calls::{Calls, Transfer},
     envelope::{Request, service, size_limit_of},
-    server::Serving,
+    server::{Order, Serving},
 };
 pub use self::{
     client::Client,

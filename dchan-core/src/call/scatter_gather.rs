@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    future::ready,
     pin::Pin,
     sync::{
         Arc,
@@ -11,16 +12,27 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 
-use super::{CallError, QuorumError, attempt::CallSettings};
-use crate::{NodeId, lane::Target};
+use super::{
+    CallError, QuorumError,
+    attempt::{CallSettings, new_receipt},
+    given_up::GivenUp,
+};
+use crate::{
+    NodeId,
+    lane::{ReceiptCell, Target},
+    router::{Router, is_encoding},
+};
 
 /// Creates the call to one server.
-type CallServer<Resp> =
-    dyn Fn(Target, CallSettings) -> BoxFuture<'static, Result<Resp, CallError>> + Send;
+type CallServer<Resp> = dyn Fn(Target, CallSettings, Arc<ReceiptCell>) -> BoxFuture<'static, Result<Resp, CallError>>
+    + Send;
 
-/// What happens to the handlers that have not answered when the caller has its result.
+/// Decides whether an answer counts towards a quorum.
+type Counts<Resp> = dyn Fn(&Resp) -> bool + Send;
+
+/// What happens to the requests that have not been answered when the caller has its result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stragglers {
     Cancel,
@@ -34,11 +46,28 @@ enum Stragglers {
 /// answers.
 ///
 /// The request is sent when this value is first polled. Dropping it cancels the calls that have not been answered.
+///
+/// # Slow servers
+///
+/// `majority`, `at_least` and `all` leave out no server, even if they fail. When they return, a request that waits for a
+/// slow server keeps its place, and is still sent until its timeout. It keeps the node running, and a graceful shutdown
+/// waits for it.
+///
+/// These requests have a memory budget of their own, of the size of [`Limits::retained`](crate::Limits::retained). Those
+/// for one server may use a quarter of it, and each counts with its encoded size plus about 1 KiB. A request that finds
+/// no room, times out before it is sent or loses its server is given up. The node
+/// [counts](crate::Metrics::quorum_requests_given_up) that, and logs a warning for each such server once a minute.
 #[must_use = "servers are asked when this is awaited"]
 pub struct Answers<Resp> {
     /// `None` once the calls have been created.
     ask: Option<Box<CallServer<Resp>>>,
+    router: Arc<Router>,
+    given_up: Arc<GivenUp>,
     targets: Vec<Target>,
+    /// The receipts of the requests whose servers have not answered.
+    unanswered: Vec<(Target, Arc<ReceiptCell>)>,
+    /// `None` if every answer counts.
+    counts: Option<Box<Counts<Resp>>>,
     asked: FuturesUnordered<BoxFuture<'static, (NodeId, Result<Resp, CallError>)>>,
     within: Option<Duration>,
     /// The number of servers, if the caller has set it.
@@ -57,14 +86,23 @@ impl<Resp> fmt::Debug for Answers<Resp> {
 
 impl<Resp: Send + 'static> Answers<Resp> {
     pub(super) fn new(
-        targets: Vec<Target>,
-        ask: impl Fn(Target, CallSettings) -> BoxFuture<'static, Result<Resp, CallError>>
+        router: Arc<Router>,
+        given_up: Arc<GivenUp>,
+        ask: impl Fn(
+            Target,
+            CallSettings,
+            Arc<ReceiptCell>,
+        ) -> BoxFuture<'static, Result<Resp, CallError>>
         + Send
         + 'static,
     ) -> Self {
         Self {
             ask: Some(Box::new(ask)),
-            targets,
+            targets: router.targets(),
+            router,
+            given_up,
+            unanswered: Vec::new(),
+            counts: None,
             asked: FuturesUnordered::new(),
             within: None,
             out_of: None,
@@ -88,6 +126,24 @@ impl<Resp: Send + 'static> Answers<Resp> {
         self
     }
 
+    /// Counts only the answers for which `counts` returns `true`. By default every answer counts, even an `Err`.
+    ///
+    /// [`first`](Self::first), [`majority`](Self::majority), [`at_least`](Self::at_least) and [`all`](Self::all) then
+    /// return only such answers. They fail as soon as too few are possible, with all answers so far in the
+    /// [`QuorumError`]. The stream counts nothing, and still yields every answer.
+    ///
+    /// ```
+    /// # use dchan_core::{Client, QuorumError};
+    /// # type Stored = Result<(), String>;
+    /// # async fn example(replicas: Client<u64, Stored>) -> Result<(), QuorumError<Stored>> {
+    /// replicas.call_all(7).counting(Result::is_ok).majority().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn counting(mut self, counts: impl Fn(&Resp) -> bool + Send + 'static) -> Self {
+        self.counts = Some(Box::new(counts));
+        self
+    }
+
     /// Returns the number of servers set with [`out_of`](Self::out_of) or, by default, the number that this node knows
     /// of.
     pub fn servers(&self) -> usize {
@@ -105,8 +161,8 @@ impl<Resp: Send + 'static> Answers<Resp> {
         Ok(answers.remove(0))
     }
 
-    /// Waits for answers from more than half of the servers (a quorum). The handlers on the other servers are allowed
-    /// to finish.
+    /// Waits for answers from more than half of the servers (a quorum). The other servers
+    /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout.
     ///
     /// # Errors
     ///
@@ -117,7 +173,8 @@ impl<Resp: Send + 'static> Answers<Resp> {
         self.gather(servers / 2 + 1, servers, Stragglers::LetFinish).await
     }
 
-    /// Waits for answers from `needed` servers. The handlers on the other servers are allowed to finish.
+    /// Waits for answers from `needed` servers. The other servers [still get the request](Self#slow-servers), and their
+    /// handlers may finish until the timeout.
     ///
     /// # Errors
     ///
@@ -154,26 +211,57 @@ impl<Resp: Send + 'static> Answers<Resp> {
 
         // Wait while answers are missing, and the servers that have not failed can still provide them.
         let mut answers = Vec::new();
+        let mut uncounted = Vec::new();
         let mut errors = Vec::new();
-        while is_quorum_valid && answers.len() < needed && known - errors.len() >= needed {
+        while is_quorum_valid
+            && answers.len() < needed
+            && known - errors.len() - uncounted.len() >= needed
+        {
             match self.next().await {
-                Some((node, Ok(answer))) => answers.push((node, answer)),
+                Some((node, Ok(answer))) if self.is_counted(&answer) => {
+                    answers.push((node, answer))
+                }
+                Some((node, Ok(answer))) => uncounted.push((node, answer)),
                 Some((node, Err(error))) => errors.push((node, error)),
                 None => break,
             }
         }
 
-        // Set this only now: if the caller drops the future while it waits, all handlers must be cancelled.
-        self.is_quorum_decided
-            .store(stragglers == Stragglers::LetFinish, Ordering::Relaxed);
+        // This comes only now: if the caller drops the future while it waits, all handlers must be cancelled.
+        if stragglers == Stragglers::LetFinish {
+            self.leave_stragglers();
+        }
 
         if is_quorum_valid && answers.len() >= needed && needed > 0 {
             return Ok(answers);
         }
-        Err(QuorumError { needed, servers: servers.max(known), answers, errors })
+
+        let mut error = QuorumError {
+            needed,
+            servers: servers.max(known),
+            answers,
+            uncounted: uncounted.len(),
+            errors,
+        };
+        error.answers.extend(uncounted);
+        Err(error)
     }
 
-    /// Creates the calls to all servers, unless they already exist. They are sent when `asked` is polled.
+    fn is_counted(&self, answer: &Resp) -> bool {
+        self.counts.as_ref().is_none_or(|counts| counts(answer))
+    }
+
+    /// Ends the remaining calls without cancelling their requests, and has those reported that are given up.
+    fn leave_stragglers(&mut self) {
+        self.is_quorum_decided.store(true, Ordering::Relaxed);
+        self.asked.clear();
+
+        for (server, receipt) in &self.unanswered {
+            self.given_up.watch(&self.router.namespace, *server, receipt);
+        }
+    }
+
+    /// Sends or queues the requests to all servers, unless that has been done.
     fn start(&mut self) {
         let Some(ask) = self.ask.take() else {
             return;
@@ -182,10 +270,26 @@ impl<Resp: Send + 'static> Answers<Resp> {
         let mut settings = CallSettings::new(self.within, false, None);
         settings.is_quorum_decided = Some(self.is_quorum_decided.clone());
 
-        for target in &self.targets {
-            let node = target.node;
-            let answer = ask(*target, settings.clone());
-            self.asked.push(Box::pin(async move { (node, answer.await) }));
+        let mut calls = Vec::with_capacity(self.targets.len());
+        for &target in &self.targets {
+            let receipt = new_receipt();
+            calls.push((target.node, ask(target, settings.clone(), receipt.clone())));
+            self.unanswered.push((target, receipt));
+        }
+
+        // A call from within a `Serialize` sends nothing, and its thread may already hold this lock.
+        let _one_order = if is_encoding() {
+            None
+        } else {
+            Some(self.router.scattering.lock())
+        };
+
+        // Each call is polled here, because `asked` stops at the first one that is ready.
+        for (node, mut call) in calls {
+            match call.as_mut().now_or_never() {
+                Some(answer) => self.asked.push(Box::pin(ready((node, answer)))),
+                None => self.asked.push(Box::pin(async move { (node, call.await) })),
+            }
         }
     }
 }
@@ -195,7 +299,12 @@ impl<Resp: Send + 'static> Stream for Answers<Resp> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.start();
-        self.asked.poll_next_unpin(cx)
+
+        let next = self.asked.poll_next_unpin(cx);
+        if let Poll::Ready(Some((node, Ok(_)))) = &next {
+            self.unanswered.retain(|(server, _)| server.node != *node);
+        }
+        next
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{FutureExt, poll};
+use futures::{FutureExt, future::BoxFuture, poll};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -15,6 +15,7 @@ use super::{
     CallContext, Calls, Request,
     envelope::{Response, size_limit_of},
     handling::{Handling, SpawnPolicy},
+    turns::Turns,
 };
 use crate::{
     ReceiverId,
@@ -75,6 +76,15 @@ impl Drop for Server {
     }
 }
 
+/// What a server does in the order of a caller's requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// It calls the handler. The futures that the handler returns may begin in any order.
+    Invocation,
+    /// It calls the handler, and runs the future up to its first suspension.
+    FirstSuspension,
+}
+
 /// Accepts calls and runs their handlers.
 pub(crate) struct Serving<Req: Send + 'static, F> {
     pub(crate) worker: Worker<Request<Req>>,
@@ -89,7 +99,7 @@ where
     Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
 {
     /// Spawns a task that serves the service `name` until the returned server is closed or dropped.
-    pub(crate) fn start(self, name: &str) -> Server {
+    pub(crate) fn start(self, name: &str, order: Order) -> Server {
         // Cancellations arrive at the receiver for answers.
         self.calls.listen();
         let times = self.worker.answer_calls();
@@ -101,7 +111,7 @@ where
         shared.spawn_until_stopped(async move {
             // However the task ends, dropping this sender tells the `Server`.
             let _ending = ending;
-            self.serve(closing_of_task, times).await;
+            self.serve(closing_of_task, times, order).await;
         });
 
         Server { name: name.into(), closing, ended }
@@ -109,11 +119,13 @@ where
 
     /// Accepts calls until `closing` is cancelled or the node shuts down. Returns once the calls in progress are
     /// handled.
-    async fn serve(self, closing: CancellationToken, times: Arc<CallTimes>) {
+    async fn serve(self, closing: CancellationToken, times: Arc<CallTimes>, order: Order) {
         let Self { mut worker, handler, calls } = self;
         let server = worker.id();
         let spawn_policy = Arc::new(SpawnPolicy::new());
-        let dispatcher = Dispatcher { server, handler, calls, spawn_policy, times };
+        let shared = calls.peers.shared.clone();
+        let turns = Turns::new(shared.clone());
+        let dispatcher = Arc::new(Dispatcher { server, handler, calls, times });
 
         let mut is_open = true;
         loop {
@@ -128,9 +140,29 @@ where
                 // An undecodable request is skipped. Its caller learns of that from the outcome of the job.
                 next = worker.recv() => next,
             };
-            match next {
-                Ok(Some(job)) => dispatcher.dispatch(job).await,
-                Ok(None) | Err(_) => return,
+            let Ok(Some(job)) = next else {
+                return;
+            };
+            let arrived = Instant::now();
+
+            if order == Order::FirstSuspension {
+                let caller = job.caller;
+                let dispatcher = dispatcher.clone();
+                let begin = move || dispatcher.begin(job, arrived, Instant::now(), None);
+                turns.push(caller, Box::new(begin));
+                continue;
+            }
+
+            let is_inline = !spawn_policy.should_spawn(arrived);
+            let measured_by = if is_inline { Some(spawn_policy.clone()) } else { None };
+            let Some(mut answering) = dispatcher.begin(job, arrived, arrived, measured_by) else {
+                continue;
+            };
+
+            // Most calls are answered at the first poll, and never need a task.
+            let is_answered = is_inline && poll!(&mut answering).is_ready();
+            if !is_answered {
+                shared.spawn_until_stopped(answering);
             }
         }
     }
@@ -141,14 +173,19 @@ struct Dispatcher<F> {
     server: ReceiverId,
     handler: F,
     calls: Arc<Calls>,
-    spawn_policy: Arc<SpawnPolicy>,
     times: Arc<CallTimes>,
 }
 
 impl<F> Dispatcher<F> {
-    /// Runs the handler for a request, unless the call was cancelled, and answers the caller. If the handler is not
-    /// ready immediately, or recent handlers were CPU-bound, spawns a task for the rest of the work and returns.
-    async fn dispatch<Req, Fut>(&self, job: Job<Request<Req>>)
+    /// Calls the handler for a request, and returns the future that runs it and answers the caller. Returns `None` if
+    /// the call was cancelled. The timeout counts from `arrived`, and the duration of the handler from `began`.
+    fn begin<Req, Fut>(
+        &self,
+        job: Job<Request<Req>>,
+        arrived: Instant,
+        began: Instant,
+        spawn_policy: Option<Arc<SpawnPolicy>>,
+    ) -> Option<BoxFuture<'static, ()>>
     where
         Req: Send + 'static,
         F: Fn(Req) -> Fut,
@@ -164,11 +201,10 @@ impl<F> Dispatcher<F> {
         let is_cancelled = is_withdrawn || calls.running.take_early_cancellation(call);
         if is_cancelled {
             job.done();
-            return;
+            return None;
         }
 
-        let began = Instant::now();
-        let deadline = within.map(|within| within.deadline(began));
+        let deadline = within.map(|within| within.deadline(arrived));
         let trace = trace.map(|parent| TraceContext::new(parent, state_of(job.headers())));
         let context = CallContext { from, server: self.server, deadline, trace };
         let span = context.begin_span(job.channel());
@@ -181,12 +217,6 @@ impl<F> Dispatcher<F> {
         let handler_future = called
             .map(|future| Box::pin(context.run(span, AssertUnwindSafe(future).catch_unwind())));
 
-        let should_spawn = self.spawn_policy.should_spawn(began);
-        let spawn_policy = if should_spawn {
-            None
-        } else {
-            Some(self.spawn_policy.clone())
-        };
         let times = self.times.clone();
         let limit = size_limit_of(self.server);
         let handling =
@@ -205,15 +235,6 @@ impl<F> Dispatcher<F> {
             job.done();
         };
         // The answer's `Serialize` implementation may panic. The job then fails, and the server keeps running.
-        let mut answering = Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop));
-
-        // Most calls are answered at the first poll, and never need a task.
-        if !should_spawn {
-            let first_poll = poll!(&mut answering);
-            if first_poll.is_ready() {
-                return;
-            }
-        }
-        self.calls.peers.shared.spawn_until_stopped(answering);
+        Some(Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop)))
     }
 }

@@ -143,6 +143,11 @@ impl<T> Sender<T> {
         &self.router
     }
 
+    /// Returns the router, for a task that outlives this borrow.
+    pub(crate) fn shared_router(&self) -> &Arc<Router> {
+        &self.router
+    }
+
     /// Returns the node of the sender. The sender keeps it running.
     pub(crate) fn host(&self) -> &Arc<dyn HostNode> {
         &self.guard.node

@@ -65,6 +65,9 @@ pub struct Metrics {
     pub workers: Vec<WorkerMetrics>,
     /// The servers on this node, in the order in which they were opened.
     pub servers: Vec<ServerMetrics>,
+    /// The number of requests of this node's quorum calls that were [given up](crate::Answers#slow-servers), so that one
+    /// server may have missed each.
+    pub quorum_requests_given_up: u64,
     /// The memory used by unacknowledged messages to other nodes.
     pub retained: RetainedMetrics,
     /// The memory used by jobs that workers on other nodes hold. It has a separate budget.

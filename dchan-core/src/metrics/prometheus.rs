@@ -47,6 +47,7 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.outboxes(&metrics.outboxes);
     text.workers(&metrics.workers);
     text.servers(&metrics.servers);
+    text.quorum_calls(metrics);
 
     text.into_string()
 }
@@ -142,6 +143,15 @@ impl Text {
             "Protocol violations and refused connections, from any host.",
         );
         self.counts(family, &node, "kind", |node| &node.breaches);
+    }
+
+    /// Writes how many requests the node's quorum calls have given up.
+    fn quorum_calls(&mut self, metrics: &Metrics) {
+        let family = counter(
+            "dchan_quorum_requests_given_up_total",
+            "Requests of this node's quorum calls that a slow or lost server may have missed.",
+        );
+        self.single(family, metrics.quorum_requests_given_up);
     }
 
     /// Writes the metrics of the membership view and of Raft.

@@ -165,6 +165,7 @@ fn metrics() -> Metrics {
         outboxes: vec![crate::OutboxMetrics::default()],
         workers: vec![worker],
         servers: vec![ServerMetrics { id, service, slots: 4, running: 3, failed: 2, answered }],
+        quorum_requests_given_up: 31,
         node: NodeId(1),
         uptime: Duration::from_millis(1500),
         live: true,
@@ -221,6 +222,7 @@ fn the_text_keeps_the_rules_of_the_format() {
     assert_eq!((value("dchan_live", &[]), value("dchan_ready", &[])), (1.0, 0.0));
     assert_eq!(value("dchan_leads", &[]), 1.0);
     assert_eq!(value("dchan_handshakes_failed_total", &[("reason", "version")]), 2.0);
+    assert_eq!(value("dchan_quorum_requests_given_up_total", &[]), 31.0);
     let peer = ("peer", "0000000000000002");
     assert_eq!(value("dchan_received_messages_total", &[peer]), 6.0);
     assert_eq!(value("dchan_link_cuts_total", &[peer, ("reason", "silent")]), 3.0);

@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Node, open::Opening};
 use crate::{
-    call::{Client, Request, Server, Serving, service},
+    call::{Client, Order, Request, Server, Serving, service},
     channel::OpenError,
     router::{Choice, Pick},
 };
@@ -21,6 +21,7 @@ pub struct OpenServer<Req, F> {
     name: String,
     handler: F,
     at_once: usize,
+    order: Order,
     request: PhantomData<fn(Req)>,
 }
 
@@ -51,10 +52,13 @@ impl Node {
     /// The server answers each call with the output of `handler` until the [`Server`] is dropped. Service names are
     /// separate from channel names, so a channel can have the same name.
     ///
-    /// `handler` is invoked for one request at a time, and the requests of one client arrive in the order of its calls.
-    /// The futures that `handler` returns run concurrently. The output of a future is sent as the reply, even if it is
-    /// an `Err`. If the caller stops waiting, the future is cancelled at its next await point, unless the call was made
-    /// with [`to_completion`](crate::PendingCall::to_completion).
+    /// By default, `handler` is invoked for one request at a time, in the order in which they arrive. The futures that
+    /// it returns, such as the body of an `async` block, run concurrently and can begin in any order. An
+    /// [`ordered`](OpenServer::ordered) server begins those in order too.
+    ///
+    /// The output of a future is sent as the reply, even if it is an `Err`. If the caller stops waiting, the future is
+    /// cancelled at its next await point, unless the call was made with
+    /// [`to_completion`](crate::PendingCall::to_completion).
     ///
     /// ```
     /// # use dchan_core::{Node, OpenError};
@@ -81,6 +85,7 @@ impl Node {
             name: name.into(),
             handler,
             at_once: DEFAULT_CONCURRENCY,
+            order: Order::Invocation,
             request: PhantomData,
         }
     }
@@ -123,6 +128,32 @@ impl<Req, F> OpenServer<Req, F> {
     /// until any server has a free slot.
     pub fn at_once(mut self, calls: usize) -> Self {
         self.at_once = calls;
+        self
+    }
+
+    /// Runs each handler up to its first suspension before the next request of the same calling process begins.
+    ///
+    /// A handler is suspended at the first `.await` that has to wait. From there on, handlers run concurrently. Replicas
+    /// that apply a request before that point therefore apply the [`call_all`](Client::call_all)s of one client in one
+    /// order, without `at_once(1)`.
+    ///
+    /// The requests of other processes do not wait for the handler, provided that the server has a free slot. A request
+    /// that waits for its turn occupies one. What the handlers of one caller compute before their first suspension uses
+    /// only one core.
+    ///
+    /// ```
+    /// # use std::sync::Arc;
+    /// # use dchan_core::{Node, OpenError};
+    /// # async fn example(node: Node, log: Arc<tokio::sync::Mutex<Vec<u64>>>) -> Result<(), OpenError> {
+    /// let append = move |entry: u64| {
+    ///     let log = log.clone();
+    ///     async move { log.lock().await.push(entry) }
+    /// };
+    /// let _server = node.serve("append", append).ordered().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn ordered(mut self) -> Self {
+        self.order = Order::FirstSuspension;
         self
     }
 }
@@ -174,7 +205,7 @@ where
             let worker = open_worker.at_once(self.at_once).await?;
 
             let calls = self.node.inner().calls.clone();
-            Ok(Serving { worker, handler: self.handler, calls }.start(&self.name))
+            Ok(Serving { worker, handler: self.handler, calls }.start(&self.name, self.order))
         })
     }
 }

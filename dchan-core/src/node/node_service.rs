@@ -15,7 +15,7 @@ use super::{Inner, Node, guard::NodeGuard, open::CAPACITY};
 use crate::{
     Boot, CallError, Client, Namespace, NodeId, ReceiverId,
     base::Erased,
-    call::{Request, Serving, service, size_limit_of},
+    call::{Order, Request, Serving, service, size_limit_of},
     channel::{OpenError, Sender, Worker},
     inbox::Inbox,
     lane::Volume,
@@ -162,7 +162,8 @@ impl Inner {
         let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
         let stopping = self.closing.child_token();
         let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None, stopping);
-        let server = Serving { worker, handler, calls: self.calls.clone() }.start("node");
+        let server =
+            Serving { worker, handler, calls: self.calls.clone() }.start("node", Order::Invocation);
         self.node_services.lock().push(server);
         Ok(())
     }

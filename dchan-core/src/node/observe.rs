@@ -76,6 +76,7 @@ impl Inner {
             outboxes: self.queue_metrics.outboxes(),
             workers,
             servers,
+            quorum_requests_given_up: self.calls.given_up.count(),
             retained: self.shared.budget.metrics(),
             retained_jobs: self.shared.job_budget.metrics(),
             broadcasts: self.broadcast_metrics(),

@@ -155,6 +155,9 @@ impl Node {
         let final_calls = join_all(final_calls.into_iter().map(|calls| calls.run(time)));
         let _late = timeout_at(deadlines.settle, final_calls).await;
 
+        // So do the requests that quorum calls have left for slow servers.
+        let _late = timeout_at(deadlines.finish_work, inner.calls.queues.flush()).await;
+
         // 2. Senders close, and receivers return the messages that the application has not taken.
         let before = inner.close_channels();
         inner.abandon_jobs_and_requests();

@@ -67,12 +67,16 @@ impl Line {
         self.credit.notify_one();
     }
 
+    /// Whether no sender waits. The permit is taken while some sender is the first in line.
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.available_permits() > 0
+    }
+
     /// Whether the next message may go ahead of the credit: no sender waits in line, or the line has served a sender
     /// since the previous message of `ahead` went.
     pub(super) fn lets_go_ahead(&self, ahead: &Ahead, gate: &Gate) -> bool {
-        // The permit is taken while some sender is the first in line. While the gate is full, the line waits for the
-        // backlog, which therefore must not wait for the line.
-        let has_line = self.first.available_permits() == 0 && !gate.is_full();
+        // While the gate is full, the line waits for the backlog, which therefore must not wait for the line.
+        let has_line = !self.is_empty() && !gate.is_full();
         !has_line || ahead.line_served.load(Ordering::SeqCst) != self.served.load(Ordering::SeqCst)
     }
 

@@ -164,6 +164,9 @@ pub(crate) struct Router {
     /// Lets broadcasts go one at a time, and alternate with the senders in `line`. Only the fields `next` and
     /// `line_served` of this `Ahead` are used.
     broadcast_turn: Ahead,
+    /// Held while a call to all servers places its requests, so that all servers get such calls in one order. It is
+    /// locked before anything else.
+    pub(crate) scattering: Mutex<()>,
     /// Notified after each change that a task may wait for, except credit for the senders in line.
     changes: Changes,
     timer: Timer,
@@ -257,6 +260,7 @@ impl Router {
             has_given_up: AtomicBool::new(false),
             line: Line::new(),
             broadcast_turn: Ahead::default(),
+            scattering: Mutex::new(()),
             changes: Changes::default(),
             timer: Timer::default(),
             state: Mutex::new(state),

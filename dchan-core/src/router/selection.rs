@@ -117,7 +117,15 @@ impl Router {
                     if !route.has_ever_answered() {
                         return None;
                     }
-                    put(route, Claim::OneAhead)
+
+                    // The remaining time in a request does not count down in the lane, so the request waits there only
+                    // if the line would otherwise take all credit.
+                    let claim = if self.line.is_empty() {
+                        Claim::FirstInLine
+                    } else {
+                        Claim::OneAhead
+                    };
+                    put(route, claim)
                 })
                 .await
             }

@@ -1,5 +1,10 @@
 //! Calls from end to end, in virtual time.
 
+mod busy_handlers;
+mod order;
+mod quorums;
+mod slow_handlers;
+
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,

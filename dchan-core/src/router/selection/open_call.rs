@@ -1,14 +1,16 @@
 //! Unanswered calls: counted for each lane, so that clients can choose the less busy server, and withdrawn when their
-//! callers stop waiting.
+//! callers stop waiting. Also what the queue for one particular server needs of the router.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
+use super::{Outgoing, Unassigned};
 use crate::{
-    lane::{ReceiptCell, Target},
-    router::{Route, Router, encode::is_encoding, fate::Reason},
+    ReceiverId,
+    lane::{Destination, ReceiptCell, Target},
+    router::{Route, Router, admission::Claim, encode::is_encoding, fate::Reason},
 };
 
 /// A request that is in a lane. Its call counts as open there until this value is dropped.
@@ -32,6 +34,38 @@ impl Drop for OpenCall {
 }
 
 impl Router {
+    /// Puts a request into the lane to `server`, if that has credit and no other message waits for it. Unlike with
+    /// [`assign_to`](Self::assign_to), requests that wait for other servers make no difference.
+    pub(crate) fn assign_only(
+        &self,
+        server: ReceiverId,
+        message: &mut Outgoing,
+    ) -> Result<OpenCall, Unassigned> {
+        message.check_not_encoding()?;
+        if self.is_closed() {
+            return Err(Unassigned::Closed);
+        }
+        if self.credit_needed_at(server) > 0 {
+            return Err(Unassigned::Full);
+        }
+
+        let route = self.routes.find(server).ok_or(Unassigned::Full)?;
+        let found = self.put_request(&Destination::Only(server), &route, message, Claim::Beyond(0));
+        message.result(found)
+    }
+
+    /// Returns the encoded size of a request, or an error if no lane could ever accept it.
+    pub(crate) fn measure_request(&self, message: &mut Outgoing) -> Result<u64, Unassigned> {
+        message.check_not_encoding()?;
+        let bytes = message.measure(self.max_message);
+        message.result(bytes.map(u64::from))
+    }
+
+    /// Counts one more message as waiting for the servers of `destination`, until the result is dropped.
+    pub(crate) fn keep_slots_for<'a>(&'a self, destination: &'a Destination) -> impl Send + 'a {
+        self.begin_waiting_for(destination)
+    }
+
     /// Tries to withdraw the request with this receipt, which works only while no receiver has it. `first` is the
     /// receiver to which the request went at first.
     ///

@@ -1,0 +1,105 @@
+//! Counts and logs the requests that a server misses although their caller has asked for a quorum.
+//!
+//! Such a caller does not wait for all servers, so no error tells it. However a request is given up, in its queue or in
+//! its lane, that settles its receipt.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    task::{Wake, Waker},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::{
+    Namespace, ReceiverId,
+    lane::{Outcome, ReceiptCell, Target},
+};
+
+/// The shortest time between two warnings about one server.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The requests of quorum calls that a node has given up.
+#[derive(Default)]
+pub(crate) struct GivenUp {
+    count: AtomicU64,
+    /// The time of the last warning about each server. With one limit for all, a frozen server would hide the others.
+    warned: Mutex<BTreeMap<ReceiverId, Instant>>,
+}
+
+impl GivenUp {
+    /// Returns the number of requests that were given up since the node started.
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Relaxed)
+    }
+
+    /// Reports the request with this receipt if it has been given up, or when it is. Nothing else may wait for the
+    /// receipt any more.
+    pub(super) fn watch(
+        self: &Arc<Self>,
+        channel: &Namespace,
+        server: Target,
+        receipt: &Arc<ReceiptCell>,
+    ) {
+        let waker = Waker::from(Arc::new(Watch {
+            given_up: self.clone(),
+            channel: channel.clone(),
+            server,
+            receipt: Arc::downgrade(receipt),
+            is_reported: AtomicBool::new(false),
+        }));
+
+        if receipt.poll(&waker).is_ready() {
+            waker.wake();
+        }
+    }
+
+    fn report(&self, channel: &Namespace, server: Target, reason: &str) {
+        self.count.fetch_add(1, Relaxed);
+
+        let now = Instant::now();
+        let mut warned = self.warned.lock();
+        warned.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
+        if warned.contains_key(&server.receiver) {
+            return;
+        }
+        warned.insert(server.receiver, now);
+        drop(warned);
+
+        warn!(namespace = %channel, peer = %server.node, receiver = %server.receiver, reason, "requests of quorum calls were given up, so a server may lack what the others have");
+    }
+}
+
+/// The waker of one receipt. Nearly every quorum call leaves a request behind, and a task for each would slow it down.
+struct Watch {
+    given_up: Arc<GivenUp>,
+    channel: Namespace,
+    server: Target,
+    receipt: Weak<ReceiptCell>,
+    /// A receipt that is settled while the waker is being registered wakes it twice.
+    is_reported: AtomicBool,
+}
+
+impl Wake for Watch {
+    fn wake(self: Arc<Self>) {
+        let outcome = self.receipt.upgrade().and_then(|receipt| receipt.outcome());
+        let reason = match outcome {
+            None | Some(Outcome::Taken) => return,
+            Some(Outcome::NoReceiver) => "the server is too slow, unreachable or closed",
+            Some(Outcome::Unknown) => "the server was lost",
+            Some(Outcome::Failed) => "the server has stopped",
+            Some(Outcome::Undecodable) => "the server takes requests of another type",
+        };
+
+        let was_reported = self.is_reported.swap(true, Relaxed);
+        if !was_reported {
+            self.given_up.report(&self.channel, self.server, reason);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The turns of an [ordered](crate::OpenServer::ordered) server.
+//!
+//! A request's *turn* lasts from the call of its handler to the handler's first suspension. Each calling process with
+//! requests has a task that gives them their turns, so a handler that computes holds up only its own caller.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{
+    task::{coop, yield_now},
+    time::Instant,
+};
+
+use crate::{Boot, peers::Shared};
+
+/// A caller's task yields after turns of this total length, because the task that writes the answers may need the same
+/// thread. Yielding after each turn would send each answer in a frame of its own.
+const TIME_SLICE: Duration = Duration::from_micros(200);
+
+/// Calls the handler of a request, and returns the future that answers it. Returns `None` if the call was cancelled.
+pub(super) type Begin = Box<dyn FnOnce() -> Option<BoxFuture<'static, ()>> + Send>;
+
+/// The requests that wait for their turn at one server. Each occupies a slot, which bounds their number.
+pub(super) struct Turns {
+    shared: Arc<Shared>,
+    /// A caller has an entry for as long as its task runs.
+    waiting: Mutex<BTreeMap<Boot, VecDeque<Begin>>>,
+}
+
+impl Turns {
+    pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self { shared, waiting: Mutex::default() })
+    }
+
+    /// Gives a request its turn after the earlier requests of its caller.
+    pub(super) fn push(self: &Arc<Self>, caller: Boot, begin: Begin) {
+        let mut waiting = self.waiting.lock();
+        let has_task = waiting.contains_key(&caller);
+        waiting.entry(caller).or_default().push_back(begin);
+        drop(waiting);
+
+        if !has_task {
+            self.shared.spawn_until_stopped(self.clone().run(caller));
+        }
+    }
+
+    /// Gives the requests of a caller their turns, until none is left.
+    async fn run(self: Arc<Self>, caller: Boot) {
+        let mut slice_began = Instant::now();
+        while let Some(begin) = self.pop(caller) {
+            if let Some(mut answering) = begin()
+                && run_until_suspended(&mut answering).await.is_pending()
+            {
+                self.shared.spawn_until_stopped(answering);
+            }
+
+            if slice_began.elapsed() >= TIME_SLICE {
+                yield_now().await;
+                slice_began = Instant::now();
+            }
+        }
+    }
+
+    /// Removes the next request of a caller. After `None`, the caller's task must end.
+    fn pop(&self, caller: Boot) -> Option<Begin> {
+        let mut waiting = self.waiting.lock();
+        let next = waiting.get_mut(&caller)?.pop_front();
+        if next.is_none() {
+            waiting.remove(&caller);
+        }
+        next
+    }
+}
+
+/// Polls a handler until it ends or has to wait, and returns the result of the last poll.
+async fn run_until_suspended(answering: &mut BoxFuture<'static, ()>) -> Poll<()> {
+    poll_fn(|cx| {
+        let polled = answering.as_mut().poll(cx);
+
+        // Once a task has used up its tokio budget, even a free mutex makes it yield. The handler keeps its turn then,
+        // or the next one would get that mutex first.
+        if polled.is_pending() && !coop::has_budget_remaining() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(polled)
+    })
+    .await
+}

@@ -1,0 +1,227 @@
+//! Quorums beside a slow server, and with answers that do not count, in virtual time.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::order::{LONG, Log};
+use crate::{
+    Answers, CallError, Client, Config, Server,
+    node::tests::{Cluster, cluster::kill},
+};
+
+/// The time that the slow server takes for a request.
+const SLOW: Duration = Duration::from_millis(50);
+
+/// Three servers of which one is slow and has a single slot, and a client on the node `a`.
+struct Replicas {
+    cluster: Cluster,
+    client: Client<(u64, String), ()>,
+    servers: Vec<Server>,
+    /// The requests that the slow server has begun.
+    begun: Log,
+}
+
+impl Replicas {
+    /// Makes the server on the node `c` the slow one.
+    async fn start() -> Self {
+        Self::start_with(2, |_| {}).await
+    }
+
+    async fn start_with(slow: usize, config: fn(&mut Config)) -> Self {
+        let cluster = Cluster::start_with([config; 3]).await;
+        let begun = Log::default();
+
+        let mut servers = Vec::new();
+        for (at, node) in cluster.nodes().into_iter().enumerate() {
+            let log = begun.clone();
+            let handler = move |(n, _): (u64, String)| {
+                let log = log.clone();
+                async move {
+                    if at == slow {
+                        log.lock().push(n);
+                        sleep(SLOW).await;
+                    }
+                }
+            };
+            let slots = if at == slow { 1 } else { 256 };
+            servers.push(node.serve("n", handler).at_once(slots).await.unwrap());
+        }
+
+        let client = cluster.a.client("n").await.unwrap();
+        client.wait_for_servers(3).await.unwrap();
+        Self { cluster, client, servers, begun }
+    }
+
+    fn call(&self, n: u64) -> Answers<()> {
+        self.client.call_all((n, String::new()))
+    }
+
+    /// Sends the numbers below `count`, and waits for a majority for each.
+    async fn write(&self, count: u64) {
+        for n in 0..count {
+            self.call(n).majority().await.unwrap();
+        }
+    }
+
+    fn begun(&self) -> Vec<u64> {
+        self.begun.lock().clone()
+    }
+
+    fn given_up(&self) -> usize {
+        self.cluster.a.metrics().quorum_requests_given_up as usize
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_server_gets_all_requests_in_order_and_delays_no_quorum() {
+    // The slow server is in the process of the caller, and then in another.
+    for slow in [0, 2] {
+        let replicas = Replicas::start_with(slow, |_| {}).await;
+        replicas.write(100).await;
+        assert!(replicas.begun().len() < 5);
+
+        replicas.cluster.network.cut_all();
+        replicas.call(100).at_least(1).await.unwrap();
+        replicas.call(101).all().await.unwrap();
+        assert_eq!(replicas.begun(), Vec::from_iter(0..102));
+        assert_eq!(replicas.given_up(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_outlive_their_client_and_a_shutdown_sends_them() {
+    let replicas = Replicas::start().await;
+    replicas.write(100).await;
+
+    drop(replicas.client);
+    sleep(10 * SLOW).await;
+    replicas.cluster.a.shutdown().await.unwrap();
+    assert_eq!(*replicas.begun.lock(), Vec::from_iter(0..100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_time_out_are_counted_and_a_warning_names_their_server() {
+    // While a process has only one subscriber, a thread without any can turn the line off for all.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().unwrap());
+    let _subscriber = tracing::subscriber::set_default(subscriber.finish());
+
+    let replicas = Replicas::start().await;
+    replicas.write(300).await;
+    sleep(LONG).await;
+
+    // The default timeout has room for 200 of them.
+    let begun = replicas.begun().len();
+    assert!((190..210).contains(&begun), "{begun}");
+    assert_eq!(replicas.given_up(), 300 - begun);
+
+    let log = std::fs::read_to_string(log).unwrap();
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("quorum calls")));
+    assert_eq!(warnings.len(), 1, "{log}");
+    assert!(warnings[0].contains(&format!("peer={}", replicas.cluster.c.id())), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_requests_wait_only_while_they_have_memory() {
+    let replicas = Replicas::start_with(2, |config| config.limits.retained = 4 << 20).await;
+
+    // The second round needs the memory that the first has freed.
+    for _ in 0..2 {
+        let given_up_before = replicas.given_up();
+        for n in 0..30 {
+            replicas.client.call_all((n, "x".repeat(100_000))).majority().await.unwrap();
+        }
+        let given_up = replicas.given_up() - given_up_before;
+        sleep(LONG).await;
+
+        // The queue holds eleven, and the server one.
+        let begun = std::mem::take(&mut *replicas.begun.lock());
+        assert!((11..=12).contains(&begun.len()), "{begun:?}");
+        assert_eq!(given_up, 30 - begun.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_that_a_closed_or_killed_server_misses_is_counted() {
+    let mut replicas = Replicas::start().await;
+    replicas.write(20).await;
+    replicas.servers.remove(2).close().await;
+    sleep(LONG).await;
+    assert_eq!(replicas.given_up(), 20 - replicas.begun().len());
+
+    // It finishes none of them, whether they were made before its end or after it.
+    let replicas = Replicas::start().await;
+    replicas.write(20).await;
+    kill(&replicas.cluster.c).await;
+    sleep(100 * SLOW).await;
+    replicas.write(20).await;
+    sleep(LONG).await;
+    assert_eq!(replicas.given_up(), 40);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_abruptly_keeps_no_request() {
+    let replicas = Replicas::start().await;
+    replicas.write(20).await;
+    let node = Arc::downgrade(replicas.cluster.a.inner());
+
+    replicas.cluster.a.abort();
+    sleep(SLOW).await;
+    assert_eq!(replicas.given_up(), 20);
+
+    drop(replicas);
+    sleep(SLOW).await;
+    assert_eq!(node.strong_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_that_is_cancelled_or_late_is_never_sent() {
+    // The request is the first in its queue, and then behind others.
+    for earlier in [1, 10] {
+        let replicas = Replicas::start().await;
+        replicas.write(earlier).await;
+
+        replicas.call(100).first().await.unwrap();
+        timeout(SLOW / 5, replicas.call(101).all()).await.unwrap_err();
+        assert_eq!(replicas.given_up(), 0);
+
+        let began = Instant::now();
+        let error = replicas.call(102).within(SLOW / 5).all().await.unwrap_err();
+        assert!(matches!(error.errors[..], [(_, CallError::Busy { .. })]), "{error}");
+        assert!(began.elapsed() < SLOW / 2);
+
+        replicas.call(earlier).all().await.unwrap();
+        assert_eq!(replicas.begun(), Vec::from_iter(0..=earlier));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_answers_that_pass_count() {
+    // The servers answer in the order of their numbers. Those below the request fail.
+    let cluster = Cluster::start().await;
+    let mut servers = Vec::new();
+    for (node, at) in cluster.nodes().into_iter().zip(0u32..) {
+        let handler = move |failing: u32| async move {
+            sleep(SLOW * at).await;
+            if at < failing { Err(at) } else { Ok(at) }
+        };
+        servers.push(node.serve("n", handler).await.unwrap());
+    }
+    let client: Client<u32, Result<u32, u32>> = cluster.a.client("n").await.unwrap();
+    client.wait_for_servers(3).await.unwrap();
+    let [a, b, c] = cluster.nodes().map(|node| node.id());
+
+    let any = client.call_all(1).majority().await.unwrap();
+    assert_eq!(any, [(a, Err(0)), (b, Ok(1))]);
+    let passed = client.call_all(1).counting(Result::is_ok).majority().await.unwrap();
+    assert_eq!(passed, [(b, Ok(1)), (c, Ok(2))]);
+    let first = client.call_all(2).counting(Result::is_ok).first().await.unwrap();
+    assert_eq!(first, (c, Ok(2)));
+
+    // The last answer could not make a majority, so the call does not wait for it.
+    let error = client.call_all(2).counting(Result::is_ok).majority().await.unwrap_err();
+    assert_eq!(error.answers, [(a, Err(0)), (b, Err(1))]);
+    assert_eq!(error.to_string(), "2 of 3 servers answered, of which 2 did not count: expected 2");
+}
