@@ -130,6 +130,7 @@ goals! {
     "singleton: refused by an old founder": Event::Singleton(SingletonEvent::Refused(_)),
     "call: answered": Event::Answered(_, Ok(_)),
     "call: to all": Event::Offered(_, _, Offer::Call { mode: CallMode::All, .. }),
+    "call: to a majority": Event::Offered(_, _, Offer::Call { mode: CallMode::Majority, .. }),
     "call: timed out": Event::Answered(_, Err(CallError::TimedOut { .. })),
     "call: busy": Event::Answered(_, Err(CallError::Busy { .. })),
     "call: server lost": Event::Answered(_, Err(CallError::ServerLost)),

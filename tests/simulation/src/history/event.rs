@@ -207,7 +207,7 @@ pub(crate) enum End {
     Worker { slots: usize, is_old: bool, is_steady: bool },
     Queue,
     Client,
-    Server { slots: usize, is_old: bool },
+    Server { slots: usize, is_old: bool, is_ordered: bool },
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -348,6 +348,13 @@ pub(crate) enum CallMode {
     Idempotent,
     Hedged,
     All,
+    Majority,
+}
+
+impl CallMode {
+    pub(crate) fn is_to_all(self) -> bool {
+        matches!(self, Self::All | Self::Majority)
+    }
 }
 
 /// The metadata of a delivery to a plain receiver.

@@ -1,23 +1,31 @@
 //! A call runs at most as often as it allows, ends by its timeout, and fails only for the cause that its error names. A
-//! private channel ends properly unless a process is lost (`docs/calls.md`).
+//! private channel ends properly unless a process is lost. An ordered server begins the calls to all in order, and a
+//! majority leaves out no server (`docs/calls.md`).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use dchan::CallError;
 
 use super::{
     Run, Verdict,
-    facts::{Handout, Message},
+    facts::{Handout, Message, OpenEnd},
     require,
     timeline::TRANSIT,
 };
 use crate::{
-    history::{CallMode, Entry, Event, Kind, Offer, Outcome, StreamEnd},
+    history::{CallMode, End, EndId, Entry, Event, Kind, Offer, Outcome, StreamEnd},
     plan::{FaultKind, MAX_MESSAGE_BYTES},
 };
 
 /// How late a timeout may fire.
 const TIMER_SLACK: Duration = Duration::from_millis(10);
+/// More than the memory that a waiting request takes besides its content, in bytes.
+const REQUEST_OVERHEAD: usize = 2048;
+/// Longer than the timeout of any call of the program.
+const MAX_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for request in run.facts.messages.values() {
@@ -27,6 +35,14 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
                 .handouts
                 .iter()
                 .try_for_each(|one| handler(run, request, one, within, mode))?;
+        }
+    }
+    // On several threads, the history does not show which of two calls was first.
+    if run.timeline.is_timed() {
+        for server in run.facts.ends.values() {
+            if matches!(server.kind, End::Server { is_ordered: true, .. }) {
+                order(run, server)?;
+            }
         }
     }
     for Entry { at, process, event } in run.history {
@@ -50,12 +66,73 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     Ok(())
 }
 
+/// Checks that a server begins each client's calls to all in order, and without gaps.
+fn order(run: &Run<'_>, server: &OpenEnd) -> Verdict {
+    let mut last_of_client: BTreeMap<EndId, &Message<'_>> = BTreeMap::new();
+    for id in &server.messages {
+        let next = &run.facts.messages[id];
+        if !matches!(next.offer, Offer::Call { mode, .. } if mode.is_to_all()) {
+            continue;
+        }
+        if let Some(last) = last_of_client.insert(next.origin, next) {
+            require!(
+                last.offered < next.offered,
+                "{:?} begins {id:?} after {:?}",
+                server.id,
+                last.id
+            );
+            no_gap(run, server, last, next)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each quorum call between two requests that a server has begun in a row had a cause to be given up.
+fn no_gap(run: &Run<'_>, server: &OpenEnd, last: &Message<'_>, next: &Message<'_>) -> Verdict {
+    let handout = next.handouts.iter().find(|one| one.end == server.id);
+    let began = handout.expect("the server has begun it").began.at;
+    if !run.timeline.is_calm(last.offered.at..began) {
+        return Ok(());
+    }
+
+    for id in &run.facts.ends[&next.origin].messages {
+        let request = &run.facts.messages[id];
+        let Offer::Call { within, mode: CallMode::Majority } = request.offer else {
+            continue;
+        };
+        let is_skipped = last.offered < request.offered && request.offered < next.offered;
+        if !is_skipped {
+            continue;
+        }
+
+        let has_cause = request.offered.at + within <= began
+            || request.content.len > MAX_MESSAGE_BYTES
+            || (request.content.kind == Kind::Refunded && server.is_old())
+            || may_lack_memory(run, request, began);
+        require!(has_cause, "the quorum call {id:?} leaves out {:?}", server.id);
+    }
+    Ok(())
+}
+
+/// Whether the quorum calls that a request's process has made by this time could fill the memory for one server.
+fn may_lack_memory(run: &Run<'_>, request: &Message<'_>, by: Duration) -> bool {
+    let mut bytes = 0;
+    for other in run.facts.messages.values() {
+        let is_quorum = matches!(other.offer, Offer::Call { mode: CallMode::Majority, .. });
+        let may_wait = other.offered.at <= by && request.offered.at <= other.offered.at + MAX_WAIT;
+        if is_quorum && may_wait && other.process == request.process {
+            bytes += (other.content.len + REQUEST_OVERHEAD) as u64;
+        }
+    }
+    bytes >= run.plan.retained() / 4
+}
+
 fn runs(request: &Message<'_>, mode: CallMode) -> Verdict {
     let most = match mode {
         CallMode::Once | CallMode::ToCompletion => 1,
         CallMode::Idempotent => 3,
         CallMode::Hedged => 6,
-        CallMode::All => {
+        CallMode::All | CallMode::Majority => {
             request.handouts.iter().map(|one| one.process).collect::<BTreeSet<_>>().len()
         }
     };
@@ -86,7 +163,13 @@ fn handler(
         } else {
             Duration::ZERO
         };
-        let deadline = request.offered.at + within + TRANSIT / 4 + transfer;
+        // After a quorum, no caller cancels the handler, and its server counts the time from the request's arrival.
+        let start = if mode == CallMode::Majority {
+            handout.began.at
+        } else {
+            request.offered.at
+        };
+        let deadline = start + within + TRANSIT / 4 + transfer;
         require!(handout.ended_at() <= deadline, "the handler of {id:?} outlasts its deadline");
     }
     Ok(())

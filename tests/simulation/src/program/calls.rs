@@ -67,9 +67,13 @@ async fn serve_a_while(app: App) -> Option<()> {
 
 async fn serve<T: Message>(app: &App) -> Option<(EndId, Server)> {
     let (own, slots) = (app.clone(), pick(&[1, 2, 256]));
+    let is_ordered = chance(0.5);
     // A handler may run before the server's future has completed.
-    let id = app.opened(SERVICE, End::Server { slots, is_old: T::IS_OLD });
-    let open = app.node.serve(SERVICE, move |request: T| handle(own.clone(), id, request));
+    let id = app.opened(SERVICE, End::Server { slots, is_old: T::IS_OLD, is_ordered });
+    let mut open = app.node.serve(SERVICE, move |request: T| handle(own.clone(), id, request));
+    if is_ordered {
+        open = open.ordered();
+    }
     Some((id, app.expect("opening a server", open.at_once(slots).await)?))
 }
 
@@ -109,8 +113,8 @@ async fn session<T: Message>(app: App) -> Option<()> {
 }
 
 async fn call<T: Message>(app: App, end: EndId, client: Client<T, T>, content: Content) {
-    use CallMode::{All, Hedged, Idempotent, Once, ToCompletion};
-    let mode = pick(&[Once, Once, ToCompletion, Idempotent, Hedged, All]);
+    use CallMode::{All, Hedged, Idempotent, Majority, Once, ToCompletion};
+    let mode = pick(&[Once, Once, ToCompletion, Idempotent, Hedged, All, Majority]);
     let within = Duration::from_millis(pick(&[100, 1000, 4000]));
     app.record(Event::Offered(end, content, Offer::Call { within, mode }));
     let on_answer = |answer: Result<T, _>| {
@@ -127,6 +131,18 @@ async fn call<T: Message>(app: App, end: EndId, client: Client<T, T>, content: C
             let mut answers = client.call_all(T::new(content)).within(within);
             while let Some((_, answer)) = answers.next().await {
                 on_answer(answer);
+            }
+            return;
+        }
+        Majority => {
+            // All servers give the same answer, so either all answers count or none.
+            let counts = chance(0.8);
+            let asked = client.call_all(T::new(content)).within(within);
+            let quorum = asked.counting(move |_| counts).majority().await;
+            assert!(counts || quorum.is_err(), "answers that do not count have made a majority");
+
+            for (_, answer) in quorum.unwrap_or_else(|error| error.answers) {
+                on_answer(Ok(answer));
             }
             return;
         }
