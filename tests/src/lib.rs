@@ -1,7 +1,8 @@
 //! Conformance suites and examples for implementers of [`Transport`](dchan_core::Transport) and
 //! [`Membership`](dchan_core::Membership).
 //!
-//! - [`transport_suite!`] and [`membership_suite!`] test every rule of `docs/contract.md`.
+//! - [`full_transport_suite!`] and [`full_membership_suite!`] test every rule of `docs/contract.md`. The former also
+//!   runs whole clusters over the transport. [`transport_suite!`] and [`membership_suite!`] test only the basic rules.
 //! - [`tcp`] is an example transport over plain TCP, and `unary` is one built from unary gRPC calls.
 //! - [`adversary`] is a peer that deliberately violates the protocol.
 //!

@@ -74,7 +74,8 @@ fn words_of(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("without words")
 }
 
-/// Returns the id and text of each rule in `docs/contract.md`, for transports (`T-…`) and memberships (`M-…`).
+/// Returns the id and text of each rule in `docs/contract.md`, for transports (`T-…`), clusters over them (`C-…`) and
+/// memberships (`M-…`).
 pub fn contract_rules() -> Vec<(String, String)> {
     // A copy, as a package has nothing from outside of it. A test compares the two.
     let contract = include_str!("../contract.md");
@@ -90,9 +91,9 @@ pub fn contract_rules() -> Vec<(String, String)> {
 
 /// Makes the table of a suite out of the names of its checks.
 macro_rules! table {
-    ($fixture:ty; $($name:ident)*) => {
-        /// All rules of this suite.
-        pub const RULES: &[$crate::rule::Rule<$fixture>] = &[$($crate::rule::Rule {
+    ($(#[$doc:meta])* $table:ident: $fixture:ty; $($name:ident)*) => {
+        $(#[$doc])*
+        pub const $table: &[$crate::rule::Rule<$fixture>] = &[$($crate::rule::Rule {
             name: stringify!($name),
             check: |fixture| Box::pin($name(fixture)),
         }),*];

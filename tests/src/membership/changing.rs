@@ -92,7 +92,7 @@ pub async fn m_apply_2(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-async fn shown_at_once(member: &Member, counter: u64) -> Outcome<Receiver> {
+pub(super) async fn shown_at_once(member: &Member, counter: u64) -> Outcome<Receiver> {
     let receiver = member.receiver(counter);
     let version = member.apply(&[receiver.comes()]).await?;
     let view = member.view();

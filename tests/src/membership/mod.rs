@@ -5,6 +5,7 @@
 
 mod changing;
 mod fixture;
+mod further;
 mod leaving;
 mod listing;
 mod member;
@@ -15,10 +16,11 @@ mod world;
 
 pub use changing::*;
 pub use fixture::{Life, MembershipFixture};
+pub use further::*;
 pub use leaving::*;
 pub use listing::*;
 pub use starting::*;
-pub use suite::RULES;
+pub use suite::{FURTHER_RULES, RULES};
 
 #[cfg(doc)]
 use dchan_core::Membership;

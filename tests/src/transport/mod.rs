@@ -4,21 +4,31 @@ mod arriving;
 mod ending;
 mod fixture;
 pub mod ip;
+mod lanes;
 mod meeting;
+mod nodes;
 mod pair;
+mod peers;
 mod refusing;
 mod script;
 mod sending;
 mod suite;
+mod tcp_fixture;
 pub mod udp;
+mod waiting;
 
 pub use arriving::*;
 pub use ending::*;
 pub use fixture::{Breakable, Held, TransportFixture};
+pub use lanes::*;
 pub use meeting::*;
+pub use nodes::*;
+pub use peers::*;
 pub use refusing::*;
 pub use sending::*;
-pub use suite::RULES;
+pub use suite::{FURTHER_RULES, RULES};
+pub use tcp_fixture::TcpFixture;
+pub use waiting::*;
 
 #[cfg(doc)]
 use dchan_core::Transport;

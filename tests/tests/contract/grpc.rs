@@ -1,20 +1,19 @@
 //! The gRPC transport keeps the contract.
 
+use dchan_conformance::transport::TcpFixture;
 use dchan_core::tls::{Authority, Tls};
 use dchan_transport_grpc::GrpcTransport;
 
-use crate::contract::over_tcp::OverTcp;
-
-fn plain() -> OverTcp {
-    OverTcp::new(GrpcTransport::new(), &GARBAGE)
+fn plain() -> TcpFixture {
+    TcpFixture::new(GrpcTransport::new(), &GARBAGE)
 }
 
-fn encrypted() -> OverTcp {
+fn encrypted() -> TcpFixture {
     let authority = Authority::new().expect("an authority");
     let issued = authority.issue(["127.0.0.1"]).expect("a certificate");
     let (ca, own, key) = (authority.certificate_pem(), issued.certificate_pem(), issued.key_pem());
     let tls = Tls::from_pem(ca, own, key).expect("they go together");
-    OverTcp::new(GrpcTransport::new().tls(tls), &GARBAGE)
+    TcpFixture::new(GrpcTransport::new().tls(tls), &GARBAGE)
 }
 
 /// Nothing at all, another protocol, and HTTP/2 that goes wrong after its preface. Calls that go wrong
@@ -31,7 +30,7 @@ mod on_one_thread {
 }
 
 mod on_many_threads {
-    dchan_conformance::transport_suite!(
+    dchan_conformance::full_transport_suite!(
         super::plain(),
         flavor = "multi_thread",
         worker_threads = 3
@@ -40,4 +39,10 @@ mod on_many_threads {
 
 mod encrypted {
     dchan_conformance::transport_suite!(super::encrypted());
+
+    /// Of the further rules, this is the one that is about certificates.
+    #[tokio::test]
+    async fn t_peer_2() {
+        dchan_conformance::transport::t_peer_2(&super::encrypted()).await.unwrap();
+    }
 }

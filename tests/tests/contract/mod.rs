@@ -5,7 +5,6 @@ use crate::founders;
 mod grpc;
 mod membership;
 mod memory;
-mod over_tcp;
 mod quic;
 mod rules;
 mod tcp;

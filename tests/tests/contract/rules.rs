@@ -14,6 +14,8 @@ fn every_rule_is_checked_and_every_check_has_a_rule() {
     let checks: BTreeSet<String> = transport::RULES
         .iter()
         .map(Rule::id)
+        .chain(transport::FURTHER_RULES.iter().map(Rule::id))
+        .chain(membership::FURTHER_RULES.iter().map(Rule::id))
         .chain(membership::RULES.iter().map(Rule::id))
         .collect();
     assert!(rules.len() >= 44, "the contract could not be read: {rules:?}");

@@ -1,11 +1,9 @@
 //! The example over plain TCP keeps the contract.
 
-use dchan_conformance::tcp::TcpTransport;
+use dchan_conformance::{tcp::TcpTransport, transport::TcpFixture};
 
-use crate::contract::over_tcp::OverTcp;
-
-fn tcp() -> OverTcp {
-    OverTcp::new(TcpTransport, &GARBAGE)
+fn tcp() -> TcpFixture {
+    TcpFixture::new(TcpTransport, &GARBAGE)
 }
 
 /// Too long a frame, the longest that can be announced, a flag that is none.
@@ -15,10 +13,25 @@ const GARBAGE: [&[u8]; 3] = [
     &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 16, 2],
 ];
 
-mod on_one_thread {
-    dchan_conformance::transport_suite!(super::tcp());
+#[cfg(test)]
+mod conformance {
+    use dchan_conformance::{full_transport_suite, transport::TcpFixture};
+
+    /// Bytes that your format forbids, here a header with an excessive length.
+    const MALFORMED: &[&[u8]] = &[&[0xff; 13]];
+
+    full_transport_suite!(TcpFixture::new(super::TcpTransport, MALFORMED));
 }
 
 mod on_many_threads {
     dchan_conformance::transport_suite!(super::tcp(), flavor = "multi_thread", worker_threads = 3);
+}
+
+/// A doctest leaves out a module for tests, so the README's is compiled and run here.
+#[test]
+fn the_readme_shows_the_module_of_this_file() {
+    let mut blocks = include_str!("../../../README.md").split("```");
+    let block = blocks.find(|block| block.contains("mod conformance")).unwrap();
+    let module = block.strip_prefix("rust").unwrap();
+    assert!(include_str!("tcp.rs").contains(module), "this file lacks:{module}");
 }

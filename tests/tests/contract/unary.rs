@@ -1,26 +1,56 @@
 //! The example out of unary calls keeps the contract.
 
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use bytes::Bytes;
-use dchan_conformance::unary::UnaryTransport;
-use dchan_core::Addr;
+use dchan_conformance::{
+    transport::{Breakable, Held, TransportFixture, ip},
+    unary::UnaryTransport,
+};
+use dchan_core::{Addr, Transport};
 use http::Request;
 use http_body_util::Full;
 use hyper::client::conn::http2::Builder;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-use crate::contract::over_tcp::OverTcp;
+struct Unary;
 
-fn unary() -> OverTcp {
-    OverTcp::new(UnaryTransport, &GARBAGE).then(|to, nth| {
-        Box::pin(async move {
-            let Some(calls) = calls().into_iter().nth(nth) else {
-                return false;
-            };
-            call(&to, calls).await;
-            true
-        })
-    })
+#[async_trait]
+impl TransportFixture for Unary {
+    fn transport(&self) -> Arc<dyn Transport> {
+        Arc::new(UnaryTransport)
+    }
+
+    fn listen_at(&self) -> Addr {
+        ip::listen_at()
+    }
+
+    async fn dead(&self) -> Held {
+        ip::dead()
+    }
+
+    async fn black_hole(&self) -> Held {
+        ip::black_hole().await
+    }
+
+    async fn breakable(&self, to: &Addr) -> Breakable {
+        ip::breakable(to).await
+    }
+
+    async fn garble(&self, to: &Addr, nth: usize) -> bool {
+        if let Some(bytes) = GARBAGE.get(nth) {
+            ip::intrude(to, bytes.to_vec()).await;
+            return true;
+        }
+
+        let Some(calls) = calls().into_iter().nth(nth - GARBAGE.len()) else {
+            return false;
+        };
+        call(to, calls).await;
+        true
+    }
 }
 
 /// Nothing at all, another protocol, and HTTP/2 that goes wrong after its preface. Calls that go wrong
@@ -77,12 +107,12 @@ async fn call(to: &Addr, calls: Vec<(&'static str, Vec<u8>)>) {
 }
 
 mod on_one_thread {
-    dchan_conformance::transport_suite!(super::unary());
+    dchan_conformance::transport_suite!(super::Unary);
 }
 
 mod on_many_threads {
-    dchan_conformance::transport_suite!(
-        super::unary(),
+    dchan_conformance::full_transport_suite!(
+        super::Unary,
         flavor = "multi_thread",
         worker_threads = 3
     );

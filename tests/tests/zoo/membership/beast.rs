@@ -29,4 +29,7 @@ pub(crate) enum Beast {
     HangsInLeave,
     SaysThatItHasLeft,
     LeavesOthersWaiting,
+    AcksWithTheRunningCommit,
+    ReplacesItsViewInStart,
+    StopsOnlyWhenDropped,
 }

@@ -36,11 +36,15 @@ struct Inner {
     place: usize,
     council: Arc<Council>,
     shown: Arc<watch::Sender<Arc<View>>>,
+    /// A view that never changes.
+    before_start: watch::Sender<Arc<View>>,
     /// What takes this node off the list, once it is there.
     gone: Mutex<Option<Change>>,
     stopped: watch::Sender<bool>,
     tasks: Mutex<JoinSet<()>>,
     calls: AtomicU64,
+    /// Held by the call that is committing.
+    committing: tokio::sync::Mutex<()>,
 }
 
 impl Member {
@@ -50,10 +54,12 @@ impl Member {
             place,
             council: council.clone(),
             shown: Arc::default(),
+            before_start: watch::Sender::default(),
             gone: Mutex::default(),
             stopped: watch::Sender::new(false),
             tasks: Mutex::default(),
             calls: AtomicU64::new(0),
+            committing: tokio::sync::Mutex::default(),
         }))
     }
 }
@@ -101,6 +107,10 @@ impl Inner {
         let now = self.council.list().borrow().version;
         let version = match self.beast {
             Beast::LosesChanges if nth % 5 == 4 => now,
+            Beast::AcksWithTheRunningCommit => match self.committing.try_lock() {
+                Ok(_turn) => self.commit(&changes).await,
+                Err(_) => now,
+            },
             Beast::AppliesHalf => self.commit(&changes[..changes.len().div_ceil(2)]).await,
             Beast::AppliesOneByOne => {
                 let mut version = now;
@@ -222,6 +232,10 @@ impl Membership for Member {
     }
 
     fn view(&self) -> watch::Receiver<Arc<View>> {
+        let is_started = !self.0.tasks.lock().is_empty() || *self.0.stopped.borrow();
+        if self.0.beast == Beast::ReplacesItsViewInStart && !is_started {
+            return self.0.before_start.subscribe();
+        }
         self.0.shown.subscribe()
     }
 
@@ -250,6 +264,9 @@ impl Membership for Member {
             }
         };
         this.stopped.send_replace(true);
+        if this.beast == Beast::StopsOnlyWhenDropped {
+            return left;
+        }
         let mut tasks = mem::take(&mut *this.tasks.lock());
         tasks.shutdown().await;
         left

@@ -1,7 +1,9 @@
 //! Broken transports.
 
 mod beast;
+mod further;
 mod halves;
+mod harmful;
 mod per_frame;
 
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use dchan_conformance::{
 };
 use dchan_core::{Addr, Frame, FrameBatch, LaneId, MemoryNetwork, Received, Transport};
 use halves::GARBAGE;
+use harmful::{Harm, Harmful};
 
 use crate::zoo::table::{Row, Table};
 
@@ -127,7 +130,8 @@ async fn run(name: &'static str, beast: Beast) -> Outcome {
 async fn run_with(name: &'static str, beast: Beast, strangers: Strangers) -> Outcome {
     let rule = RULES.iter().find(|rule| rule.name == name).expect("a rule of that name");
     let seed = rule::seed();
-    let fixture = Cage { network: MemoryNetwork::new(fastrand::u64(..)), beast, strangers };
+    let fixture =
+        Cage { network: MemoryNetwork::new(fastrand::u64(..)), beast, harm: None, strangers };
     rule.check(seed, &fixture).await
 }
 
@@ -135,6 +139,7 @@ async fn run_with(name: &'static str, beast: Beast, strangers: Strangers) -> Out
 struct Cage {
     network: MemoryNetwork,
     beast: Beast,
+    harm: Option<Harm>,
     strangers: Strangers,
 }
 
@@ -156,7 +161,11 @@ fn addr(text: &str) -> Addr {
 #[async_trait]
 impl TransportFixture for Cage {
     fn transport(&self) -> Arc<dyn Transport> {
-        Arc::new(Broken::new(self.beast, self.network.transport(&addr("dialler:1"))))
+        let broken = Arc::new(Broken::new(self.beast, self.network.transport(&addr("dialler:1"))));
+        match self.harm {
+            Some(harm) => Arc::new(Harmful::new(harm, broken)),
+            None => broken,
+        }
     }
 
     fn listen_at(&self) -> Addr {
