@@ -47,7 +47,8 @@ pub trait Transport: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// An error must never have the kind [`ErrorKind::Broken`], because no connection was established.
+    /// An error must never have the kind [`ErrorKind::Broken`], because no connection was established. If no process
+    /// listens, it must satisfy [`TransportError::is_port_closed`], by which nodes recognise a killed process.
     ///
     /// # Cancel safety
     ///
@@ -185,6 +186,9 @@ pub trait FrameSink: Debug + Send + 'static {
     /// Frames of blocked lanes stay in the batch, in order, while frames of other lanes are sent. A call with an empty
     /// batch flushes the sink: afterwards, all frames removed so far are transmitted without any further call.
     ///
+    /// A new lane must not wait for the end of another, because a lane lasts as long as its channel. A flushed frame
+    /// must not wait for a timer, or for the acknowledgement of a small frame as with Nagle's algorithm.
+    ///
     /// If the peer does not read, the method waits without a timeout, because the core detects dead peers. It must not
     /// buffer without bound in the meantime; the socket's buffer is enough.
     ///
@@ -215,7 +219,8 @@ pub trait FrameSink: Debug + Send + 'static {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future aborts the connection, and frames may be lost.
+    /// Dropping the future counts as dropping the sink, so frames may be lost. The connection is aborted once the stream
+    /// is dropped too.
     async fn close(self: Box<Self>) -> Result<(), TransportError>;
 }
 
