@@ -54,6 +54,21 @@ pub trait Membership: Debug + Send + Sync + 'static {
     /// The node also calls this method before [`start`](Membership::start).
     fn view(&self) -> watch::Receiver<Arc<View>>;
 
+    /// Asks for the cluster's current view, and returns its version. [`view`](Membership::view) may reach it later.
+    ///
+    /// The version includes every change for which [`apply`](Membership::apply) had returned on any node before this
+    /// call. `None`, the default, means that there is nobody to ask, so the node goes on with the view that it has.
+    ///
+    /// The node calls this method when a broadcast waits for a newer view, when the last sender of a channel is dropped,
+    /// and before a receiver closes because its senders are done. Implementations should combine concurrent calls.
+    ///
+    /// # Cancel safety
+    ///
+    /// The node drops the future when it has waited long enough.
+    async fn refresh_view(&self) -> Option<Version> {
+        None
+    }
+
     /// Returns the status of the membership. This method must not block.
     ///
     /// The node calls it about every two seconds, and whenever the application asks for the status.

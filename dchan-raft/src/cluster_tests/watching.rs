@@ -86,6 +86,30 @@ async fn a_long_series_of_changes_reaches_many_watchers_in_few_updates() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refresh_overtakes_the_batch_and_serves_many_callers() {
+    let cluster = Cluster::new(config(3));
+    let founders = cluster.start_founders().await;
+    let watcher = cluster.start(4).await;
+    let leading = leader(&founders, None).await;
+    let leader = &founders[leading];
+    let follower = &founders[(leading + 1) % 3];
+
+    let version = leader.raft.apply(vec![leader.receiver(1)]).await.unwrap();
+    assert_eq!(receiver_count(&watcher.view()), 0);
+
+    let before = cluster.net.sent_by(&watcher);
+    let answers = join_all((0..100).map(|_| watcher.raft.refresh_view())).await;
+    assert_eq!(answers, [Some(version); 100]);
+    assert_eq!(receiver_count(&watcher.view()), 1);
+    assert!(cluster.net.sent_by(&watcher) - before < 10);
+
+    assert_eq!(follower.raft.refresh_view().await, Some(version));
+    assert_eq!(leader.raft.refresh_view().await, None);
+    cluster.net.isolate(&watcher);
+    assert_eq!(watcher.raft.refresh_view().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_watcher_does_not_wait_for_a_follower_that_hangs() {
     for offset in [1, 2] {
         let cluster = Cluster::new(config(3));

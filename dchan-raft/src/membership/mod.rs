@@ -287,6 +287,11 @@ impl Membership for RaftMembership {
         self.view.subscribe()
     }
 
+    async fn refresh_view(&self) -> Option<Version> {
+        let shared = self.shared()?;
+        self.stop.token().run_until_cancelled(views::refresh(&shared)).await?
+    }
+
     /// Reports a quorum if a leader with a quorum has recently renewed this node's lease.
     ///
     /// If the node's disk has failed, or another process has taken over its identity, it reports a fault until it is

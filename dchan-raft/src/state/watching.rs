@@ -2,7 +2,7 @@
 
 use std::sync::{
     OnceLock,
-    atomic::{AtomicBool, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use dchan_core::{Addr, NodeId, Version};
@@ -35,6 +35,23 @@ pub(crate) struct Watching {
     pub(crate) missed_changes: Notify,
     /// Notified when this node must run Raft, because it is becoming a voter or no other node can serve the view.
     pub(crate) needs_raft: Notify,
+    /// Unlike the rest, a node that runs Raft uses this too.
+    pub(crate) refreshes: Refreshes,
+}
+
+/// The requests for the leader's current view, which are numbered from 1.
+#[derive(Debug, Default)]
+pub(crate) struct Refreshes {
+    pub(crate) begun: AtomicU64,
+    /// The last one that has ended. Locked while the next is in flight.
+    pub(crate) last: tokio::sync::Mutex<Refreshed>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Refreshed {
+    pub(crate) number: u64,
+    /// `None` if the request has failed.
+    pub(crate) version: Option<Version>,
 }
 
 /// The voters, as the updates of the view have named them.

@@ -2,16 +2,18 @@
 //! that has the log, and then subscribes to incremental updates (protocol rules 52 and 53).
 //!
 //! `watch` and `update` are the watcher's side. `answer`, `publish` and `pacer` are the side of its *source*, the node
-//! that it has subscribed to.
+//! that it has subscribed to. With `refresh`, any node can ask the leader at once.
 
 mod answer;
 mod pacer;
 mod publish;
+mod refresh;
 mod update;
 mod watch;
 
 pub(crate) use answer::answer;
 pub(crate) use publish::publish;
+pub(crate) use refresh::refresh;
 #[cfg(feature = "fuzzing")]
 pub(crate) use update::DecodedUpdate;
 pub(crate) use watch::{fetch_view, fetch_voters, on_changed, watch};
