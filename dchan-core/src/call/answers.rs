@@ -61,7 +61,7 @@ impl AnswerReceiver {
                 }
                 // A call notices the loss of its server by itself.
                 Next::Lost(_) => {}
-                Next::Empty | Next::Closed | Next::Stopped => return,
+                Next::Empty | Next::MayBeDone(_) | Next::Closed | Next::Stopped => return,
             }
         }
     }

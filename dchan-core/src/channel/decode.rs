@@ -71,8 +71,10 @@ struct ForeignValues {
     namespace: Namespace,
     /// Whether a message may go back to its sender after it was returned to the application.
     keeps_original: bool,
-    /// With `keeps_original`, the original of the message that was returned last, in a queue of its own.
-    last: Option<Box<dyn ErasedQueue>>,
+    /// With `keeps_original`, the originals of the unsettled messages, oldest first, each in a queue of its own.
+    originals: Vec<Box<dyn ErasedQueue>>,
+    /// The message that was removed last, if it could not be converted.
+    unreadable: Option<Box<dyn ErasedQueue>>,
 }
 
 /// The only message of its batch, in pieces: a large message, or a rerouted one.
@@ -166,18 +168,20 @@ impl DecodedBatch {
                 queue,
                 namespace: namespace.clone(),
                 keeps_original: settles_on_next,
-                last: None,
+                originals: Vec::new(),
+                unreadable: None,
             }),
         };
 
         Self { lane: account, from, first, bytes, items, announced_type, error: None }
     }
 
-    /// Whether at most one message may be returned to the application before it is settled. That holds for values of
-    /// another type, because only the last of their originals is kept.
-    #[inline]
-    pub(super) fn is_one_by_one(&self) -> bool {
-        matches!(self.items, Items::Foreign(..))
+    /// Drops what was kept so that the messages removed so far could be put back.
+    pub(super) fn forget_originals(&mut self) {
+        if let Items::Foreign(values) = &mut self.items {
+            values.originals.clear();
+            values.unreadable = None;
+        }
     }
 
     /// Whether all messages were removed, so that the receiver needs the next batch.
@@ -324,15 +328,27 @@ impl DecodedBatch {
                     }
                 }
             }
-            Items::Foreign(ForeignValues { queue, last, .. }) => {
-                // The sender needs a value of its own type, so it gets the original instead of the converted message.
-                let has_message = !messages.is_empty();
-                messages.clear();
-                if has_message && let Some(last) = last.take() {
-                    queue.push_front(last);
+            Items::Foreign(ForeignValues { queue, originals, .. }) => {
+                // The sender needs values of its own type, so it gets the originals instead of the converted messages.
+                let first = originals.len().saturating_sub(messages.len());
+                for original in originals.drain(first..).rev() {
+                    queue.push_front(original);
                 }
             }
             Items::Records(_) | Items::Unverified(_) => {}
+        }
+    }
+
+    /// Puts back the most recently removed message, which could not be decoded, if its sender may be in this process.
+    pub(super) fn put_back_unreadable(&mut self) {
+        match &mut self.items {
+            Items::Single(single) => single.is_removed = false,
+            Items::Foreign(values) => {
+                if let Some(unreadable) = values.unreadable.take() {
+                    values.queue.push_front(unreadable);
+                }
+            }
+            Items::Records(_) | Items::Unverified(_) | Items::Values(_) => {}
         }
     }
 
@@ -420,8 +436,10 @@ impl ForeignValues {
         }
 
         let item = Item { is_decoded, flags, bytes: sent.bytes(), meta: meta_of(&*sent) };
-        if self.keeps_original {
-            self.last = Some(sent);
+        if !is_decoded {
+            self.unreadable = Some(sent);
+        } else if self.keeps_original {
+            self.originals.push(sent);
         }
         Some(item)
     }

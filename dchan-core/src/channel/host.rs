@@ -8,7 +8,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::PassedSender;
 use crate::{
-    Boot, NodeId, ReceiverId, codec::FieldMatching, inbox::Inbox, lane::Passed, router::Router,
+    Boot, NodeId, ReceiverId,
+    codec::FieldMatching,
+    inbox::{Inbox, Round},
+    lane::Passed,
+    router::Router,
 };
 
 /// The services that a channel handle needs from the node that opened it. Holding a `HostNode` keeps the node running.
@@ -19,6 +23,12 @@ pub(crate) trait HostNode: Send + Sync {
     /// Decrements the router's count of senders. After the last sender, the node delivers the remaining messages and
     /// drops the router.
     fn release_router(&self, router: &Arc<Router>);
+
+    /// If the router's last sender has finished, waits for a limited time until all receivers know of it.
+    fn announce_finished(&self, router: &Arc<Router>) -> BoxFuture<'static, ()>;
+
+    /// Asks all nodes for senders in the background, and closes the receiver if there are none in this round.
+    fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round);
 
     /// Removes a receiver that accepts no more messages from the membership view, in the background. Also removes its
     /// inbox, unless the inbox is still closing. In that case, call this again once it is closed.

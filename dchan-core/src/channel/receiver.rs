@@ -7,6 +7,7 @@
 mod copies;
 mod deliver;
 mod done;
+mod held;
 mod item_limit;
 mod options;
 
@@ -25,7 +26,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::yield_now;
 use tracing::Span;
 
-use self::{copies::BroadcastTracker, options::Options};
+use self::{copies::BroadcastTracker, held::HeldBatch, options::Options};
 use super::{
     HostNode, RecvError, TryRecvError,
     decode::{DecodedBatch, Item, ReassemblyBuffer, block_on},
@@ -73,6 +74,8 @@ pub(crate) struct RawReceiver {
     returned: u64,
     /// Messages of `batch` that were returned to the application and that the next call acknowledges, oldest first.
     unacked: Vec<Unacked>,
+    /// The batches before `batch` whose messages the next call acknowledges too, oldest first.
+    held: Vec<HeldBatch>,
     /// A message of `batch` that cannot be decoded. The next call returns the error.
     undecodable: Option<Item>,
     /// Whether the next poll must consume one unit of tokio's task budget. This is done once per batch, because single
@@ -169,6 +172,19 @@ impl<T: Send + 'static> Receiver<T> {
     /// Returns the id of this receiver in the membership view.
     pub fn id(&self) -> ReceiverId {
         self.raw.inbox.id
+    }
+
+    /// Returns the number of messages that have arrived at this receiver and wait to be received.
+    ///
+    /// Messages that are still on their way do not count. Those that will turn out to be undecodable do. The cost can
+    /// grow with the result, so prefer [`is_empty`](Self::is_empty) in a loop.
+    pub fn len(&self) -> usize {
+        self.raw.inbox.waiting(usize::MAX)
+    }
+
+    /// Returns `true` if no message waits at this receiver.
+    pub fn is_empty(&self) -> bool {
+        self.raw.inbox.waiting(1) == 0
     }
 
     /// Stops accepting new messages.
@@ -285,11 +301,24 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
 
     /// Receives a batch of up to `limit` messages, appends them to `buffer`, and returns their number.
     ///
-    /// This method waits for the first message only, and then adds messages that have already arrived, though not
-    /// necessarily all of them. It returns 0 if `limit` is 0, or if the receiver is closed and all of its messages are
-    /// taken.
+    /// This method waits for the first message only, and then adds all that have arrived, from all senders. It returns 0
+    /// if `limit` is 0, or if the receiver is closed and all of its messages are taken.
+    /// [Skipped](Self::skip_unreadable) messages can count towards `limit`.
     ///
-    /// With [`settle_on_next`](crate::OpenReceiver::settle_on_next), the next call acknowledges the whole batch.
+    /// With [`settle_on_next`](crate::OpenReceiver::settle_on_next), the next call acknowledges the whole batch. A batch
+    /// can then end early at a message that is skipped or [retained](crate::OpenSender::keep_last).
+    ///
+    /// ```
+    /// # use dchan_core::{Receiver, RecvError};
+    /// # async fn insert(_: &[String]) {}
+    /// # async fn example(mut receiver: Receiver<String>) -> Result<(), RecvError> {
+    /// let mut rows = Vec::new();
+    /// while receiver.recv_many(&mut rows, 500).await? > 0 {
+    ///     insert(&rows).await;
+    ///     rows.clear();
+    /// }
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -359,9 +388,30 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         block_on(self.recv())
     }
 
-    /// Polls for the next message. Returns `None` once the receiver is closed and all of its messages are taken.
+    /// Receives a batch from synchronous code. This is the blocking version of [`recv_many`](Self::recv_many).
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`recv_many`](Self::recv_many).
+    ///
+    /// # Panics
+    ///
+    /// Panics if called from async code, where it would block other tasks.
+    pub fn blocking_recv_many(
+        &mut self,
+        buffer: &mut Vec<T>,
+        limit: usize,
+    ) -> Result<usize, RecvError> {
+        block_on(self.recv_many(buffer, limit))
+    }
+
+    /// Polls for the result of [`recv`](Self::recv). Only the waker of the most recent poll is woken.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`recv`](Self::recv).
     #[inline]
-    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, RecvError>> {
+    pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, RecvError>> {
         let mut value = None;
         match self.raw.poll_with_budget(cx, &mut value) {
             Poll::Ready(Ok(_)) => Poll::Ready(Ok(value)),
@@ -433,6 +483,7 @@ impl RawReceiver {
             consumed: Volume::default(),
             returned: 0,
             unacked: Vec::new(),
+            held: Vec::new(),
             undecodable: None,
             must_charge_budget: true,
             urgency: AckUrgency::None,

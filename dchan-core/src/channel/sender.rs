@@ -263,6 +263,10 @@ impl<T> Sender<T> {
 
     /// [Flushes](Self::flush) the channel and then drops this sender. Its clones are not affected.
     ///
+    /// The channel's last sender on this node then waits until all receivers know of it, which matters to those that
+    /// [close when their senders are done](crate::Receiver::close_when_done). That usually takes one round trip to the
+    /// leader of the membership, and at most [`Times::suspect`](crate::Times::suspect).
+    ///
     /// # Errors
     ///
     /// Returns the same errors as [`flush`](Self::flush).
@@ -271,7 +275,13 @@ impl<T> Sender<T> {
     ///
     /// Dropping the future drops the sender. The node continues to deliver the accepted messages.
     pub async fn close(self) -> Result<(), FlushError> {
-        self.flush().await
+        let flushed = self.flush().await;
+
+        let node = self.host().clone();
+        let router = self.router.clone();
+        drop(self);
+        node.announce_finished(&router).await;
+        flushed
     }
 }
 
@@ -463,6 +473,32 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         Ok(OwnedPermit::new(self, reservation))
     }
 
+    /// Reserves capacity like [`reserve`](Self::reserve) if a receiver has some now, without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`TrySendError`] if there is no receiver, if no receiver has capacity, or for any reason for which
+    /// [`reserve`](Self::reserve) fails.
+    pub fn try_reserve(&self) -> Result<Permit<'_, T>, TrySendError<()>> {
+        match self.router.reserve_now(self.key_of.is_some()) {
+            Ok(reserved) => Ok(Permit::new(self, CreditReservation::new(self.router(), reserved))),
+            Err(why) => Err(try_reserve_error(&self.router, why, ())),
+        }
+    }
+
+    /// Reserves capacity like [`try_reserve`](Self::try_reserve), and returns a permit that owns the sender.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`try_reserve`](Self::try_reserve), which contain the sender.
+    pub fn try_reserve_owned(self) -> Result<OwnedPermit<T>, TrySendError<Self>> {
+        let router = self.router.clone();
+        match router.reserve_now(self.key_of.is_some()) {
+            Ok(reserved) => Ok(OwnedPermit::new(self, CreditReservation::new(router, reserved))),
+            Err(why) => Err(try_reserve_error(&router, why, self)),
+        }
+    }
+
     // ---- passing messages to the router ----
 
     /// Waits until a receiver has credit for one message, and reserves the credit unless the receiver is a worker.
@@ -644,6 +680,20 @@ async fn route(router: &Router, message: &mut Outgoing, refusal: Option<Unassign
 
     router.send_to_taps(tap_copy);
     true
+}
+
+/// Builds the error of a reservation that does not wait.
+#[cold]
+fn try_reserve_error<V>(router: &Router, why: Unassigned, value: V) -> TrySendError<V> {
+    match why {
+        Unassigned::Full if router.has_receivers() => TrySendError::Full(value),
+        Unassigned::Full => TrySendError::NoReceiver(value),
+        Unassigned::Closed => TrySendError::Never(SendError::Closed(value)),
+        Unassigned::Faulty => {
+            let reason = PermitError::Encoding.to_string();
+            TrySendError::Never(SendError::Encode { value, reason })
+        }
+    }
 }
 
 /// Builds the error that returns a value to the application because its headers are invalid.

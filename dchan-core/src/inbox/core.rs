@@ -11,6 +11,7 @@ mod arrive;
 mod close;
 mod credit;
 mod done;
+mod held;
 mod lanes;
 mod take;
 mod work;
@@ -25,6 +26,8 @@ use litemap::LiteMap;
 
 pub use self::activity::FailedAttempt;
 pub(crate) use self::{
+    done::Round,
+    held::BegunBatch,
     lanes::LostSender,
     work::{Arrived, InboxJobId, JobBody, NextJob, Verdict},
 };
@@ -49,6 +52,8 @@ pub(crate) struct Core {
     /// An empty queue of values, for the next message of a sender in this process.
     spare: Option<Box<dyn ErasedQueue>>,
     current: Option<CurrentBatch>,
+    /// The batches before `current` that are not settled yet, oldest first: see [`held`].
+    held: Vec<CurrentBatch>,
     /// How many messages of the receiver's batch were settled when the inbox handed the others back. The receiver must
     /// deliver exactly these to the application. A second hand-back finds no current batch, and leaves this number.
     settled_at_hand_back: Option<u64>,
@@ -144,6 +149,8 @@ pub(crate) enum Next {
     Batch(Batch),
     /// This sending node is gone without having finished its lanes.
     Lost(NodeId),
+    /// All known senders have finished. The receiver must have the nodes asked for others, and then call again.
+    MayBeDone(Round),
     Empty,
     Closed,
     Stopped,
@@ -221,6 +228,7 @@ impl Core {
             queue: VecDeque::new(),
             spare: None,
             current: None,
+            held: Vec::new(),
             settled_at_hand_back: None,
             state: State::Open,
             max_message,
@@ -346,7 +354,28 @@ impl Core {
         if let Some(current) = &self.current {
             queued += current.total.saturating_sub(progress);
         }
+        for batch in &self.held {
+            queued += batch.total.saturating_sub(batch.settled);
+        }
         queued
+    }
+
+    /// Counts the messages that the application has yet to get, up to `max`. It has got `delivered` of the current batch.
+    pub(crate) fn waiting(&self, delivered: u64, max: u64) -> u64 {
+        if self.state == State::Stopped {
+            return 0;
+        }
+
+        let current = self.current.as_ref().map_or(0, |current| current.total.messages);
+        let mut waiting = current.saturating_sub(delivered);
+        for batch in &self.queue {
+            // Each of many thousand messages may be a batch of its own.
+            if waiting >= max {
+                break;
+            }
+            waiting += batch.count;
+        }
+        waiting.min(max)
     }
 
     /// Whether messages may still arrive.

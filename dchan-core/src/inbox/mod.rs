@@ -48,7 +48,10 @@ use crate::{
 pub use self::core::FailedAttempt;
 pub(crate) use self::{
     announced_type::{AnnouncedType, log_difference, report_renamed},
-    core::{Arrived, Core, InboxJobId, JobBody, LostSender, Next, NextJob, State, Verdict},
+    core::{
+        Arrived, BegunBatch, Core, InboxJobId, JobBody, LostSender, Next, NextJob, Round, State,
+        Verdict,
+    },
     fence::{Ended, Fence, FencedJob},
     finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,
@@ -116,6 +119,17 @@ pub(crate) struct Batch {
     pub(crate) body: Body,
     /// The type that the sending node has announced. `None` if it is known to fit, or was not announced.
     pub(crate) announced_type: Option<Arc<AnnouncedType>>,
+}
+
+impl Batch {
+    /// Whether the first message repeats the retained broadcast of a sender in this process.
+    fn begins_with_retained_value(&self) -> bool {
+        let Body::Values(values) = &self.body else {
+            return false;
+        };
+        let mark = values.meta().and_then(|meta| meta.copy);
+        mark.is_some_and(|mark| mark.is_late)
+    }
 }
 
 /// The content of a [`Batch`].
@@ -305,6 +319,12 @@ impl Inbox {
         self.core.lock().queued(self.progress.get())
     }
 
+    /// Counts the messages that have arrived and that the application has yet to get, up to `max`.
+    pub(crate) fn waiting(&self, max: usize) -> usize {
+        let delivered = self.progress.delivered.load(Ordering::SeqCst);
+        self.core.lock().waiting(delivered, max as u64) as usize
+    }
+
     /// Hands all messages that the application did not get back to their senders, because the node stops. The receiver
     /// may be working through a batch on another thread.
     pub(crate) fn hand_back_all(&self) {
@@ -320,6 +340,7 @@ impl Inbox {
             }
 
             // All messages that the application has got count as taken, so that no other receiver gets them too.
+            core.settle_held();
             let delivered = self.progress.delivered.load(Ordering::SeqCst);
             let bytes = self.progress.bytes.load(Ordering::Acquire);
             core.record_taken(Volume::new(delivered, bytes), AckUrgency::None);
@@ -385,6 +406,16 @@ impl Inbox {
         })
     }
 
+    /// Returns the next batch, and leaves the rest of the current one [unsettled](Core::hold_batch).
+    pub(crate) fn hold_batch(&self) -> Option<Batch> {
+        self.with(|core| {
+            core.record_taken(self.progress.get(), AckUrgency::None);
+            let batch = core.hold_batch()?;
+            self.reset_progress();
+            Some(batch)
+        })
+    }
+
     /// Settles what the receiver has taken of its batch, and returns the next batch or event. If there is none, `waker`
     /// is woken when there is one. Without `waker`, an earlier waker stays registered.
     pub(crate) fn next(&self, waker: Option<&Waker>) -> Next {
@@ -396,7 +427,8 @@ impl Inbox {
             match (&next, waker) {
                 (Next::Batch(_), _) => self.reset_progress(),
                 (Next::Empty, Some(waker)) => replaced_waker = core.register_waker(waker),
-                (Next::Empty, None) | (Next::Lost(_) | Next::Closed | Next::Stopped, _) => {}
+                (Next::Empty, None)
+                | (Next::Lost(_) | Next::MayBeDone(_) | Next::Closed | Next::Stopped, _) => {}
             }
             next
         });

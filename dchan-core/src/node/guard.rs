@@ -30,7 +30,7 @@ use crate::{
     call::Transfer,
     channel::{HostNode, OpenError, PassedSender},
     codec::FieldMatching,
-    inbox::{Inbox, State},
+    inbox::{Inbox, Round, State},
     lane::{Outcome, Passed},
     router::Router,
 };
@@ -88,6 +88,16 @@ impl HostNode for NodeGuard {
 
     fn release_router(&self, router: &Arc<Router>) {
         self.inner.release_router(router);
+    }
+
+    fn announce_finished(&self, router: &Arc<Router>) -> BoxFuture<'static, ()> {
+        self.inner.announce_finished(router);
+        Box::pin(self.inner.announcements.latest_of(&router.namespace))
+    }
+
+    fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round) {
+        let asking = self.inner.clone().close_unless_senders_remain(inbox.clone(), round);
+        self.inner.shared.spawn_until_stopped(asking);
     }
 
     /// Removes a receiver from the membership view in the background. A receiver that is still closing keeps its inbox,

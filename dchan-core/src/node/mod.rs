@@ -10,13 +10,16 @@
 //! |---|---|
 //! | `open`, `work`, `call`, `tap` | opening senders, receivers, workers, clients, servers and taps |
 //! | `routers` | the table of routers, which the senders of a channel share |
+//! | `done`, `announce` | finding the senders that a receiver with `close_when_done` has no lane from |
 //! | `reconcile`, `tags`, `founders` | following the membership view, and changing it |
 //! | `node_service`, `queue` | internal services between nodes, and what durable queues need of a node |
 //! | `health`, `observe`, `activity`, `types` | health, metrics and diagnostics |
 //! | `shutdown`, `runtime` | stopping, gracefully or abruptly |
 
 mod activity;
+mod announce;
 mod call;
+mod done;
 mod founders;
 mod guard;
 mod health;
@@ -78,6 +81,7 @@ pub use shutdown::{FinalCalls, ShutdownError};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};
 
+use announce::Announcements;
 use guard::NodeGuard;
 use node_service::NodeClient;
 use queue::QueueMetricSources;
@@ -166,6 +170,7 @@ pub(crate) struct Inner {
     next_receiver: AtomicU64,
     /// The number of the next [fenced lender](QueueHost::fenced_lender), which gives it a router of its own.
     next_fenced_lender: AtomicU64,
+    announcements: Announcements,
     pending_reconcile: PendingReconcile,
     tags: ChangedTags,
     pub(crate) calls: Arc<Calls>,
@@ -258,6 +263,7 @@ impl Node {
         let links = shared.links.subscribe();
         let inner = Inner::new(shared.clone(), membership.clone());
         inner.serve_fence_on_demand();
+        shared.sender_host.get_or_init(|| Arc::<Inner>::downgrade(&inner));
 
         // From here on, returning early drops the guard, which stops all tasks.
         let node = Self { guard: Arc::new(NodeGuard::new(inner.clone())) };
@@ -376,6 +382,7 @@ impl Inner {
             registered: Mutex::default(),
             next_receiver: AtomicU64::new(0),
             next_fenced_lender: AtomicU64::new(0),
+            announcements: Announcements::default(),
             pending_reconcile: PendingReconcile::default(),
             tags: ChangedTags::default(),
             are_workers_stopped: AtomicBool::new(false),

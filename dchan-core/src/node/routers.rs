@@ -95,6 +95,8 @@ impl Inner {
     pub(super) fn release_router(self: &Arc<Self>, router: &Arc<Router>) {
         let must_retire = router.release();
         if must_retire && !self.is_closing() {
+            self.announce_finished(router);
+
             let inner = self.clone();
             let router = router.clone();
             self.shared.spawn(async move { inner.retire_router(router).await });
@@ -122,6 +124,9 @@ impl Inner {
                 // Messages were added after the router had drained.
                 continue;
             }
+
+            // Senders that came and went while the router was draining share one announcement.
+            self.announce_finished(&router);
 
             if counts_in_total_ledger(&router) {
                 *self.retired_ledger.lock() += ledger;

@@ -159,6 +159,7 @@ impl Node {
         let _late = timeout_at(deadlines.finish_work, inner.calls.queues.flush()).await;
 
         // 2. Senders close, and receivers return the messages that the application has not taken.
+        inner.announce_open_senders();
         let before = inner.close_channels();
         inner.abandon_jobs_and_requests();
 
@@ -167,8 +168,9 @@ impl Node {
         let _late = timeout_at(deadlines.settle, inner.settle_all(&mut missable_copies)).await;
         inner.give_up_unsettled();
 
-        // 4. The lanes are closed.
+        // 4. The lanes are closed, and receivers without a lane learn of the senders.
         let _late = timeout_at(deadlines.settle, inner.end_lanes()).await;
+        let _late = timeout_at(deadlines.settle, inner.announcements.all()).await;
 
         // 5. The node leaves the view, which needs its connections, and then closes them.
         let time_to_leave = deadlines.leave.saturating_duration_since(Instant::now());

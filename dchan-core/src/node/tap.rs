@@ -14,7 +14,7 @@ use crate::{
     Boot, Namespace, NodeId, ReceiverId, View,
     channel::{HostNode, PassedSender},
     codec::FieldMatching,
-    inbox::Inbox,
+    inbox::{Inbox, Round},
     lane::Passed,
     router::{Choice, Router},
 };
@@ -80,6 +80,14 @@ impl HostNode for TapHost {
         if !router.namespace.is_unlisted() {
             self.0.release_router(router);
         }
+    }
+
+    fn announce_finished(&self, router: &Arc<Router>) -> BoxFuture<'static, ()> {
+        self.0.announce_finished(router)
+    }
+
+    fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round) {
+        self.0.ask_for_senders(inbox, round);
     }
 
     fn unregister_receiver(&self, inbox: &Arc<Inbox>) {

@@ -60,13 +60,12 @@ impl DialState {
     }
 }
 
-/// Makes a connection to a peer [wanted](Peer::is_wanted) until it is dropped, because the peer is this node's parent
-/// in a stream of broadcasts.
-pub(super) struct WantedAsParent(Arc<Peer>);
+/// Makes a connection to a peer [wanted](Peer::is_wanted) until it is dropped.
+pub(super) struct WantedConnection(Arc<Peer>);
 
-impl Drop for WantedAsParent {
+impl Drop for WantedConnection {
     fn drop(&mut self) {
-        self.0.state.lock().wants.as_parent -= 1;
+        self.0.state.lock().wants.guards -= 1;
     }
 }
 
@@ -127,9 +126,9 @@ impl Peer {
     }
 
     /// Makes a connection [wanted](Self::is_wanted) for as long as the result lives.
-    pub(super) fn want_as_parent(self: &Arc<Self>) -> WantedAsParent {
-        self.state.lock().wants.as_parent += 1;
-        WantedAsParent(self.clone())
+    pub(super) fn want_connection(self: &Arc<Self>) -> WantedConnection {
+        self.state.lock().wants.guards += 1;
+        WantedConnection(self.clone())
     }
 
     /// The number of dials that have failed so far.

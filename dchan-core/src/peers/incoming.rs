@@ -320,6 +320,7 @@ impl Peer {
     /// Sends what had to wait for the peer's features in the connection `epoch`: late jobs, the kinds of the receivers,
     /// and the reports of workers. A lane can be attached before the first heartbeat arrives.
     pub(super) fn on_features(&self, epoch: Epoch) {
+        self.sender_requests.on_features();
         self.repeat_all_late(epoch);
 
         // A peer that cannot settle each job by its number gets only one job's worth of a worker's credit (protocol

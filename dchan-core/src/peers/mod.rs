@@ -18,6 +18,7 @@ mod peer;
 mod registry;
 mod relay;
 mod requests;
+mod senders;
 mod shared;
 mod tree;
 
@@ -29,5 +30,6 @@ pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
 pub(crate) use registry::Peers;
 #[cfg(feature = "fuzzing")]
 pub(crate) use requests::RequestTable;
+pub(crate) use senders::{SenderHost, SenderRequest};
 pub(crate) use shared::{AwaitedView, Shared};
 pub(crate) use tree::Source;

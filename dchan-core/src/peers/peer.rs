@@ -68,7 +68,7 @@ use tracing::{Span, info_span};
 
 use super::{
     OutLane, Shared, call_back::OtherPeers, dial::DialState, in_lanes::InLanes,
-    relay::MAX_RELAYED_PARCELS, requests::RequestTable,
+    relay::MAX_RELAYED_PARCELS, requests::RequestTable, senders::SenderRequests,
 };
 use crate::{
     Addr, Boot, Held, LinkState, LogLimit, NodeEntry, NodeId, PeerInfo,
@@ -121,6 +121,7 @@ pub(crate) struct Peer {
     pub(super) fewer_lanes: Notify,
 
     pub(super) requests: Mutex<RequestTable>,
+    pub(super) sender_requests: SenderRequests,
     /// Limits the number of the peer's parcels that this node relays at a time.
     pub(super) relaying: Arc<Semaphore>,
 
@@ -190,6 +191,7 @@ impl Peer {
             used: Notify::new(),
             fewer_lanes: Notify::new(),
             requests: Mutex::default(),
+            sender_requests: SenderRequests::default(),
             relaying: Arc::new(Semaphore::new(MAX_RELAYED_PARCELS)),
             inboxes_to_flush: Mutex::default(),
             idle_lanes: Mutex::default(),

@@ -268,6 +268,11 @@ impl Peers {
         self.wait_until(|| self.has_lost(node, process)).await;
     }
 
+    /// Waits until this node [knows](Self::has_lost_listed) that a process in the view has ended.
+    pub(crate) async fn wait_until_lost_listed(&self, node: NodeId, listed: &NodeEntry) {
+        self.wait_until(|| self.has_lost_listed(node, listed)).await;
+    }
+
     /// Waits until `condition` returns `true`. It is called when a process was lost, and also from time to time,
     /// because nothing is notified when a peer is forgotten.
     async fn wait_until(&self, condition: impl Fn() -> bool) {

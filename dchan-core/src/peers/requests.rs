@@ -1,4 +1,5 @@
-//! Request/reply between two nodes, over the request lane. It carries the membership's traffic, call-backs and relays.
+//! Request/reply between two nodes, over the request lane. It carries the membership's traffic, call-backs, relays
+//! and requests about senders.
 //!
 //! A request or a response travels in one or more *parts*, one in each frame. A request is never sent twice: it fails
 //! if its connection ends.
@@ -11,7 +12,7 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 
-use super::{Peer, call_back::CallBackRequest, relay::RelayRequest};
+use super::{Peer, SenderRequest, call_back::CallBackRequest, relay::RelayRequest};
 use crate::{
     Ask, Breach, ErrorKind, Frame, LaneId, Question, RequestError, Requests,
     lane::Epoch,
@@ -239,14 +240,16 @@ impl Peer {
         Ok(())
     }
 
-    /// Answers a request in the connection that has brought it. This node handles requests to dial and to relay, and
-    /// the membership all others. The request is rejected if the queue of the membership is full.
+    /// Answers a request in the connection that has brought it. This node handles requests to dial, to relay and
+    /// about senders, and the membership all others. The request is rejected if the queue of the membership is full.
     fn answer_request(self: &Arc<Self>, outbox: Arc<Outbox>, id: u64, body: Bytes) {
         let (reply, answer) = oneshot::channel();
         if let Some(request) = CallBackRequest::decode(&body) {
             self.on_call_back_request(request, reply);
         } else if let Some(request) = RelayRequest::decode(&body) {
             self.on_relay_request(request, reply);
+        } else if let Some(request) = SenderRequest::decode(&body) {
+            self.on_sender_request(&request, reply);
         } else {
             let queued = self.shared.questions.try_send(Question { from: self.id, body, reply });
             if queued.is_err() {

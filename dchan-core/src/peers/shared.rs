@@ -23,9 +23,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, Span, info_span};
 
 pub(crate) use self::view_sync::{AwaitedView, ViewSync};
+use super::SenderHost;
 use crate::{
     Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, Membership, NodeId,
-    Question, ReceiverId, Timers, Transport, View,
+    Question, ReceiverId, Timers, Transport, Version, View,
     base::environment,
     budget::Budget,
     inbox::{Fence, FinishedJobs, InPlace, Inbox, UndecodableIndex},
@@ -87,6 +88,8 @@ pub(crate) struct Shared {
     /// Keeps workers here from beginning jobs that a former leader of the replicated queues has sent.
     pub(crate) fence: Arc<Fence>,
     on_demand: OnceLock<OnDemand>,
+    /// Set before the node has any connection.
+    pub(crate) sender_host: OnceLock<Weak<dyn SenderHost>>,
     /// The features that this node announces. Tests set those of older nodes.
     pub(crate) features: OnceLock<Features>,
     /// The id of the next outgoing lane. [`random`](Self::random) uses up numbers too.
@@ -150,6 +153,7 @@ impl Shared {
             finished_jobs: Arc::default(),
             fence: Arc::default(),
             on_demand: OnceLock::new(),
+            sender_host: OnceLock::new(),
             features: OnceLock::new(),
             next_lane: AtomicU64::new(LaneId::FIRST.0),
             was_dialled: AtomicBool::new(false),
@@ -273,6 +277,14 @@ impl Shared {
 
         founders.extend(self.view.borrow().leader);
         founders
+    }
+
+    /// Has the membership [fetch the view](Membership::refresh_view) if that is older than `version`.
+    pub(crate) async fn fetch_view(&self, version: Version) {
+        let is_behind = self.view.borrow().version < version;
+        if is_behind && let Some(membership) = self.membership.upgrade() {
+            membership.refresh_view().await;
+        }
     }
 
     /// This node's incarnation, the counter that tells the later of two of its processes. The membership may have

@@ -192,10 +192,16 @@ impl Router {
     /// version does not come in time.
     async fn wait_for_view(&self, awaited: AwaitedView) {
         let shared = &self.peers.shared;
+        // The membership may hold back changes for a while, in order to send them in batches.
+        let fetching = async {
+            shared.fetch_view(awaited.version).await;
+            std::future::pending().await
+        };
         let is_in_time = tokio::select! {
             biased;
             is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
             () = self.wait_until_closed() => true,
+            never = fetching => never,
         };
 
         if !is_in_time && let Some(held) = shared.log.pass("view behind") {

@@ -129,7 +129,7 @@ impl Router {
     }
 
     /// Whether a keyed message would be accepted now, into a lane or into the backlog.
-    fn can_accept_keyed(&self) -> bool {
+    pub(super) fn can_accept_keyed(&self) -> bool {
         self.gate.check().is_ok() && self.has_lanes() && !self.keys.have_work()
     }
 

@@ -118,7 +118,7 @@ pub(crate) use self::{
     encode::{is_encoding, is_sending, on_private_sender, pass},
     fate::AttemptRules,
     local::LocalLane,
-    receivers::follow_round_trips,
+    receivers::{LaneSnapshot, follow_round_trips},
     selection::{OpenCall, Outgoing, Reserved, Unassigned},
     values::{LocalItem, Values},
 };
@@ -207,6 +207,8 @@ struct Holders {
     count: usize,
     /// A task waits until all messages are settled. It then removes the router if no sender holds it.
     is_retiring: bool,
+    /// The last sender was released, and the node has yet to announce that to receivers without a lane.
+    is_unannounced: bool,
 }
 
 impl Router {
@@ -279,12 +281,23 @@ impl Router {
     pub(crate) fn release(&self) -> bool {
         let holders = &mut self.state.lock().holders;
         holders.count -= 1;
+        holders.is_unannounced = holders.count == 0;
 
         let starts_retiring = holders.count == 0 && !holders.is_retiring;
         if starts_retiring {
             holders.is_retiring = true;
         }
         starts_retiring
+    }
+
+    /// Returns `true` once after the release of the last sender.
+    pub(crate) fn take_unannounced(&self) -> bool {
+        std::mem::take(&mut self.state.lock().holders.is_unannounced)
+    }
+
+    /// Whether any sender holds the router.
+    pub(crate) fn is_held(&self) -> bool {
+        self.state.lock().holders.count > 0
     }
 
     /// Returns whether the task that retires the router may go on, because there is still no sender. If there is one,

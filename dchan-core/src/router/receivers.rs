@@ -9,7 +9,8 @@
 mod routes;
 
 use std::{
-    sync::{Weak, atomic::Ordering},
+    collections::BTreeSet,
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -22,6 +23,17 @@ use crate::{NodeId, Pick, ReceiverId, View, peers::Shared};
 
 /// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
 const REORDER_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The lanes that a router had at some moment. They may have ended since.
+pub(crate) struct LaneSnapshot(Arc<[Route]>);
+
+impl LaneSnapshot {
+    /// The receivers that have answered by now, and so know of the router's senders.
+    pub(crate) fn into_answered(self) -> BTreeSet<ReceiverId> {
+        let answered = self.0.iter().filter(|route| route.has_ever_answered());
+        answered.map(Route::receiver).collect()
+    }
+}
 
 impl Router {
     /// Opens lanes to the receivers that were added to the view, and stops the lanes to those that were removed.
@@ -111,6 +123,11 @@ impl Router {
     /// itself do not count, even if they have unsettled messages.
     pub(crate) fn has_lanes(&self) -> bool {
         self.routes.with_snapshot(|routes| !routes.is_empty())
+    }
+
+    /// Returns the present lanes, without locking any of them.
+    pub(crate) fn lane_snapshot(&self) -> LaneSnapshot {
+        LaneSnapshot(self.routes.load())
     }
 
     /// Waits until the router has no lanes, except ones that it has ended itself.

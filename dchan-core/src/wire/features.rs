@@ -45,6 +45,9 @@ impl Features {
     /// Follows and relays streams of broadcasts: see [`TreeNote`](super::TreeNote).
     pub(crate) const TREE: Self = Self(1 << 10);
 
+    /// Answers requests about senders that have no lane to a receiver (protocol rule 19).
+    pub(crate) const SENDERS: Self = Self(1 << 11);
+
     /// No channel uses this connection. Unlike the other bits, this one can change with each heartbeat. While both
     /// nodes set it, heartbeats are less frequent.
     pub(crate) const IDLE: Self = Self(1 << 14);
@@ -61,7 +64,8 @@ impl Features {
             | Self::SCHEMAS.0
             | Self::RELAY.0
             | Self::NOTICES.0
-            | Self::TREE.0,
+            | Self::TREE.0
+            | Self::SENDERS.0,
     );
 
     /// The features that a peer has announced as these bits. Unknown ones are kept.

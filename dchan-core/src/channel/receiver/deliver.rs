@@ -8,7 +8,8 @@
 //!
 //! - It is `returned` from that announcement on, because the receive call is about to give it to the application. A
 //!   message that goes to its sender again is *handed back* instead.
-//! - With `settle_on_next`, it then waits in `unacked` until the next receive call.
+//! - With `settle_on_next`, it then waits in `unacked` until the next receive call. If `recv_many` goes on to another
+//!   batch, it waits in `held`.
 //! - It is `consumed`, or *settled*, once it counts as taken or as undecodable. `Inbox::advance` publishes that count
 //!   without a lock, and the inbox acknowledges it to the sender later. `Meta::settle` resolves the receipt that a
 //!   sender in this process may have.
@@ -20,13 +21,15 @@ use std::task::{Context, Poll, Waker, ready};
 
 use serde::de::DeserializeOwned;
 
-use super::{Metadata, RawReceiver, Unacked};
+use super::{
+    Metadata, RawReceiver, Unacked,
+    held::{HeldBatch, settle_receipts, volume_of},
+};
 use crate::{
     Headers, NodeId, RecvError,
     channel::decode::{DecodedBatch, Item, ValueSlot},
     inbox::{AckUrgency, Batch, DecodeError, Next, State},
     lane::{Meta, Outcome, Volume},
-    router::LocalItem,
     timers::on_delivery,
 };
 
@@ -48,7 +51,7 @@ impl RawReceiver {
         self.settle_unacked();
         self.inbox.record_taken(AckUrgency::None);
 
-        let rest = self.batch.take().map(DecodedBatch::into_rest);
+        let rest = self.take_batch().map(DecodedBatch::into_rest);
         self.inbox.with(|core| core.hand_back(rest, State::Closed));
         self.node.unregister_receiver(&self.inbox);
     }
@@ -59,53 +62,69 @@ impl RawReceiver {
     /// Returns the messages of `untaken` that are already taken. If that is all of them, the receiver may still be
     /// open, and the caller must close it.
     pub(super) fn hand_back_untaken<T: 'static>(&mut self, mut untaken: Vec<T>) -> Vec<T> {
-        // A stale broadcast is not among `untaken`. If earlier messages go back, it must go back with them.
-        if !untaken.is_empty() {
-            self.unacked.pop_if(|last| last.is_stale);
+        if untaken.is_empty() {
+            return untaken;
         }
-
-        // Only messages that are not settled yet can go back. They are the last ones of both `untaken` and `unacked`.
-        let count = untaken.len().min(self.unacked.len());
-        let unacked = self.unacked.split_off(self.unacked.len() - count);
-        let values = untaken.split_off(untaken.len() - count);
-        if values.is_empty() {
+        let mut batches = self.take_unsettled_batches();
+        if batches.is_empty() {
             return untaken;
         }
 
-        // The messages before them count as taken, and are the only ones that count as returned.
-        self.count_unacked_as_taken();
-        self.inbox.record_taken(AckUrgency::None);
-        self.returned = self.consumed.messages;
-
-        // The untaken messages return to the front of the batch, and go back to their sender with the rest of it.
-        let mut items: Vec<_> = values.into_iter().zip(unacked).map(Unacked::into_item).collect();
-        let mut batch = self.batch.take();
-        let has_stopped = self.inbox.with(|core| {
-            let has_stopped = core.state() == State::Stopped;
-            if !has_stopped && let Some(batch) = &mut batch {
-                batch.put_back(&mut items);
+        let mut kept = Vec::new();
+        // The application's `Drop` must not run under the lock.
+        let mut unneeded = Vec::new();
+        self.inbox.with(|core| {
+            // When the node stopped, the inbox counted all returned messages as taken. The application has to keep them.
+            if core.state() != State::Stopped {
+                for batch in batches.iter_mut().rev() {
+                    unneeded.push(batch.put_back(&mut untaken));
+                }
             }
-            core.hand_back(batch.map(DecodedBatch::into_rest), State::Closed);
-            has_stopped
+
+            let begun = batches.into_iter().map(|batch| batch.divide(&mut kept)).collect();
+            core.hand_back_begun(begun);
         });
 
-        // When the node stopped, the inbox counted all returned messages as taken. The application has to keep them.
-        if has_stopped {
-            for item in items {
-                if let Some(meta) = item.meta {
-                    meta.settle(Outcome::Taken);
-                }
-                untaken.push(item.value);
-            }
-        }
+        settle_receipts(&mut kept);
         untaken
+    }
+
+    /// Removes the held batches and the current one, oldest first. Returns none if no message can go back any more.
+    fn take_unsettled_batches(&mut self) -> Vec<HeldBatch> {
+        if self.unacked.is_empty() && self.held.is_empty() {
+            return Vec::new();
+        }
+        let has_panicked = self.has_lost_message();
+        let Some(mut batch) = self.take_batch() else {
+            return Vec::new();
+        };
+        if has_panicked {
+            batch.put_back_unreadable();
+        }
+
+        // The application does not have a stale broadcast. If earlier messages go back, it must go back with them.
+        self.unacked.pop_if(|last| last.is_stale);
+
+        self.inbox.record_taken(AckUrgency::None);
+        self.returned = self.consumed.messages;
+        self.held.push(HeldBatch { batch, unacked: std::mem::take(&mut self.unacked) });
+        std::mem::take(&mut self.held)
+    }
+
+    /// Removes the current batch in order to hand it back, including a message whose error was not returned yet.
+    fn take_batch(&mut self) -> Option<DecodedBatch> {
+        let mut batch = self.batch.take()?;
+        if self.undecodable.take().is_some() {
+            batch.put_back_unreadable();
+        }
+        Some(batch)
     }
 
     /// Settles the messages that earlier calls returned as taken, if there are any.
     #[inline]
     pub(super) fn settle_unacked(&mut self) {
         // Either messages were returned and are not yet settled, or a call panicked before it could return one.
-        if self.returned != self.consumed.messages {
+        if self.returned != self.consumed.messages || !self.held.is_empty() {
             self.settle_unacked_now();
         }
     }
@@ -124,7 +143,13 @@ impl RawReceiver {
     /// Records in the inbox and in the receipts that the messages which earlier calls have returned are taken. Returns
     /// how soon they must be acknowledged.
     fn count_unacked_as_taken(&mut self) -> AckUrgency {
-        let bytes = self.unacked.iter().map(|unacked| unacked.bytes).sum();
+        if !self.held.is_empty() {
+            self.inbox.with(|core| core.settle_held());
+            for mut batch in std::mem::take(&mut self.held) {
+                settle_receipts(&mut batch.unacked);
+            }
+        }
+
         let urgency = self
             .unacked
             .iter()
@@ -132,13 +157,21 @@ impl RawReceiver {
             .max()
             .unwrap_or_default();
 
-        self.consumed += Volume::new(self.unacked.len() as u64, bytes);
+        self.consumed += volume_of(&self.unacked);
         self.inbox.advance(self.consumed);
 
-        for meta in self.unacked.drain(..).filter_map(|unacked| unacked.meta) {
-            meta.settle(Outcome::Taken);
+        settle_receipts(&mut self.unacked);
+        if self.undecodable.is_none() {
+            self.forget_originals();
         }
         urgency
+    }
+
+    /// Drops the originals of converted messages that are settled. A sender in one of them keeps its channel open.
+    fn forget_originals(&mut self) {
+        if let Some(batch) = &mut self.batch {
+            batch.forget_originals();
+        }
     }
 
     /// Settles a message that was lost because its decoding panicked, as if it could not be decoded. Otherwise all
@@ -164,6 +197,7 @@ impl RawReceiver {
     /// Settles a message that cannot be decoded.
     fn skip(&mut self, bytes: u64, meta: Option<Box<Meta>>) {
         self.forget_headers();
+        self.forget_originals();
         self.inbox.skip(bytes);
         self.consumed += Volume::new(1, bytes);
         if let Some(meta) = meta {
@@ -232,55 +266,61 @@ impl RawReceiver {
     }
 }
 
-impl Unacked {
-    /// Restores a message as it was in the batch.
-    fn into_item<T>((value, Self { bytes, flags, meta, .. }): (T, Self)) -> LocalItem<T> {
-        // Only a local value goes back as an item, and its size has come from the same `u32` field.
-        LocalItem { value, bytes: bytes as u32, flags, meta }
-    }
-}
-
 impl RawReceiver {
-    /// Appends up to `max` further messages that have already arrived to `buffer`. Stops at the end of the batch,
-    /// because fast senders could otherwise keep this running indefinitely.
+    /// Appends up to `max` further messages to `buffer`. Takes only those that have arrived so far, because fast
+    /// senders could otherwise keep this running indefinitely.
     pub(super) fn take_rest<T: DeserializeOwned + 'static>(
         &mut self,
         buffer: &mut Vec<T>,
         max: usize,
     ) {
-        for _ in 0..max {
+        for _ in 0..self.inbox.waiting(max) {
             let mut next = None;
-            // The count is 0 again if the last message has ended its batch, and the next batch has begun.
-            if self.returned > 0 {
-                self.next_of_batch(&mut next);
+            let may_go_on = self.next_arrived(&mut next);
+            if let Some(value) = next {
+                buffer.push(value);
             }
-            let Some(value) = next else {
+            if !may_go_on {
                 return;
-            };
-            buffer.push(value);
+            }
         }
     }
 
-    /// Puts the next message of the batch into `slot` without settling earlier ones.
-    ///
-    /// Leaves `slot` empty at the end of the batch, if its messages must be settled [one by
-    /// one](DecodedBatch::is_one_by_one), or if they were handed back to their senders. Also leaves it empty for an
-    /// undecodable message, whose error the next call of [`poll_with`](Self::poll_with) returns.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn next_of_batch(&mut self, slot: &mut dyn ValueSlot) {
-        let Some(batch) = &mut self.batch else {
-            return;
+    /// Begins the next batch without settling the current one, which is empty. Returns whether there is a next one.
+    #[inline(never)]
+    fn hold_batch(&mut self) -> bool {
+        let Some(next) = self.inbox.hold_batch() else {
+            return false;
         };
-        if batch.is_one_by_one() || batch.is_empty() {
-            return;
+
+        if let Some(batch) = self.batch.take() {
+            self.held.push(HeldBatch { batch, unacked: std::mem::take(&mut self.unacked) });
         }
+        self.begin_batch(next);
+        true
+    }
+
+    /// Puts the next message into `slot` without settling earlier ones, and returns whether the same receive call may
+    /// take another.
+    ///
+    /// Leaves `slot` empty if there is no message, or if it is stale or undecodable.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn next_arrived(&mut self, slot: &mut dyn ValueSlot) -> bool {
+        // Without `settle_on_next`, the last message of a batch has begun the next batch already.
+        let is_used_up = self.batch.as_ref().is_some_and(DecodedBatch::is_empty);
+        if is_used_up && !self.hold_batch() {
+            return false;
+        }
+        let Some(batch) = &mut self.batch else {
+            return false;
+        };
 
         // Check this before removing the message: if everything was handed back to the senders in the meantime, a local
         // value must still be in the batch.
         self.returned += 1;
         if !self.inbox.begin_delivery(self.returned) {
             self.discard_batch();
-            return;
+            return false;
         }
 
         let item = match batch.next_record() {
@@ -288,24 +328,37 @@ impl RawReceiver {
             None => batch.next(slot, &mut self.reassembly, &self.node),
         };
         let Some(item) = item else {
-            return;
+            return false;
         };
         let from = batch.from;
 
         if !self.admit(&item) {
             self.drop_stale_copy(item, from, slot);
-            return;
+            return !self.settings.settle_on_next;
         }
         if !item.is_decoded {
-            // This call has messages to return already, so the error waits for the next call. Until then, the message
-            // does not count as returned. The lower position withdraws its announcement.
-            self.returned -= 1;
-            self.inbox.begin_delivery(self.returned);
-            self.undecodable = Some(item);
-            return;
+            return self.skip_or_defer(item, from);
         }
 
-        let _only_fails_if_undecodable = self.deliver(item, from);
+        self.deliver(item, from).is_ok()
+    }
+
+    /// Handles an undecodable message in a call that has messages to return already. Returns whether it was skipped.
+    #[cold]
+    fn skip_or_defer(&mut self, item: Item, from: NodeId) -> bool {
+        // Messages are settled in order, so this one cannot be skipped while those before it are unsettled.
+        if self.skips_unreadable() && !self.settings.settle_on_next {
+            let _counted_and_logged = self.deliver(item, from);
+            self.ack_or_end_batch(AckUrgency::None);
+            return true;
+        }
+
+        // The message waits for the next call, and does not count as returned until then. The lower position withdraws
+        // its announcement.
+        self.returned -= 1;
+        self.inbox.begin_delivery(self.returned);
+        self.undecodable = Some(item);
+        false
     }
 
     /// Like [`poll_with`](Self::poll_with), but first settles earlier messages, and respects tokio's task budget and
@@ -422,8 +475,7 @@ impl RawReceiver {
     /// only the receiver still has, go back now.
     #[cold]
     fn discard_batch(&mut self) {
-        self.undecodable = None;
-        let rest = self.batch.take().map(DecodedBatch::into_rest);
+        let rest = self.take_batch().map(DecodedBatch::into_rest);
         self.inbox.with(|core| core.hand_back(rest, core.state()));
     }
 
@@ -441,6 +493,10 @@ impl RawReceiver {
                 Poll::Ready(Ok(NextBatch::Begun))
             }
             Next::Lost(from) => Poll::Ready(Err(RecvError::SenderLost { from })),
+            Next::MayBeDone(round) => {
+                self.node.ask_for_senders(&self.inbox, round);
+                self.next_batch(waker)
+            }
             Next::Closed => {
                 // The receiver may have closed by itself, and still be in the membership view.
                 self.node.unregister_receiver(&self.inbox);

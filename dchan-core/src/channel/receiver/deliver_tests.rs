@@ -54,7 +54,7 @@ async fn what_is_handed_back_between_two_messages_of_a_call_goes_elsewhere() {
         sender.wait_for_receivers(2).await.unwrap();
         first.raw.inbox.hand_back_all();
         let mut next = None::<u64>;
-        first.raw.next_of_batch(&mut next);
+        first.raw.next_arrived(&mut next);
         assert_eq!(next, None);
         for number in 1..5 {
             assert_eq!(second.recv().await.unwrap(), Some(number));

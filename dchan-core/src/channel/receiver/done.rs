@@ -8,9 +8,15 @@ impl<T: Send + 'static> Receiver<T> {
     ///
     /// The receiver closes when all of these conditions hold:
     ///
-    /// - At least one sender has been opened. Until then, the receiver waits.
+    /// - At least one sender was open at the same time as the receiver, even if it sent nothing. Until then, the
+    ///   receiver waits.
     /// - Every node with senders has dropped all of them or has shut down.
     /// - All of their messages are taken.
+    ///
+    /// Before the receiver of a named channel closes, it asks every node in the view for senders that have not reached
+    /// it yet. It leaves out a node that it cannot reach within [`Times::silence`](crate::Times::silence), and logs a
+    /// warning. Nodes of version 0.6 and earlier cannot be asked, so their senders count only once they have reached the
+    /// receiver: let those call [`wait_for_receivers`](crate::Sender::wait_for_receivers) before any sender finishes.
     ///
     /// If a sending node is lost instead, for example because its process was killed, `recv` returns
     /// [`RecvError::SenderLost`](crate::RecvError::SenderLost). This happens once the node has been disconnected for
@@ -19,7 +25,8 @@ impl<T: Send + 'static> Receiver<T> {
     /// for so long that it was removed from the view, because the senders have gone on without it.
     ///
     /// A sender that is opened after the receiver has closed uses other receivers, or waits for one. To receive from
-    /// several senders in sequence, open each sender before the previous one finishes.
+    /// several senders in sequence, open each sender before the previous one finishes. A dropped sender finishes in the
+    /// background, so [`close`](crate::Sender::close) one that must not count for a receiver that is opened right after.
     ///
     /// Call this method once, before the first `recv`. Senders that were lost before the call are not reported.
     pub fn close_when_done(&mut self) {

@@ -45,7 +45,7 @@ impl RawReceiver {
     }
 
     /// Returns whether a receive call panicked after it removed a message and before it could return it.
-    fn has_lost_message(&self) -> bool {
+    pub(super) fn has_lost_message(&self) -> bool {
         self.returned != self.consumed.messages + self.unacked.len() as u64
     }
 
@@ -93,6 +93,20 @@ impl RawReceiver {
 
     /// Returns the next message if it has arrived, for a receiver with options.
     pub(super) fn try_with_options(
+        &mut self,
+        slot: &mut dyn ValueSlot,
+    ) -> Poll<Result<Option<Metadata>, RecvError>> {
+        let next = ready!(self.try_readable(slot));
+
+        // A cancelled `recv` may have left a timer running for this message.
+        if let Some(limit) = self.options.as_mut().and_then(|options| options.item_limit.as_mut()) {
+            limit.on_item();
+        }
+        Poll::Ready(next)
+    }
+
+    /// Returns the next message that has arrived and is not skipped.
+    fn try_readable(
         &mut self,
         slot: &mut dyn ValueSlot,
     ) -> Poll<Result<Option<Metadata>, RecvError>> {

@@ -65,7 +65,7 @@ impl Core {
         };
 
         self.lanes.insert(account, lane);
-        self.senders.attached = true;
+        self.on_sender();
         account
     }
 

@@ -108,7 +108,7 @@ impl Core {
 
     /// Settles the next messages of a lane, and frees their buffer capacity. Only a local sender needs their
     /// `outcomes`.
-    fn settle_messages(&mut self, account: AccountId, volume: Volume, outcomes: Ledger) {
+    pub(super) fn settle_messages(&mut self, account: AccountId, volume: Volume, outcomes: Ledger) {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
@@ -130,7 +130,7 @@ impl Core {
 
     /// Removes the next batch from the queue, and makes it the current one. `None` if the queue is empty, or the node
     /// has stopped.
-    fn next_batch(&mut self) -> Option<Batch> {
+    pub(super) fn next_batch(&mut self) -> Option<Batch> {
         // The batches of a stopped receiver wait to be returned to their senders.
         if self.state == State::Stopped {
             return None;
@@ -161,7 +161,9 @@ impl Core {
             return Next::Lost(node);
         }
 
-        self.close_if_done();
+        if let Some(round) = self.close_if_done() {
+            return Next::MayBeDone(round);
+        }
         self.finish_closing();
         match self.state {
             State::Closed => Next::Closed,

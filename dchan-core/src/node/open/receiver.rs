@@ -238,6 +238,7 @@ impl Inner {
                 () = self.shared.stopping.cancelled() => return Err(OpenError::NodeStopped),
             };
             let version = applied?;
+            inbox.with(|core| core.on_listed(version));
 
             // Peers let their broadcasts wait for this version, so that the new receiver misses none (protocol rule
             // 39). Workers get no broadcasts.

@@ -1,60 +1,16 @@
 //! Broadcasts, and receivers that were opened a moment ago.
 
-use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{jobs::soon, *};
-use crate::{Change, Client, Faults, Version, wire::Features};
+use super::{jobs::soon, lagging::lagging_node, *};
+use crate::{Client, Faults, Version, wire::Features};
 
-/// A membership whose view follows the shared one with a delay, as that of a node which watches.
-#[derive(Debug)]
-struct Lagging {
-    member: Arc<dyn Membership>,
-    view: watch::Receiver<Arc<View>>,
-}
-
-impl Lagging {
-    fn new(member: Arc<dyn Membership>, lag: Duration) -> Arc<Self> {
-        let mut shared = member.view();
-        let (shown, view) = watch::channel(shared.borrow().clone());
-        tokio::spawn(async move {
-            while shared.changed().await.is_ok() {
-                sleep(lag).await;
-                shown.send_replace(shared.borrow_and_update().clone());
-            }
-        });
-        Arc::new(Self { member, view })
-    }
-}
-
-#[async_trait]
-impl Membership for Lagging {
-    async fn start(&self, context: Context) -> Result<(), MembershipError> {
-        self.member.start(context).await
-    }
-
-    async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {
-        let version = self.member.apply(changes).await?;
-        self.view().wait_for(|view| view.version >= version).await.unwrap();
-        Ok(version)
-    }
-
-    fn view(&self) -> watch::Receiver<Arc<View>> {
-        self.view.clone()
-    }
-
-    async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
-        self.member.leave(within).await
-    }
-}
+const LAG: Duration = Duration::from_millis(300);
 
 /// A publisher whose view lags, and a subscriber.
 async fn publisher_and_subscriber() -> (Node, Node) {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let options = NodeOptions::new("a:1".parse().unwrap());
-    let transport = network.transport(&options.listen);
-    let membership = Lagging::new(list.member(), Duration::from_millis(300));
-    let publisher = Node::start(options, transport, membership).await.unwrap();
+    let publisher = lagging_node(&network, &list, "a:1", LAG).await;
     (publisher, node(&network, &list, "b:1").await)
 }
 
@@ -142,4 +98,13 @@ async fn broadcasts_go_out_while_new_receivers_keep_coming() {
         }
         opening.abort();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broadcast_fetches_the_view_that_it_waits_for() {
+    // The broadcast would give up long before the view came by itself.
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let publisher = lagging_node(&network, &list, "a:1", Duration::from_secs(60)).await;
+    let subscriber = node(&network, &list, "b:1").await;
+    assert_eq!(subscribe_and_call(&publisher, &subscriber).await, [1, 2, 3, 4, 5]);
 }

@@ -198,7 +198,7 @@ impl Peer {
     }
 
     /// Whether the peer is connected, and not silent.
-    pub(in crate::peers) fn is_heard(&self) -> bool {
+    pub(crate) fn is_heard(&self) -> bool {
         self.state.lock().link.is_heard()
     }
 

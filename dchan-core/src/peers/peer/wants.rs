@@ -11,8 +11,8 @@ pub(in crate::peers) struct Wants {
     pub(in crate::peers) call_back_until: Option<Instant>,
     /// The peer is a founder that may be able to relay a connection, and is dialled until this time.
     pub(in crate::peers) relay_until: Option<Instant>,
-    /// The number of streams of broadcasts in which the peer is this node's parent, from which it gets the stream.
-    pub(in crate::peers) as_parent: usize,
+    /// How many tasks need a connection: to get a stream of broadcasts from the peer, or to learn its features.
+    pub(in crate::peers) guards: usize,
     verdict: Option<VerdictWait>,
 }
 
@@ -31,7 +31,7 @@ impl Wants {
         is_ahead(self.call_back_until)
             || is_ahead(self.relay_until)
             || is_ahead(self.verdict.map(|wait| wait.until))
-            || self.as_parent > 0
+            || self.guards > 0
     }
 
     /// Wants a connection until `until`, for a verdict on late jobs.

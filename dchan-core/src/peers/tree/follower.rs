@@ -267,7 +267,7 @@ impl Follower {
         let Some(peer) = self.find_peer(parent, others, tick).await else {
             return;
         };
-        let _wanted = peer.want_as_parent();
+        let _wanted = peer.want_connection();
         let mut up = peer.watch_up();
 
         loop {

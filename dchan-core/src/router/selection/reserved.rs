@@ -43,6 +43,21 @@ impl Router {
             .ok_or(Unassigned::Full)
     }
 
+    /// As [`reserve`](Self::reserve), for a sender that does not wait in line afterwards. Nothing is reserved for a keyed
+    /// message, because its receiver is not known yet.
+    pub(crate) fn reserve_now(&self, is_keyed: bool) -> Result<Reserved, Unassigned> {
+        if is_keyed {
+            self.gate.check()?;
+            return self.can_accept_keyed().then_some(Reserved::Nothing).ok_or(Unassigned::Full);
+        }
+
+        let reserved = self.reserve();
+        if matches!(reserved, Err(Unassigned::Full)) {
+            self.ask_for_credit();
+        }
+        reserved
+    }
+
     /// Reserves credit for one message, and waits in line until a lane has some. `None` if the router is closed.
     pub(crate) async fn reserve_in_line(&self) -> Option<Reserved> {
         self.first_lane_in_line(|route, claim| self.reserve_on(route, claim)).await
