@@ -17,6 +17,9 @@
 //! router's state, so the lane's own lock guards both steps: a sender checks under it that the slot is still in the
 //! lane, and the router releases the slot under it.
 //!
+//! At a receiver that is always behind, each busy slot always has unsettled messages. Senders that find such a lane full
+//! therefore wait until it is empty, if slots must leave it.
+//!
 //! # Words
 //!
 //! - A *plain* receiver is one that is not a worker. Which of the two it is shows when it first *answers* its lane.
@@ -27,7 +30,7 @@
 //!   by raising `Keys::lanes_version`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::Hasher,
     sync::{
         Arc, OnceLock,
@@ -35,7 +38,9 @@ use std::{
     },
 };
 
+use futures::future::BoxFuture;
 use siphasher::sip::SipHasher24;
+use tokio::time::timeout;
 
 use super::{
     Route, Router,
@@ -48,6 +53,7 @@ use super::{
 use crate::{
     ReceiverId,
     lane::{Key, ReceiptCell, SettledKeys},
+    timers::in_runtime,
 };
 
 /// How many of the low bits of [`HashSlot::known`] are the position of the lane.
@@ -111,6 +117,10 @@ impl Router {
         key: Key,
         message: &mut Outgoing,
     ) -> Result<(), Unassigned> {
+        if let Some(emptied) = self.let_slots_leave(key) {
+            emptied.await;
+        }
+
         let mut assigned = Err(Unassigned::Full);
         self.changes
             .wait_until(|| {
@@ -119,6 +129,34 @@ impl Router {
             })
             .await;
         assigned
+    }
+
+    /// Returns the wait for the lane of this key to empty, if that lane has slots of another receiver.
+    fn let_slots_leave(&self, key: Key) -> Option<BoxFuture<'_, ()>> {
+        let lane = self.state.lock().slot_lanes.lane_to_empty(key)?;
+        let emptied = Box::pin(async move {
+            self.wait_while_emptying(&lane).await;
+            self.state.lock().slot_lanes.to_empty.remove(&lane.receiver());
+        });
+        Some(Box::pin(in_runtime(&self.peers.shared.runtime, emptied)))
+    }
+
+    /// Waits until the present messages of a lane are settled. Gives up if its receiver stops taking them, because that
+    /// may in turn be waiting for this sender.
+    async fn wait_while_emptying(&self, lane: &Route) {
+        let end = lane.accepted();
+        let is_over = || self.is_closed() || !lane.is_open() || lane.progress().has_reached(end);
+        lane.request_prompt_ack();
+
+        let patience = self.peers.shared.config.times.silence;
+        let mut settled = lane.progress().settled;
+        while timeout(patience, self.changes.wait_until(is_over)).await.is_err() {
+            self.settle_taken_locally();
+            let before = std::mem::replace(&mut settled, lane.progress().settled);
+            if settled == before {
+                return;
+            }
+        }
     }
 
     /// Waits until there is a receiver and no message with a key waits for credit, so that the next one can be
@@ -304,7 +342,10 @@ impl Keys {
             .is_some_and(|lane| owner.is_none_or(|owner| !owner.is(lane)));
         if must_move && !slot_lane.try_leave(published) {
             // The old lane gets the message if it still accepts any. Otherwise the message must wait for the move.
-            return slot_lane.lane.clone().filter(Route::is_open);
+            let old_lane = slot_lane.lane.clone().filter(Route::is_open)?;
+            slot_lanes.to_empty.retain(|receiver| lanes.contains_key(receiver));
+            slot_lanes.to_empty.insert(old_lane.receiver());
+            return Some(old_lane);
         }
 
         // Senders may bypass the router only for a plain receiver, because jobs must block their keys in the backlog.
@@ -406,16 +447,27 @@ impl KeySlot<'_> {
     }
 }
 
-/// The lanes of all slots. Empty until the first message with a key.
+/// The lanes of all slots.
 #[derive(Default)]
-pub(super) struct SlotLanes(Vec<SlotLane>);
+pub(super) struct SlotLanes {
+    /// Empty until the first message with a key.
+    slots: Vec<SlotLane>,
+    /// The receivers whose lanes a slot has failed to leave.
+    to_empty: BTreeSet<ReceiverId>,
+}
 
 impl SlotLanes {
     fn get_mut(&mut self, key: Key) -> Option<&mut SlotLane> {
-        if self.0.is_empty() {
-            self.0.resize(Key::SLOTS, SlotLane::default());
+        if self.slots.is_empty() {
+            self.slots.resize(Key::SLOTS, SlotLane::default());
         }
-        self.0.get_mut(key.slot())
+        self.slots.get_mut(key.slot())
+    }
+
+    /// The lane of a key, if any slot has failed to leave it.
+    fn lane_to_empty(&self, key: Key) -> Option<Route> {
+        let lane = self.slots.get(key.slot())?.lane.as_ref()?;
+        self.to_empty.contains(&lane.receiver()).then(|| lane.clone())
     }
 }
 

@@ -528,3 +528,56 @@ async fn the_keys_of_an_idle_worker_move_when_it_is_killed() {
     }
     assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_receiver_gets_its_keys_from_one_that_is_always_behind() {
+    const COUNT: u64 = 3000;
+    let (_network, a, b) = two().await;
+    let mut slow = b.receiver::<u64>("n").capacity(400).await.unwrap();
+    let sender = sender(&a).await;
+    for n in 0..200 {
+        sender.send(n).await.unwrap();
+    }
+
+    let taken = Taken::default();
+    let new = taking(b.receiver("n").await.unwrap(), 1, &taken);
+    let sending = tokio::spawn(async move {
+        for n in 200..COUNT {
+            sender.send(n).await.unwrap();
+        }
+    });
+
+    let mut at_slow = 0;
+    while let Ok(Ok(Some(n))) = timeout(Duration::from_secs(3), slow.recv()).await {
+        taken.lock().entry(n % KEYS).or_default().push((0, n));
+        at_slow += 1;
+        sleep(Duration::from_millis(1)).await;
+    }
+    sending.await.unwrap();
+    new.await.unwrap();
+
+    in_order(&taken, 0..COUNT);
+    assert!(at_slow < COUNT * 95 / 100, "{at_slow}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_must_move_do_not_block_a_sender_for_which_the_receiver_waits() {
+    let (_network, a, b) = two().await;
+    let mut first = b.receiver::<u64>("n").capacity(200).await.unwrap();
+    let sender = sender(&a).await;
+    let mut sent = 0;
+    while sender.try_send(sent).is_ok() {
+        sent += 1;
+    }
+
+    let _second = b.receiver::<u64>("n").await.unwrap();
+    sender.wait_for_receivers(2).await.unwrap();
+    for key in 0..KEYS {
+        sender.try_send(key).unwrap_err();
+    }
+
+    for _ in 0..sent * 3 / 4 {
+        first.try_recv().unwrap();
+    }
+    soon("room", sender.send(0)).await.unwrap();
+}
