@@ -60,6 +60,7 @@ goals! {
     "receiver: undecodable": Event::Undecodable(_),
     "receiver: dead letter": Event::DeadLetter(..),
     "receiver: subscribed and served": Event::Subscribed(_, Ok(true)),
+    "receiver: done after an empty sender": Event::Imported(_, 0, Some(_)),
     "worker: third attempt": Event::Began(_, _, attempt) if attempt.number >= 3,
     "worker: refused": Event::Settled(_, _, Outcome::Refused),
     "worker: handed back": Event::Settled(_, _, Outcome::HandedBack),

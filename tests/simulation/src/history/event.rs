@@ -137,6 +137,8 @@ pub(crate) enum Event {
     StreamEnded(Duration, StreamEnd),
     /// A subscriber that began to open its receiver at the given time has got the broadcast that it asked for, or not.
     Subscribed(Duration, Result<bool, CallError>),
+    /// An import of so many rows, which began at the given time, has ended with these. `None` after an error or a timeout.
+    Imported(Duration, u64, Option<Vec<u64>>),
 
     // Many types on one channel.
     Converting(MessageId, Conversion),

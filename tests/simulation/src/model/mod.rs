@@ -10,6 +10,7 @@ mod calls;
 mod delays;
 mod facts;
 mod health;
+mod imports;
 mod long_jobs;
 mod memory;
 mod order;
@@ -51,6 +52,7 @@ const PROMISES: &[Promise] = &[
     ("repeats only where a rule allows them", repeats::check),
     ("order", order::check),
     ("broadcasts", broadcasts::check),
+    ("receivers end with their senders", imports::check),
     ("queues", queues::check),
     ("replicated queues", replicated::check),
     ("handlers, limits and schedules", tasks::check),

@@ -7,6 +7,7 @@ mod backups;
 mod batches;
 mod calls;
 mod conversions;
+mod imports;
 mod message;
 mod monitor;
 mod outbox;
@@ -65,6 +66,7 @@ pub(crate) fn start(app: &App) {
     calls::start(app);
     streams::start(app);
     subscriptions::start(app);
+    imports::start(app);
     conversions::start(app);
     tasks::start(app);
     singleton::start(app);
