@@ -46,3 +46,7 @@ pub use transport::QuicTransport;
 mod recorded_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tuning_tests;
+#[cfg(test)]
+mod virtual_path;

@@ -1,5 +1,5 @@
-//! The QUIC transport parameters: flow control windows, timeouts and packet size. `dchan-benches` compares the result
-//! with gRPC and TCP.
+//! The QUIC transport parameters: flow control windows, timeouts, packet size and loss detection. `dchan-benches`
+//! compares the result with gRPC and TCP.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,6 +29,12 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum packet size in bytes, for loopback and networks with jumbo frames. Path MTU discovery determines the
 /// size that a path supports. quinn passes ten packets at a time to the kernel, which accepts at most 65,507 bytes.
 pub(crate) const MTU: u16 = 6550;
+/// A packet counts as lost once one that was sent this many packets later is acknowledged. From that distance on, a
+/// quinn receiver discards it as a possible duplicate, so it is useless to wait longer.
+const PACKET_THRESHOLD: u32 = 129;
+/// An overtaken packet also counts as lost this many round-trip times after it was sent. That allows it to be one round
+/// trip late, and delays the retransmission of a packet that is really lost by as much.
+const TIME_THRESHOLD: f32 = 2.0;
 
 /// Returns the settings of an endpoint. They include the largest packet that it receives, which it tells its peers.
 pub(crate) fn endpoint() -> EndpointConfig {
@@ -59,6 +65,10 @@ pub(crate) fn config() -> Arc<TransportConfig> {
         .max_idle_timeout(IDLE_TIMEOUT.try_into().ok())
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .mtu_discovery_config(Some(mtu))
+        // Each presumed loss shrinks the congestion window. If the packet arrives after all, quinn neither undoes that
+        // nor raises its thresholds, so they must allow for reordering from the start.
+        .packet_threshold(PACKET_THRESHOLD)
+        .time_threshold(TIME_THRESHOLD)
         .congestion_controller_factory(Arc::<CloseBypassFactory>::default());
     Arc::new(config)
 }
