@@ -36,6 +36,21 @@ fn whoever_waits_says_what_for_and_does_not_repeat_it() {
 }
 
 #[test]
+fn a_command_with_the_other_transport_names_its_own() {
+    for (theirs, ours) in [("quic", "grpc"), ("grpc", "quic")] {
+        let mut cluster = Cluster::of::<1>();
+        cluster.options = vec!["--transport".into(), theirs.into()];
+        let founder = cluster.run_at(&cluster.founder, &["node"], Stdio::null(), Stdio::null());
+        let _founder = founder.ready();
+
+        cluster.options = vec!["--transport".into(), ours.into()];
+        let jobs = cluster.run(&["jobs"], Stdio::null(), Stdio::null());
+        let hint = format!("another transport than this one (--transport {ours})");
+        until(&hint, || count(&jobs, &hint) > 0);
+    }
+}
+
+#[test]
 fn more_room_than_there_is_is_no_secret() {
     let cluster = Cluster::start();
     let args = ["recv", "lines", "--capacity", "1000000"];

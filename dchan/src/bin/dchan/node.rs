@@ -250,7 +250,14 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
     } else {
         ""
     };
-    Some(format!("no node answers at {} yet{hint}", join_addrs(&unreachable)))
+
+    // TCP and UDP ports are independent, so a node with the other transport looks like no node at all.
+    let transport = args.transport_name();
+    let addrs = join_addrs(&unreachable);
+    Some(format!(
+        "no node answers at {addrs} yet{hint}. If a node runs there, it may have another transport than this one \
+         (--transport {transport})"
+    ))
 }
 
 /// Returns whether the founder may well be running, because the error comes from the clocks or from a DNS lookup.

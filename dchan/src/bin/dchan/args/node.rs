@@ -154,6 +154,15 @@ impl NodeArgs {
         self.listen.clone().unwrap_or_else(|| constant_addr(ANY_PORT))
     }
 
+    /// The value of `--transport`.
+    pub(crate) fn transport_name(&self) -> &'static str {
+        match self.transport {
+            Transport::Grpc => "grpc",
+            #[cfg(feature = "quic")]
+            Transport::Quic => "quic",
+        }
+    }
+
     /// The founders of the cluster: only the [default address](DEFAULT_NODE) if none are given.
     pub(crate) fn founders(&self) -> Vec<Addr> {
         if self.peers.is_empty() {
