@@ -8,6 +8,7 @@ mod node;
 mod order;
 mod paced_views;
 mod queue;
+mod quic;
 mod relays;
 mod slow_handshakes;
 mod testing;
