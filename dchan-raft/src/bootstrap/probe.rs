@@ -129,6 +129,10 @@ fn classify(error: &CallError) -> FounderError {
             kind: ErrorKind::Unreachable | ErrorKind::TimedOut,
             ..
         }) => FounderError::Unreachable(text),
+        // A firewall that is open only for the cluster's transport drops the packets of another one in silence.
+        CallError::Request(RequestError::TimedOut) => FounderError::Other(format!(
+            "{text}: is the peer running and reachable, with the same transport?"
+        )),
         _ => FounderError::Other(text),
     }
 }

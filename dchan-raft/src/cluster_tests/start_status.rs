@@ -74,7 +74,18 @@ async fn the_status_of_a_restarted_node_shows_that_founders_are_down() {
     let (_founder, mut status) = spawn(&cluster, 1, config(3)).await;
     wait_for(&mut status, StartStatus::Registering).await;
     wait_for(&mut status, StartStatus::NoQuorum(QuorumLoss::FoundersDown)).await;
+    assert!(status.borrow().to_string().contains("the same transport"));
     let _second = cluster.spawn(2).await;
     wait_for(&mut status, StartStatus::Started).await;
     wait_for(&mut joining, StartStatus::Started).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_names_the_transport_if_a_founder_is_silent() {
+    let cluster = Cluster::new(config(3));
+    cluster.net.part(4, [1, 2, 3]);
+    let (_joiner, mut status) = spawn(&cluster, 4, config(3)).await;
+
+    let hinted = status.wait_for(|status| status.to_string().contains("the same transport"));
+    WAIT.soon("the hint", hinted).await.unwrap();
 }

@@ -129,7 +129,8 @@ impl fmt::Display for QuorumLoss {
         match self {
             Self::FoundersDown => f.write_str(
                 "there is no leader with a majority: channels that are open flow on, and opening waits until a \
-                 majority of the founders runs again, each with its data directory. If they were replaced, restart this \
+                 majority of the founders runs again, each with its data directory. If they are running, check the \
+                 network, and that this node has the same transport. If they were replaced, restart this \
                  node with the new list (`founders`, `--peers`). If they are lost for good, see `dchan recover --help`",
             ),
             Self::NoElection => f.write_str(
