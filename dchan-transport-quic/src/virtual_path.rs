@@ -44,7 +44,7 @@ pub(crate) fn bytes_delivered(config: Arc<TransportConfig>, fault: Fault, time: 
     let mut client = security.client_config("dial", &addr).unwrap();
     client.transport_config(config);
 
-    let mut now = Instant::now();
+    let mut now = tokio::time::Instant::now().into_std();
     let end = now + time;
     let mut forward = Link::new(fault, now);
     let mut backward = Link::new(fault, now);

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::PassedSender;
 use crate::{
     Boot, NodeId, ReceiverId,
+    base::Erased,
     codec::FieldMatching,
     inbox::{Inbox, Round},
     lane::Passed,
@@ -25,7 +26,7 @@ pub(crate) trait HostNode: Send + Sync {
     fn release_router(&self, router: &Arc<Router>);
 
     /// If the router's last sender has finished, waits for a limited time until all receivers know of it.
-    fn announce_finished(&self, router: &Arc<Router>) -> BoxFuture<'static, ()>;
+    fn announce_finished(&self, router: &Arc<Router>) -> Erased<'static, ()>;
 
     /// Asks all nodes for senders in the background, and closes the receiver if there are none in this round.
     fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round);

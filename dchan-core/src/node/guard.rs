@@ -27,6 +27,7 @@ use tracing::warn;
 use super::{Inner, open::CAPACITY};
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
+    base::Erased,
     call::Transfer,
     channel::{HostNode, OpenError, PassedSender},
     codec::FieldMatching,
@@ -90,9 +91,9 @@ impl HostNode for NodeGuard {
         self.inner.release_router(router);
     }
 
-    fn announce_finished(&self, router: &Arc<Router>) -> BoxFuture<'static, ()> {
+    fn announce_finished(&self, router: &Arc<Router>) -> Erased<'static, ()> {
         self.inner.announce_finished(router);
-        Box::pin(self.inner.announcements.latest_of(&router.namespace))
+        Erased::new(self.inner.announcements.latest_of(&router.namespace))
     }
 
     fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round) {

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Inner, Node, OpenReceiver, guard::NodeGuard};
 use crate::{
     Boot, Namespace, NodeId, ReceiverId, View,
+    base::Erased,
     channel::{HostNode, PassedSender},
     codec::FieldMatching,
     inbox::{Inbox, Round},
@@ -82,7 +83,7 @@ impl HostNode for TapHost {
         }
     }
 
-    fn announce_finished(&self, router: &Arc<Router>) -> BoxFuture<'static, ()> {
+    fn announce_finished(&self, router: &Arc<Router>) -> Erased<'static, ()> {
         self.0.announce_finished(router)
     }
 

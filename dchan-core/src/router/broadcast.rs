@@ -42,7 +42,7 @@ use super::{
 };
 use crate::{
     Headers, LaneId,
-    base::environment::wall_clock,
+    base::{Erased, environment::wall_clock},
     lane::{Content, CopyMark, EncodeFault, Message, Meta},
     peers::{AwaitedView, OutLane, OutLaneState, Source},
     timers::in_runtime,
@@ -155,7 +155,7 @@ impl Router {
         let _turn = self.broadcast_turn.next.acquire().await.map_err(|_| Unassigned::Closed)?;
         if let Some(awaited) = awaited {
             // This node knows of a newer view than its routers have, and the receivers of that view count too.
-            in_runtime(&shared.runtime, Box::pin(self.wait_for_view(awaited))).await;
+            in_runtime(&shared.runtime, self.wait_for_view(awaited)).await;
             first_new_lane = shared.peek_lane();
         }
 
@@ -190,25 +190,27 @@ impl Router {
 
     /// Waits until the router has lanes to the receivers of a version of the membership view, or is closed. Logs if the
     /// version does not come in time.
-    async fn wait_for_view(&self, awaited: AwaitedView) {
-        let shared = &self.peers.shared;
-        // The membership may hold back changes for a while, in order to send them in batches.
-        let fetching = async {
-            shared.fetch_view(awaited.version).await;
-            std::future::pending().await
-        };
-        let is_in_time = tokio::select! {
-            biased;
-            is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
-            () = self.wait_until_closed() => true,
-            never = fetching => never,
-        };
+    fn wait_for_view(&self, awaited: AwaitedView) -> Erased<'_, ()> {
+        Erased::new(async move {
+            let shared = &self.peers.shared;
+            // The membership may hold back changes for a while, in order to send them in batches.
+            let fetching = async {
+                shared.fetch_view(awaited.version).await;
+                std::future::pending().await
+            };
+            let is_in_time = tokio::select! {
+                biased;
+                is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
+                () = self.wait_until_closed() => true,
+                never = fetching => never,
+            };
 
-        if !is_in_time && let Some(held) = shared.log.pass("view behind") {
-            let version = awaited.version.0;
-            let suppressed = held.lines();
-            warn!(namespace = %self.namespace, version, suppressed, "the membership view is behind that of a peer: broadcasts leave out its newest receivers");
-        }
+            if !is_in_time && let Some(held) = shared.log.pass("view behind") {
+                let version = awaited.version.0;
+                let suppressed = held.lines();
+                warn!(namespace = %self.namespace, version, suppressed, "the membership view is behind that of a peer: broadcasts leave out its newest receivers");
+            }
+        })
     }
 
     /// Puts a copy into each lane, and returns the number of copies. Returns `None` if any lane cannot accept one yet.
