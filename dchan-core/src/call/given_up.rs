@@ -1,7 +1,7 @@
 //! Counts and logs the requests that a server misses although their caller has asked for a quorum.
 //!
 //! Such a caller does not wait for all servers, so no error tells it. However a request is given up, in its queue or in
-//! its lane, that settles its receipt.
+//! its lane, that settles its receipt. A server that cancels the handler at the deadline settles it as taken, but late.
 
 use std::{
     collections::BTreeMap,
@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::attempt::new_receipt;
 use crate::{
     Namespace, ReceiverId,
     lane::{Outcome, ReceiptCell, Target},
@@ -24,6 +25,18 @@ use crate::{
 
 /// The shortest time between two warnings about one server.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// With a shorter timeout, a receipt that waits for the next heartbeat would make a healthy server seem late.
+const MIN_TIMEOUT_FOR_DELAYED_ACK: Duration = Duration::from_secs(2);
+
+/// Creates the receipt for a request with this timeout, which may be [watched](GivenUp::watch) later.
+pub(super) fn receipt_for(timeout: Duration) -> Arc<ReceiptCell> {
+    if timeout < MIN_TIMEOUT_FOR_DELAYED_ACK {
+        Arc::default()
+    } else {
+        new_receipt()
+    }
+}
 
 /// The requests of quorum calls that a node has given up.
 #[derive(Default)]
@@ -45,12 +58,14 @@ impl GivenUp {
         self: &Arc<Self>,
         channel: &Namespace,
         server: Target,
+        deadline: Instant,
         receipt: &Arc<ReceiptCell>,
     ) {
         let waker = Waker::from(Arc::new(Watch {
             given_up: self.clone(),
             channel: channel.clone(),
             server,
+            deadline,
             receipt: Arc::downgrade(receipt),
             is_reported: AtomicBool::new(false),
         }));
@@ -81,6 +96,7 @@ struct Watch {
     given_up: Arc<GivenUp>,
     channel: Namespace,
     server: Target,
+    deadline: Instant,
     receipt: Weak<ReceiptCell>,
     /// A receipt that is settled while the waker is being registered wakes it twice.
     is_reported: AtomicBool,
@@ -90,6 +106,9 @@ impl Wake for Watch {
     fn wake(self: Arc<Self>) {
         let outcome = self.receipt.upgrade().and_then(|receipt| receipt.outcome());
         let reason = match outcome {
+            Some(Outcome::Taken) if Instant::now() >= self.deadline => {
+                "the server has not finished in time"
+            }
             None | Some(Outcome::Taken) => return,
             Some(Outcome::NoReceiver) => "the server is too slow, unreachable or closed",
             Some(Outcome::Unknown) => "the server was lost",

@@ -13,11 +13,12 @@ use std::{
 };
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::time::Instant;
 
 use super::{
     CallError, QuorumError,
-    attempt::{CallSettings, new_receipt},
-    given_up::GivenUp,
+    attempt::CallSettings,
+    given_up::{GivenUp, receipt_for},
 };
 use crate::{
     NodeId,
@@ -55,7 +56,7 @@ enum Stragglers {
 ///
 /// These requests have a memory budget of their own, of the size of [`Limits::retained`](crate::Limits::retained). Those
 /// for one server may use a quarter of it, and each counts with its encoded size plus about 1 KiB. A request that finds
-/// no room, times out before it is sent or loses its server is given up. The node
+/// no room, times out or loses its server is given up. The node
 /// [counts](crate::Metrics::quorum_requests_given_up) that, and logs a warning for each such server once a minute.
 #[must_use = "servers are asked when this is awaited"]
 pub struct Answers<Resp> {
@@ -64,8 +65,8 @@ pub struct Answers<Resp> {
     router: Arc<Router>,
     given_up: Arc<GivenUp>,
     targets: Vec<Target>,
-    /// The receipts of the requests whose servers have not answered.
-    unanswered: Vec<(Target, Arc<ReceiptCell>)>,
+    /// The deadlines and receipts of the requests whose servers have not answered.
+    unanswered: Vec<(Target, Instant, Arc<ReceiptCell>)>,
     /// `None` if every answer counts.
     counts: Option<Box<Counts<Resp>>>,
     asked: FuturesUnordered<BoxFuture<'static, (NodeId, Result<Resp, CallError>)>>,
@@ -256,8 +257,8 @@ impl<Resp: Send + 'static> Answers<Resp> {
         self.is_quorum_decided.store(true, Ordering::Relaxed);
         self.asked.clear();
 
-        for (server, receipt) in &self.unanswered {
-            self.given_up.watch(&self.router.namespace, *server, receipt);
+        for (server, deadline, receipt) in &self.unanswered {
+            self.given_up.watch(&self.router.namespace, *server, *deadline, receipt);
         }
     }
 
@@ -272,9 +273,9 @@ impl<Resp: Send + 'static> Answers<Resp> {
 
         let mut calls = Vec::with_capacity(self.targets.len());
         for &target in &self.targets {
-            let receipt = new_receipt();
+            let receipt = receipt_for(settings.within);
             calls.push((target.node, ask(target, settings.clone(), receipt.clone())));
-            self.unanswered.push((target, receipt));
+            self.unanswered.push((target, settings.deadline, receipt));
         }
 
         // A call from within a `Serialize` sends nothing, and its thread may already hold this lock.
@@ -302,7 +303,7 @@ impl<Resp: Send + 'static> Stream for Answers<Resp> {
 
         let next = self.asked.poll_next_unpin(cx);
         if let Poll::Ready(Some((node, Ok(_)))) = &next {
-            self.unanswered.retain(|(server, _)| server.node != *node);
+            self.unanswered.retain(|(server, ..)| server.node != *node);
         }
         next
     }

@@ -178,7 +178,7 @@ struct Dispatcher<F> {
 
 impl<F> Dispatcher<F> {
     /// Calls the handler for a request, and returns the future that runs it and answers the caller. Returns `None` if
-    /// the call was cancelled. The timeout counts from `arrived`, and the duration of the handler from `began`.
+    /// the call is over. The timeout counts from `arrived`, and the duration of the handler from `began`.
     fn begin<Req, Fut>(
         &self,
         job: Job<Request<Req>>,
@@ -204,7 +204,14 @@ impl<F> Dispatcher<F> {
             return None;
         }
 
+        // At an ordered server, the time may have run out while the request waited for its turn.
         let deadline = within.map(|within| within.deadline(arrived));
+        if deadline.is_some_and(|deadline| began > deadline) {
+            self.times.add_failed();
+            job.done();
+            return None;
+        }
+
         let trace = trace.map(|parent| TraceContext::new(parent, state_of(job.headers())));
         let context = CallContext { from, server: self.server, deadline, trace };
         let span = context.begin_span(job.channel());

@@ -115,12 +115,29 @@ async fn requests_that_time_out_are_counted_and_a_warning_names_their_server() {
     // The default timeout has room for 200 of them.
     let begun = replicas.begun().len();
     assert!((190..210).contains(&begun), "{begun}");
-    assert_eq!(replicas.given_up(), 300 - begun);
+    // The last handlers that began may have been cancelled.
+    let begun_and_given_up = replicas.given_up() + begun;
+    assert!((300..310).contains(&begun_and_given_up), "{begun_and_given_up}");
 
     let log = std::fs::read_to_string(log).unwrap();
     let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("quorum calls")));
     assert_eq!(warnings.len(), 1, "{log}");
     assert!(warnings[0].contains(&format!("peer={}", replicas.cluster.c.id())), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_is_counted_only_if_its_deadline_cancels_it() {
+    for slow in [0, 2] {
+        let replicas = Replicas::start_with(slow, |_| {}).await;
+        replicas.call(0).within(2 * SLOW).majority().await.unwrap();
+        sleep(LONG).await;
+        assert_eq!(replicas.given_up(), 0);
+
+        replicas.call(1).within(SLOW / 2).majority().await.unwrap();
+        sleep(LONG).await;
+        assert_eq!(replicas.begun(), [0, 1]);
+        assert_eq!(replicas.given_up(), 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
