@@ -334,6 +334,7 @@ impl Keys {
 
         let is_final = are_owners_final(lanes);
         let owner = owner_of(key.slot(), lanes);
+        let old_receiver = slot_lane.lane.as_ref().map(Route::receiver);
 
         // A slot that belongs to another receiver by now stays in its lane until its messages there are settled.
         let must_move = slot_lane
@@ -357,7 +358,12 @@ impl Keys {
         };
         published.set(owner, version, position);
         slot_lane.set(owner.cloned(), if is_final { version } else { NO_VERSION });
-        slot_lane.lane.clone()
+
+        // Slots do leave that lane, so it need not be emptied. One that is stuck marks it again with its next message.
+        if must_move && let Some(receiver) = old_receiver {
+            slot_lanes.to_empty.remove(&receiver);
+        }
+        owner.cloned()
     }
 }
 
