@@ -89,6 +89,12 @@ impl<'a> Admission<'a> {
         }
     }
 
+    /// Notes that a list is refused although its queue may have room.
+    pub(super) fn note_stopped_list(&mut self, name: &Namespace, reason: &str) {
+        self.reasons.insert(name.clone(), reason.into());
+        self.may_have_room_again = true;
+    }
+
     /// Returns whether a queue may accept a push although it has refused an earlier one of this entry.
     pub(super) fn may_have_room_again(&self) -> bool {
         self.may_have_room_again

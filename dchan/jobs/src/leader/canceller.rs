@@ -12,10 +12,10 @@ use dchan_core::{NodeId, internal::QueueHost};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::{LEASE_CHECK_PERIOD, Leader, loans::LoanId, refusals::STOPPING};
+use super::{LEASE_CHECK_PERIOD, Leader, loans::LoanId};
 use crate::{
     entry::JobNumber,
-    protocol::{Action, Answer, Command, Request, STOPPING_TIMEOUT},
+    protocol::{Action, Command, Request, STOPPING_TIMEOUT},
     state::State,
 };
 
@@ -127,40 +127,34 @@ fn begin_round(
 }
 
 /// Holds a bundle back while a cancelled job has an id that a list in it needs, because the rest of that list would
-/// overtake a push that its client repeats. Fails with the answer to the bundle if it cannot wait any longer.
-pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) -> Result<(), Answer> {
+/// overtake a push that its client repeats. If that takes too long, the proposer refuses the list.
+pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
     let (Request::Bundle(id, commands)
     | Request::Bundle2(id, commands)
     | Request::Bundle3(id, commands)
     | Request::BundleAhead(id, commands, _)) = request
     else {
-        return Ok(());
+        return;
     };
-
     let is_held_up = |state: &State| {
-        !state.jobs().cancelled().is_empty()
-            && state.is_new(*id)
-            && commands
-                .iter()
-                .any(|command| command.is_in_list && needs_taken_id(state, command))
+        commands.iter().any(|command| holds_up_list(state, command)) && state.is_new(*id)
     };
 
     let began = Instant::now();
-    while leader.raft.read(is_held_up) && leader.term.has_lease() {
-        // It comes again in its turn, and waits then.
-        if matches!(request, Request::BundleAhead(..)) {
-            return Err(Answer::OutOfTurn);
-        }
-        if began.elapsed() >= STOPPING_TIMEOUT {
-            return Err(Answer::Full(STOPPING.into()));
-        }
+    while leader.raft.read(is_held_up)
+        && leader.term.has_lease()
+        && began.elapsed() < STOPPING_TIMEOUT
+    {
         sleep(LEASE_CHECK_PERIOD).await;
     }
-    Ok(())
 }
 
-/// Returns whether a command would add a job, if a cancelled one did not have its id.
-fn needs_taken_id(state: &State, command: &Command) -> bool {
+/// Returns whether a command belongs to a list, and would add a job if a cancelled one did not have its id.
+pub(super) fn holds_up_list(state: &State, command: &Command) -> bool {
+    if !command.is_in_list || state.jobs().cancelled().is_empty() {
+        return false;
+    }
+
     let is_taken = |queue, id| {
         state.jobs().by_id(queue, id).is_some_and(|(number, holder)| {
             state.jobs().options(number).is_cancelled && !holder.will_be_remembered()

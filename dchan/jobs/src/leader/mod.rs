@@ -188,9 +188,7 @@ impl Leader {
     /// Handles a request. Returns `None`, and has changed nothing, unless a majority follows this leader.
     pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
         search::wait_for_unclaimed(self, &request).await;
-        if let Err(refusal) = canceller::wait_for_ids(self, &request).await {
-            return Some(refusal);
-        }
+        canceller::wait_for_ids(self, &request).await;
 
         match request {
             Request::Query(query) => {

@@ -27,11 +27,12 @@ use tokio::sync::oneshot;
 use super::{
     admission::{Admission, Decision, Reasons},
     agenda::{Agenda, Settlement},
+    canceller::holds_up_list,
     capacity::Resources,
     fan_out::FanOut,
     lending::{Quota, successor},
     losses,
-    refusals::BundleOutline,
+    refusals::{BundleOutline, STOPPING},
     timetable::{NO_JOB, with_tick},
 };
 use crate::{
@@ -407,10 +408,24 @@ impl Builder<'_> {
 
         let count = commands.len();
         let mut steps = Vec::with_capacity(count);
+        let mut stopped_lists = Vec::new();
         for command in commands {
             if self.fan_out.defers(&command.action) {
                 break;
             }
+
+            if holds_up_list(self.state, &command) {
+                self.admission.note_stopped_list(&command.queue, STOPPING);
+                stopped_lists.push(command.queue.clone());
+            }
+            if command.is_in_list && stopped_lists.contains(&command.queue) {
+                if let Action::Push { job, .. } = &command.action {
+                    self.abandon_parts(job);
+                }
+                steps.push(Step::Answer(Outcome::Full));
+                continue;
+            }
+
             self.fan_out.on_command(&command.action);
             self.admission.on_command(&command);
             steps.push(self.resolve(command));

@@ -152,7 +152,11 @@ async fn a_list_keeps_its_order_while_a_cancelled_job_has_its_first_id() {
     let cancelled = next(&mut worker).await;
     queue.cancel(ids[0]).await.unwrap();
 
-    let error = queue.push_all(0..3).ids(JobId(1)).await.unwrap_err();
+    let other = cluster.node(CLIENT).jobs::<u32>("other").await.unwrap();
+    let (listed, unrelated) = tokio::join!(queue.push_all(0..3).ids(JobId(1)), other.push(7));
+    unrelated.unwrap();
+    let error = listed.unwrap_err();
+    assert_eq!(error.unsent, [1, 2]);
     assert!(error.to_string().contains("a cancelled job is in the way"), "{error}");
     assert_eq!(queue.counts().await.unwrap().waiting, 0);
 
