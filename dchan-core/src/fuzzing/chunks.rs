@@ -10,7 +10,7 @@ use crate::{
     Requests, codec,
     lane::{ArrivalBody, ChunkOutcome, Inbound},
     link::ProtocolError,
-    peers::RequestTable,
+    peers::{RequestTable, SenderRequest},
     wire::{CHUNK, Chunk, DataHeader, Flags},
 };
 
@@ -18,11 +18,20 @@ static ZEROS: [u8; 2 * CHUNK] = [0; 2 * CHUNK];
 
 /// Feeds in parts of large messages, parts of requests, or the encoding of a value.
 pub fn chunk_assembly(data: &[u8]) {
+    sender_request(data);
+
     let mut input = Input::new(data);
     match input.byte() % 3 {
         0 => messages(&mut input),
         1 => questions(&mut input),
         _ => value(input.rest()),
+    }
+}
+
+/// A request about senders that was decoded must encode to the same request.
+fn sender_request(data: &[u8]) {
+    if let Some(request) = SenderRequest::decode(&[SenderRequest::PREFIX, data].concat()) {
+        assert_eq!(SenderRequest::decode(&request.encode()), Some(request));
     }
 }
 

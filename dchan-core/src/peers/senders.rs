@@ -15,9 +15,6 @@ use tokio::{
 use super::Peer;
 use crate::{Addr, Ask, Namespace, NodeId, ReceiverId, RequestError, Version, wire::Features};
 
-/// The prefix that distinguishes these requests from those of the membership.
-const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan senders";
-
 /// How many requests to one peer are open at a time. They must leave room for those of the membership.
 const MAX_OPEN_REQUESTS: usize = 8;
 
@@ -31,13 +28,16 @@ pub(crate) enum SenderRequest {
 }
 
 impl SenderRequest {
+    /// Distinguishes these requests from those of the membership.
+    pub(crate) const PREFIX: &[u8] = b"\xff\xffdchan senders";
+
     /// Decodes a request. `None` for requests of the membership.
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
-        postcard::from_bytes(body.strip_prefix(REQUEST_PREFIX)?).ok()
+        postcard::from_bytes(body.strip_prefix(Self::PREFIX)?).ok()
     }
 
-    fn encode(&self) -> Bytes {
-        let body = postcard::to_extend(self, REQUEST_PREFIX.to_vec());
+    pub(crate) fn encode(&self) -> Bytes {
+        let body = postcard::to_extend(self, Self::PREFIX.to_vec());
         body.expect("names and numbers can be encoded").into()
     }
 }
