@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep};
 const FOUNDER: &str = "founder:1";
 /// From this number on, the founder's batches have their longest delay.
 const WATCHERS: usize = 250;
+/// In virtual time. It is ample for a round trip, and much shorter than that delay.
+const MOMENT: Duration = Duration::from_millis(50);
 
 async fn start(network: &MemoryNetwork, addr: String) -> Node {
     let transport = network.transport(&addr.parse().unwrap());
@@ -41,13 +43,17 @@ async fn a_new_receiver_gets_the_broadcast_that_its_own_call_causes() {
     let _server = nodes[0].serve("publish", publish).await.unwrap();
     let client: Client<usize, usize> = nodes[1].client("publish").await.unwrap();
 
-    let mut longest_call = Duration::ZERO;
+    let mut was_paced = false;
     for event in 0..6 {
         let mut receiver = nodes[1].receiver::<usize>("events").await.unwrap();
+        let listed_in = nodes[1].view().borrow().version;
+        sleep(MOMENT).await;
+        was_paced |= nodes[0].view().borrow().version < listed_in;
+
         let began = Instant::now();
         assert_eq!(client.call(event).await.unwrap(), 1);
-        longest_call = longest_call.max(began.elapsed());
+        assert!(began.elapsed() < MOMENT, "the broadcast has waited for the next batch");
         assert_eq!(soon("the event", receiver.recv()).await.unwrap(), Some(event));
     }
-    assert!(longest_call > Duration::from_millis(900), "the view was not paced: {longest_call:?}");
+    assert!(was_paced);
 }
