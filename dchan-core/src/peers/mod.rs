@@ -18,6 +18,7 @@ mod peer;
 mod registry;
 mod relay;
 mod requests;
+mod sender_request;
 mod senders;
 mod shared;
 mod tree;
@@ -30,6 +31,6 @@ pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
 pub(crate) use registry::Peers;
 #[cfg(feature = "fuzzing")]
 pub(crate) use requests::RequestTable;
-pub(crate) use senders::{SenderHost, SenderRequest};
+pub(crate) use sender_request::{SenderHost, SenderRequest};
 pub(crate) use shared::{AwaitedView, Shared};
 pub(crate) use tree::Source;

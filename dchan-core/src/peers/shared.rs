@@ -23,7 +23,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, Span, info_span};
 
 pub(crate) use self::view_sync::{AwaitedView, ViewSync};
-use super::SenderHost;
+use super::sender_request::SenderHost;
 use crate::{
     Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, Membership, NodeId,
     Question, ReceiverId, Timers, Transport, Version, View,

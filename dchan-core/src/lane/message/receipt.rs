@@ -101,7 +101,7 @@ impl ReceiptCell {
 
     /// Records the receiver that a request from the router's backlog is given to.
     pub(crate) fn on_moved(&self, to: Target) {
-        // Only a request needs its target, and the receipt of each request allows a delayed acknowledgement.
+        // Only a request needs its target, and each request that can move allows a delayed acknowledgement.
         if self.allows_delayed_ack {
             *self.target.lock() = Some(to);
         }
