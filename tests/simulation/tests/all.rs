@@ -22,6 +22,8 @@ const LEADERLESS_SEEDS: Range<u64> = 860_014..860_015;
 const RESTORE_SEEDS: Range<u64> = 0..16;
 /// These seeds always run with the scenario of bad applications.
 const APPLICATION_SEEDS: Range<u64> = 0..5;
+/// Here only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
+const LARGE_JOB_SEEDS: Range<u64> = 23..24;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
@@ -43,6 +45,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
 #[test]
 fn bad_applications_harm_no_other_job() {
     run(APPLICATION_SEEDS, misbehave);
+    run(LARGE_JOB_SEEDS, misbehave);
 }
 
 fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
