@@ -146,10 +146,10 @@ pub use dchan_core::{
 #[cfg(feature = "queue")]
 pub use dchan_jobs::{
     Backup, BackupError, BackupSummary, Batch, BatchCounts, DeclareSchedule, JobEnd, JobGroup,
-    JobState, JobStatus, Lease, OpenJobs, OpenQueueError, Priority, Publish, Published, PushAll,
-    PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus,
-    ReplicatedPush, ReplicatedQueue, ScheduleStatus, Singleton, SingletonError, SubscriptionStatus,
-    Timing, Topic, every,
+    JobSelection, JobState, JobStatus, Lease, OpenJobs, OpenQueueError, Priority, Publish,
+    Published, PushAll, PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob,
+    QueueStatus, ReplicatedPush, ReplicatedQueue, ScheduleStatus, Singleton, SingletonError,
+    SubscriptionStatus, Timing, Topic, every,
 };
 #[cfg(feature = "cron")]
 pub use dchan_jobs::{Cron, CronError};

@@ -3,8 +3,7 @@
 use std::{env, fs, path::Path};
 
 use dchan_core::{ConfigError, NodeEntry, internal::environment};
-
-pub(crate) const NAME_TAG: &str = "dchan.name";
+pub(crate) use dchan_report::internal::NAME_TAG;
 
 /// Returns the name of a node, or an empty text if it has no valid one.
 pub fn node_name(entry: &NodeEntry) -> &str {

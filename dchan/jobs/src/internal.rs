@@ -17,6 +17,7 @@ pub use crate::{
         Client, ClientError,
         list::{as_list, stop_list},
         ordered::{Destination, Fate, Item, ItemOptions, OrderedPusher},
+        scan::{ExportedOrError, MAX_FOLLOW_UPS, Scan, ScanProgress},
         time_limit,
     },
     entry::{Arrival, Millis, NewJob, Origin, Outcome, Past, Settings, millis},
@@ -28,9 +29,10 @@ pub use crate::{
             FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion, ReasonCache, ReasonChange,
         },
         listed::{
-            FoundJob, JobList, JobView, Listed, MAX_COUNTED, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING,
-            Selection,
+            FoundJob, JobList, JobView, Listed, Listing, MAX_COUNTED, MAX_SCANNED_JOBS,
+            MAX_SHOWN_RUNNING,
         },
+        selection::{Bookmark, Change, Condition, Selection, WaitingFollowUp},
         truncated,
     },
     node::{

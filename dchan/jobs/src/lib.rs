@@ -48,6 +48,10 @@
 //! Events, the members of batches and their follow-ups are ordinary jobs with a *role*. `leader/fan_out` finds the queues
 //! for an event, and `state/topics` adds its jobs. `state/batch_rules` keeps the counts of batches, and ends them.
 //!
+//! A *selection* (`info/selection`) names jobs by conditions. `client/scan` asks `leader/scanner` for one page of them after
+//! the other, and sends their numbers back to change them. `leader/filter` checks the conditions both times, and
+//! `leader/action_log` logs who has changed what.
+//!
 //! `state/usage` counts the memory and the disk that each queue takes. `leader/capacity` compares that with the founders'
 //! budget (`view/budget`), and refuses the pushes that do not fit. `leader/content_pool` does the same for running jobs, and
 //! `client/list` stops a list at its first refusal. `leader/losses` has the policy for a job that may kill its workers.
@@ -80,7 +84,10 @@ mod view;
 pub use api::{
     backup::{Backup, BackupError, BackupSummary},
     batch::Batch,
-    handle::{DeclareSchedule, JobGroup, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue},
+    handle::{
+        DeclareSchedule, JobGroup, JobSelection, PushAll, PushAllError, ReplicatedPush,
+        ReplicatedQueue,
+    },
     open::OpenJobs,
     singleton::{Lease, Singleton, SingletonError},
     topic::{Publish, Topic},

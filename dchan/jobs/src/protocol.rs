@@ -27,8 +27,8 @@ use crate::{
     },
     info::{
         JobPage,
-        failures::ReasonChange,
-        listed::{FoundJob, JobList, Selection},
+        listed::{FoundJob, JobList, Listing},
+        selection::{Change, Page, PageChange, PageRequest, Selection},
         status::{JobEnd, JobStatus},
     },
     options::{
@@ -40,7 +40,7 @@ use crate::{
 
 /// The service for bundles of commands, and for the last outcomes of workers.
 const COMMANDS: u8 = 40;
-/// The service for the parts of large jobs and for backups, which must not hold up commands.
+/// The service for the parts of large jobs, for backups and for scans, which must not hold up commands.
 const PARTS: u8 = 41;
 /// The service for queries, and for the leases of singletons.
 const QUERIES: u8 = 42;
@@ -65,6 +65,8 @@ const COMMAND_WEIGHT: usize = 160;
 const EXTRAS_WEIGHT: usize = 64;
 /// The weight of a [`Role`], without its topic.
 const ROLE_WEIGHT: usize = 24;
+/// The weight of the step for one selected job, without the name of its queue.
+const SELECTED_WEIGHT: usize = 48;
 /// Exceeds the encoded length of an [`Origin`].
 const ORIGIN_WEIGHT: usize = 64;
 /// The maximum length of a unique key, in bytes. Earlier releases have stored reasons of this length, too.
@@ -232,12 +234,8 @@ pub(crate) enum Action {
     BeginFormat3,
     /// Begins a [run](crate::entry::Step::BeginRun).
     BeginRun,
-    /// Retries or discards what a report has counted for a reason. Release 0.6 cannot decode it, nor those that follow.
-    ChangeReason(ReasonChange, Option<Cursor>),
-    /// Like `RetryGroup`, for at most this many jobs.
-    RetryGroupUpTo(Box<str>, usize, Option<Cursor>),
-    /// Like `CancelGroup`, but ends as [`Outcome::HasJobs`] and changes nothing if the group has more jobs than this.
-    CancelGroupUpTo(Box<str>, usize),
+    /// It is the only command of its bundle, because it can take many steps. Release 0.6 cannot decode it.
+    ChangeSelected(Box<PageChange>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -289,7 +287,7 @@ pub(crate) enum Query {
     Loans(Vec<(Namespace, JobId, u64)>),
     /// Like `Ends`, but the leader holds its answer for a moment, until one of the jobs ends.
     NextEnds(Vec<(Namespace, JobId)>),
-    Browse(Selection),
+    Browse(Listing),
     /// The jobs with this id, in one queue or in all.
     Find {
         queue: Option<Namespace>,
@@ -315,6 +313,8 @@ pub(crate) enum Query {
         after: Option<Box<str>>,
     },
     BatchCounts(JobId),
+    /// Release 0.6 cannot decode it.
+    Select(Box<PageRequest>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -379,6 +379,7 @@ pub(crate) enum Answer {
     BatchCounts(Option<BatchCounts>),
     /// A [`Request::BundleAhead`] does not follow the bundles that it names. It has changed nothing.
     OutOfTurn,
+    Selected(Page),
 }
 
 /// Why some commands of a bundle have the outcome [`Outcome::Full`].
@@ -477,14 +478,13 @@ impl Request {
         }
     }
 
-    /// Returns whether the request has a bulk change with a maximum number of jobs.
-    pub(crate) fn has_limited_change(&self) -> bool {
-        self.commands().iter().any(|command| {
-            matches!(
-                command.action,
-                Action::ChangeReason(..) | Action::RetryGroupUpTo(..) | Action::CancelGroupUpTo(..)
-            )
-        })
+    /// Returns the selection whose jobs the request reads or changes.
+    pub(crate) fn selection(&self) -> Option<&Selection> {
+        match (self, self.commands()) {
+            (Self::Query(Query::Select(page)), _) => Some(&page.selection),
+            (_, [Command { action: Action::ChangeSelected(page), .. }]) => Some(&page.selection),
+            _ => None,
+        }
     }
 
     /// Returns the service to which the request is sent.
@@ -496,7 +496,7 @@ impl Request {
             | Self::BundleAhead(..)
             | Self::Outcomes(_)
             | Self::RestoreToken(_) => COMMANDS,
-            Self::Part { .. } | Self::Backup(_) => PARTS,
+            Self::Part { .. } | Self::Backup(_) | Self::Query(Query::Select(_)) => PARTS,
             Self::Query(_) | Self::Lease(_) => QUERIES,
         }
     }
@@ -514,6 +514,11 @@ impl Request {
                     command.action.check()?;
                     if matches!(command.action, Action::Publish { .. }) {
                         check_topic(command.queue.as_str())?;
+                    }
+                    if let Action::ChangeSelected(page) = &command.action
+                        && (commands.len() > 1 || page.selection.queue != command.queue)
+                    {
+                        return Err("a selection needs a bundle of its own, for its queue".into());
                     }
                 }
 
@@ -534,6 +539,7 @@ impl Request {
             }
             Self::Query(Query::Ends(jobs) | Query::NextEnds(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
+            Self::Query(Query::Select(page)) => return page.selection.check(),
             Self::Lease(LeaseRequest { name, action, .. }) => {
                 check_name("singleton", name)?;
                 match action {
@@ -603,13 +609,12 @@ impl Action {
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Open(settings) => settings.format(),
+            Self::ChangeSelected(page) if page.change == Change::RunNow => Format::Three,
             Self::Push { extras: Some(extras), .. } if extras.role.is_some() => Format::Three,
             Self::Push { extras: Some(_), .. }
             | Self::LimitWithGroupRate(..)
             | Self::CancelGroup(_)
             | Self::RetryGroup(..)
-            | Self::RetryGroupUpTo(..)
-            | Self::CancelGroupUpTo(..)
             | Self::SetSchedulePaused(..)
             | Self::RunSchedule(..)
             | Self::Restore(..)
@@ -642,10 +647,11 @@ impl Action {
                 limits.check()?;
                 rate.check("rate_per_group")
             }
-            Self::CancelGroup(name)
-            | Self::RetryGroup(name, _)
-            | Self::RetryGroupUpTo(name, ..)
-            | Self::CancelGroupUpTo(name, _) => check_name("group", name),
+            Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
+            Self::ChangeSelected(page) if page.jobs.len() > MAX_BUNDLE_COMMANDS => {
+                Err("a page of the selection has too many jobs".into())
+            }
+            Self::ChangeSelected(page) => page.selection.check(),
             Self::Limit(limits, _) => limits.check(),
             Self::SetBound(bound) => check_bound(*bound),
             Self::Subscribe { pattern, .. } | Self::Unsubscribe(pattern) => check_pattern(pattern),
@@ -788,10 +794,10 @@ impl Command {
             Action::SetSchedulePaused(name, _)
             | Action::Unschedule(name)
             | Action::CancelGroup(name)
-            | Action::RetryGroup(name, _)
-            | Action::RetryGroupUpTo(name, ..)
-            | Action::CancelGroupUpTo(name, _) => name.len(),
-            Action::ChangeReason(change, _) => change.reason.len(),
+            | Action::RetryGroup(name, _) => name.len(),
+            Action::ChangeSelected(page) => {
+                page.jobs.len() * (SELECTED_WEIGHT + self.queue.as_str().len())
+            }
             Action::Push { job, content, options, extras, .. } => {
                 // An arrival has up to two origins: that of the job, and that of its predecessor.
                 let of_arrival = if job.arrival.is_some() { 2 * ORIGIN_WEIGHT } else { 0 };

@@ -14,4 +14,5 @@ pub use crate::{
         SeenQueue, SendersReport, ServerReport, ShortageReport, StallReport, WorkerReport,
         wall_clock,
     },
+    tags::NAME_TAG,
 };

@@ -237,7 +237,13 @@ pub struct JsonText<'a>(pub &'a str);
 impl std::fmt::Display for JsonText<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_char('"')?;
-        for char in self.0.chars() {
+
+        // Most texts need no escape, and are written in one piece.
+        let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+        let (plain, rest) = self.0.split_at(self.0.bytes().take_while(is_plain).count());
+        f.write_str(plain)?;
+
+        for char in rest.chars() {
             match char {
                 '"' | '\\' => write!(f, "\\{char}")?,
                 '\n' => f.write_str("\\n")?,

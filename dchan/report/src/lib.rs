@@ -18,6 +18,7 @@ mod reasons;
 #[allow(missing_docs, reason = "only `internal` exports its items")]
 mod report;
 mod singleton_row;
+mod tags;
 mod topic_row;
 
 pub use batch_row::BatchRow;

@@ -1,7 +1,7 @@
 //! Answers the page's questions about the jobs of replicated queues. Only the page reads this JSON.
 
 use dchan_core::{JobId, Namespace, internal::environment};
-use dchan_jobs::internal::{Client, FoundJob, JobView, MAX_COUNTED, Selection, start_of};
+use dchan_jobs::internal::{Client, FoundJob, JobView, Listing, MAX_COUNTED, start_of};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ impl Question {
 }
 
 async fn list(client: &Client, mut params: Params) -> Result<Value, Problem> {
-    let selection = Selection {
+    let listing = Listing {
         queue: params.require("queue", Namespace::new)?,
         group: params.take("group", str::parse)?,
         state: params.require("state", job_json::parse_state)?,
@@ -54,8 +54,8 @@ async fn list(client: &Client, mut params: Params) -> Result<Value, Problem> {
     params.finish()?;
 
     // The jobs of a group are counted only up to a limit, which the page needs to know.
-    let counted_up_to = selection.group.as_ref().map(|_| MAX_COUNTED);
-    let Some(list) = client.browse(selection).await? else {
+    let counted_up_to = listing.group.as_ref().map(|_| MAX_COUNTED);
+    let Some(list) = client.browse(listing).await? else {
         return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
     };
 

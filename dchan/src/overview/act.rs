@@ -11,7 +11,7 @@ mod queues {
     use dchan_core::{JobId, Namespace, Node, NodeId};
     use dchan_jobs::{
         JobStatus, PushOutcome, QueueChange, QueueError,
-        internal::{Client, ClientError, ReasonChange},
+        internal::{Change, Client, ClientError, Condition, ReasonChange, Scan, Selection},
     };
     use dchan_local_queue::{
         QueueAt,
@@ -173,8 +173,12 @@ mod queues {
         change: ReasonChange,
     ) -> Result<usize, String> {
         if share.is_replicated {
-            let changed = overview.client().change_reason(queue, &change).await;
-            return changed.map_err(|error| error.to_string());
+            let ReasonChange { discards, reason, until, most } = change;
+            let selection = Selection::new(queue.clone()).and(Condition::Counted { reason, until });
+            let change = if discards { Change::Discard } else { Change::Retry };
+
+            let mut scan = Scan::new(overview.client(), selection).at_most(most);
+            return scan.change_all(change).await.map_err(|error| error.to_string());
         }
 
         let view = overview.node.view().borrow().clone();
@@ -240,14 +244,16 @@ mod queues {
         }
         check_replicated(client, queue).await?;
 
+        let selection = Selection::new(queue.clone()).and(Condition::Group(group.into()));
+        let scan = Scan::new(client, selection);
         let (changed, done) = match (action.act, action.most) {
             (Act::Cancel, None) => (client.cancel_group(queue, group).await, "cancelled"),
             (Act::Retry, None) => (client.retry_group(queue, group).await, "requeued"),
             (Act::CancelShown, Some(most)) => {
-                (client.cancel_group_up_to(queue, group, most).await, "cancelled")
+                (scan.at_most(most).change_all(Change::Cancel).await, "cancelled")
             }
             (Act::RetryShown, Some(most)) => {
-                (client.retry_group_up_to(queue, group, most).await, "requeued")
+                (scan.at_most(most).change_all(Change::Retry).await, "requeued")
             }
             (_, Some(_)) => {
                 return Err(ActError::NotFound(

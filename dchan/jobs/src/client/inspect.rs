@@ -18,7 +18,7 @@ use crate::{
     info::{
         JobPage,
         exported::ExportedJob,
-        listed::{FoundJob, JobList, Selection},
+        listed::{FoundJob, JobList, Listing},
         truncated,
     },
     options::retry::Retries,
@@ -216,11 +216,11 @@ impl Client {
     }
 
     /// Returns one page of jobs, or `None` if there is no such replicated queue.
-    pub async fn browse(&self, selection: Selection) -> Result<Option<JobList>, ClientError> {
+    pub async fn browse(&self, listing: Listing) -> Result<Option<JobList>, ClientError> {
         if !self.is_in_use().await? {
             return Ok(None);
         }
-        match self.query(Query::Browse(selection)).await? {
+        match self.query(Query::Browse(listing)).await? {
             Answer::Browsed(list) => Ok(list),
             _ => Err(ClientError::unexpected()),
         }

@@ -220,9 +220,9 @@ impl LeaderSearch {
                     Some(entry) => entry.addr.to_string(),
                     None => format!("node {at}"),
                 };
-                if request.has_limited_change() {
+                if request.selection().is_some() {
                     return Ok(Answer::Refused(format!(
-                        "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {leader}"
+                        "selecting jobs needs dchan 0.7 or later on the leader: upgrade {leader}"
                     )));
                 }
 

@@ -15,6 +15,7 @@ mod leader_search;
 pub(crate) mod list;
 pub(crate) mod ordered;
 mod orphans;
+pub(crate) mod scan;
 mod session;
 mod topics;
 mod window;
@@ -40,11 +41,11 @@ use self::{
 use crate::{
     JobState, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     base::content::{self, PART_LEN},
-    entry::{Cursor, Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
-    info::{
-        failures::ReasonChange,
-        status::{JobEnd, JobStatus},
+    entry::{
+        Cursor, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings,
+        Upload,
     },
+    info::status::{JobEnd, JobStatus},
     options::{
         limits::{Limits, Rate},
         warnings,
@@ -63,10 +64,6 @@ const MAX_PARTS_IN_FLIGHT: usize = 4;
 /// The warning for a handler that pushes a job with the id of its own job.
 const OWN_ID: &str = "a push has added nothing, because it has the id of a job that this node is running. A new job \
     needs an id of its own, such as `Job::idempotency_key(&job).child(label)`";
-
-/// Why a cancellation with a maximum is refused.
-const GROUP_HAS_GROWN: &str = "the group has more jobs than were shown, so none is cancelled: try again, or cancel \
-    any number of them with `dchan jobs QUEUE --group GROUP --cancel all`";
 
 /// Sends the commands and queries of one node to the leader.
 pub struct Client {
@@ -326,7 +323,7 @@ impl Client {
             (0, None) => Action::Change(QueueChange::Retry(Some(id)), None),
             _ => Action::RunNow(id),
         };
-        let changed = self.repeat_change(queue, &|_, _| action.clone()).await?;
+        let changed = self.repeat_change(queue, &|_| action.clone()).await?;
         Ok(changed.is_some_and(|jobs| jobs > 0))
     }
 
@@ -395,65 +392,21 @@ impl Client {
         change: QueueChange,
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
-            self.repeat_change(queue, &|cursor, _| Action::Change(change.clone(), cursor))
+            self.repeat_change(queue, &|cursor| Action::Change(change.clone(), cursor))
                 .await
         })
     }
 
     /// Cancels all jobs of a group, and returns their number.
     pub async fn cancel_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
-        let cancelled =
-            self.repeat_change(queue, &|_, _| Action::CancelGroup(group.into())).await?;
+        let cancelled = self.repeat_change(queue, &|_| Action::CancelGroup(group.into())).await?;
         Ok(cancelled.unwrap_or(0))
     }
 
     /// Retries the failed jobs of a group, and returns their number.
     pub async fn retry_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
         let retried = self
-            .repeat_change(queue, &|cursor, _| Action::RetryGroup(group.into(), cursor))
-            .await?;
-        Ok(retried.unwrap_or(0))
-    }
-
-    /// Retries or discards the jobs that were counted for a reason, and returns their number.
-    pub async fn change_reason(
-        &self,
-        queue: &Namespace,
-        change: &ReasonChange,
-    ) -> Result<usize, ClientError> {
-        let changed = self
-            .repeat_change(queue, &|cursor, changed| {
-                let most = change.most.saturating_sub(changed);
-                Action::ChangeReason(ReasonChange { most, ..change.clone() }, cursor)
-            })
-            .await?;
-        Ok(changed.unwrap_or(0))
-    }
-
-    /// Like [`cancel_group`](Self::cancel_group), but refused if the group has more than `most` jobs.
-    pub async fn cancel_group_up_to(
-        &self,
-        queue: &Namespace,
-        group: &str,
-        most: usize,
-    ) -> Result<usize, ClientError> {
-        let cancelled = self
-            .repeat_change(queue, &|_, _| Action::CancelGroupUpTo(group.into(), most))
-            .await?;
-        Ok(cancelled.unwrap_or(0))
-    }
-
-    /// Like [`retry_group`](Self::retry_group), for the first `most` jobs in push order.
-    pub async fn retry_group_up_to(
-        &self,
-        queue: &Namespace,
-        group: &str,
-        most: usize,
-    ) -> Result<usize, ClientError> {
-        let retried = self
-            .repeat_change(queue, &|cursor, retried| {
-                Action::RetryGroupUpTo(group.into(), most.saturating_sub(retried), cursor)
-            })
+            .repeat_change(queue, &|cursor| Action::RetryGroup(group.into(), cursor))
             .await?;
         Ok(retried.unwrap_or(0))
     }
@@ -461,17 +414,16 @@ impl Client {
     /// Applies a change that may take several entries. Returns the number of affected jobs, or `None` if there is no queue.
     ///
     /// While jobs remain, the leader answers with a cursor, from which `action` makes the next command.
-    /// It also gets the number of jobs that are changed so far.
     fn repeat_change<'a>(
         &'a self,
         queue: &'a Namespace,
-        action: &'a (dyn Fn(Option<Cursor>, usize) -> Action + Sync),
+        action: &'a (dyn Fn(Option<Cursor>) -> Action + Sync),
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
             let mut total = 0;
             let mut cursor = None;
             loop {
-                match self.submit(queue, action(cursor, total)).await {
+                match self.submit(queue, action(cursor)).await {
                     Ok(Outcome::Changed { jobs, rest }) => {
                         total += jobs as usize;
                         cursor = rest;
@@ -479,17 +431,8 @@ impl Client {
                     Ok(Outcome::NoQueue) if cursor.is_none() => return Ok(None),
                     // The queue was deleted between two commands.
                     Ok(Outcome::NoQueue) => return Ok(Some(total)),
-                    Ok(Outcome::HasJobs) => {
-                        return Err(ClientError::Refused(GROUP_HAS_GROWN.into()));
-                    }
                     Ok(_) => return Err(ClientError::unexpected()),
-                    Err(error) if total == 0 => return Err(error),
-                    // By itself, the error might say that nothing has changed.
-                    Err(error) => {
-                        return Err(ClientError::Unconfirmed(format!(
-                            "after {total} jobs, {error}"
-                        )));
-                    }
+                    Err(error) => return Err(error.after_changing(total)),
                 }
 
                 if cursor.is_none() {
@@ -747,35 +690,41 @@ impl Client {
         job: JobId,
     ) -> Erased<'a, Result<Option<(Headers, StoredMessage)>, ClientError>> {
         Erased::new(async move {
-            let Some(first) = self.read_part(queue, job, 0).await? else {
-                return Ok(None);
-            };
-
-            // A job within the limit may have two more parts: one for its remainder, and one for its headers.
-            let limit = QueueHost(&self.node).max_message();
-            if first.parts as u64 > limit / PART_LEN as u64 + 2 {
-                return Err(ClientError::TooLarge {
-                    size: (first.parts as u64).saturating_mul(PART_LEN as u64),
-                    limit,
-                });
-            }
-
-            let mut whole = Vec::from(first.content);
-            for part in 1..first.parts {
-                match self.read_part(queue, job, part).await? {
-                    Some(next) if next.job == first.job => whole.extend_from_slice(&next.content),
-                    // The job has ended, and a later one may have its id by now.
-                    _ => return Ok(None),
-                }
-            }
-
-            match content::decode(&whole.into()) {
-                Some(decoded) => Ok(Some(decoded)),
-                None => {
-                    Err(ClientError::Refused("this version of dchan cannot read the job".into()))
-                }
+            match self.read_content(queue, job).await? {
+                Some((_, content)) => decode_content(&content).map(Some),
+                None => Ok(None),
             }
         })
+    }
+
+    /// Like [`read`](Self::read), but returns the job's number, and its content as it is stored.
+    async fn read_content(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+    ) -> Result<Option<(JobNumber, Bytes)>, ClientError> {
+        let Some(first) = self.read_part(queue, job, 0).await? else {
+            return Ok(None);
+        };
+
+        // A job within the limit may have two more parts: one for its remainder, and one for its headers.
+        let limit = QueueHost(&self.node).max_message();
+        if first.parts as u64 > limit / PART_LEN as u64 + 2 {
+            return Err(ClientError::TooLarge {
+                size: (first.parts as u64).saturating_mul(PART_LEN as u64),
+                limit,
+            });
+        }
+
+        let mut whole = Vec::from(first.content);
+        for part in 1..first.parts {
+            match self.read_part(queue, job, part).await? {
+                Some(next) if next.job == first.job => whole.extend_from_slice(&next.content),
+                // The job has ended, and a later one may have its id by now.
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some((first.job, whole.into())))
     }
 
     async fn read_part(
@@ -816,6 +765,11 @@ impl Client {
             }
         })
     }
+}
+
+fn decode_content(content: &Bytes) -> Result<(Headers, StoredMessage), ClientError> {
+    content::decode(content)
+        .ok_or_else(|| ClientError::Refused("this version of dchan cannot read the job".into()))
 }
 
 /// Turns an outcome into an error if it says that the command exceeds what the cluster can do.
@@ -864,6 +818,15 @@ impl ClientError {
     /// Returns the error for an answer of the wrong kind, after which nothing is known about the request.
     pub(crate) fn unexpected() -> Self {
         Self::Unconfirmed("the leader's answer does not fit the request".into())
+    }
+
+    /// Returns the error of a change that has ended with this one, after it has changed so many jobs. By itself, this
+    /// error might say that nothing has changed.
+    fn after_changing(self, jobs: usize) -> Self {
+        if jobs == 0 {
+            return self;
+        }
+        Self::Unconfirmed(format!("after {jobs} jobs, {self}"))
     }
 
     /// Returns the error of a deletion whose last step has failed with this one, after it has discarded so many jobs.

@@ -215,6 +215,10 @@ impl Session {
         self.waiting.lock().bundle_len = commands.clamp(1, MAX_BUNDLE_COMMANDS);
     }
 
+    pub(super) fn bundle_len(&self) -> usize {
+        self.waiting.lock().bundle_len
+    }
+
     /// Sends the next bundle of another session, whose last one had this id. Returns the result of each command.
     pub(super) async fn send_apart(
         &self,

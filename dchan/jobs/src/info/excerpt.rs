@@ -6,7 +6,7 @@ use dchan_report::internal::{JsonWriter, WithTextForms};
 use serde::{Deserialize, Deserializer};
 
 /// The number of characters in an excerpt.
-const EXCERPT_CHARS: usize = 80;
+pub(super) const EXCERPT_CHARS: usize = 80;
 /// The bytes of text that are produced for each character that is shown. A character needs at most half of that.
 const BYTES_PER_CHAR: usize = 8;
 

@@ -15,9 +15,10 @@ pub const MAX_SHOWN_RUNNING: usize = 100;
 /// How far the jobs of a group are counted for a [`JobList`], in each state. Counting holds up commits.
 pub const MAX_COUNTED: usize = 10_000;
 
-/// Selects one page of jobs.
+/// Asks for one page of the jobs in a state.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Selection {
+#[serde(rename = "Selection")]
+pub struct Listing {
     /// The queue whose jobs are listed.
     pub queue: Namespace,
     /// If set, only the jobs of this group are listed.

@@ -5,7 +5,9 @@ pub(crate) mod excerpt;
 pub(crate) mod exported;
 pub(crate) mod failures;
 pub(crate) mod listed;
+pub(crate) mod selection;
 pub(crate) mod status;
+pub(crate) mod text_search;
 pub(crate) mod topic;
 
 use std::time::{Duration, SystemTime};

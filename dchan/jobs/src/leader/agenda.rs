@@ -11,7 +11,7 @@ use std::{
 };
 
 use dchan_core::{
-    LogLimit,
+    LogLimit, NodeId,
     internal::{
         environment,
         retry::{Failure, Retry},
@@ -21,7 +21,7 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
 use super::{
-    leases::SingletonLeases, lending::Lending, losses, timetable::Timetable,
+    action_log::ActionLog, leases::SingletonLeases, lending::Lending, losses, timetable::Timetable,
     topic_activity::TopicActivity, watches::Watches,
 };
 use crate::{
@@ -49,13 +49,14 @@ pub(super) struct Agenda {
     /// The queues that may need more lent jobs.
     pub(super) needing_loans: BTreeSet<QueueNumber>,
     /// The requests for the next entries.
-    pub(super) requests: VecDeque<(Request, oneshot::Sender<Answer>)>,
+    pub(super) requests: VecDeque<(Request, Requester)>,
     /// The outcomes of jobs for the next entries.
     pub(super) outcomes: VecDeque<Settlement>,
     pub(super) timetable: Timetable,
     pub(super) singleton_leases: SingletonLeases,
     pub(super) watches: Watches,
     pub(super) topics: TopicActivity,
+    pub(super) actions: ActionLog,
     /// When the entry in flight was proposed, if there is one.
     pub(super) proposed_at: Option<Instant>,
     /// The jobs that the entry in flight lends, and whose loans count as attempts.
@@ -68,6 +69,12 @@ pub(super) struct Agenda {
     pub(super) is_stopping: bool,
     /// The term has ended, and no more requests are taken.
     is_closed: bool,
+}
+
+/// Who has sent a request.
+pub(super) struct Requester {
+    pub(super) node: Option<NodeId>,
+    pub(super) answer: oneshot::Sender<Answer>,
 }
 
 /// The end of a loan. A job that a worker has got counts as running until this is committed.
@@ -129,19 +136,15 @@ impl Agenda {
     }
 
     /// Adds a request for one of the next entries. Returns `None` if the term has ended.
-    pub(super) fn add_request(
-        &mut self,
-        request: Request,
-        answer: oneshot::Sender<Answer>,
-    ) -> Option<()> {
+    pub(super) fn add_request(&mut self, request: Request, requester: Requester) -> Option<()> {
         if self.requests.len() >= MAX_REQUESTS {
-            self.requests.retain(|(_, answer)| !answer.is_closed());
+            self.requests.retain(|(_, requester)| !requester.answer.is_closed());
         }
         if self.is_closed {
             return None;
         }
 
-        self.requests.push_back((request, answer));
+        self.requests.push_back((request, requester));
         Some(())
     }
 
@@ -280,7 +283,8 @@ impl Agenda {
     /// Ends the term. The requests that wait have changed nothing, and their clients are told so.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        for (_, answer) in self.requests.drain(..) {
+        self.actions.close();
+        for (_, Requester { answer, .. }) in self.requests.drain(..) {
             let reason = "it has just stopped leading".into();
             // An error means that the client has stopped waiting.
             let _ = answer.send(Answer::NotLeader { leader: None, reason });

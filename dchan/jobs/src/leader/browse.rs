@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Leader, agenda::Agenda, lending::Lending, queries::describe};
 use crate::{
     entry::{JobNumber, Millis},
-    info::listed::{FoundJob, JobList, JobView, MAX_COUNTED, Selection},
+    info::listed::{FoundJob, JobList, JobView, Listing, MAX_COUNTED},
     protocol::Answer,
     state::{Job, Phase, QueueNumber, State, raft_time},
 };
@@ -19,9 +19,9 @@ const PAGE_LEN: usize = 50;
 const READ_TIME: Duration = Duration::from_millis(50);
 
 /// Answers with one page of jobs and their excerpts. Returns `None` if the runtime is shutting down.
-pub(super) async fn list(leader: Arc<Leader>, selection: &Selection) -> Option<Answer> {
+pub(super) async fn list(leader: Arc<Leader>, listing: &Listing) -> Option<Answer> {
     let now = raft_time(leader.raft.now());
-    let Some(mut list) = leader.with(|agenda, state| select(agenda, state, selection, now)) else {
+    let Some(mut list) = leader.with(|agenda, state| select(agenda, state, listing, now)) else {
         return Some(Answer::Browsed(None));
     };
 
@@ -70,19 +70,14 @@ fn find_in(
 }
 
 /// Returns a page of jobs without their excerpts, or `None` if there is no such queue.
-fn select(
-    agenda: &mut Agenda,
-    state: &State,
-    selection: &Selection,
-    now: Millis,
-) -> Option<JobList> {
-    let queue = state.number_of(&selection.queue)?;
+fn select(agenda: &mut Agenda, state: &State, listing: &Listing, now: Millis) -> Option<JobList> {
+    let queue = state.number_of(&listing.queue)?;
     let lending = agenda.queues.entry(queue).or_default();
-    let first = selection.after.map_or(0, |after| after.saturating_add(1));
-    let shown = [selection.state];
+    let first = listing.after.map_or(0, |after| after.saturating_add(1));
+    let shown = [listing.state];
 
     // One job more than a page tells whether another page follows.
-    let (numbers, counts) = match &selection.group {
+    let (numbers, counts) = match &listing.group {
         Some(group) => {
             let listed = |phase| state.jobs().of_group(queue, group, phase, first);
             let numbers = lending.list_among(state, listed, &shown, PAGE_LEN + 1);
@@ -106,7 +101,12 @@ fn select(
     Some(JobList { jobs: jobs.collect(), counts, next })
 }
 
-fn view(lending: &Lending, state: &State, number: JobNumber, now: Millis) -> Option<JobView> {
+pub(super) fn view(
+    lending: &Lending,
+    state: &State,
+    number: JobNumber,
+    now: Millis,
+) -> Option<JobView> {
     let job = state.jobs().get(number)?;
     let since = |time| Duration::from_millis(now.saturating_sub(time));
 

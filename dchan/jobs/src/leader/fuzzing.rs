@@ -7,7 +7,7 @@ use dchan_core::{LogLimit, internal::retry::Failure};
 use tokio::sync::oneshot;
 
 use super::{
-    agenda::Agenda,
+    agenda::{Agenda, Requester},
     capacity::Resources,
     proposal::{Conditions, Proposal},
 };
@@ -34,7 +34,7 @@ pub(crate) fn propose(
         let failure = Failure::Failed("busy".into(), None);
         agenda.fail_attempt(state, job, &failure, &LogLimit::default());
     }
-    agenda.add_request(request, oneshot::channel().0)?;
+    agenda.add_request(request, Requester { node: None, answer: oneshot::channel().0 })?;
 
     let conditions = Conditions {
         max_message: MAX_MESSAGE,

@@ -30,6 +30,7 @@
 //!
 //! The agenda's lock is taken before that of the state.
 
+mod action_log;
 mod admission;
 mod agenda;
 mod backups;
@@ -42,6 +43,7 @@ mod dispatch;
 mod drain;
 mod fan_out;
 mod feeder;
+mod filter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod group_pacers;
@@ -58,6 +60,7 @@ mod read_ahead;
 mod refusals;
 mod report;
 mod round_robin;
+mod scanner;
 mod search;
 mod timetable;
 mod topic_activity;
@@ -69,7 +72,7 @@ mod watches;
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
-    Addr, LogLimit, Node,
+    Addr, CallContext, LogLimit, Node,
     internal::{FencedOutcome, QueueHost},
 };
 use dchan_raft::internal::{Group, ReplicaState, Term, VersionError};
@@ -80,7 +83,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{agenda::Agenda, capacity::Resources, content_pool::ContentPool};
+use self::{
+    agenda::{Agenda, Requester},
+    capacity::Resources,
+    content_pool::ContentPool,
+};
 use crate::{
     base::wall_clock::WallClock,
     entry::Format,
@@ -109,6 +116,8 @@ pub struct Leader {
     began: Instant,
     agenda: Mutex<Agenda>,
     backups: backups::Backups,
+    /// Held for each page of a selection, so that all scans together take one core at most.
+    scan_turn: tokio::sync::Mutex<()>,
     /// Wakes the proposer.
     has_news: Notify,
     /// Wakes the task that compares the clocks.
@@ -142,6 +151,7 @@ impl Leader {
             term,
             agenda,
             backups: Default::default(),
+            scan_turn: Default::default(),
             began: Instant::now(),
             has_news: Notify::new(),
             has_schedules: Notify::new(),
@@ -210,6 +220,12 @@ impl Leader {
         if let Some(refusal) = self.check_format(request.format()).await {
             return Some(refusal);
         }
+        if let Some(selection) = request.selection()
+            && selection.needs_running_jobs_known()
+            && let Some(reason) = search::why_waiting_unknown(self, &selection.queue)
+        {
+            return Some(Answer::NotYet(reason));
+        }
 
         // Outcomes are never refused, because the process that reports them is about to exit.
         if let Request::Outcomes(outcomes) = &request {
@@ -219,7 +235,8 @@ impl Leader {
         }
 
         let (answer, answered) = oneshot::channel();
-        self.agenda.lock().add_request(request, answer)?;
+        let node = CallContext::current().map(|call| call.from());
+        self.agenda.lock().add_request(request, Requester { node, answer })?;
         self.has_news.notify_one();
 
         // From here on the request may take effect, so giving up must not claim that nothing has changed.

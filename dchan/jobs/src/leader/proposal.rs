@@ -1,8 +1,9 @@
 //! Builds the next entry from the agenda.
 //!
-//! An entry has the revocations of expired leases of singletons, the outcomes of jobs, the ticks of schedules, the requests of
-//! clients and the loans of waiting jobs, in this order. Applying an entry involves no choice, so each command is *resolved*
-//! here into a [`Step`] that contains what only the leader knows, such as which lent jobs no worker has.
+//! An entry has the revocations of expired leases of singletons, one page of a selection, the outcomes of jobs, the ticks of
+//! schedules, the other requests of clients and the loans of waiting jobs, in this order. Applying an entry involves no
+//! choice, so each command is *resolved* here into a [`Step`] that contains what only the leader knows, such as which lent
+//! jobs no worker has.
 //!
 //! That knowledge must stay true until the entry is committed. A step that relies on it *suspends* its queue, whose feeder
 //! then hands out no job until the commit.
@@ -22,14 +23,15 @@ use std::{
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use dchan_report::internal::reason_matches;
-use tokio::sync::oneshot;
 
 use super::{
+    action_log::LoggedCommand,
     admission::{Admission, Decision, Reasons},
-    agenda::{Agenda, Settlement},
+    agenda::{Agenda, Requester, Settlement},
     canceller::holds_up_list,
     capacity::Resources,
     fan_out::FanOut,
+    filter::Filter,
     lending::{Quota, successor},
     losses,
     refusals::{BundleOutline, STOPPING},
@@ -42,7 +44,7 @@ use crate::{
         PushOptions, Recurring, RestorePosition, Return, Role, Step, Tick,
         backup::{self, Record},
     },
-    info::failures::ReasonChange,
+    info::selection::PageChange,
     options::retry::Retries,
     protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
@@ -71,14 +73,14 @@ pub(super) struct Proposal {
     /// The queues whose jobs must not begin until the entry is committed.
     pub(super) suspended: Vec<QueueNumber>,
     /// The clients whose requests the entry contains, in the order of these.
-    pub(super) waiters: Vec<(Waiter, oneshot::Sender<Answer>)>,
+    pub(super) waiters: Vec<(Waiter, Requester)>,
     pub(super) reasons: Reasons,
 }
 
 /// What the answer to a request is made of.
 pub(super) enum Waiter {
-    /// The verdict on a bundle.
-    Bundle(BundleOutline),
+    /// The verdict on a bundle, some of whose commands are logged.
+    Bundle(BundleOutline, Vec<LoggedCommand>),
     /// An answer that does not depend on what applying the entry finds.
     Fixed(Answer),
 }
@@ -152,10 +154,11 @@ impl Proposal {
 
         builder.begin_term();
         builder.revoke_expired_leases();
+        let request_bytes = builder.add_selected_page();
         builder.return_before_fewer_attempts();
         builder.add_outcomes();
         builder.add_ticks();
-        builder.add_requests();
+        builder.add_requests(request_bytes);
         builder.add_loans();
 
         let Builder { mut proposal, loans, admission, .. } = builder;
@@ -182,6 +185,21 @@ impl Builder<'_> {
     fn revoke_expired_leases(&mut self) {
         let ops = &mut self.proposal.entry.ops;
         self.agenda.singleton_leases.revoke_expired(self.state.singletons(), ops);
+    }
+
+    /// Adds the oldest change of a selection, and returns its weight. It goes before all else that changes jobs, so each of
+    /// its jobs is still as the state shows it when the change is applied.
+    fn add_selected_page(&mut self) -> usize {
+        let requests = &mut self.agenda.requests;
+        let position = requests.iter().position(|(request, _)| request.selection().is_some());
+        let Some((request, requester)) = position.and_then(|at| requests.remove(at)) else {
+            return 0;
+        };
+
+        let weight = request.weight();
+        let waiter = self.add_request(request);
+        self.proposal.waiters.push((waiter, requester));
+        weight
     }
 
     /// Takes back the held jobs of the queues that are about to get fewer attempts, and lends none in this entry. Their
@@ -305,15 +323,15 @@ impl Builder<'_> {
         self.proposal.entry.ops.push(Op::Tick(tick));
     }
 
-    fn add_requests(&mut self) {
-        let mut bytes = 0;
-        while let Some((request, answer)) = self.agenda.requests.pop_front() {
+    /// Adds the oldest requests. Earlier ones have taken `bytes` of the entry.
+    fn add_requests(&mut self, mut bytes: usize) {
+        while let Some((request, requester)) = self.agenda.requests.pop_front() {
             bytes += request.weight();
             let must_wait = match request {
                 // The answer promises that the reported outcomes are committed, so the request waits for the last of them.
                 Request::Outcomes(_) => !self.agenda.outcomes.is_empty(),
-                // A limited change comes first in its entry, because the state does not show what earlier requests do.
-                _ if !self.proposal.waiters.is_empty() && request.has_limited_change() => true,
+                // A further page of a selection begins the next entry.
+                _ if request.selection().is_some() => true,
                 // A bundle with a publish that this entry cannot take comes first in the next one.
                 _ => {
                     bytes > MAX_REQUEST_BYTES
@@ -324,12 +342,12 @@ impl Builder<'_> {
                 }
             };
             if must_wait {
-                self.agenda.requests.push_front((request, answer));
+                self.agenda.requests.push_front((request, requester));
                 return;
             }
 
             let waiter = self.add_request(request);
-            self.proposal.waiters.push((waiter, answer));
+            self.proposal.waiters.push((waiter, requester));
         }
     }
 
@@ -350,9 +368,15 @@ impl Builder<'_> {
                 let outline = BundleOutline::new(&commands, is_new);
 
                 // A repeated bundle is not applied again. Its operation needs no steps, and only fetches the verdict.
-                let steps = if is_new { self.resolve_all(commands) } else { Vec::new() };
+                let mut logged = Vec::new();
+                let mut steps = Vec::new();
+                if is_new {
+                    logged = LoggedCommand::among(&commands);
+                    steps = self.resolve_all(commands);
+                }
+
                 self.proposal.entry.ops.push(Op::Bundle(id, steps));
-                return Waiter::Bundle(outline);
+                return Waiter::Bundle(outline, logged);
             }
             Request::Part { upload, index, content } => {
                 if let Some(reason) = &self.conditions.full {
@@ -405,6 +429,10 @@ impl Builder<'_> {
     /// they keep their order.
     fn resolve_all(&mut self, commands: Vec<Command>) -> Vec<Step> {
         self.is_in_run = false;
+        if let [command @ Command { action: Action::ChangeSelected(page), .. }] = &commands[..] {
+            self.admission.on_command(command);
+            return self.change_selected(page);
+        }
 
         let count = commands.len();
         let mut steps = Vec::with_capacity(count);
@@ -520,26 +548,13 @@ impl Builder<'_> {
                 Step::CancelGroup { queue: name, group, held: Vec::new() }
             }
             (Action::RetryGroup(group, cursor), Some(queue)) => {
-                self.retry_group(queue, &group, usize::MAX, cursor)
+                self.retry_group(queue, &group, cursor)
             }
-            (Action::ChangeReason(change, cursor), Some(queue)) => {
-                self.change_reason(queue, &change, cursor)
+            // `Request::check` refuses a selection among other commands.
+            (Action::ChangeSelected(_), _) => Step::Answer(Outcome::OutOfTurn),
+            (Action::Change(..) | Action::RetryGroup(..) | Action::RunSchedule(..), None) => {
+                Step::Answer(Outcome::NoQueue)
             }
-            (Action::RetryGroupUpTo(group, most, cursor), Some(queue)) => {
-                self.retry_group(queue, &group, most, cursor)
-            }
-            (Action::CancelGroupUpTo(group, most), Some(queue)) => {
-                self.cancel_group_up_to(name, queue, group, most)
-            }
-            (
-                Action::Change(..)
-                | Action::RetryGroup(..)
-                | Action::ChangeReason(..)
-                | Action::RetryGroupUpTo(..)
-                | Action::CancelGroupUpTo(..)
-                | Action::RunSchedule(..),
-                None,
-            ) => Step::Answer(Outcome::NoQueue),
         }
     }
 
@@ -893,28 +908,27 @@ impl Builder<'_> {
         if matches!(change, QueueChange::Retry(_) | QueueChange::RetryReason(..)) {
             return Step::Retry(jobs, rest);
         }
-        self.discard(queue, jobs, rest)
+        self.prepare_discard(queue, &jobs);
+        Step::Discard(jobs, rest)
     }
 
-    fn change_reason(
-        &mut self,
-        queue: QueueNumber,
-        change: &ReasonChange,
-        cursor: Option<Cursor>,
-    ) -> Step {
-        let cursor = cursor.unwrap_or(Cursor { failed_until: change.until, ..self.first_cursor() });
-        let (mut jobs, rest) = self.scan(queue, &[JobState::Failed], cursor, Some(&change.reason));
+    fn change_selected(&mut self, page: &PageChange) -> Vec<Step> {
+        let PageChange { selection, start, change, jobs, .. } = page;
+        let Some(queue) = self.state.number_of(&selection.queue) else {
+            return Vec::new();
+        };
 
-        jobs.truncate(change.most);
-        let rest = rest.filter(|_| jobs.len() < change.most);
-        if change.discards {
-            self.discard(queue, jobs, rest)
-        } else {
-            Step::Retry(jobs, rest)
+        let lending = self.agenda.queues.entry(queue).or_default();
+        let filter = Filter { selection, start: *start, state: self.state, queue, lending };
+        let steps = filter.steps(*change, jobs);
+
+        if let Some(Step::Discard(jobs, _)) = steps.last() {
+            self.prepare_discard(queue, jobs);
         }
+        steps
     }
 
-    fn discard(&mut self, queue: QueueNumber, jobs: Vec<JobNumber>, rest: Option<Cursor>) -> Step {
+    fn prepare_discard(&mut self, queue: QueueNumber, jobs: &[JobNumber]) {
         // The jobs to discard may be held, and must not reach a worker before they are removed.
         self.suspend(queue);
         let ids: Vec<u128> = jobs
@@ -922,34 +936,6 @@ impl Builder<'_> {
             .filter_map(|job| Some(self.state.jobs().get(*job)?.id().0))
             .collect();
         self.agenda.queues.entry(queue).or_default().redeliveries.forget(&ids);
-
-        Step::Discard(jobs, rest)
-    }
-
-    /// Cancels a group unless it has more than `most` jobs. No step cancels only a part of a group.
-    fn cancel_group_up_to(
-        &mut self,
-        name: Namespace,
-        queue: QueueNumber,
-        group: Box<str>,
-        most: usize,
-    ) -> Step {
-        // A tick of this entry may add a job to the group. The cursor makes the client repeat the command.
-        let mut ops = self.proposal.entry.ops.iter();
-        if ops.any(|op| matches!(op, Op::Tick(tick) if tick.queue == queue)) {
-            return Step::Answer(Outcome::Changed { jobs: 0, rest: Some(self.first_cursor()) });
-        }
-
-        let jobs = self.state.jobs();
-        let surplus = Phase::ALL
-            .into_iter()
-            .flat_map(|phase| jobs.of_group(queue, &group, phase, 0))
-            .filter(|job| !jobs.options(*job).is_cancelled)
-            .nth(most);
-        if surplus.is_some() {
-            return Step::Answer(Outcome::HasJobs);
-        }
-        self.cancel_group(name, queue, group)
     }
 
     fn cancel_group(&mut self, name: Namespace, queue: QueueNumber, group: Box<str>) -> Step {
@@ -974,16 +960,10 @@ impl Builder<'_> {
         Step::CancelGroup { queue: name, group, held }
     }
 
-    fn retry_group(
-        &mut self,
-        queue: QueueNumber,
-        group: &str,
-        most: usize,
-        cursor: Option<Cursor>,
-    ) -> Step {
+    fn retry_group(&mut self, queue: QueueNumber, group: &str, cursor: Option<Cursor>) -> Step {
         let cursor = cursor.unwrap_or(self.first_cursor());
         let failed = self.state.jobs().of_group(queue, group, Phase::Failed, cursor.first);
-        let (jobs, rest) = self.next_part(failed.take(most), cursor);
+        let (jobs, rest) = self.next_part(failed, cursor);
         Step::Retry(jobs, rest)
     }
 

@@ -27,6 +27,7 @@ use super::{
     refusals,
 };
 use crate::{
+    JobStatus,
     entry::{Millis, Op, Outcome},
     protocol::{Answer, Cause, Refusal},
     state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, raft_time},
@@ -104,7 +105,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
                 on_changed(leader, agenda, state, *queue, feeders);
             }
 
-            answer(agenda, state, proposal, applied);
+            answer(leader, agenda, state, proposal, applied);
             leader.warn_of_shortages(state);
         });
 
@@ -118,6 +119,9 @@ fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Cond
     let deadline = next_deadline(agenda, state, conditions);
     let has_skipped = std::mem::take(&mut agenda.has_skipped);
     let is_due = has_skipped || deadline.is_some_and(|deadline| deadline <= Instant::now());
+
+    // A line of the log needs no entry, but is a reason to wake up.
+    let deadline = deadline.into_iter().chain(agenda.actions.write_overdue()).min();
 
     // An entry only for loans is worth its fsync once a queue runs low.
     if !is_due && agenda.requests.is_empty() && !is_any_running_low(agenda, state) {
@@ -258,7 +262,13 @@ fn on_changed(
 }
 
 /// Answers the clients whose requests were in the entry.
-fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Applied) {
+fn answer(
+    leader: &Leader,
+    agenda: &mut Agenda,
+    state: &State,
+    proposal: Proposal,
+    applied: Applied,
+) {
     // There is one verdict for each bundle, in the order of the waiters.
     let mut verdicts = applied.verdicts.into_iter();
     // A client sends this count back with its next bundle, which shows that the bundle is newer than this entry.
@@ -267,8 +277,23 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
     for (waiter, client) in proposal.waiters {
         let answer = match waiter {
             Waiter::Fixed(answer) => answer,
-            Waiter::Bundle(bundle) => match verdicts.next() {
+            Waiter::Bundle(bundle, logged) => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
+                    if bundle.is_selection {
+                        outcomes = vec![sum_up(&outcomes)];
+                    }
+                    for command in &logged {
+                        if let Some(outcome) = outcomes.get(command.position) {
+                            agenda.actions.on_applied(
+                                &leader.node,
+                                state,
+                                client.node,
+                                command,
+                                *outcome,
+                            );
+                        }
+                    }
+
                     let refusals =
                         refusals::explain(state, &proposal.reasons, &bundle, &mut outcomes);
                     count_refusals(agenda, &refusals);
@@ -285,8 +310,18 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
         };
 
         // An error means that the client has stopped waiting.
-        let _ = client.send(answer);
+        let _ = client.answer.send(answer);
     }
+}
+
+/// Returns one outcome for all steps that have changed a page of a selection.
+fn sum_up(outcomes: &[Outcome]) -> Outcome {
+    let changed = outcomes.iter().map(|outcome| match outcome {
+        Outcome::Changed { jobs, .. } => *jobs,
+        Outcome::Status(JobStatus::Running) => 1,
+        _ => 0,
+    });
+    Outcome::Changed { jobs: changed.fold(0, u32::saturating_add), rest: None }
 }
 
 /// Counts the commands that were refused because a queue was at its bound, or the founders were full.

@@ -11,7 +11,7 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
 use dchan_report::internal::ByteSize;
 
-use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT, search, watches};
+use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT, scanner, search, watches};
 use crate::{
     JobState, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
     entry::{JobNumber, Millis, Role},
@@ -31,6 +31,10 @@ const MAX_LISTED: usize = 250;
 /// The reason of a job that an export shows as failed, because its last attempt was running.
 const CUT_SHORT: &str =
     "its last attempt was handed out when the job was exported, and may have succeeded";
+
+/// Why an export is refused during a restore.
+pub(super) const PARTLY_RESTORED: &str =
+    "the queue has only a part of its backup: repeat the restore first";
 
 /// The delay of a waiting follow-up in an export: a century. The command leaves such a job out, but that of release 0.5
 /// exports it as a delayed one, which must not run after an import.
@@ -56,6 +60,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
             list(leader, &queue, Some(&group), state, after, most)
         }
         Query::Browse(selection) => browse::list(leader.clone(), &selection).await?,
+        Query::Select(page) => Box::pin(scanner::answer(leader, *page)).await?,
         Query::Find { queue, job } => Answer::Found(browse::find(leader, queue.as_ref(), job)),
         Query::GroupCounts { queue, group } => Answer::Counts(group_counts(leader, &queue, &group)),
         Query::Status { queue, job } => {
@@ -63,9 +68,9 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         }
         Query::Read { queue, job, part } => read(leader, &queue, job, part).await?,
         Query::Excerpt { queue, job } => excerpt(leader.clone(), &queue, job).await?,
-        Query::AllJobs { queue, .. } if is_restoring(leader, &queue) => Answer::Refused(
-            "the queue has only a part of its backup: repeat the restore first".into(),
-        ),
+        Query::AllJobs { queue, .. } if is_restoring(leader, &queue) => {
+            Answer::Refused(PARTLY_RESTORED.into())
+        }
         Query::AllJobs { queue, after } => {
             let page = leader.with(|agenda, state| all_jobs(agenda, state, &queue, after, now));
             Answer::AllJobs(page)

@@ -32,6 +32,8 @@ pub(super) struct BundleOutline {
     is_ordered: bool,
     /// The bundle is no repeat, so its outcomes are those of this entry.
     is_new: bool,
+    /// Its only command changes a selection, in any number of steps.
+    pub(super) is_selection: bool,
 }
 
 impl BundleOutline {
@@ -42,6 +44,7 @@ impl BundleOutline {
             has_parts: commands.iter().any(Command::has_parts),
             is_ordered: matches!(commands, [Command { action: Action::BeginRun, .. }, ..]),
             is_new,
+            is_selection: matches!(commands, [Command { action: Action::ChangeSelected(_), .. }]),
         }
     }
 

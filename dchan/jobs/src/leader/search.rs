@@ -35,7 +35,7 @@ use super::{Leader, agenda::Agenda, loans::LoanId, losses::missing};
 use crate::{
     JobState, QueueChange,
     entry::{JobNumber, Return},
-    info::listed::Selection,
+    info::listed::Listing,
     protocol::{Action, Query, Request},
     state::{Phase, State},
     targets,
@@ -135,7 +135,11 @@ pub(super) async fn wait_for_unclaimed(leader: &Leader, request: &Request) {
 
 /// Returns why a query cannot be answered yet, if it lists waiting jobs and might miss some.
 pub(super) fn why_incomplete(leader: &Leader, query: &Query) -> Option<String> {
-    let queue = queue_of_waiting_list(query)?;
+    why_waiting_unknown(leader, queue_of_waiting_list(query)?)
+}
+
+/// Returns why the leader cannot tell yet which jobs of a queue are waiting.
+pub(super) fn why_waiting_unknown(leader: &Leader, queue: &Namespace) -> Option<String> {
     if !leader.with(|agenda, state| has_unclaimed(agenda, state, queue)) {
         return None;
     }
@@ -152,13 +156,20 @@ fn queue_of_waiting_list(query: &Query) -> Option<&Namespace> {
     match query {
         Query::Jobs { queue, state: JobState::Waiting, .. }
         | Query::GroupJobs { queue, state: JobState::Waiting, .. }
-        | Query::Browse(Selection { queue, state: JobState::Waiting, .. }) => Some(queue),
+        | Query::Browse(Listing { queue, state: JobState::Waiting, .. }) => Some(queue),
+        Query::Select(page) if page.selection.needs_running_jobs_known() => {
+            Some(&page.selection.queue)
+        }
         _ => None,
     }
 }
 
 /// Returns whether a request lists or can discard the waiting jobs of a queue that [has unclaimed ones](has_unclaimed).
 fn is_premature(agenda: &Agenda, state: &State, request: &Request) -> bool {
+    if let Some(selection) = request.selection() {
+        return selection.needs_running_jobs_known()
+            && has_unclaimed(agenda, state, &selection.queue);
+    }
     if let Request::Query(query) = request {
         return queue_of_waiting_list(query)
             .is_some_and(|queue| has_unclaimed(agenda, state, queue));

@@ -337,6 +337,14 @@ impl Batch {
         BatchCounts { total, done, failed, removed, is_closed, has_ended }
     }
 
+    /// Returns the follow-up while it waits for the end of the batch.
+    pub(crate) fn waiting_follow_up(&self) -> Option<JobNumber> {
+        match self.follow_up {
+            FollowUp::Stored(number) if !self.has_ended => Some(number),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_abandoned(&self, now: Millis) -> bool {
         self.stage() == Stage::Idle && now.saturating_sub(self.since) >= ABANDONED_AFTER
     }

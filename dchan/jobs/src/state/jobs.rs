@@ -284,7 +284,7 @@ impl Jobs {
     }
 
     /// Returns whether a job is under the [tombstone](super::tombstones) of its group.
-    pub(super) fn is_dead(&self, number: JobNumber) -> bool {
+    pub(crate) fn is_dead(&self, number: JobNumber) -> bool {
         if self.tombstones.is_empty() {
             return false;
         }

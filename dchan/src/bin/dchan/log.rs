@@ -16,7 +16,8 @@ pub(crate) const TARGET: &str = "dchan::cli";
 /// The log filter without `-v`. It hides the membership's repeated warnings about waiting, because the commands and the
 /// node's health report each cause once.
 const DEFAULT_FILTER: &str = "error,dchan=warn,dchan_raft::founding=error,dchan_raft::shared=error,\
-                       dchan_raft::stranded=error,dchan::cli=info,dchan::health=info,dchan::outbox=info";
+                       dchan_raft::stranded=error,dchan::cli=info,dchan::health=info,dchan::outbox=info,\
+                       dchan::actions=info";
 
 /// How often the log is checked for suppressed lines that no later line has reported.
 const SUPPRESSED_INTERVAL: Duration = Duration::from_secs(5);

@@ -4,6 +4,7 @@ mod group;
 mod push;
 mod push_all;
 mod schedule;
+mod select;
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
@@ -15,10 +16,12 @@ pub use self::{
     push::ReplicatedPush,
     push_all::{PushAll, PushAllError},
     schedule::DeclareSchedule,
+    select::JobSelection,
 };
 use crate::{
     JobEnd, JobState, JobStatus, PushOutcome, QueueChange, QueueError, QueueJob, ScheduleStatus,
-    SubscriptionStatus, Timing, client::Client, entry::Settings, node::replicated::Replicated,
+    SubscriptionStatus, Timing, client::Client, entry::Settings, info::selection::Selection,
+    node::replicated::Replicated,
 };
 
 /// One job queue for the whole cluster, which the founders (Raft voters) replicate on their disks.
@@ -237,9 +240,14 @@ impl<T> ReplicatedQueue<T> {
     /// Returns the jobs of one [group](ReplicatedPush::group), to count, list, retry or cancel them.
     #[doc(alias = "tenant")]
     pub fn group(&self, name: impl Into<String>) -> JobGroup {
-        let queue =
-            ReplicatedQueue::new(self.name.clone(), self.node.clone(), self.replicated.clone());
-        JobGroup { queue, name: name.into() }
+        JobGroup { queue: self.untyped(), name: name.into() }
+    }
+
+    /// Selects jobs by their state, group, reason, content, batch or age, to count, list or change them.
+    #[doc(alias = "search")]
+    #[doc(alias = "filter")]
+    pub fn select(&self) -> JobSelection {
+        JobSelection { queue: self.untyped(), selection: Selection::new(self.name.clone()) }
     }
 
     /// Reads the content of an unfinished job. Returns `None` if the queue has no such job.
@@ -305,6 +313,10 @@ impl<T> ReplicatedQueue<T> {
             }
             self.client().open(&self.name, Settings::default()).await?;
         }
+    }
+
+    fn untyped(&self) -> ReplicatedQueue<()> {
+        ReplicatedQueue::new(self.name.clone(), self.node.clone(), self.replicated.clone())
     }
 
     pub(crate) fn client(&self) -> &Client {

@@ -1,0 +1,167 @@
+//! The operations on the jobs that fulfil some conditions.
+
+use std::time::Duration;
+
+use dchan_core::{JobId, internal::Erased};
+
+use crate::{
+    JobState, QueueError, QueueJob, ReplicatedQueue,
+    client::scan::Scan,
+    info::selection::{Change, Condition, Selection},
+};
+
+/// The jobs of a queue for which all given conditions hold. Returned by [`ReplicatedQueue::select`].
+///
+/// Each operation goes through the queue once, in push order, and leaves out the jobs that are pushed after it has begun.
+/// Its time grows with the number of jobs in the selected state and group. A job is changed only if it matches at that
+/// moment, and each job that matches all the time is changed, also across a failover.
+///
+/// ```
+/// # async fn example(mails: dchan::ReplicatedQueue<String>) -> Result<(), dchan::QueueError> {
+/// let month = std::time::Duration::from_secs(30 * 86_400);
+/// let cleared = mails.select().state(dchan::JobState::Failed).older_than(month).discard().await?;
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+///
+/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, the queue or the batch is unknown, the
+/// change is not for jobs in the selected state, or the leader runs dchan 0.6 or earlier. A change that fails partway
+/// returns [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
+///
+/// # Cancel safety
+///
+/// If the future of a change is dropped, some of the jobs may have changed.
+#[derive(Clone, Debug)]
+#[must_use = "a selection does nothing until it is counted, listed or changed"]
+pub struct JobSelection {
+    pub(super) queue: ReplicatedQueue<()>,
+    pub(super) selection: Selection,
+}
+
+impl JobSelection {
+    /// Selects only the jobs in this state.
+    pub fn state(self, state: JobState) -> Self {
+        self.and(Condition::State(state))
+    }
+
+    /// Selects only the jobs of this [group](crate::ReplicatedPush::group).
+    pub fn group(self, name: impl Into<String>) -> Self {
+        self.and(Condition::Group(name.into()))
+    }
+
+    /// Selects only the jobs whose last error contains this text. Upper and lower case differ.
+    pub fn reason(self, text: impl Into<String>) -> Self {
+        self.and(Condition::Reason(text.into()))
+    }
+
+    /// Selects only the jobs that have this text in their content, their unique key, or a header as `name=value`.
+    ///
+    /// A job that is a string or bytes is searched as it is. Any other is searched as compact JSON, such as
+    /// `{"version":7}`, in whose strings a quote is `\"`. Upper and lower case differ. Jobs above 256 KiB are sent to this
+    /// node to be searched, one at a time.
+    pub fn contains(self, text: impl Into<String>) -> Self {
+        self.and(Condition::Contains(text.into()))
+    }
+
+    /// Selects only the members of this [batch](crate::ReplicatedPush::batch). Its follow-up is no member, and begins
+    /// once all members are over or removed.
+    pub fn batch(self, id: JobId) -> Self {
+        self.and(Condition::Batch(id))
+    }
+
+    /// Selects only the jobs that were pushed at least this long ago. Ages are whole seconds, by the leader's clock.
+    pub fn older_than(self, age: Duration) -> Self {
+        self.and(Condition::OlderThan(age))
+    }
+
+    /// Selects only the jobs that are not [`older_than`](Self::older_than) this.
+    pub fn newer_than(self, age: Duration) -> Self {
+        self.and(Condition::NewerThan(age))
+    }
+
+    /// Returns the number of selected jobs.
+    pub async fn count(&self) -> Result<usize, QueueError> {
+        self.count_all().await
+    }
+
+    /// Lists up to `most` of the selected jobs. To get the next page, pass the last job of the previous one as `after`.
+    pub async fn jobs(
+        &self,
+        after: Option<&QueueJob>,
+        most: usize,
+    ) -> Result<Vec<QueueJob>, QueueError> {
+        self.list(after.map(|job| job.number), most).await
+    }
+
+    /// Makes the selected jobs that have failed for good ready, with all their attempts. Returns their number.
+    pub async fn retry(&self) -> Result<usize, QueueError> {
+        self.change(Change::Retry).await
+    }
+
+    /// Ends the delays of the selected jobs, and returns their number. They keep their attempts and their expiry, and a
+    /// follow-up goes on waiting for its batch. All founders must run dchan 0.6 or later.
+    pub async fn run_now(&self) -> Result<usize, QueueError> {
+        self.change(Change::RunNow).await
+    }
+
+    /// Removes the selected jobs that are not running, and returns their number.
+    pub async fn discard(&self) -> Result<usize, QueueError> {
+        self.change(Change::Discard).await
+    }
+
+    /// [Cancels](ReplicatedQueue::cancel) the selected jobs, also the running ones, and returns their number. It is refused
+    /// for a selection without any condition.
+    pub async fn cancel(&self) -> Result<usize, QueueError> {
+        self.change(Change::Cancel).await
+    }
+
+    fn and(self, condition: Condition) -> Self {
+        Self { selection: self.selection.and(condition), ..self }
+    }
+
+    fn scan(&self) -> Scan<'_> {
+        Scan::new(self.queue.client(), self.selection.clone())
+    }
+
+    fn count_all(&self) -> Erased<'_, Result<usize, QueueError>> {
+        Erased::new(async move {
+            let mut scan = self.scan();
+            while !scan.is_over() {
+                scan.count_next().await?;
+            }
+            Ok(scan.progress().matched)
+        })
+    }
+
+    fn list(
+        &self,
+        after: Option<u64>,
+        most: usize,
+    ) -> Erased<'_, Result<Vec<QueueJob>, QueueError>> {
+        Erased::new(async move {
+            let mut scan = self.scan().at_most(most);
+            if let Some(job) = after {
+                scan = scan.after(job);
+            }
+
+            let mut jobs = Vec::new();
+            while !scan.is_over() {
+                let views = scan.list_next().await?;
+                jobs.extend(views.into_iter().map(|view| view.job));
+            }
+            Ok(jobs)
+        })
+    }
+
+    fn change(&self, change: Change) -> Erased<'_, Result<usize, QueueError>> {
+        Erased::new(async move {
+            if change == Change::Cancel && self.selection.conditions.is_empty() {
+                return Err(QueueError::Refused(
+                    "a cancellation needs at least one condition".into(),
+                ));
+            }
+            Ok(self.scan().change_all(change).await?)
+        })
+    }
+}

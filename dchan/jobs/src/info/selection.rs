@@ -1,0 +1,298 @@
+//! Which jobs of a queue a list, an export or a change is for.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace};
+use serde::{Deserialize, Serialize};
+
+use super::listed::JobView;
+use crate::{JobState, base::millis::Millis, options::retry::Retries};
+
+const MAX_CONDITIONS: usize = 16;
+/// The maximum length of the text of a condition, in bytes.
+const MAX_TEXT_LEN: usize = 8192;
+
+/// The jobs of a replicated queue for which all conditions hold.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Selection {
+    /// The queue that has the jobs.
+    pub queue: Namespace,
+    /// These are variants and not fields, because a leader would ignore a field that it does not know.
+    pub conditions: Vec<Condition>,
+}
+
+/// What must hold for a job to be selected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// It is in this state. A failed job must have failed before the scan began.
+    State(JobState),
+    /// It is in this group.
+    Group(String),
+    /// The reason of its last failure contains this text.
+    Reason(String),
+    /// Its content, its unique key or one of its headers contains this text.
+    Contains(String),
+    /// It is a member of this batch.
+    Batch(JobId),
+    /// It had at least this age when the scan began.
+    OlderThan(Duration),
+    /// It had less than this age when the scan began.
+    NewerThan(Duration),
+    /// Its id begins with these hexadecimal digits.
+    IdPrefix(String),
+    /// A report has counted it as failed.
+    Counted {
+        /// The reason of the report's row, in which `<*>` stands for any variable.
+        reason: String,
+        /// The Raft time of the last failure that the report has counted.
+        until: Millis,
+    },
+    /// It is in a state in which this change has an effect.
+    Allows(Change),
+}
+
+/// What is done to the selected jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Makes failed jobs ready, with all their attempts.
+    Retry,
+    /// Makes delayed jobs ready, with the attempts that they have left.
+    RunNow,
+    /// Removes the jobs that are not running.
+    Discard,
+    /// Removes jobs, and tells workers to stop those that are running.
+    Cancel,
+}
+
+/// The moment at which a scan has begun, as its first leader saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Start {
+    /// The jobs from this number on were pushed later.
+    pub(crate) end: u64,
+    pub(crate) raft_time: Millis,
+    /// In seconds since 1970.
+    pub(crate) wall: u64,
+}
+
+/// Where a scan goes on. Its text form lets a web page continue a scan with a later request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bookmark {
+    pub(crate) start: Start,
+    /// The number of the next job to look at.
+    pub(crate) next: u64,
+}
+
+/// Asks for the next matches of a selection.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PageRequest {
+    pub(crate) selection: Selection,
+    /// `None` begins a scan.
+    pub(crate) start: Option<Start>,
+    pub(crate) first: u64,
+    pub(crate) most: usize,
+    pub(crate) purpose: Purpose,
+}
+
+/// Decides what a page tells of each job.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// Only its number and its id.
+    Count,
+    /// Also its view, with an excerpt.
+    List,
+    /// Also all that an export has.
+    Export,
+}
+
+/// The matches among some consecutive jobs. A page can be empty although more follow.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(crate) matches: Vec<Match>,
+    pub(crate) bookmark: Bookmark,
+    /// The number of jobs that were looked at for this page.
+    pub(crate) scanned: usize,
+    /// An upper bound for the number of jobs that the whole scan looks at.
+    pub(crate) total: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Match {
+    pub(crate) number: u64,
+    pub(crate) id: JobId,
+    /// The content is too large for the leader to look at, so the job matches only if the client finds the texts in it.
+    pub(crate) is_unread: bool,
+    pub(crate) follow_up: Option<Box<WaitingFollowUp>>,
+    pub(crate) details: Option<Box<Details>>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub(crate) view: JobView,
+    pub(crate) retries: Retries,
+    /// Set only for an export.
+    pub(crate) content: Option<Bytes>,
+}
+
+/// A follow-up that waits for a selected job, and begins if all members of its batch are removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingFollowUp {
+    /// The batch for which it waits.
+    pub batch: JobId,
+    /// The queue of the follow-up.
+    pub queue: Namespace,
+    /// The id of the follow-up.
+    pub id: JobId,
+}
+
+/// Changes those of the matches of one page that still match.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PageChange {
+    pub(crate) selection: Selection,
+    pub(crate) start: Start,
+    pub(crate) change: Change,
+    /// The numbers of the jobs.
+    pub(crate) jobs: Vec<u64>,
+    /// No further page follows, so the leader can log the whole change.
+    pub(crate) is_last: bool,
+}
+
+impl Selection {
+    /// Selects all jobs of a queue.
+    pub fn new(queue: Namespace) -> Self {
+        Self { queue, conditions: Vec::new() }
+    }
+
+    /// Adds a condition.
+    pub fn and(mut self, condition: Condition) -> Self {
+        self.conditions.push(condition);
+        self
+    }
+
+    /// Refuses a selection that cannot be meant.
+    pub fn check(&self) -> Result<(), String> {
+        if self.conditions.len() > MAX_CONDITIONS {
+            return Err(format!("expected at most {MAX_CONDITIONS} conditions in a selection"));
+        }
+        for condition in &self.conditions {
+            condition.check()?;
+        }
+
+        if self.states().is_empty() {
+            return Err(format!("no job can be in such a state: {self}"));
+        }
+        Ok(())
+    }
+
+    /// Says that the queue does not exist.
+    pub(crate) fn no_queue(&self) -> String {
+        format!("there is no replicated queue {:?} to select jobs of", self.queue.as_str())
+    }
+
+    /// Returns the states in which a job can match.
+    pub(crate) fn states(&self) -> Vec<JobState> {
+        let mut states = JobState::ALL.to_vec();
+        for condition in &self.conditions {
+            states.retain(|state| condition.admits(*state));
+        }
+        states
+    }
+
+    /// Returns whether it matters if a lent job is waiting or running, which a new leader must first find out.
+    pub(crate) fn needs_running_jobs_known(&self) -> bool {
+        let states = self.states();
+        states.contains(&JobState::Waiting) != states.contains(&JobState::Running)
+    }
+}
+
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let conditions: Vec<_> = self.conditions.iter().map(Condition::to_string).collect();
+        f.write_str(&conditions.join(", "))
+    }
+}
+
+impl Condition {
+    fn check(&self) -> Result<(), String> {
+        let (name, text) = match self {
+            Self::Group(text) => ("the name of the group", text),
+            Self::Reason(text) => ("the reason to search for", text),
+            Self::Contains(text) => ("the text to search for", text),
+            Self::IdPrefix(text) => ("the beginning of the id", text),
+            // Jobs can fail with an empty reason, and then have a row of their own.
+            Self::Counted { reason, .. } if !reason.is_empty() => ("the reason", reason),
+            _ => return Ok(()),
+        };
+
+        match text.len() {
+            0 => Err(format!("{name} is empty")),
+            1..=MAX_TEXT_LEN => Ok(()),
+            len => Err(format!("{name} has {len} bytes: expected at most {MAX_TEXT_LEN}")),
+        }
+    }
+
+    /// Returns whether the condition can hold for a job in this state.
+    pub(crate) fn admits(&self, state: JobState) -> bool {
+        match self {
+            Self::State(wanted) => state == *wanted,
+            Self::Counted { .. } | Self::Allows(Change::Retry) => state == JobState::Failed,
+            Self::Allows(Change::RunNow) => state == JobState::Delayed,
+            Self::Allows(Change::Discard) => state != JobState::Running,
+            _ => true,
+        }
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::State(state) => f.write_str(&format!("{state:?}").to_lowercase()),
+            Self::Group(name) => write!(f, "in the group {name:?}"),
+            Self::Reason(reason) | Self::Counted { reason, .. } => {
+                write!(f, "with the reason {reason:?}")
+            }
+            // The text is a part of jobs, which the log must not have.
+            Self::Contains(text) => write!(f, "containing a text of {} bytes", text.len()),
+            Self::Batch(id) => write!(f, "in the batch {id}"),
+            Self::OlderThan(age) => write!(f, "older than {age:?}"),
+            Self::NewerThan(age) => write!(f, "newer than {age:?}"),
+            Self::IdPrefix(digits) => write!(f, "with an id that begins with {digits:?}"),
+            Self::Allows(Change::Retry) => f.write_str("failed for good"),
+            Self::Allows(Change::RunNow) => f.write_str("with a delay"),
+            Self::Allows(Change::Discard) => f.write_str("not running"),
+            Self::Allows(Change::Cancel) => f.write_str("unfinished"),
+        }
+    }
+}
+
+impl Bookmark {
+    /// Returns the beginning of the same scan. A change from there spares the jobs that were pushed or have failed since.
+    pub fn rewound(self) -> Self {
+        Self { next: 0, ..self }
+    }
+
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.next >= self.start.end
+    }
+}
+
+impl fmt::Display for Bookmark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Start { end, raft_time, wall } = self.start;
+        write!(f, "{}-{end}-{raft_time}-{wall}", self.next)
+    }
+}
+
+impl FromStr for Bookmark {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let numbers: Result<Vec<u64>, _> = text.split('-').map(str::parse).collect();
+        match numbers.as_deref() {
+            Ok(&[next, end, raft_time, wall]) => {
+                Ok(Self { start: Start { end, raft_time, wall }, next })
+            }
+            _ => Err("expected the position that an earlier answer has given"),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Logs who has changed many jobs, or has paused, resumed, deleted or restored a queue (an audit log).
+//!
+//! A change of many jobs takes several commands, and gets one line after the last of them. If its client falls silent or
+//! the term ends before, the line has the number so far.
+
+use std::time::Duration;
+
+use dchan_core::{Namespace, Node, NodeId};
+use dchan_report::internal::NAME_TAG;
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::{
+    JobState, QueueChange,
+    entry::Outcome,
+    info::selection::{Change, Condition},
+    protocol::{Action, Command},
+    state::State,
+    targets,
+};
+
+/// How long the line of an unfinished change waits for its next command.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_UNFINISHED: usize = 64;
+
+#[derive(Default)]
+pub(super) struct ActionLog {
+    /// The changes that are under way, by the time of their last commands.
+    unfinished: Vec<Line>,
+}
+
+/// What a command does, if that is logged.
+pub(super) struct LoggedCommand {
+    /// Its position in its bundle.
+    pub(super) position: usize,
+    subject: Subject,
+    /// Its client has announced another command for the same change.
+    has_more: bool,
+}
+
+#[derive(Clone, PartialEq)]
+struct Subject {
+    queue: Namespace,
+    what: &'static str,
+    /// Which jobs are changed. It is `None` for a change of the queue itself.
+    selection: Option<String>,
+}
+
+struct Line {
+    subject: Subject,
+    from: Option<NodeId>,
+    /// The name and the address of that node, which may have left when the line is written.
+    node: String,
+    jobs: usize,
+    due: Instant,
+}
+
+impl LoggedCommand {
+    pub(super) fn among(commands: &[Command]) -> Vec<Self> {
+        let numbered = commands.iter().enumerate();
+        numbered.filter_map(|(position, command)| Self::of(position, command)).collect()
+    }
+
+    fn of(position: usize, command: &Command) -> Option<Self> {
+        let of_group = |name: &str| Some(Condition::Group(name.into()).to_string());
+        let (what, selection) = match &command.action {
+            Action::ChangeSelected(page) => (done(page.change), Some(page.selection.to_string())),
+            Action::Change(change, _) => describe(change)?,
+            Action::RetryGroup(name, _) => (done(Change::Retry), of_group(name)),
+            Action::CancelGroup(name) => (done(Change::Cancel), of_group(name)),
+            Action::Delete => ("queue deleted", None),
+            Action::Restored(_) => ("queue restored", None),
+            _ => return None,
+        };
+
+        let has_more = matches!(&command.action, Action::ChangeSelected(page) if !page.is_last);
+        let subject = Subject { queue: command.queue.clone(), what, selection };
+        Some(Self { position, subject, has_more })
+    }
+}
+
+impl ActionLog {
+    /// Notes the outcome of a command that the node `from` has sent. `node` is this one.
+    pub(super) fn on_applied(
+        &mut self,
+        node: &Node,
+        state: &State,
+        from: Option<NodeId>,
+        command: &LoggedCommand,
+        outcome: Outcome,
+    ) {
+        let Outcome::Changed { jobs, rest } = outcome else {
+            return;
+        };
+        let subject = &command.subject;
+
+        let due = Instant::now() + SILENCE_TIMEOUT;
+        let earlier = self
+            .unfinished
+            .iter()
+            .position(|line| line.from == from && line.subject == *subject);
+        let mut line = match earlier {
+            Some(position) => Line { due, ..self.unfinished.remove(position) },
+            None => Line { subject: subject.clone(), from, node: name(node, from), jobs: 0, due },
+        };
+
+        line.jobs += match subject.selection {
+            Some(_) => jobs as usize,
+            None => state.number_of(&subject.queue).map_or(0, |queue| state.jobs().total(queue)),
+        };
+
+        if !command.has_more && rest.is_none() {
+            return line.write("");
+        }
+        self.unfinished.push(line);
+        if self.unfinished.len() > MAX_UNFINISHED {
+            self.write_oldest();
+        }
+    }
+
+    /// Writes the lines whose clients have fallen silent, and returns when to look again.
+    pub(super) fn write_overdue(&mut self) -> Option<Instant> {
+        while self.unfinished.first()?.due <= Instant::now() {
+            self.write_oldest();
+        }
+        self.unfinished.first().map(|line| line.due)
+    }
+
+    /// Writes all lines, because the term has ended.
+    pub(super) fn close(&mut self) {
+        while !self.unfinished.is_empty() {
+            self.write_oldest();
+        }
+    }
+
+    fn write_oldest(&mut self) {
+        self.unfinished.remove(0).write(" so far");
+    }
+}
+
+impl Line {
+    fn write(self, suffix: &str) {
+        let Self { subject: Subject { queue, what, selection }, node, jobs, .. } = self;
+        let queue = queue.as_str();
+
+        match selection {
+            // A program may clear failed jobs every minute, and seldom find any.
+            Some(_) if jobs == 0 => {}
+            Some(selection) => {
+                info!(target: targets::ACTIONS, queue, jobs, from = node, "{what}{suffix}: {selection}");
+            }
+            None => info!(target: targets::ACTIONS, queue, jobs, from = node, "{what}"),
+        }
+    }
+}
+
+fn done(change: Change) -> &'static str {
+    match change {
+        Change::Retry => "jobs retried",
+        Change::RunNow => "jobs run now",
+        Change::Discard => "jobs discarded",
+        Change::Cancel => "jobs cancelled",
+    }
+}
+
+/// Returns what a change does and to which jobs, unless it is for a single job.
+fn describe(change: &QueueChange) -> Option<(&'static str, Option<String>)> {
+    let failed = Condition::State(JobState::Failed);
+    let (change, condition) = match change {
+        QueueChange::Pause => return Some(("queue paused", None)),
+        QueueChange::Resume => return Some(("queue resumed", None)),
+        QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) => return None,
+        QueueChange::Retry(None) => (Change::Retry, failed),
+        QueueChange::Discard(None) => (Change::Discard, failed),
+        QueueChange::RetryReason(text, _) => (Change::Retry, Condition::Reason(text.clone())),
+        QueueChange::DiscardReason(text, _) => (Change::Discard, Condition::Reason(text.clone())),
+        QueueChange::DiscardAll(Some(state)) => (Change::Discard, Condition::State(*state)),
+        QueueChange::DiscardAll(None) => (Change::Discard, Condition::Allows(Change::Discard)),
+    };
+    Some((done(change), Some(condition.to_string())))
+}
+
+/// Returns how people know a node, as far as the view tells.
+fn name(node: &Node, of: Option<NodeId>) -> String {
+    let Some(id) = of else {
+        return "an unknown node".into();
+    };
+    let view = node.view().borrow().clone();
+    let Some(entry) = view.nodes.get(&id) else {
+        return format!("node {id}");
+    };
+
+    match entry.tags.get(NAME_TAG) {
+        Some(name) => format!("{name} ({})", entry.addr),
+        None => entry.addr.to_string(),
+    }
+}

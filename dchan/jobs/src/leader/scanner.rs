@@ -1,0 +1,300 @@
+//! Answers with one page of a selection.
+//!
+//! A page takes a few *rounds*. Each lists some hundred jobs under the locks, and reads and searches their contents outside
+//! of them, off the runtime. Large jobs are left to the client, because the leader may not have the memory for them.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::internal::environment;
+use tokio::time::Instant;
+
+use super::{Leader, browse, filter::Filter, queries};
+use crate::{
+    base::content,
+    entry::{JobNumber, Role},
+    info::{
+        selection::{
+            Bookmark, Condition, Details, Match, Page, PageRequest, Purpose, Start, WaitingFollowUp,
+        },
+        text_search::{Shown, TextSearch},
+    },
+    protocol::Answer,
+    state::{Job, Phase, State, raft_time},
+};
+
+/// The limits of one round.
+const ROUND_JOBS: usize = 512;
+const ROUND_BYTES: usize = 512 << 10;
+/// The limits of one page.
+const PAGE_ROUNDS: usize = 32;
+const PAGE_TIME: Duration = Duration::from_millis(50);
+const PAGE_BYTES: usize = 512 << 10;
+/// About how many bytes a match adds to a page, and how many its details add without their texts.
+const MATCH_BYTES: usize = 64;
+const DETAILS_BYTES: usize = 128;
+/// The longest JSON that the leader makes of a job, in bytes.
+const MAX_JSON_LEN: usize = 2 << 20;
+
+/// A page while it is being filled.
+struct Scanner {
+    leader: Arc<Leader>,
+    request: PageRequest,
+    search: TextSearch,
+    page: Page,
+    /// About how large the page is.
+    bytes: usize,
+    /// The jobs that this round looks at, and those of them for which the conditions on the state hold.
+    listed: Vec<JobNumber>,
+    candidates: Vec<Candidate>,
+}
+
+struct Candidate {
+    number: JobNumber,
+    key: Option<Box<str>>,
+    /// The content is left to the client.
+    is_unread: bool,
+    content: Option<Bytes>,
+    excerpt: Option<String>,
+}
+
+/// Returns `None` if this member cannot read its files, or has lost its majority meanwhile.
+pub(super) async fn answer(leader: &Arc<Leader>, request: PageRequest) -> Option<Answer> {
+    if let Some(reason) = leader.raft.read(|state| why_refused(state, &request)) {
+        return Some(Answer::Refused(reason));
+    }
+
+    let mut scanner = Scanner::new(leader.clone(), request);
+    let _turn = leader.scan_turn.lock().await;
+    let began = Instant::now();
+
+    for _ in 0..PAGE_ROUNDS {
+        if scanner.page.bookmark.is_at_end() || scanner.is_full() {
+            break;
+        }
+
+        scanner = environment::spawn_reading(move || scanner.list()).await.ok()?;
+        let contents = match scanner.blobs() {
+            blobs if blobs.is_empty() => Vec::new(),
+            blobs => leader.raft.read_blobs(blobs, ROUND_BYTES).await.ok()?,
+        };
+        scanner = environment::spawn_reading(move || scanner.finish_round(contents)).await.ok()?;
+
+        if began.elapsed() >= PAGE_TIME {
+            break;
+        }
+    }
+
+    // A member that no longer leads may have dropped the state that it has just read.
+    leader.term.has_lease().then_some(Answer::Selected(scanner.page))
+}
+
+fn why_refused(state: &State, request: &PageRequest) -> Option<String> {
+    let selection = &request.selection;
+    let Some(queue) = state.number_of(&selection.queue) else {
+        return Some(selection.no_queue());
+    };
+    if request.purpose == Purpose::Export && state.is_restoring(queue) {
+        return Some(queries::PARTLY_RESTORED.into());
+    }
+
+    // The scan's own changes can end its batch, which may then be forgotten.
+    if request.start.is_some() {
+        return None;
+    }
+    selection.conditions.iter().find_map(|condition| match condition {
+        Condition::Batch(id) if state.batches().get(*id).is_none() => {
+            Some(format!("there is no batch {id}"))
+        }
+        _ => None,
+    })
+}
+
+impl Scanner {
+    fn new(leader: Arc<Leader>, request: PageRequest) -> Self {
+        let start = request.start.unwrap_or_else(|| Start {
+            end: leader.raft.read(|state| state.jobs().end()),
+            raft_time: raft_time(leader.raft.now()),
+            wall: leader.wall_clock.now() / 1000,
+        });
+        let bookmark = Bookmark { start, next: request.first };
+
+        let mut scanner = Self {
+            leader,
+            search: TextSearch::new(&request.selection),
+            request,
+            page: Page { matches: Vec::new(), bookmark, scanned: 0, total: 0 },
+            bytes: 0,
+            listed: Vec::new(),
+            candidates: Vec::new(),
+        };
+        scanner.page.total = scanner.with_filter(|filter| filter.count_in_states());
+        scanner
+    }
+
+    /// A page ends with an unread job, so that its client has only one large job in memory.
+    fn is_full(&self) -> bool {
+        self.page.matches.len() >= self.request.most
+            || self.bytes >= PAGE_BYTES
+            || self.page.matches.last().is_some_and(|last| last.is_unread)
+    }
+
+    fn needs_contents(&self) -> bool {
+        self.request.purpose != Purpose::Count || !self.search.is_empty()
+    }
+
+    /// Runs `work` under the locks. A queue that is deleted by now gives the default result.
+    fn with_filter<R: Default>(&self, work: impl FnOnce(&Filter<'_>) -> R) -> R {
+        let selection = &self.request.selection;
+        self.leader.with(|agenda, state| {
+            let Some(queue) = state.number_of(&selection.queue) else {
+                return R::default();
+            };
+            let lending = agenda.queues.entry(queue).or_default();
+            work(&Filter { selection, start: self.page.bookmark.start, state, queue, lending })
+        })
+    }
+
+    /// Begins a round: finds the next candidates.
+    fn list(mut self) -> Self {
+        (self.listed, self.candidates) = self.with_filter(|filter| {
+            let listed = filter.candidates(self.page.bookmark.next, ROUND_JOBS);
+
+            let mut candidates = Vec::new();
+            for &number in &listed {
+                if let Some(job) = filter.matching(number) {
+                    candidates.push(Candidate {
+                        number,
+                        key: job.unique().map(Into::into),
+                        is_unread: job.has_parts() && self.needs_contents(),
+                        content: None,
+                        excerpt: None,
+                    });
+                }
+            }
+            (listed, candidates)
+        });
+        self
+    }
+
+    /// Returns the blobs of the first candidates, as far as this page needs them.
+    fn blobs(&self) -> Vec<u64> {
+        if !self.needs_contents() {
+            return Vec::new();
+        }
+        let small = self.candidates.iter().take_while(|job| !job.is_unread);
+        small.map(|job| job.number).collect()
+    }
+
+    /// Adds the matches among the candidates to the page. The round ends early if not all have their `contents`.
+    fn finish_round(mut self, contents: Vec<Option<Bytes>>) -> Self {
+        let mut next = match self.listed.get(ROUND_JOBS - 1) {
+            Some(last) => last + 1,
+            None => self.page.bookmark.start.end,
+        };
+
+        let mut contents = contents.into_iter();
+        let mut found = Vec::new();
+        for mut job in std::mem::take(&mut self.candidates) {
+            if self.needs_contents() && !job.is_unread {
+                let Some(content) = contents.next() else {
+                    next = job.number;
+                    break;
+                };
+                // A job whose content is released is over.
+                if !content.is_some_and(|content| self.examine(&mut job, content)) {
+                    continue;
+                }
+            }
+            found.push(job);
+        }
+
+        let matches: Vec<_> = self.with_filter(|filter| {
+            found.into_iter().filter_map(|job| self.describe(filter, job)).collect()
+        });
+        for job in matches {
+            if self.is_full() {
+                next = job.number;
+                break;
+            }
+            self.bytes += size_of_match(&job);
+            self.page.matches.push(job);
+        }
+
+        self.page.scanned += self.listed.partition_point(|number| *number < next);
+        self.page.bookmark.next = next;
+        self
+    }
+
+    /// Searches the content of a job, and keeps what the page needs of it. Returns whether the job may match.
+    fn examine(&self, job: &mut Candidate, content: Bytes) -> bool {
+        if self.request.purpose == Purpose::Export {
+            job.content = Some(content.clone());
+            if self.search.is_empty() {
+                return true;
+            }
+        }
+
+        if let Some((headers, message)) = content::decode(&content)
+            && let Some(value) = Shown::<MAX_JSON_LEN>::of(&message)
+        {
+            job.excerpt = self.search.find(&value, job.key.as_deref(), &headers);
+            return job.excerpt.is_some();
+        }
+
+        job.is_unread = true;
+        true
+    }
+
+    /// Returns `None` if the job has ceased to match while it was read.
+    fn describe(&self, filter: &Filter<'_>, candidate: Candidate) -> Option<Match> {
+        let Candidate { number, is_unread, content, excerpt, .. } = candidate;
+        let state = filter.state;
+        let job = filter.matching(number)?;
+
+        // The client needs the key of an unread job for its search.
+        let mut details = None;
+        if self.request.purpose != Purpose::Count || is_unread {
+            let now = raft_time(self.leader.raft.now());
+            let mut view = browse::view(filter.lending, state, number, now)?;
+            view.excerpt = excerpt;
+            if self.request.purpose == Purpose::Export {
+                view.job = queries::describe_for_export(state, number, job, view.job.state, now);
+            }
+
+            let retries = state.jobs().retries(number).clone();
+            details = Some(Box::new(Details { view, retries, content }));
+        }
+
+        let follow_up = follow_up_of(state, job).map(Box::new);
+        Some(Match { number, id: job.id(), is_unread, follow_up, details })
+    }
+}
+
+/// Returns the follow-up that waits for a job.
+fn follow_up_of(state: &State, job: &Job) -> Option<WaitingFollowUp> {
+    let Role::Member(batch) = *job.role()? else {
+        return None;
+    };
+    if job.phase == Phase::Failed {
+        return None;
+    }
+
+    let follow_up = state.jobs().get(state.batches().get(batch)?.waiting_follow_up()?)?;
+    let queue = state.queue(follow_up.queue)?.name.clone();
+    Some(WaitingFollowUp { batch, queue, id: follow_up.id() })
+}
+
+fn size_of_match(job: &Match) -> usize {
+    let mut bytes = MATCH_BYTES;
+    if let Some(follow_up) = &job.follow_up {
+        bytes += MATCH_BYTES + follow_up.queue.as_str().len();
+    }
+    if let Some(Details { view, content, .. }) = job.details.as_deref() {
+        let job = &view.job;
+        let texts = [&view.excerpt, &job.reason, &job.unique, &job.group, &job.topic];
+        bytes += DETAILS_BYTES + content.as_ref().map_or(0, Bytes::len);
+        bytes += texts.into_iter().flatten().map(String::len).sum::<usize>();
+    }
+    bytes
+}
