@@ -161,6 +161,27 @@ impl<'a> Admission<'a> {
         }
     }
 
+    /// Returns why a push is refused for the size of its job, although its queue may have room for smaller ones.
+    pub(super) fn why_too_large(&self, command: &Command) -> Option<String> {
+        let Action::Push { job, size, options, .. } = &command.action else {
+            return None;
+        };
+        let reason = self.memory.as_ref()?.why_too_large(*size)?;
+
+        // A duplicate needs no memory.
+        let queue = self.state.number_of(&command.queue);
+        let has_key = !options.replaces && self.key_holder(queue, job).is_some();
+        let is_duplicate = has_key || self.has_id(queue, job);
+        (!is_duplicate).then_some(reason)
+    }
+
+    fn has_id(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
+        queue.is_some_and(|queue| {
+            self.state.jobs().by_id(queue, job.id).is_some()
+                || self.state.is_remembered(queue, job.id)
+        })
+    }
+
     /// Returns the job that has the unique key of a new one.
     fn key_holder(&self, queue: Option<QueueNumber>, job: &NewJob) -> Option<(JobNumber, &'a Job)> {
         self.state.jobs().by_key(queue?, job.unique.as_deref()?)
@@ -203,18 +224,13 @@ impl<'a> Admission<'a> {
 
     /// Returns whether applying a push may find that its job is a duplicate.
     pub(super) fn may_be_known(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
-        let is_stored = queue.is_some_and(|queue| {
-            self.state.jobs().by_id(queue, job.id).is_some()
-                || self.state.is_remembered(queue, job.id)
-        });
-
         // Any push that this entry has accepted for the queue is taken for a possible original. Keeping their ids and keys
         // would cost each push, and few entries both accept and refuse jobs of one queue.
         let may_be_in_entry = self.pushed_to.contains(&queue);
 
         // A job with an `arrival` comes from the local queue of a node, which may have sent it before. The state keeps
         // a receipt for each such job, and applying the push looks for that.
-        is_stored || may_be_in_entry || job.arrival.is_some()
+        self.has_id(queue, job) || may_be_in_entry || job.arrival.is_some()
     }
 
     /// Returns whether a queue may grow. `None` stands for one that does not exist yet.

@@ -136,6 +136,10 @@ pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
     else {
         return;
     };
+    if !commands.iter().any(|command| command.is_in_list) {
+        return;
+    }
+
     let is_held_up = |state: &State| {
         commands.iter().any(|command| holds_up_list(state, command)) && state.is_new(*id)
     };
@@ -155,21 +159,16 @@ pub(super) fn holds_up_list(state: &State, command: &Command) -> bool {
         return false;
     }
 
-    let is_taken = |queue, id| {
-        state.jobs().by_id(queue, id).is_some_and(|(number, holder)| {
-            state.jobs().options(number).is_cancelled && !holder.will_be_remembered()
-        })
-    };
-
+    let jobs = state.jobs();
     match &command.action {
-        Action::Push { job, .. } => {
-            state.number_of(&command.queue).is_some_and(|queue| is_taken(queue, job.id))
-        }
+        Action::Push { job, .. } => state
+            .number_of(&command.queue)
+            .is_some_and(|queue| jobs.is_id_held_by_cancelled(queue, job.id)),
         Action::Publish { event, .. } => {
             let subscribers = state.subscriptions().subscribers(command.queue.as_str());
             subscribers
                 .into_iter()
-                .any(|(queue, may_miss)| !may_miss && is_taken(queue, event.id))
+                .any(|(queue, may_miss)| !may_miss && jobs.is_id_held_by_cancelled(queue, event.id))
         }
         _ => false,
     }

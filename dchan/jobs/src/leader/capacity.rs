@@ -12,7 +12,7 @@ use dchan_report::internal::{ByteSize, ShortageReport};
 
 use crate::{
     state::{QueueNumber, State, Usage},
-    view::budget::Budget,
+    view::budget::{Budget, memory_to_hand_out},
 };
 
 /// The number of queues that a report names.
@@ -62,9 +62,10 @@ impl Resources {
         Some(Capacity::new(state, Kind::Memory(budget), budget.capacity(), self.used_memory(state)))
     }
 
-    /// Returns the memory that the queues take on the leader.
+    /// Returns the memory that the queues take on the leader, or will take when their largest job is handed out.
     pub(super) fn used_memory(&self, state: &State) -> u64 {
-        state.total_usage().memory + state.queue_overhead() + self.contents
+        let for_largest = memory_to_hand_out(state.jobs().largest_len());
+        stored_memory(state) + self.contents.max(for_largest)
     }
 
     pub(super) fn disk<'a>(&self, state: &'a State) -> Option<Capacity<'a>> {
@@ -88,6 +89,22 @@ impl<'a> Capacity<'a> {
     /// Returns whether a queue may grow. `None` stands for one that does not exist yet.
     pub(super) fn admits(&self, queue: Option<QueueNumber>) -> bool {
         self.admits_with(queue, 0)
+    }
+
+    /// Returns why the memory that the stored jobs leave would not do to hand out a job of this size.
+    pub(super) fn why_too_large(&self, size: u64) -> Option<String> {
+        let needed = memory_to_hand_out(size);
+        if needed == 0 || size <= self.state.jobs().largest_len() {
+            return None;
+        }
+
+        (stored_memory(self.state).saturating_add(needed) > self.size).then(|| {
+            format!(
+                "a job of {} needs twice its size to be handed out, but {}",
+                ByteSize(size),
+                self.explain()
+            )
+        })
     }
 
     /// Returns whether a queue may get an event that goes to so many `subscribers`. If they hold more together than one
@@ -224,6 +241,16 @@ impl<'a> Capacity<'a> {
         if !largest.is_empty() {
             text += &format!(" ({})", largest.join(", "));
         }
+
+        let job_len = self.state.jobs().largest_len();
+        let kept_free = memory_to_hand_out(job_len);
+        if matches!(self.kind, Kind::Memory(_)) && kept_free > 0 {
+            text += &format!(
+                ", which includes {} to hand out a job of {}",
+                ByteSize(kept_free),
+                ByteSize(job_len)
+            );
+        }
         text
     }
 
@@ -260,6 +287,10 @@ impl<'a> Capacity<'a> {
         all.truncate(MAX_NAMED_QUEUES);
         all
     }
+}
+
+fn stored_memory(state: &State) -> u64 {
+    state.total_usage().memory + state.queue_overhead()
 }
 
 impl Kind<'_> {

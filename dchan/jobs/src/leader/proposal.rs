@@ -442,15 +442,23 @@ impl Builder<'_> {
                 break;
             }
 
-            if holds_up_list(self.state, &command) {
-                self.admission.note_stopped_list(&command.queue, STOPPING);
-                stopped_lists.push(command.queue.clone());
-            }
+            let mut refusal = None;
             if command.is_in_list && stopped_lists.contains(&command.queue) {
+                refusal = Some(Outcome::Full);
+            } else if let Some((outcome, reason)) = self.refusal_of_job(&command) {
+                // The queue has room for the later jobs of a list, which must not overtake this one.
+                self.admission.note_stopped_list(&command.queue, &reason);
+                if command.is_in_list {
+                    stopped_lists.push(command.queue.clone());
+                }
+                refusal = Some(outcome);
+            }
+
+            if let Some(outcome) = refusal {
                 if let Action::Push { job, .. } = &command.action {
                     self.abandon_parts(job);
                 }
-                steps.push(Step::Answer(Outcome::Full));
+                steps.push(Step::Answer(outcome));
                 continue;
             }
 
@@ -461,6 +469,22 @@ impl Builder<'_> {
 
         steps.resize(count, Step::Answer(Outcome::Deferred));
         steps
+    }
+
+    /// Returns the outcome and the reason for a push or a publish that is refused because of its own size or id.
+    fn refusal_of_job(&self, command: &Command) -> Option<(Outcome, String)> {
+        let (Action::Push { size, .. } | Action::Publish { size, .. }) = command.action else {
+            return None;
+        };
+
+        let limit = self.conditions.max_message;
+        if size > limit {
+            return Some((Outcome::TooLarge { limit }, "an earlier job was too large".into()));
+        }
+        if holds_up_list(self.state, command) {
+            return Some((Outcome::Full, STOPPING.into()));
+        }
+        Some((Outcome::Full, self.admission.why_too_large(command)?))
     }
 
     /// Turns a command into its step. The queue has no number if it does not exist before this entry.
@@ -474,22 +498,13 @@ impl Builder<'_> {
                 None,
             ) if !self.admission.admit_queue() => self.refuse(&name),
             (Action::Open(settings), _) => Step::Open(name, settings),
-            (Action::Push { mut job, size, content, options, extras }, queue) => {
+            (Action::Push { mut job, content, options, extras, .. }, queue) => {
                 let extras = extras.map(|extras| *extras).unwrap_or_default();
                 if let Some(at) = extras.at {
                     job.delay = at.saturating_sub(self.conditions.wall);
                 }
 
-                let limit = self.conditions.max_message;
-                if size > limit {
-                    self.abandon_parts(&job);
-                    return Step::Answer(Outcome::TooLarge { limit });
-                }
-
                 self.push(name, queue, job, options, extras, content)
-            }
-            (Action::Publish { size, .. }, _) if size > self.conditions.max_message => {
-                Step::Answer(Outcome::TooLarge { limit: self.conditions.max_message })
             }
             (Action::Publish { event, content, .. }, _) => self.publish(name, event, content),
             (Action::Subscribe { pattern, may_miss }, _) => self.subscribe(name, pattern, may_miss),

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     JobState, Priority,
-    base::hash::hash_u64,
+    base::{content::PART_LEN, hash::hash_u64},
     entry::{JobNumber, Millis, Role},
     options::retry::Retries,
 };
@@ -112,6 +112,8 @@ pub(crate) struct Jobs {
     /// of its jobs' groups need not be compared.
     collisions: BTreeSet<(QueueNumber, GroupKey)>,
     waits: Waits,
+    /// The jobs that have parts, by the number of their blobs.
+    large: BTreeSet<(usize, JobNumber)>,
     shared: SharedDetails,
     /// The number of jobs that stem from events.
     pub(super) events: usize,
@@ -324,6 +326,13 @@ impl Jobs {
         self.stored_by_id(queue, id).filter(|(number, _)| !self.is_dead(*number))
     }
 
+    /// Returns whether a cancelled job has this id, which is free once its worker has stopped it.
+    pub(crate) fn is_id_held_by_cancelled(&self, queue: QueueNumber, id: JobId) -> bool {
+        self.by_id(queue, id).is_some_and(|(number, job)| {
+            self.options(number).is_cancelled && !job.will_be_remembered()
+        })
+    }
+
     /// Returns the dead jobs that have this id or this key.
     pub(super) fn dead_with(
         &self,
@@ -477,6 +486,11 @@ impl Jobs {
         self.end
     }
 
+    /// Returns the size of the largest job that has parts, rounded up to whole parts.
+    pub(crate) fn largest_len(&self) -> u64 {
+        self.large.last().map_or(0, |(blobs, _)| (blobs * PART_LEN) as u64)
+    }
+
     /// Returns the delayed job that is due first.
     pub(super) fn first_due(&self) -> Option<(Millis, JobNumber)> {
         self.due.first().copied()
@@ -535,6 +549,9 @@ impl Jobs {
         }
         self.ids.insert((job.queue, job.id), number);
         self.events += usize::from(job.topic().is_some());
+        if job.has_parts() {
+            self.large.insert((job.blobs(number).count(), number));
+        }
 
         self.table.insert(number, job);
         if !options.is_default() {
@@ -640,6 +657,9 @@ impl Jobs {
         }
         self.ids.remove((job.queue, job.id), number);
         self.events -= usize::from(job.topic().is_some());
+        if job.has_parts() {
+            self.large.remove(&(job.blobs(number).count(), number));
+        }
         self.retries.remove(number);
 
         if let Some(group) = &options.group {

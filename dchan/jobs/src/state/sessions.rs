@@ -84,7 +84,11 @@ impl Sessions {
             && last.outcomes.iter().any(|outcome| {
                 matches!(
                     outcome,
-                    Outcome::Full | Outcome::AtBound | Outcome::PartsMissing | Outcome::Restoring
+                    Outcome::Full
+                        | Outcome::AtBound
+                        | Outcome::PartsMissing
+                        | Outcome::Restoring
+                        | Outcome::TooLarge { .. }
                 )
             })
     }

@@ -159,9 +159,7 @@ fn intake(state: &State, queue: QueueNumber, id: JobId, has_room: bool) -> Intak
     // A duplicate needs no room. A cancelled job is none unless its id will be remembered, but it has that id until its
     // worker has stopped it.
     match state.jobs.by_id(queue, id) {
-        Some((number, job))
-            if state.jobs.options(number).is_cancelled && !job.will_be_remembered() =>
-        {
+        Some(_) if state.jobs.is_id_held_by_cancelled(queue, id) => {
             Intake::Blocked(Obstacle::CancelledJob)
         }
         Some(_) => Intake::Known,

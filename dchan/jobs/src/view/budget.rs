@@ -125,6 +125,14 @@ impl Budget {
     }
 }
 
+/// Returns the part of the queues' memory that must stay free, so that a job of this size can be handed out.
+pub(crate) fn memory_to_hand_out(size: u64) -> u64 {
+    if size <= JOB_WITHIN_BASE {
+        return 0;
+    }
+    size.saturating_mul(2) - JOB_WITHIN_BASE
+}
+
 /// Keeps `smallest` up to date until the node closes.
 ///
 /// A founder that is down keeps its last budget, because it must be able to return with all that is accepted meanwhile.

@@ -13,12 +13,15 @@ const MAX_MEMORY: u64 = 8_000_000;
 
 /// Gives one founder a limit, and waits until all know of it.
 pub(super) async fn limit_memory(cluster: &Cluster, at: usize) {
-    let node = cluster.node(at);
-    node.set_reserved_tag(MEMORY_TAG, Some(MAX_MEMORY.to_string()));
+    limit_memory_to(cluster, at, MAX_MEMORY).await;
+}
+
+async fn limit_memory_to(cluster: &Cluster, at: usize, bytes: u64) {
+    cluster.node(at).set_reserved_tag(MEMORY_TAG, Some(bytes.to_string()));
     let is_known = || {
         FOUNDERS
             .iter()
-            .all(|at| !cluster.node(*at).nodes_with(MEMORY_TAG, &MAX_MEMORY.to_string()).is_empty())
+            .all(|at| !cluster.node(*at).nodes_with(MEMORY_TAG, &bytes.to_string()).is_empty())
     };
     Wait::at_most(LONG).until("all founders know the limit", is_known).await;
 }
@@ -438,4 +441,27 @@ async fn a_job_that_the_leader_could_not_hand_out_is_refused() {
     assert!(matches!(error.errors[..], [PushError::TooLarge { .. }]), "{error}");
     assert_eq!(error.unsent, ["later"]);
     assert_eq!(queue.counts().await.unwrap().waiting, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_memory_to_hand_out_the_largest_job_stays_free() {
+    // This leaves 10.5 MB for the queues, of which the large job needs about 6.
+    let (cluster, queue) = start().await;
+    limit_memory_to(&cluster, 0, 46_000_000).await;
+    let files = cluster.node(CLIENT).jobs::<String>("files").await.unwrap();
+    let large = "x".repeat(5_000_000);
+
+    let id = files.push(large.clone()).await.unwrap().id();
+    let (jobs, reason) = fill(&queue, 0).await;
+    assert!(jobs < 500 && reason.contains("to hand out a job of 5"), "{jobs}: {reason}");
+
+    // Once the other queue has taken that memory, the large job is refused, and stops its list.
+    files.discard(id).await.unwrap();
+    for pushed in join_all((jobs..800).map(|job| heavy(&queue, job).into_future())).await {
+        pushed.unwrap();
+    }
+    let error = files.push_all([large, "later".into()]).await.unwrap_err();
+    assert!(error.to_string().contains("needs twice its size"), "{error}");
+    assert_eq!(error.unsent, ["later"]);
+    files.push("small".into()).await.unwrap();
 }
