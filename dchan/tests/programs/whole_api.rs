@@ -63,6 +63,7 @@ async fn jobs(node: &Node, order: &Order) -> Done {
     println!("{:?} {}", node.batch(id).counts().await?, node.batch(id).forget().await?);
     node.worker::<Order>("ship").await?.recv_many(&mut Vec::new(), 10).await?;
     queue.group("acme").cancel().await?;
+    queue.select().contains("acme").discard().await?;
     node.singleton("reaper").run(async |_| std::io::Result::Ok(())).await?;
     Ok(node.worker("ship").run(ship).await?)
 }

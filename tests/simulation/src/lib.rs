@@ -19,5 +19,5 @@ mod world;
 
 pub use coverage::Coverage;
 pub use log::record_log;
-pub use run::{Report, misbehave, operate, replicate, restore, simulate, stress};
+pub use run::{Report, intervene, misbehave, operate, replicate, restore, simulate, stress};
 pub use sweep::sweep;

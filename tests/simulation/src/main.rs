@@ -12,7 +12,7 @@ use std::{
 
 use clap::{Parser, value_parser};
 use dchan_simulation::{
-    Report, misbehave, operate, record_log, replicate, restore, simulate, stress, sweep,
+    Report, intervene, misbehave, operate, record_log, replicate, restore, simulate, stress, sweep,
 };
 use tokio::time::Instant;
 use tracing::Level;
@@ -66,6 +66,9 @@ struct Args {
     /// Run only the scenario of applications that behave badly
     #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores"])]
     applications: bool,
+    /// Run only the scenario of an operator who changes selections of jobs
+    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores", "applications"])]
+    incidents: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -79,6 +82,7 @@ impl Args {
             Self { replicated: true, .. } => replicate,
             Self { restores: true, .. } => restore,
             Self { applications: true, .. } => misbehave,
+            Self { incidents: true, .. } => intervene,
             _ => simulate,
         }
     }

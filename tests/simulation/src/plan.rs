@@ -300,6 +300,7 @@ pub(crate) enum Application {
     Poison(Layout),
     List,
     LargeJobs,
+    Incident,
 }
 
 /// Where the workers of an application run. The founders are on the first machines, and a client is on the last.
@@ -312,7 +313,7 @@ pub(crate) struct Layout {
 }
 
 impl Application {
-    /// Consecutive seeds go through these.
+    /// Consecutive seeds go through these, which behave badly.
     pub(crate) const ALL: [Self; 10] = [
         Self::Poison(Layout { founders: 1, separate_workers: 0, slots: 8 }),
         Self::Poison(Layout { founders: 3, separate_workers: 1, slots: 64 }),

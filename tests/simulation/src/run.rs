@@ -75,6 +75,11 @@ pub fn misbehave(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Application(Application::ALL[turn as usize])))
 }
 
+/// Like [`simulate`], but the run is always that of an operator who changes selections of jobs.
+pub fn intervene(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Application(Application::Incident)))
+}
+
 fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
     supervised(seed, move |_| {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();

@@ -3,7 +3,7 @@
 use std::{ops::Range, process::Command};
 
 use dchan_simulation::{
-    Coverage, Report, misbehave, operate, replicate, restore, simulate, stress, sweep,
+    Coverage, Report, intervene, misbehave, operate, replicate, restore, simulate, stress, sweep,
 };
 
 /// These seeds always run.
@@ -24,6 +24,8 @@ const RESTORE_SEEDS: Range<u64> = 0..16;
 const APPLICATION_SEEDS: Range<u64> = 0..5;
 /// Here only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
 const LARGE_JOB_SEEDS: Range<u64> = 23..24;
+/// These seeds always run with the scenario of incidents.
+const INCIDENT_SEEDS: Range<u64> = 0..6;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
@@ -48,12 +50,17 @@ fn bad_applications_harm_no_other_job() {
     run(LARGE_JOB_SEEDS, misbehave);
 }
 
+#[test]
+fn selections_change_the_jobs_that_match_and_no_others() {
+    run(INCIDENT_SEEDS, intervene);
+}
+
 fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
     let mut failures = Vec::new();
     let coverage = sweep(seeds, 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }

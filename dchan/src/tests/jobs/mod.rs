@@ -16,6 +16,7 @@ mod overload;
 mod retries;
 mod round_trips;
 mod schedules;
+mod selections;
 mod singletons;
 mod topics;
 mod without_faults;

@@ -1,5 +1,6 @@
 //! The scenario of applications that behave badly on healthy machines. Each checks its promises itself.
 
+mod incident;
 mod large_jobs;
 mod list;
 mod poison;
@@ -32,6 +33,7 @@ type Main = Arc<dyn Fn(Arc<Process>, Node) -> BoxFuture<'static, ()> + Send + Sy
 pub(crate) async fn play(world: Arc<World>, application: Application) -> Verdict {
     let playing = match application {
         Application::Poison(layout) => poison::play(world, layout).boxed(),
+        Application::Incident => incident::play(world).boxed(),
         Application::List => list::play(world).boxed(),
         Application::LargeJobs => large_jobs::play(world).boxed(),
     };

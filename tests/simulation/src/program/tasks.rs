@@ -91,8 +91,16 @@ async fn retry_groups(app: &App, queue: &ReplicatedQueue<()>) -> Option<()> {
             app.expect("listing a group", group.jobs(JobState::Failed, None, usize::MAX).await)?;
         assert_eq!(Vec::from_iter(listed.iter().map(|job| job.id)), own);
         assert_eq!(app.expect("counting a group", group.counts().await)?.failed, own.len());
+
+        let selection = queue.select().group(name).state(JobState::Failed);
+        assert_eq!(app.expect("counting a selection", selection.count().await)?, own.len());
         if !own.is_empty() {
-            assert_eq!(app.expect("retrying a group", group.retry_failed().await)?, own.len());
+            let retried = if chance(0.5) {
+                selection.retry().await
+            } else {
+                group.retry_failed().await
+            };
+            assert_eq!(app.expect("retrying a group", retried)?, own.len());
         }
         for job in own {
             app.expect("waiting for a retried task", queue.outcome(job).await)?;
@@ -151,7 +159,11 @@ async fn session(app: App) -> Option<()> {
         let group = pick(&TaskPlan::GROUPS);
         let began = app.world.history.now();
         record(&app, TaskEvent::CancellingGroup(group));
-        queue.group(group).cancel().await.ok()?;
+        if chance(0.5) {
+            queue.group(group).cancel().await.ok()?;
+        } else {
+            queue.select().group(group).cancel().await.ok()?;
+        }
         record(&app, TaskEvent::CancelledGroup(group, began));
     }
     match fastrand::u8(..12) {
