@@ -4,9 +4,12 @@
 //! Each request of `call` passes through `Service::ask`, which writes the server that has accepted it into its argument
 //! `accepted_by`. A caller that does not need to know passes `&Mutex::default()`.
 
-use std::{fmt, future::ready, marker::PhantomData, sync::Arc, time::Duration};
+use std::{fmt, future::ready, marker::PhantomData, pin::pin, sync::Arc, time::Duration};
 
-use futures::future::{Either, select};
+use futures::{
+    future::{Either, select},
+    pending,
+};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
@@ -19,6 +22,7 @@ use super::{
     Answers, CallError, Calls, PendingCall, Request,
     attempt::{CallSettings, OpenRequest, new_receipt},
     error::error_of,
+    given_up::Reporter,
     pending::Options,
     retries::RetryBudget,
     waiting::rejects,
@@ -141,15 +145,20 @@ where
     /// ```
     pub fn call_all(&self, request: Req) -> Answers<Resp> {
         let router = self.service.sender.shared_router().clone();
-        let given_up = self.service.calls.given_up.clone();
+        let calls = &self.service.calls;
+        let reporter = Reporter {
+            given_up: calls.given_up.clone(),
+            channel: router.namespace.clone(),
+            view: calls.peers.shared.view.borrow().clone(),
+        };
         let service = self.service.clone();
 
-        Answers::new(router, given_up, move |target, settings, receipt| {
+        Answers::new(router, reporter, move |target, settings, receipt| {
             let service = service.clone();
             let request = request.clone();
             Box::pin(async move {
-                let asking = Box::pin(service.ask_only(request, settings, target, receipt));
-                in_runtime(service.runtime(), asking).await
+                let asking = pin!(service.ask_only(request, settings, target, receipt));
+                (target.node, in_runtime(service.runtime(), asking).await)
             })
         })
     }
@@ -293,7 +302,8 @@ where
     /// Sends a request to this specific server and returns its answer. Returns an error as soon as the server's process
     /// is considered gone, even if it is still in the membership view.
     ///
-    /// The first poll fixes the place of the request, even if the task has exhausted its tokio budget.
+    /// The first poll fixes the place of the request, even if the task has exhausted its tokio budget. It may register
+    /// no waker, so the caller must poll a second time without being woken.
     async fn ask_only(
         self: &Arc<Self>,
         request: Req,
@@ -305,12 +315,7 @@ where
         let router = self.sender.shared_router();
         let mut call = OpenRequest::new(&self.calls, router, &settings, receipt, rejects::<Resp>);
 
-        let message = Box::new(call.message(request, Destination::Only(server.receiver)));
-        let sent = self
-            .calls
-            .queues
-            .send(&mut call, message, server, &self.name, self.clone())
-            .await;
+        let sent = self.send_only(request, &mut call, server).await;
         if let Err(error) = sent {
             span.end(Some(error.kind()));
             return Err(error);
@@ -322,13 +327,39 @@ where
                 call.update_breaker(answer.as_ref().err());
                 answer
             }
-            () = self.calls.peers.wait_until_replaced_or_gone(server.node, server.receiver.boot) => {
+            () = self.calls.peers.wait_until_recipient_gone(server.node, server.receiver.boot) => {
                 Err(CallError::ServerLost)
             }
         };
 
         span.end(answer.as_ref().err().map(CallError::kind));
         answer
+    }
+
+    /// Puts a request into the lane to `server`, behind all that wait for it.
+    fn send_only(
+        self: &Arc<Self>,
+        request: Req,
+        call: &mut OpenRequest<'_>,
+        server: Target,
+    ) -> impl Future<Output = Result<(), CallError>> {
+        let queues = &self.calls.queues;
+        let mut message = call.message(request, Destination::Only(server.receiver));
+
+        let sent = queues.try_send(call, &mut message, server);
+        if sent == Err(Unassigned::Full) {
+            // Boxed, because few calls wait here.
+            let waiting = queues.enqueue(call, Box::new(message), server, &self.name, self.clone());
+            return Either::Right(Box::pin(waiting));
+        }
+
+        let sent = sent.map_err(|why| error_of(&self.name, why, &message));
+        Either::Left(async move {
+            // The first poll ends here. It holds a lock that the client's other calls need, and its waker is a dummy,
+            // so the wait for the answer would have to register twice.
+            pending!();
+            sent
+        })
     }
 
     /// Sends a request to one server of `destination` and returns its answer. Stores the server that accepted the

@@ -171,12 +171,17 @@ pub struct QuorumError<Resp> {
     pub uncounted: usize,
     /// The errors of the servers that failed to answer.
     pub errors: Vec<(NodeId, CallError)>,
+    pub(super) invalid: Option<InvalidQuorum>,
 }
 
 // Implemented by hand so that the error works with `?` even if `Resp` does not implement `Debug`.
 impl<Resp> fmt::Debug for QuorumError<Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QuorumError")
+        let mut fields = f.debug_struct("QuorumError");
+        if let Some(invalid) = &self.invalid {
+            fields.field("reason", &invalid.to_string());
+        }
+        fields
             .field("needed", &self.needed)
             .field("servers", &self.servers)
             .field("answers", &self.answers.len())
@@ -188,7 +193,11 @@ impl<Resp> fmt::Debug for QuorumError<Resp> {
 
 impl<Resp> fmt::Display for QuorumError<Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { needed, servers, answers, uncounted, errors } = self;
+        let Self { needed, servers, answers, uncounted, errors, invalid } = self;
+        if let Some(invalid) = invalid {
+            return write!(f, "{invalid}");
+        }
+
         write!(f, "{} of {servers} servers answered", answers.len())?;
         if *uncounted > 0 {
             write!(f, ", of which {uncounted} did not count")?;
@@ -202,3 +211,34 @@ impl<Resp> fmt::Display for QuorumError<Resp> {
 }
 
 impl<Resp> std::error::Error for QuorumError<Resp> {}
+
+/// Why a quorum fails before any server is asked.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum InvalidQuorum {
+    #[error("this node knows of no server")]
+    NoServer,
+    /// Among more servers than the quorum was computed for, two quorums may not overlap.
+    #[error("this node knows of more servers ({known}) than `out_of({max_servers})` allows")]
+    TooManyServers { known: usize, max_servers: usize },
+    #[error("a quorum needs {needed} servers, but this node knows of only {known}")]
+    TooFewServers { known: usize, needed: usize },
+    #[error("`at_least(0)` is no quorum: expected 1 or more")]
+    Empty,
+}
+
+impl InvalidQuorum {
+    /// Checks a quorum of `needed` among the `known` servers, which was computed for at most `max_servers`.
+    pub(super) fn check(needed: usize, known: usize, max_servers: usize) -> Result<(), Self> {
+        if known == 0 {
+            Err(Self::NoServer)
+        } else if known > max_servers {
+            Err(Self::TooManyServers { known, max_servers })
+        } else if known < needed {
+            Err(Self::TooFewServers { known, needed })
+        } else if needed == 0 {
+            Err(Self::Empty)
+        } else {
+            Ok(())
+        }
+    }
+}

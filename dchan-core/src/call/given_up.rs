@@ -15,11 +15,11 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tracing::warn;
+use tracing::{field, warn};
 
 use super::attempt::new_receipt;
 use crate::{
-    Namespace, ReceiverId,
+    Namespace, ReceiverId, View,
     lane::{Outcome, ReceiptCell, Target},
 };
 
@@ -51,19 +51,23 @@ impl GivenUp {
     pub(crate) fn count(&self) -> u64 {
         self.count.load(Relaxed)
     }
+}
 
+/// Reports the requests of one call that are given up.
+#[derive(Clone)]
+pub(super) struct Reporter {
+    pub(super) given_up: Arc<GivenUp>,
+    pub(super) channel: Namespace,
+    /// The view when the call began, for the addresses. A frozen server has left the view when its requests time out.
+    pub(super) view: Arc<View>,
+}
+
+impl Reporter {
     /// Reports the request with this receipt if it has been given up, or when it is. Nothing else may wait for the
     /// receipt any more.
-    pub(super) fn watch(
-        self: &Arc<Self>,
-        channel: &Namespace,
-        server: Target,
-        deadline: Instant,
-        receipt: &Arc<ReceiptCell>,
-    ) {
+    pub(super) fn watch(&self, server: Target, deadline: Instant, receipt: &Arc<ReceiptCell>) {
         let waker = Waker::from(Arc::new(Watch {
-            given_up: self.clone(),
-            channel: channel.clone(),
+            reporter: self.clone(),
             server,
             deadline,
             receipt: Arc::downgrade(receipt),
@@ -75,11 +79,11 @@ impl GivenUp {
         }
     }
 
-    fn report(&self, channel: &Namespace, server: Target, reason: &str) {
-        self.count.fetch_add(1, Relaxed);
+    fn report(&self, server: Target, reason: &str) {
+        self.given_up.count.fetch_add(1, Relaxed);
 
         let now = Instant::now();
-        let mut warned = self.warned.lock();
+        let mut warned = self.given_up.warned.lock();
         warned.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
         if warned.contains_key(&server.receiver) {
             return;
@@ -87,14 +91,14 @@ impl GivenUp {
         warned.insert(server.receiver, now);
         drop(warned);
 
-        warn!(namespace = %channel, peer = %server.node, receiver = %server.receiver, reason, "requests of quorum calls were given up, so a server may lack what the others have");
+        let addr = self.view.nodes.get(&server.node).map(|entry| field::display(&entry.addr));
+        warn!(namespace = %self.channel, peer = %server.node, addr, receiver = %server.receiver, reason, "requests of quorum calls were given up, so a server may lack what the others have");
     }
 }
 
 /// The waker of one receipt. Nearly every quorum call leaves a request behind, and a task for each would slow it down.
 struct Watch {
-    given_up: Arc<GivenUp>,
-    channel: Namespace,
+    reporter: Reporter,
     server: Target,
     deadline: Instant,
     receipt: Weak<ReceiptCell>,
@@ -118,7 +122,7 @@ impl Wake for Watch {
 
         let was_reported = self.is_reported.swap(true, Relaxed);
         if !was_reported {
-            self.given_up.report(&self.channel, self.server, reason);
+            self.reporter.report(self.server, reason);
         }
     }
 }

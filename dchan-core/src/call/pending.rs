@@ -136,6 +136,9 @@ impl<Req: Clone, Resp> PendingCall<Req, Resp> {
     ///
     /// If no server has accepted the request when `time` expires, the delay starts again. The second request is not
     /// sent if the client's retry budget is exhausted. Each retry is hedged too.
+    ///
+    /// The slower request is cancelled. That is no failure for its server's circuit breaker, because a short stall would
+    /// then take a working server out of service.
     pub fn hedge_after(self, time: Duration) -> Self {
         self.set(|options| {
             options.copy = Some(Req::clone);

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::{
     CallError, QuorumError,
     attempt::CallSettings,
-    given_up::{GivenUp, receipt_for},
+    error::InvalidQuorum,
+    given_up::{Reporter, receipt_for},
 };
 use crate::{
     NodeId,
@@ -26,9 +27,11 @@ use crate::{
     router::{Router, is_encoding},
 };
 
+/// The call to one server. Its first poll sends or queues the request, and a second one must follow.
+type ServerCall<Resp> = BoxFuture<'static, (NodeId, Result<Resp, CallError>)>;
+
 /// Creates the call to one server.
-type CallServer<Resp> = dyn Fn(Target, CallSettings, Arc<ReceiptCell>) -> BoxFuture<'static, Result<Resp, CallError>>
-    + Send;
+type CallServer<Resp> = dyn Fn(Target, CallSettings, Arc<ReceiptCell>) -> ServerCall<Resp> + Send;
 
 /// Decides whether an answer counts towards a quorum.
 type Counts<Resp> = dyn Fn(&Resp) -> bool + Send;
@@ -63,13 +66,13 @@ pub struct Answers<Resp> {
     /// `None` once the calls have been created.
     ask: Option<Box<CallServer<Resp>>>,
     router: Arc<Router>,
-    given_up: Arc<GivenUp>,
+    reporter: Reporter,
     targets: Vec<Target>,
     /// The deadlines and receipts of the requests whose servers have not answered.
     unanswered: Vec<(Target, Instant, Arc<ReceiptCell>)>,
     /// `None` if every answer counts.
     counts: Option<Box<Counts<Resp>>>,
-    asked: FuturesUnordered<BoxFuture<'static, (NodeId, Result<Resp, CallError>)>>,
+    asked: FuturesUnordered<ServerCall<Resp>>,
     within: Option<Duration>,
     /// The number of servers, if the caller has set it.
     out_of: Option<usize>,
@@ -88,20 +91,14 @@ impl<Resp> fmt::Debug for Answers<Resp> {
 impl<Resp: Send + 'static> Answers<Resp> {
     pub(super) fn new(
         router: Arc<Router>,
-        given_up: Arc<GivenUp>,
-        ask: impl Fn(
-            Target,
-            CallSettings,
-            Arc<ReceiptCell>,
-        ) -> BoxFuture<'static, Result<Resp, CallError>>
-        + Send
-        + 'static,
+        reporter: Reporter,
+        ask: impl Fn(Target, CallSettings, Arc<ReceiptCell>) -> ServerCall<Resp> + Send + 'static,
     ) -> Self {
         Self {
             ask: Some(Box::new(ask)),
             targets: router.targets(),
             router,
-            given_up,
+            reporter,
             unanswered: Vec::new(),
             counts: None,
             asked: FuturesUnordered::new(),
@@ -207,14 +204,13 @@ impl<Resp: Send + 'static> Answers<Resp> {
     ) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
         let known = self.targets.len();
-        // Among more servers than `needed` was computed for, two quorums may not overlap. Nothing is sent then.
-        let is_quorum_valid = known <= max_servers;
+        let invalid = InvalidQuorum::check(needed, known, max_servers).err();
 
         // Wait while answers are missing, and the servers that have not failed can still provide them.
         let mut answers = Vec::new();
         let mut uncounted = Vec::new();
         let mut errors = Vec::new();
-        while is_quorum_valid
+        while invalid.is_none()
             && answers.len() < needed
             && known - errors.len() - uncounted.len() >= needed
         {
@@ -233,7 +229,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
             self.leave_stragglers();
         }
 
-        if is_quorum_valid && answers.len() >= needed && needed > 0 {
+        if invalid.is_none() && answers.len() >= needed {
             return Ok(answers);
         }
 
@@ -243,6 +239,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
             answers,
             uncounted: uncounted.len(),
             errors,
+            invalid,
         };
         error.answers.extend(uncounted);
         Err(error)
@@ -258,7 +255,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
         self.asked.clear();
 
         for (server, deadline, receipt) in &self.unanswered {
-            self.given_up.watch(&self.router.namespace, *server, *deadline, receipt);
+            self.reporter.watch(*server, *deadline, receipt);
         }
     }
 
@@ -274,7 +271,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
         let mut calls = Vec::with_capacity(self.targets.len());
         for &target in &self.targets {
             let receipt = receipt_for(settings.within);
-            calls.push((target.node, ask(target, settings.clone(), receipt.clone())));
+            calls.push(ask(target, settings.clone(), receipt.clone()));
             self.unanswered.push((target, settings.deadline, receipt));
         }
 
@@ -286,10 +283,10 @@ impl<Resp: Send + 'static> Answers<Resp> {
         };
 
         // Each call is polled here, because `asked` stops at the first one that is ready.
-        for (node, mut call) in calls {
+        for mut call in calls {
             match call.as_mut().now_or_never() {
-                Some(answer) => self.asked.push(Box::pin(ready((node, answer)))),
-                None => self.asked.push(Box::pin(async move { (node, call.await) })),
+                Some(answer) => self.asked.push(Box::pin(ready(answer))),
+                None => self.asked.push(call),
             }
         }
     }

@@ -42,6 +42,10 @@ const MEMORY_SHARES: u64 = 4;
 /// The address of a client's router, and a server. Together they identify a lane.
 type QueueKey = (usize, ReceiverId);
 
+fn key_of(router: &Arc<Router>, server: Target) -> QueueKey {
+    (Arc::as_ptr(router).addr(), server.receiver)
+}
+
 /// The queues of a node.
 #[derive(Default)]
 pub(crate) struct ServerQueues {
@@ -85,9 +89,26 @@ impl Drop for Unsent {
 }
 
 impl ServerQueues {
-    /// Puts a request into the lane to `server`, behind all that wait for it. The first poll fixes its place. `client`
-    /// keeps the router of the service `name` open.
-    pub(super) async fn send(
+    /// Puts a request into the lane to `server`. Returns `Full` if it must wait, for a slot or behind other requests.
+    pub(super) fn try_send(
+        &self,
+        call: &mut OpenRequest<'_>,
+        message: &mut Outgoing,
+        server: Target,
+    ) -> Result<(), Unassigned> {
+        let has_queue = self.queues.lock().contains_key(&key_of(call.router, server));
+        if has_queue {
+            return Err(Unassigned::Full);
+        }
+
+        let sent = call.router.assign_only(server.receiver, message)?;
+        call.on_sent(sent);
+        Ok(())
+    }
+
+    /// Queues a request, and waits until it is in the lane to `server`. The first poll fixes its place. `client` keeps
+    /// the router of the service `name` open.
+    pub(super) async fn enqueue(
         &self,
         call: &mut OpenRequest<'_>,
         mut message: Box<Outgoing>,
@@ -96,19 +117,7 @@ impl ServerQueues {
         client: Arc<dyn Send + Sync>,
     ) -> Result<(), CallError> {
         let router = call.router;
-        let key = (Arc::as_ptr(router).addr(), server.receiver);
-
-        let has_queue = self.queues.lock().contains_key(&key);
-        if !has_queue {
-            match router.assign_only(server.receiver, &mut message) {
-                Ok(sent) => {
-                    call.on_sent(sent);
-                    return Ok(());
-                }
-                Err(Unassigned::Full) => {}
-                Err(why) => return Err(error_of(name, why, &message)),
-            }
-        }
+        let key = key_of(router, server);
 
         let encoded_bytes = router.measure_request(&mut message);
         let encoded_bytes = encoded_bytes.map_err(|why| error_of(name, why, &message))?;

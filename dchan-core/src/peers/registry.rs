@@ -229,6 +229,17 @@ impl Peers {
         .await;
     }
 
+    /// Like [`wait_until_replaced_or_gone`](Self::wait_until_replaced_or_gone), but usually needs no timer. It does not
+    /// notice that the peer is forgotten, so the caller must also wait for the outcome of its message.
+    pub(crate) async fn wait_until_recipient_gone(&self, node: NodeId, process: Boot) {
+        // Created before the check, so that no notification is missed.
+        let process_lost = self.shared.process_lost.notified();
+        if self.may_live(node, process) {
+            process_lost.await;
+        }
+        self.wait_until_replaced_or_gone(node, process).await;
+    }
+
     /// Waits until this exact process is presumed gone. Unlike
     /// [`wait_until_replaced_or_gone`](Self::wait_until_replaced_or_gone), it keeps waiting if this node knows only an
     /// earlier process of the node.
