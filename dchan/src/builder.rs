@@ -396,7 +396,9 @@ impl Builder {
 
     /// Starts the node, and returns it once it is a member of the cluster.
     ///
-    /// A founder of a new cluster waits until all other founders are running.
+    /// A founder of a new cluster waits until all other founders are running. A node that joins waits until a founder
+    /// answers, and one with another transport never does. These waits have no timeout. The node logs their reason with
+    /// `tracing`, so install a subscriber first, or read the reason with `report_start`.
     ///
     /// # Errors
     ///
