@@ -28,6 +28,9 @@ pub(crate) trait HostNode: Send + Sync {
     /// If the router's last sender has finished, waits for a limited time until all receivers know of it.
     fn announce_finished(&self, router: &Arc<Router>) -> Erased<'static, ()>;
 
+    /// Logs a warning later if the receiver still waits for its first sender.
+    fn expect_sender(&self, inbox: &Arc<Inbox>);
+
     /// Asks all nodes for senders in the background, and closes the receiver if there are none in this round.
     fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round);
 

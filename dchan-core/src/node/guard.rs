@@ -92,13 +92,24 @@ impl HostNode for NodeGuard {
     }
 
     fn announce_finished(&self, router: &Arc<Router>) -> Erased<'static, ()> {
-        self.inner.announce_finished(router);
-        Erased::new(self.inner.announcements.latest_of(&router.namespace))
+        self.inner.termination.announce_finished(router);
+        Erased::new(self.inner.termination.announced(&router.namespace))
+    }
+
+    fn expect_sender(&self, inbox: &Arc<Inbox>) {
+        self.inner.termination.expect_sender(inbox);
     }
 
     fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round) {
-        let asking = self.inner.clone().close_unless_senders_remain(inbox.clone(), round);
-        self.inner.shared.spawn_until_stopped(asking);
+        let inner = self.inner.clone();
+        let inbox = inbox.clone();
+        self.inner.shared.spawn_until_stopped(async move {
+            inner.termination.close_unless_senders_remain(&inbox, round).await;
+            // The application may not call the receiver again for a long time.
+            if !inbox.is_open() {
+                inner.request_unregister(&inbox);
+            }
+        });
     }
 
     /// Removes a receiver from the membership view in the background. A receiver that is still closing keeps its inbox,

@@ -10,16 +10,14 @@
 //! |---|---|
 //! | `open`, `work`, `call`, `tap` | opening senders, receivers, workers, clients, servers and taps |
 //! | `routers` | the table of routers, which the senders of a channel share |
-//! | `done`, `announce` | finding the senders that a receiver with `close_when_done` has no lane from |
+//! | `termination` | finding the senders that a receiver with `close_when_done` has no lane from |
 //! | `reconcile`, `tags`, `founders` | following the membership view, and changing it |
 //! | `node_service`, `queue` | internal services between nodes, and what durable queues need of a node |
 //! | `health`, `observe`, `activity`, `types` | health, metrics and diagnostics |
 //! | `shutdown`, `runtime` | stopping, gracefully or abruptly |
 
 mod activity;
-mod announce;
 mod call;
-mod done;
 mod founders;
 mod guard;
 mod health;
@@ -33,6 +31,7 @@ mod runtime;
 mod shutdown;
 mod tags;
 mod tap;
+mod termination;
 #[cfg(test)]
 pub(crate) mod tests;
 mod types;
@@ -64,7 +63,6 @@ use crate::{
     codec::FieldMatching,
     inbox::Inbox,
     peers::{Peers, Shared, serve_calls, serve_listener},
-    router::{Choice, Router},
 };
 
 pub use activity::{
@@ -81,13 +79,14 @@ pub use shutdown::{FinalCalls, ShutdownError};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};
 
-use announce::Announcements;
 use guard::NodeGuard;
 use node_service::NodeClient;
 use queue::QueueMetricSources;
 use reconcile::PendingReconcile;
+use routers::Routers;
 use shutdown::LeaveWhenDropped;
 use tags::ChangedTags;
+use termination::Termination;
 
 /// The capacity of the request queues between the membership and the connections, in each direction.
 const REQUEST_QUEUE_CAPACITY: usize = 1024;
@@ -161,7 +160,7 @@ pub(crate) struct Inner {
     /// The view that routers were last updated to. Locked before `routers`.
     applied_view: Mutex<Arc<View>>,
     /// One router for each combination of a channel and a way of choosing its receivers.
-    routers: Mutex<BTreeMap<(Namespace, Choice), Arc<Router>>>,
+    routers: Arc<Mutex<Routers>>,
     /// The combined ledger of all removed routers. Only changed while `routers` is locked.
     retired_ledger: Mutex<Ledger>,
     /// Receivers whose registration has completed. If the membership view loses them, they are added again.
@@ -170,7 +169,7 @@ pub(crate) struct Inner {
     next_receiver: AtomicU64,
     /// The number of the next [fenced lender](QueueHost::fenced_lender), which gives it a router of its own.
     next_fenced_lender: AtomicU64,
-    announcements: Announcements,
+    termination: Arc<Termination>,
     pending_reconcile: PendingReconcile,
     tags: ChangedTags,
     pub(crate) calls: Arc<Calls>,
@@ -263,7 +262,9 @@ impl Node {
         let links = shared.links.subscribe();
         let inner = Inner::new(shared.clone(), membership.clone());
         inner.serve_fence_on_demand();
-        shared.sender_host.get_or_init(|| Arc::<Inner>::downgrade(&inner));
+        shared
+            .sender_host
+            .get_or_init(|| Arc::<Termination>::downgrade(&inner.termination));
 
         // From here on, returning early drops the guard, which stops all tasks.
         let node = Self { guard: Arc::new(NodeGuard::new(inner.clone())) };
@@ -366,6 +367,10 @@ impl Inner {
     fn new(shared: Arc<Shared>, membership: Arc<dyn Membership>) -> Arc<Self> {
         let peers = Peers::new(shared.clone());
         let closing = CancellationToken::new();
+        let routers = Arc::<Mutex<Routers>>::default();
+        let termination =
+            Termination::new(peers.clone(), membership.clone(), routers.clone(), closing.clone());
+
         Arc::new(Self {
             calls: Calls::new(peers.clone()),
             node_services: Mutex::default(),
@@ -377,12 +382,12 @@ impl Inner {
             shared,
             membership,
             applied_view: Mutex::default(),
-            routers: Mutex::default(),
+            routers,
             retired_ledger: Mutex::default(),
             registered: Mutex::default(),
             next_receiver: AtomicU64::new(0),
             next_fenced_lender: AtomicU64::new(0),
-            announcements: Announcements::default(),
+            termination,
             pending_reconcile: PendingReconcile::default(),
             tags: ChangedTags::default(),
             are_workers_stopped: AtomicBool::new(false),

@@ -10,21 +10,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use imbl::ordmap::DiffItem;
 use parking_lot::Mutex;
-use tokio::{
-    sync::Notify,
-    time::{Instant, timeout, timeout_at},
-};
+use tokio::{sync::Notify, time::timeout};
 use tracing::{debug, warn};
 
 use super::Inner;
 use crate::{
-    Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, Version, View,
-    backoff::Backoff, inbox::Inbox, peers::LATE_JOBS_KEPT,
+    Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, View, backoff::Backoff,
+    inbox::Inbox, peers::LATE_JOBS_KEPT,
 };
 
 /// The receivers of one channel that a new view has added or removed.
@@ -176,17 +172,6 @@ impl Inner {
         if needs_reconcile {
             self.request_reconcile();
         }
-    }
-
-    /// Brings the view up to date, for at most `time`. Returns the version that the cluster had, if the membership has
-    /// found that out.
-    pub(super) async fn refresh_view(&self, time: Duration) -> Option<Version> {
-        let deadline = Instant::now() + time;
-        let version = timeout_at(deadline, self.membership.refresh_view()).await.ok()??;
-
-        let mut view = self.shared.view.clone();
-        let _late = timeout_at(deadline, view.wait_for(|view| view.version >= version)).await;
-        Some(version)
     }
 
     /// Returns the inbox of a receiver that is open or being opened.

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The routers of a node, by channel and choice.
-type Routers = BTreeMap<(Namespace, Choice), Arc<Router>>;
+pub(super) type Routers = BTreeMap<(Namespace, Choice), Arc<Router>>;
 
 /// The maximum number of ways of choosing receivers per channel on one node. Each has its own lanes, and a receiver
 /// accepts at most 256 lanes from one node.
@@ -95,7 +95,7 @@ impl Inner {
     pub(super) fn release_router(self: &Arc<Self>, router: &Arc<Router>) {
         let must_retire = router.release();
         if must_retire && !self.is_closing() {
-            self.announce_finished(router);
+            self.termination.announce_finished(router);
 
             let inner = self.clone();
             let router = router.clone();
@@ -126,7 +126,7 @@ impl Inner {
             }
 
             // Senders that came and went while the router was draining share one announcement.
-            self.announce_finished(&router);
+            self.termination.announce_finished(&router);
 
             if counts_in_total_ledger(&router) {
                 *self.retired_ledger.lock() += ledger;
@@ -199,7 +199,7 @@ fn counts_in_total_ledger(router: &Router) -> bool {
 }
 
 /// Returns the routers of one channel in the table.
-fn routers_in<'a>(
+pub(super) fn routers_in<'a>(
     routers: &'a Routers,
     namespace: &'a Namespace,
 ) -> impl Iterator<Item = &'a Arc<Router>> {

@@ -88,6 +88,10 @@ impl Node {
     /// that time has failed, and uses one attempt. The shutdown begins by [stopping the workers](Self::stop_workers),
     /// so a long job can [learn of it](crate::Job::stopping) in time.
     ///
+    /// Requests that quorum calls have [left for slow servers](crate::Answers#slow-servers) have the same time. Giving
+    /// them up is no error, because their calls have returned. The node logs a warning with their number, and
+    /// [counts](crate::Metrics::quorum_requests_given_up) them.
+    ///
     /// If one of this node's handlers calls this method, the node waits only for the other handlers. The calling
     /// handler is cancelled with the node before this method returns, and sends no reply. A handler that must reply
     /// should spawn a task for the shutdown.
@@ -149,6 +153,7 @@ impl Node {
 
         let time = time.min(MAX_SHUTDOWN_TIMEOUT);
         let deadlines = Deadlines::from_now(time);
+        let given_up_before = inner.calls.given_up.count();
 
         // 1. Workers and servers finish what they have begun. The final calls need channels, which are still open.
         let _late = timeout_at(deadlines.finish_work, inner.finish_work()).await;
@@ -159,7 +164,7 @@ impl Node {
         let _late = timeout_at(deadlines.finish_work, inner.calls.queues.flush()).await;
 
         // 2. Senders close, and receivers return the messages that the application has not taken.
-        inner.announce_open_senders();
+        inner.termination.announce_open_senders();
         let before = inner.close_channels();
         inner.abandon_jobs_and_requests();
 
@@ -170,7 +175,7 @@ impl Node {
 
         // 4. The lanes are closed, and receivers without a lane learn of the senders.
         let _late = timeout_at(deadlines.settle, inner.end_lanes()).await;
-        let _late = timeout_at(deadlines.settle, inner.announcements.all()).await;
+        let _late = timeout_at(deadlines.settle, inner.termination.all_announced()).await;
 
         // 5. The node leaves the view, which needs its connections, and then closes them.
         let time_to_leave = deadlines.leave.saturating_duration_since(Instant::now());
@@ -178,6 +183,15 @@ impl Node {
         leave_if_cancelled.disarm();
         inner.disconnect_peers(time / 10).await;
         inner.stop_tasks().await;
+
+        // The warning about each server is limited to one a minute, and there will be no later one.
+        let requests = inner.calls.given_up.count() - given_up_before;
+        if requests > 0 {
+            warn!(
+                requests,
+                "the node has stopped before all servers had the requests of its quorum calls"
+            );
+        }
 
         let after = inner.total_ledger();
         info!(node = %inner.shared.me.id, "node stopped");

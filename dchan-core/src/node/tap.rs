@@ -87,6 +87,10 @@ impl HostNode for TapHost {
         self.0.announce_finished(router)
     }
 
+    fn expect_sender(&self, inbox: &Arc<Inbox>) {
+        self.0.expect_sender(inbox);
+    }
+
     fn ask_for_senders(&self, inbox: &Arc<Inbox>, round: Round) {
         self.0.ask_for_senders(inbox, round);
     }

@@ -9,7 +9,9 @@ impl<T: Send + 'static> Receiver<T> {
     /// The receiver closes when all of these conditions hold:
     ///
     /// - At least one sender was open at the same time as the receiver, even if it sent nothing. Until then, the
-    ///   receiver waits.
+    ///   receiver waits, and logs a warning after [`Times::lane`](crate::Times::lane). A sender without messages that
+    ///   finishes before the receiver opens leaves no trace, and one that is cut off from it may leave none. Let such a
+    ///   sender call [`wait_for_receivers`](crate::Sender::wait_for_receivers) first.
     /// - Every node with senders has dropped all of them or has shut down.
     /// - All of their messages are taken.
     ///
@@ -31,6 +33,7 @@ impl<T: Send + 'static> Receiver<T> {
     /// Call this method once, before the first `recv`. Senders that were lost before the call are not reported.
     pub fn close_when_done(&mut self) {
         self.raw.inbox.with(|core| core.close_when_done());
+        self.raw.node.expect_sender(&self.raw.inbox);
     }
 }
 

@@ -70,6 +70,11 @@ impl Core {
         }
     }
 
+    /// Whether this is an open receiver of a named channel that has never heard of a sender.
+    pub(crate) fn awaits_first_sender(&self) -> bool {
+        self.senders.listed_in.is_some() && self.is_in_round(Round::default())
+    }
+
     /// Whether the receiver is open, and has heard of no sender since this round began.
     pub(crate) fn is_in_round(&self, round: Round) -> bool {
         self.state == State::Open && self.senders.round == round

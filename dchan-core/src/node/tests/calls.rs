@@ -3,6 +3,7 @@
 mod busy_handlers;
 mod order;
 mod quorums;
+mod retries;
 mod slow_handlers;
 
 use std::{

@@ -3,7 +3,7 @@
 use futures::TryStreamExt;
 use tokio::time::{sleep, timeout};
 
-use super::{lagging::lagging_node, *};
+use super::{lagging::lagging_node, log_file::LogFile, *};
 use crate::{Faults, wire::Features};
 
 const LAG: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ async fn a_sender_counts_that_comes_and_goes_while_earlier_messages_are_in_fligh
     let channel = first.name().clone();
     first.send(1).await.unwrap();
     drop(first);
-    c.inner().announcements.latest_of(&channel).await;
+    c.inner().termination.announced(&channel).await;
 
     let far = ending_receiver(a).await;
     drop(c.sender::<u64>("n").await.unwrap());
@@ -126,6 +126,38 @@ async fn a_node_out_of_reach_does_not_prevent_the_end() {
     let receiver = ending_receiver(a).await;
     b.sender::<u64>("n").await.unwrap().send(1).await.unwrap();
     assert_eq!(all_of(receiver).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn senders_count_that_finish_during_a_long_partition() {
+    let Cluster { network, a, c, .. } = &start().await;
+    network.partition(a.addr(), c.addr());
+    let receiver = ending_receiver(a).await;
+
+    let tasks_before = c.tasks();
+    for _ in 0..20 {
+        c.sender::<u64>("n").await.unwrap().close().await.unwrap();
+    }
+    sleep(5 * FOR_EVER).await;
+    assert!(c.tasks() < tasks_before + 10, "{} tasks", c.tasks());
+
+    network.heal_all();
+    assert!(all_of(receiver).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_receiver_that_waits_for_its_first_sender_warns() {
+    let log = LogFile::start();
+    let Cluster { a, b, .. } = &start().await;
+    let mut served = a.receiver::<u64>("served").await.unwrap();
+    served.close_when_done();
+    let _sender = b.sender::<u64>("served").await.unwrap();
+
+    b.sender::<u64>("n").await.unwrap().close().await.unwrap();
+    timeout(5 * FOR_EVER, ending_receiver(a).await.recv()).await.unwrap_err();
+
+    let warning = log.only_line_with("still waits for the first");
+    assert!(warning.contains("namespace=n "), "{warning}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{cluster::Cluster, jobs::soon};
+use super::{cluster::Cluster, jobs::soon, log_file::LogFile};
 use crate::{DeadLetter, Job};
 
 const LIMIT: Duration = Duration::from_secs(5);
@@ -123,11 +123,7 @@ async fn a_snooze_uses_no_attempt_of_any_sender() {
 
 #[tokio::test(start_paused = true)]
 async fn the_log_lines_of_a_handler_name_its_job() {
-    // While a process has only one subscriber, a thread without any can turn the span off for all.
-    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().unwrap());
-    let _subscriber = tracing::subscriber::set_default(subscriber.finish());
+    let log = LogFile::start();
     let Cluster { a: home, b: other, .. } = Cluster::start().await;
     let (seen, mut ids) = mpsc::channel(1);
     tokio::spawn(other.worker("jobs").run(async move |job: Job<u64>| {
@@ -137,6 +133,5 @@ async fn the_log_lines_of_a_handler_name_its_job() {
     let sender = home.sender::<u64>("jobs").await.unwrap();
     sender.send(1).await.unwrap();
     let id = soon("the job", ids.recv()).await.unwrap();
-    let log = std::fs::read_to_string(log).unwrap();
-    assert!(log.contains(&format!("job{{queue=jobs id={id} attempt=1}}: own: working")), "{log}");
+    log.only_line_with(&format!("job{{queue=jobs id={id} attempt=1}}: own: working"));
 }

@@ -315,3 +315,55 @@ async fn a_flush_waits_for_a_message_with_headers_that_moves_to_another_node() {
     assert_eq!((delivery.value, delivery.headers().get("shop")), (1, Some("eu")));
     soon("flush", flushed).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_largest_headers_stay_with_keyed_and_retained_messages() {
+    let largest = headers([("k", &"x".repeat(8 * 1024 - 4))]);
+    for is_local in [false, true] {
+        let (_network, a, b) = two().await;
+        let publisher = a.sender::<u64>("n").keep_last().await.unwrap();
+        publisher.broadcast_with(largest.clone(), 0).await.unwrap();
+
+        // With so little room, keyed messages pass through the backlog.
+        let at = if is_local { &a } else { &b };
+        let mut receiver = at.receiver::<u64>("n").capacity(1).await.unwrap();
+        let retained = soon("the value", receiver.recv_delivery()).await.unwrap().unwrap();
+        assert!(retained.headers() == &largest);
+
+        let keyed = a.sender::<u64>("n").keyed(|_| 7).await.unwrap();
+        let sent = largest.clone();
+        tokio::spawn(async move {
+            for number in 1..5 {
+                keyed.send_with(sent.clone(), number).await.unwrap();
+            }
+        });
+        for number in 1..5 {
+            let delivery = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
+            assert!(delivery.value == number && delivery.headers() == &largest, "{number}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_that_the_application_hands_back_keep_their_headers() {
+    for is_local in [false, true] {
+        let (_network, a, b) = two().await;
+        let at = if is_local { &a } else { &b };
+        let mut first = at.receiver::<Vec<u8>>("n").settle_on_next().await.unwrap();
+        let sender = a.sender::<Vec<u8>>("n").await.unwrap();
+        for order in ["1", "2", "3"] {
+            send(&sender, vec![7], order).await;
+        }
+        dchan_test_support::until("all have arrived", || first.len() == 3).await;
+
+        let mut batch = Vec::new();
+        first.recv_many(&mut batch, 3).await.unwrap();
+        first.hand_back_with(batch.split_off(1)).await;
+
+        let mut second = b.receiver::<Vec<u8>>("n").await.unwrap();
+        for order in ["2", "3"] {
+            let delivery = soon("a message", second.recv_delivery()).await.unwrap().unwrap();
+            assert_eq!(delivery.headers().get("order"), Some(order), "local: {is_local}");
+        }
+    }
+}

@@ -581,3 +581,37 @@ async fn keys_that_must_move_do_not_block_a_sender_for_which_the_receiver_waits(
     }
     soon("room", sender.send(0)).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_waits_for_no_empty_buffer_once_the_keys_have_moved() {
+    let (_network, a, b) = two().await;
+    let mut first = b.receiver::<u64>("n").capacity(200).await.unwrap();
+    let sender = sender(&a).await;
+    send_each_key(&sender).await;
+
+    // The keys of the new receiver cannot move while their earlier messages wait.
+    let _second = b.receiver::<u64>("n").await.unwrap();
+    sender.wait_for_receivers(2).await.unwrap();
+    send_each_key(&sender).await;
+    for _ in 0..2 * KEYS {
+        soon("a message", first.recv()).await.unwrap();
+    }
+    sender.flush().await.unwrap();
+    send_each_key(&sender).await;
+
+    let staying = first.recv().await.unwrap().unwrap();
+    while timeout(Duration::from_secs(1), sender.send(staying)).await.is_ok() {}
+    let mut waiting = std::pin::pin!(sender.send(staying));
+    assert!(futures::poll!(&mut waiting).is_pending());
+
+    for _ in 0..first.len() * 3 / 4 {
+        first.try_recv().unwrap();
+    }
+    timeout(Duration::from_secs(1), waiting).await.expect("there is room").unwrap();
+}
+
+async fn send_each_key(sender: &Sender<u64>) {
+    for key in 0..KEYS {
+        soon("room", sender.send(key)).await.unwrap();
+    }
+}

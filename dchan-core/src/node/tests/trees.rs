@@ -123,6 +123,44 @@ async fn two_hundred_nodes_get_fifty_times_the_rate_and_nobody_moves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn from_four_nodes_on_each_gets_nearly_half_of_the_uplink_and_relays_two_copies() {
+    const SIZE: u64 = 2_000_000;
+    for nodes in [3, 4, 12] {
+        let mut fleet = Fleet::start(nodes, |_| {}).await;
+        let (time, _) = fleet.measure(1, SIZE as usize).await;
+        let most_relayed = fleet.nodes.iter().map(relayed).max().unwrap();
+        if nodes < 4 {
+            assert_eq!(most_relayed, 0);
+            continue;
+        }
+
+        let share = SIZE as f64 / time.as_secs_f64() / UPLINK as f64;
+        assert!(share > 0.4, "{nodes} nodes get {share} of the uplink");
+        assert!((1..SIZE * 21 / 10).contains(&most_relayed), "{nodes} nodes: {most_relayed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_receiver_in_a_tree_holds_up_the_sender_and_misses_nothing() {
+    let mut fleet = Fleet::start(7, |_| {}).await;
+    let node = fleet.idle_node(|_| {}).await;
+    let mut full = node.receiver::<Numbered>("c").capacity(100).await.unwrap();
+    fleet.sender.wait_for_receivers(8).await.unwrap();
+
+    tokio::time::timeout(5 * PAUSE, fleet.flood(200, 4096)).await.unwrap_err();
+    assert!(fleet.nodes.iter().any(|node| relayed(node) > 0));
+    let sent = fleet.logs[0].lock().next;
+    assert!((50..=101).contains(&sent), "{sent}");
+
+    let taking = async {
+        for number in 0..sent + 100 {
+            assert!(full.recv().await.unwrap() == Some(message(number, 4096)));
+        }
+    };
+    jobs::soon("the rest", futures::future::join(fleet.measure(100, 4096), taking)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn relays_hold_a_window_of_a_large_message_and_nothing_afterwards() {
     let mut fleet = Fleet::start(6, |_| {}).await;
     let tasks: Vec<_> = fleet.nodes.iter().map(Node::tasks).collect();
@@ -371,6 +409,8 @@ async fn nodes_that_cannot_reach_each_other_get_everything_from_the_sender() {
     let (time, _) = fleet.measure(250, 16_384).await;
     let direct = Duration::from_secs(8 * 250 * 16_384 / UPLINK);
     assert!(time < direct * 3 / 2, "{time:?} instead of {direct:?}");
+    let pause = fleet.arrived(&[]).await;
+    assert!(pause <= Duration::from_secs(3), "a pause of {pause:?}");
 }
 
 #[tokio::test(start_paused = true)]

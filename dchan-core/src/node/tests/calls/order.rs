@@ -2,15 +2,15 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::join_all, poll, stream};
+use futures::{FutureExt, StreamExt, future::join_all, poll, stream};
 use parking_lot::Mutex;
 use tokio::{
     task::{JoinSet, coop::consume_budget, yield_now},
-    time::Instant,
+    time::{Instant, advance},
 };
 
 use crate::{
-    Client, Node, Server,
+    CallError, Client, Faults, Node, Server,
     node::tests::{Cluster, two},
 };
 
@@ -144,4 +144,30 @@ async fn a_call_to_all_has_its_place_once_it_was_polled_even_without_budget() {
     client.call_all(2).all().await.unwrap();
     first.await.unwrap();
     assert_eq!(*log.lock(), [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_whose_time_runs_out_before_its_turn_does_not_begin() {
+    let (network, a, b) = two().await;
+    let delay = Duration::from_millis(10)..Duration::from_millis(11);
+    let log = Log::default();
+    let own_log = log.clone();
+    let handler = move |n: u64| {
+        own_log.lock().push(n);
+        if n == 1 {
+            // The cancellation by the caller must come too late to be what stops the next request.
+            network.set_faults(Faults { delay: delay.clone(), cut_every: 0 });
+            // This stands for a computation: the time passes, and the turn goes on.
+            let _yields = advance(Duration::from_millis(200)).now_or_never();
+        }
+        async {}
+    };
+    let _server = b.serve("n", handler).ordered().await.unwrap();
+    let client: Client<u64, ()> = a.client("n").await.unwrap();
+    client.wait_for_servers(1).await.unwrap();
+
+    let hasty = client.call(2).within(Duration::from_millis(100));
+    let answers = join_all([client.call(0), client.call(1), hasty, client.call(3)]).await;
+    assert!(matches!(answers[2], Err(CallError::TimedOut { .. })), "{answers:?}");
+    assert_eq!(*log.lock(), [0, 1, 3]);
 }

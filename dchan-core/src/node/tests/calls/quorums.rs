@@ -7,7 +7,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::order::{LONG, Log};
 use crate::{
     Answers, CallError, Client, Config, Server,
-    node::tests::{Cluster, cluster::kill},
+    node::tests::{
+        Cluster,
+        cluster::{kill, remove},
+        log_file::LogFile,
+    },
 };
 
 /// The time that the slow server takes for a request.
@@ -102,11 +106,7 @@ async fn waiting_requests_outlive_their_client_and_a_shutdown_sends_them() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_that_time_out_are_counted_and_a_warning_names_their_server() {
-    // While a process has only one subscriber, a thread without any can turn the line off for all.
-    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().unwrap());
-    let _subscriber = tracing::subscriber::set_default(subscriber.finish());
+    let log = LogFile::start();
 
     let replicas = Replicas::start().await;
     replicas.write(300).await;
@@ -119,10 +119,57 @@ async fn requests_that_time_out_are_counted_and_a_warning_names_their_server() {
     let begun_and_given_up = replicas.given_up() + begun;
     assert!((300..310).contains(&begun_and_given_up), "{begun_and_given_up}");
 
-    let log = std::fs::read_to_string(log).unwrap();
-    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("quorum calls")));
-    assert_eq!(warnings.len(), 1, "{log}");
-    assert!(warnings[0].contains(&format!("peer={}", replicas.cluster.c.id())), "{log}");
+    let warning = log.only_line_with("quorum calls");
+    assert!(warning.contains(&format!("peer={} addr=c:1", replicas.cluster.c.id())), "{warning}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_warning_has_the_address_of_a_server_that_has_left_the_view() {
+    let log = LogFile::start();
+    let replicas = Replicas::start().await;
+    let Cluster { network, list, a, c, .. } = &replicas.cluster;
+    network.partition(a.addr(), c.addr());
+    kill(c).await;
+
+    replicas.write(5).await;
+    remove(list, c);
+    sleep(LONG).await;
+
+    let warning = log.only_line_with("quorum calls");
+    assert!(warning.contains("addr=c:1"), "{warning}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_says_how_many_requests_it_gives_up() {
+    let log = LogFile::start();
+    let replicas = Replicas::start().await;
+    replicas.write(100).await;
+    replicas.cluster.a.clone().shutdown_within(40 * SLOW).await.unwrap();
+
+    let missed = 100 - replicas.begun().len();
+    assert_eq!(replicas.given_up(), missed);
+    log.only_line_with(&format!("its quorum calls requests={missed}"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_impossible_quorum_says_why_and_asks_nobody() {
+    let replicas = Replicas::start().await;
+    let unserved: Client<u64, ()> = replicas.cluster.a.client("other").await.unwrap();
+
+    for (result, reason) in [
+        (replicas.call(0).at_least(0).await, "`at_least(0)` is no quorum"),
+        (replicas.call(0).out_of(2).majority().await, "more servers (3) than `out_of(2)`"),
+        (replicas.call(0).out_of(9).majority().await, "5 servers, but this node knows of only 3"),
+        (unserved.call_all(0).all().await, "knows of no server"),
+    ] {
+        let error = result.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+        // This is what a `main` prints that returns the error.
+        assert!(format!("{error:?}").contains(reason), "{error:?}");
+    }
+
+    replicas.call(1).all().await.unwrap();
+    assert_eq!(replicas.begun(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
