@@ -25,6 +25,9 @@ pub(crate) trait Drive: Send + Sync {
     /// Polls the future, which was given work without being woken. If another thread is polling the future, that
     /// thread wakes the task afterwards, which then polls the future again.
     fn drive(self: Arc<Self>);
+
+    /// Drops the future as soon as no other thread polls it. The task then never completes.
+    fn stop(&self);
 }
 
 /// Wakes the [`InlineTask`].
@@ -78,6 +81,11 @@ impl<T: Send + 'static> Drive for Inline<T> {
         let _entered = self.scheduler().runtime.enter();
         // The wakeup records the new work, in case another thread is polling the future and has already missed it.
         self.poll_after(|| ArcWake::wake_by_ref(&self));
+    }
+
+    fn stop(&self) {
+        let _entered = self.scheduler().runtime.enter();
+        drop(self.take());
     }
 }
 

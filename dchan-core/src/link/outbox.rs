@@ -307,6 +307,13 @@ impl Outbox {
         }
     }
 
+    /// Stops the writer, so that nothing is sent after this returns. The caller must not hold the lock of a lane.
+    pub(crate) fn stop_writer(&self) {
+        if let Some(writer) = self.writer.get().and_then(Weak::upgrade) {
+            writer.stop();
+        }
+    }
+
     /// Sets the writer of this connection. Only the first call has an effect.
     pub(crate) fn set_writer(&self, writer: Weak<dyn Drive>) {
         let _once = self.writer.set(writer);

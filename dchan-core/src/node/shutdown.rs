@@ -206,10 +206,10 @@ impl Node {
         left_view.map_err(ShutdownError::Membership)
     }
 
-    /// Stops the node abruptly, as if its last clone, sender and receiver had been dropped. Used by the test clusters
-    /// of the `dchan` crate.
+    /// Stops the node abruptly, as if its process had been killed. Used by the test clusters of the `dchan` crate.
     #[doc(hidden)]
     pub fn abort(&self) {
+        self.inner().stop_writers();
         self.inner().abort();
     }
 }
@@ -430,6 +430,16 @@ impl Inner {
         for (epoch, mut current_epoch) in closing {
             let closed = current_epoch.wait_for(|current| epoch == 0 || *current != epoch);
             let _late = timeout_at(deadline, closed).await;
+        }
+    }
+
+    /// Stops sending in all connections. Their tasks outlive an abort by a moment, in which they would hand back
+    /// messages and jobs as no killed process can.
+    pub(super) fn stop_writers(&self) {
+        for peer in self.peers.all() {
+            if let Some(outbox) = peer.outbox() {
+                outbox.stop_writer();
+            }
         }
     }
 

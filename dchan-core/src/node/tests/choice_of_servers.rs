@@ -59,9 +59,7 @@ async fn a_call_that_may_run_twice_goes_to_another_server_when_its_own_is_lost()
         match answer {
             Ok(answer) => assert_eq!(*answer, n),
             Err(error) => {
-                // The last words of its process may have been heard.
-                let is_lost = matches!(error, CallError::ServerLost | CallError::ServerStopped);
-                assert!(n % 2 == 1 && is_lost, "{n}: {error}");
+                assert!(n % 2 == 1 && *error == CallError::ServerLost, "{n}: {error}");
                 assert!(error.may_have_run());
             }
         }

@@ -72,6 +72,7 @@ pub(crate) async fn node_with(
 
 /// Ends all tasks of a node without telling its peers.
 pub(super) async fn kill(node: &Node) {
+    node.inner().stop_writers();
     let shared = &node.inner().shared;
     shared.stopping.cancel();
     shared.tasks.close();

@@ -7,7 +7,7 @@ use super::{
     jobs::soon,
     *,
 };
-use crate::Headers;
+use crate::{Change, Headers};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -87,4 +87,33 @@ async fn a_silent_subscriber_holds_up_broadcasts_from_a_full_buffer_until_it_lea
 
     remove(list, c);
     assert_eq!(timeout(SECOND, sender.broadcast(0)).await.unwrap().unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_below_30_s_loses_nothing_although_a_node_has_left_the_view() {
+    for is_sender_removed in [false, true] {
+        let Cluster { network, list, a, b, .. } = &Cluster::start().await;
+        let mut receiver = b.receiver::<u64>("n").await.unwrap();
+        let sender = a.sender::<u64>("n").await.unwrap();
+        sender.send(0).await.unwrap();
+        assert_eq!(receiver.recv().await.unwrap(), Some(0));
+
+        network.partition(a.addr(), b.addr());
+        sender.send(1).await.unwrap();
+        sleep(10 * SECOND).await;
+        let removed = if is_sender_removed { a } else { b };
+        let mut entry = remove(list, removed);
+
+        sleep(19 * SECOND).await;
+        network.heal_all();
+        entry.incarnation.0 += 1;
+        list.change(&[Change::Node { id: removed.id(), entry }]);
+
+        soon("room", sender.send(2)).await.unwrap();
+        for number in [1, 2] {
+            let received = soon("a message", receiver.recv()).await.unwrap();
+            assert_eq!(received, Some(number), "sender removed: {is_sender_removed}");
+        }
+        soon("flush", sender.flush()).await.unwrap();
+    }
 }
