@@ -410,7 +410,8 @@ async fn nodes_that_cannot_reach_each_other_get_everything_from_the_sender() {
     let direct = Duration::from_secs(8 * 250 * 16_384 / UPLINK);
     assert!(time < direct * 3 / 2, "{time:?} instead of {direct:?}");
     let pause = fleet.arrived(&[]).await;
-    assert!(pause <= Duration::from_secs(3), "a pause of {pause:?}");
+    // The sender steps in after 3 s, and its copies then share the uplink.
+    assert!(pause <= Duration::from_secs(4), "a pause of {pause:?}");
 }
 
 #[tokio::test(start_paused = true)]
