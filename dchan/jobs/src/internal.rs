@@ -28,10 +28,7 @@ pub use crate::{
         failures::{
             FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion, ReasonCache, ReasonChange,
         },
-        listed::{
-            FoundJob, JobList, JobView, Listed, Listing, MAX_COUNTED, MAX_SCANNED_JOBS,
-            MAX_SHOWN_RUNNING,
-        },
+        listed::{FoundJob, JobList, JobView, Listed, Listing, MAX_COUNTED, MAX_SHOWN_RUNNING},
         selection::{Bookmark, Change, Condition, Selection, WaitingFollowUp},
         truncated,
     },

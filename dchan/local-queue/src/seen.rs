@@ -12,14 +12,16 @@ use std::{
 };
 
 use dchan_core::JobId;
-use dchan_jobs::internal::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING, ReasonCache};
+use dchan_jobs::internal::{
+    FAILURES_PER_PAGE, Failure, FailurePage, Listed, MAX_SHOWN_RUNNING, ReasonCache,
+};
 use dchan_report::internal::{QueueReport, SeenQueue};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     home::Home,
-    store::{Insertion, State, StoreError},
+    store::{Insertion, State, Store, StoreError},
     stranded::StoreId,
 };
 
@@ -39,6 +41,7 @@ pub(crate) struct Seen {
     pending: Mutex<(usize, Instant)>,
     texts: Mutex<HashMap<u128, String>>,
     reasons: ReasonCache,
+    retry_reasons: ReasonCache,
 }
 
 /// Counts a push as pending until it is dropped.
@@ -54,9 +57,19 @@ struct LastRefusal {
 impl Seen {
     /// `dir` is the directory of the queue. Blocks.
     pub(crate) fn new(dir: &Path, news: Arc<Notify>) -> Self {
-        let (pushed, done, refusal, texts, reasons) = Default::default();
+        let (pushed, done, refusal, texts, reasons, retry_reasons) = Default::default();
         let pending = Mutex::new((0, Instant::now()));
-        Self { store: StoreId::of(dir), news, pushed, done, refusal, pending, texts, reasons }
+        Self {
+            store: StoreId::of(dir),
+            news,
+            pushed,
+            done,
+            refusal,
+            pending,
+            texts,
+            reasons,
+            retry_reasons,
+        }
     }
 
     pub(crate) fn begin_push(&self) -> PendingPush<'_> {
@@ -141,6 +154,11 @@ impl Home {
         report.has_copies = self.settings().copies() > 0;
 
         let store = self.store.clone();
+        self.seen
+            .retry_reasons
+            .add_retried(report, move |first| delayed_page(&store, first));
+
+        let store = self.store.clone();
         let failed = self.seen.reasons.rows(
             report,
             self.store.failure_version(),
@@ -151,7 +169,6 @@ impl Home {
             oldest: self.store.longest_wait(),
             running: self.jobs(State::Running, None, MAX_SHOWN_RUNNING),
             failed,
-            delayed: self.jobs(State::Delayed, None, MAX_SCANNED_JOBS),
         };
         listed.add_to(report, |job| texts.of(job.id.0));
         *self.seen.texts.lock() = texts.now;
@@ -162,6 +179,16 @@ impl Home {
         self.excerpt(JobId(job))
             .map_or_else(|error| error.to_string(), Option::unwrap_or_default)
     }
+}
+
+/// Returns the reasons of the delayed jobs from the number `first` on.
+fn delayed_page(store: &Store, first: u64) -> FailurePage {
+    let mut page = Vec::new();
+    for job in store.list(State::Delayed, first.checked_sub(1), FAILURES_PER_PAGE) {
+        let reason = job.reason.as_deref().unwrap_or_default();
+        page.push((Failure { at: 0, number: job.number }, reason.into()));
+    }
+    page
 }
 
 /// A cache of job excerpts, so that a job is only read from disk once while it is shown.

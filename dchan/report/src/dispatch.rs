@@ -72,7 +72,7 @@ pub struct ScheduleRow {
     pub timing: String,
     /// The seconds until its next tick, if that is known.
     pub next: Option<f64>,
-    /// The number of consecutive ticks that were skipped, because its last job is not over.
+    /// The number of consecutive ticks that were skipped, because its last job is not over or its queue is full.
     pub skipped: u64,
     /// Why it does not tick. Empty if it does.
     pub problem: String,

@@ -10,6 +10,10 @@ use crate::{copies::CopyRow, dispatch::Dispatch};
 /// The prefix of the fault of a local queue that is intact, but whose jobs cannot move into the replicated queue.
 pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
 
+/// The reason of a job whose attempt has ended because no worker had it after a failover.
+pub const MISSING_JOB: &str =
+    "it was handed out when the leader changed, and no worker has it: it may never have begun";
+
 /// The status of one node. Nodes of all versions ask each other, so fields may be added, but never renamed or removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,6 +47,8 @@ pub struct Report {
     /// `None` if the node cannot keep replicated queues.
     pub replica: Option<ReplicaReport>,
     pub outboxes: Vec<OutboxMetrics>,
+    /// The copies of the replicated queues that the node has set aside: the path, and the bytes if they are known.
+    pub set_aside: Vec<(String, Option<u64>)>,
 }
 
 /// A node's part in the replicated queues.
@@ -285,6 +291,27 @@ pub struct QueueReport {
     pub failed_until: Option<u64>,
     /// The age of `failed` in seconds, or 0 if it is up to date. It is `f64::MAX` until the first count has ended.
     pub failed_age: f64,
+    /// The same for `retried`.
+    pub retried_age: f64,
+    /// The average duration of an attempt, in seconds. Only a leader of a release after 0.6 tells this and the rest.
+    pub mean_runtime: Option<f64>,
+    /// The seconds for which all running jobs have been running.
+    pub shortest_runtime: Option<f64>,
+    /// How many of `counts.running` an earlier leader has lent, while no worker is known to have them.
+    pub sought: usize,
+    /// A subscription whose publishes fail while the queue is full.
+    pub blocking_pattern: Option<String>,
+    pub crash_loop: Option<CrashLoopReport>,
+}
+
+/// The workers of a queue keep dying while they have jobs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CrashLoopReport {
+    /// A lower bound for the number of crashes.
+    pub crashes: usize,
+    /// Some of the jobs that were running at each of them.
+    pub suspects: Vec<JobId>,
 }
 
 /// A queue on disk, with counters since it was opened.

@@ -23,6 +23,8 @@ mod replicated;
 mod series;
 mod service;
 mod services;
+#[cfg(feature = "queue")]
+mod set_aside;
 mod snapshot;
 mod stalls;
 mod troubles;
@@ -30,7 +32,7 @@ pub mod units;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use dchan_core::{Node, NodeId, NotReady, View, internal::Erased};
+use dchan_core::{Founder, Node, NodeId, NotReady, View, internal::Erased};
 pub use dchan_report::{
     BatchRow, CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow,
     SingletonRow, SubscriptionRow, TopicRow,
@@ -139,6 +141,7 @@ impl Overview {
 
             let mut parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);
             parts.has_no_quorum = has_no_quorum;
+            parts.wiped_founders = self.wiped(&founders);
             let leader = self.replicated.leader.as_ref();
             let mut snapshot = Snapshot {
                 cluster: self.node.cluster_name().into(),
@@ -175,7 +178,8 @@ impl Overview {
             if self.debouncer.is_warming_up() {
                 self.debouncer.forget(troubles::QUEUES_NO_LEADER);
             }
-            snapshot.troubles = self.debouncer.filter(Instant::now(), found);
+            let lasting = self.debouncer.filter(Instant::now(), found);
+            snapshot.troubles = troubles::merge_effects(lasting, &snapshot.nodes);
 
             // A node is undecided if it has not answered, but has not been silent for long enough to be reported.
             let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);
@@ -187,7 +191,7 @@ impl Overview {
 
     /// Returns whether the snapshots so far may lack problems that exist already, because a node has neither answered
     /// nor been silent for long enough to be reported, or because the replicated queues may be electing a leader.
-    /// It is also `true` while a node first counts the reasons of many failed jobs. This ends a few seconds after the
+    /// It is also `true` while a node first counts the reasons of many jobs. This ends a few seconds after the
     /// first snapshot at the latest.
     pub fn is_warming_up(&self) -> bool {
         self.debouncer.is_warming_up() || self.awaits_reasons()
@@ -198,7 +202,8 @@ impl Overview {
         let waited = self.first_query.map(|at| at.elapsed()).unwrap_or_default();
         let reports = self.known.nodes.values().filter_map(|node| node.report.as_ref());
         let mut queues = reports.flat_map(|report| &report.queues);
-        waited < COUNT_TIMEOUT && queues.any(|queue| queue.failed_age > waited.as_secs_f64())
+        waited < COUNT_TIMEOUT
+            && queues.any(|queue| queue.failed_age.max(queue.retried_age) > waited.as_secs_f64())
     }
 
     /// Begins anew after a time without snapshots. Otherwise the problems that have arisen meanwhile would be held back
@@ -241,6 +246,22 @@ impl Overview {
             view.nodes.remove(&id);
         }
         view
+    }
+
+    /// Returns the addresses of the founders that run without their data directories. Such a node has a new id, and
+    /// is in no view until a leader admits it, so only its connection tells of it.
+    fn wiped<'a>(&self, founders: &'a [Founder]) -> Vec<&'a str> {
+        let mut peers = self.node.metrics().peers;
+        peers.retain(|_, peer| peer.up && !peer.suspect);
+
+        let mut wiped = Vec::new();
+        for founder in founders {
+            let is_present = founder.id == self.node.id() || peers.contains_key(&founder.id);
+            if !is_present && peers.values().any(|peer| peer.addr.as_ref() == Some(&founder.addr)) {
+                wiped.push(founder.addr.as_str());
+            }
+        }
+        wiped
     }
 
     /// The round trips from this node, in milliseconds.

@@ -21,6 +21,8 @@ pub(super) struct Parts<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Report)>,
     /// All founders, also those that do not answer or have left the view.
     pub(super) founders: &'a [Founder],
+    /// The addresses of the founders that run, but have lost their data directories.
+    pub(super) wiped_founders: Vec<&'a str>,
     /// No leader with a quorum answers the observer itself.
     pub(super) has_no_quorum: bool,
     /// The observer's wall clock, in seconds since 1970.
@@ -48,6 +50,13 @@ pub(super) struct ServiceParts<'a> {
     pub(super) servers: Vec<(&'a str, &'a ServerReport)>,
     /// The nodes that have sent no report, once for each server that the view lists for them.
     pub(super) listed: Vec<&'a str>,
+}
+
+impl<'a> ChannelParts<'a> {
+    /// Returns the report of the replicated queue with this name.
+    pub(super) fn replicated(&self) -> Option<&'a QueueReport> {
+        self.queues.iter().map(|(_, queue)| *queue).find(|queue| queue.is_replicated)
+    }
 }
 
 impl<'a> Parts<'a> {

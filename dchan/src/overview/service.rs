@@ -47,6 +47,9 @@ struct Reporter {
     losses: Losses,
     /// Held while excerpts are read, so that a disk that hangs takes only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
+    /// The same for the search for copies that were set aside.
+    #[cfg(feature = "queue")]
+    listing: Arc<tokio::sync::Mutex<()>>,
     #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "there are none"))]
     queues: ReportedQueues,
 }
@@ -58,6 +61,8 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
         recorder: Arc::new(Mutex::new(Recorder::new(Instant::now()))),
         losses: Losses::default(),
         reading: Arc::default(),
+        #[cfg(feature = "queue")]
+        listing: Arc::default(),
         queues,
     });
     tokio::spawn(environment::task(reporter.clone().observe()));
@@ -81,7 +86,11 @@ pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Rep
 
 impl Reporter {
     async fn report(self: Arc<Self>) -> Report {
+        #[cfg(feature = "queue")]
+        let (queues, set_aside) = join(self.detailed_queues(), self.set_aside()).await;
+        #[cfg(not(feature = "queue"))]
         let queues = self.detailed_queues().await;
+
         let mut recorder = self.recorder.lock();
         let report = recorder.report(Instant::now(), self.see(queues));
         drop(recorder);
@@ -96,6 +105,8 @@ impl Reporter {
             copies: self.copies(),
             #[cfg(feature = "queue")]
             replica: self.queues.replicated.report(),
+            #[cfg(feature = "queue")]
+            set_aside,
             losses,
             wall_clock,
             ..report
@@ -197,20 +208,21 @@ impl Reporter {
             return counted;
         }
 
-        let reading = async {
-            // The guard moves into the thread, which goes on reading after this future has timed out.
-            let guard = self.reading.clone().lock_owned().await;
-            let this = self.clone();
-            let read = environment::spawn_reading(move || {
-                let _guard = guard;
-                this.queues(true)
-            });
-            read.await
+        let this = self.clone();
+        read_in_time(&self.reading, move || this.queues(true)).await.unwrap_or(counted)
+    }
+
+    /// Reports the copies of the replicated queues that were set aside, unless the disk is slow.
+    #[cfg(feature = "queue")]
+    async fn set_aside(&self) -> Vec<(String, Option<u64>)> {
+        let Some(dir) = self.queues.replicated.dir() else {
+            return Vec::new();
         };
-        match timeout(READ_TIMEOUT, reading).await {
-            Ok(Ok(detailed)) => detailed,
-            Ok(Err(_)) | Err(_) => counted,
-        }
+
+        let dir = dir.to_owned();
+        read_in_time(&self.listing, move || super::set_aside::find(&dir))
+            .await
+            .unwrap_or_default()
     }
 
     /// Reads the node's present counters.
@@ -237,4 +249,21 @@ impl Reporter {
     fn queues(&self, _details: bool) -> Vec<SeenQueue> {
         Vec::new()
     }
+}
+
+/// Reads from the disk on another thread, while it holds `turn`. Returns `None` after [`READ_TIMEOUT`].
+async fn read_in_time<T: Send + 'static>(
+    turn: &Arc<tokio::sync::Mutex<()>>,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let reading = async {
+        // The guard moves into the thread, which goes on reading after this future has timed out.
+        let guard = turn.clone().lock_owned().await;
+        let thread = environment::spawn_reading(move || {
+            let _guard = guard;
+            read()
+        });
+        thread.await
+    };
+    timeout(READ_TIMEOUT, reading).await.ok()?.ok()
 }

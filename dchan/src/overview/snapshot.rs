@@ -64,6 +64,8 @@ pub struct Trouble {
     pub why: String,
     /// The recommended action, as sentences.
     pub todo: String,
+    /// The kinds of further problems that have the same cause, and are therefore not listed by themselves.
+    pub includes: Vec<String>,
 }
 
 /// The state of one node.
@@ -156,6 +158,9 @@ pub struct ChannelRow {
     pub past_done: Option<Vec<f64>>,
     /// Like `past_done`, for the jobs that have failed permanently.
     pub past_failed: Option<Vec<f64>>,
+    /// The number of jobs that a new leader still seeks, which count neither as `waiting` nor as `running` here. They may
+    /// be at a worker that has not answered, or may never have begun.
+    pub sought: u64,
 }
 
 /// The statistics of a worker or a plain receiver.

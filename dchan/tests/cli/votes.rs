@@ -118,11 +118,25 @@ fn a_founder_that_restarts_without_a_majority_is_shown_as_running() {
     drop(cluster.recv(&cluster.path("received"), &[]));
     drop(all);
     (1..3).for_each(|at| fs::remove_dir_all(cluster.data(at)).unwrap());
-    let _all = [0, 1, 2].map(|at| cluster.node(at));
+    let [survivor, _wiped @ ..] = [0, 1, 2].map(|at| cluster.node(at));
     let (code, text) = run(&cluster, &["top", "--once"]);
     assert!(code == 1 && text.contains("no leader with a quorum"), "{text}");
     let (code, text) = run(&cluster, &["founders"]);
     assert!(code == 1 && text.matches("down\n").count() == 2, "{text}");
+
+    until("top advises a recovery", || {
+        let (_, text) = run(&cluster, &["top", "--once"]);
+        text.contains("run, but have lost their data directories")
+            && text.contains("or run `dchan recover`")
+    });
+
+    drop(survivor);
+    assert_eq!(recover(&cluster, 0, Some("--yes")).0, 0);
+    let _survivor = cluster.node(0).ready();
+    until("the problem is gone", || {
+        let (_, text) = run(&cluster, &["top", "--json"]);
+        text.contains("troubles") && !text.contains("no-leader")
+    });
 }
 
 #[test]

@@ -117,3 +117,22 @@ async fn a_worker_is_blamed_for_jobs_that_others_complete() {
     assert_eq!(blamed.what, "node-1:7001 fails every job of q");
     assert!(blamed.why.ends_with(": “out of memory at job <*>”."), "{blamed:?}");
 }
+
+#[tokio::test]
+async fn a_local_queue_counts_its_retries_behind_a_page_of_other_delayed_jobs() {
+    let hour = Duration::from_secs(3600);
+    let (_dir, cluster, queue) = queue_with(15).await;
+    let later = (0..600).map(|job| queue.push(job).after(hour).into_future());
+    futures::future::try_join_all(later).await.unwrap();
+    push(&queue, 0..10).await;
+
+    let mut worker = cluster.node(1).worker::<u32>("q").await.unwrap();
+    for _ in 0..10 {
+        worker.recv().await.unwrap().unwrap().retry_in(hour);
+    }
+    let all_wait = |seen: &Snapshot| channel(seen, "q").filter(|row| row.later == Some(610));
+    until(&mut cluster.node(2).overview(), all_wait).await;
+
+    let later = trouble(&mut cluster.node(2).overview(), "later").await;
+    assert_eq!(later.what, "10 jobs of q are waiting for a retry");
+}

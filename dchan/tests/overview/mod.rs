@@ -3,8 +3,11 @@
 mod absent;
 mod failures;
 mod history;
+mod outages;
 mod reasons;
+mod room;
 mod topics_and_batches;
+mod workers;
 
 use std::time::Duration;
 
@@ -29,6 +32,21 @@ async fn until<T>(overview: &mut Overview, is: impl Fn(&Snapshot) -> Option<T>) 
 /// Looks until there is a problem of this kind.
 async fn trouble(overview: &mut Overview, kind: &str) -> Trouble {
     until(overview, |seen| seen.troubles.iter().find(|one| one.kind == kind).cloned()).await
+}
+
+/// Looks until no problem is or includes one of this kind.
+async fn until_gone(node: &Node, kind: &str) {
+    let is_gone = |seen: &Snapshot| {
+        let mut all = seen.troubles.iter().flat_map(|one| one.includes.iter().chain([&one.kind]));
+        all.all(|shown| shown != kind).then_some(())
+    };
+    until(&mut node.overview(), is_gone).await;
+}
+
+/// Returns the kinds of the problems that a new observer sees.
+async fn kinds(node: &Node) -> Vec<String> {
+    let troubles = node.overview().next().await.troubles;
+    troubles.into_iter().map(|trouble| trouble.kind).collect()
 }
 
 fn channel(snapshot: &Snapshot, name: &str) -> Option<ChannelRow> {

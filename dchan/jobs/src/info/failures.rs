@@ -28,6 +28,8 @@ const MAX_SHOWN_FAMILIES: usize = 10;
 const MAX_LONG_ROWS: usize = 10;
 const JOBS_PER_LONG_ROW: usize = 20;
 const JOBS_PER_SHORT_ROW: usize = 3;
+/// A count of many delayed jobs is followed by a pause of so many times its length.
+const RETRIED_PAUSE_FACTOR: u32 = 10;
 
 /// Held during a count in the background, so that all queues of a process together take one core at most.
 static BACKGROUND_TURN: Mutex<()> = Mutex::new(());
@@ -136,6 +138,43 @@ impl ReasonCache {
             }
         }
         rows
+    }
+
+    /// Notes in the `report` the most frequent reason among all delayed jobs, for which a queue has a second cache. Blocks.
+    ///
+    /// `read` returns a page of these jobs. Those that have never failed have an empty reason.
+    pub fn add_retried(
+        &self,
+        report: &mut QueueReport,
+        read: impl Fn(u64) -> FailurePage + Send + 'static,
+    ) {
+        let jobs = report.counts.delayed;
+        if jobs == 0 {
+            return;
+        }
+
+        // No counter tells whether the delayed jobs have changed, so each count gets a new version.
+        let last = self.0.lock().last.clone();
+        let failures = last.as_ref().map_or(0, |last| last.version.failures + 1);
+        let is_due = last.is_none_or(|last| {
+            last.ended.elapsed() >= (last.ended - last.began) * RETRIED_PAUSE_FACTOR
+        });
+        if is_due || jobs <= MAX_AWAITED_JOBS {
+            self.refresh(FailureVersion { jobs, failures, last: None }, read);
+        }
+
+        let Some(count) = self.0.lock().last.clone() else {
+            report.retried_age = f64::MAX;
+            return;
+        };
+        // Nobody should wait for a count that is not under way.
+        if is_due && count.version.failures != failures {
+            report.retried_age = count.began.elapsed().as_secs_f64();
+        }
+
+        let retried = count.rows.iter().filter(|row| !row.reason.is_empty());
+        let largest = retried.min_by_key(|row| Reverse(row.count));
+        report.retried = largest.map(|row| (row.reason.clone(), row.count));
     }
 
     /// Counts again if the failed jobs have changed, or begins to if they are many.

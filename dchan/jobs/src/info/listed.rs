@@ -3,13 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use dchan_core::{JobCounts, Namespace, internal::environment};
-use dchan_report::internal::{FailedJob, FailedReport, QueueReport, ReasonGroup, group_reasons};
+use dchan_report::internal::{FailedJob, FailedReport, QueueReport, ReasonGroup};
 use serde::{Deserialize, Serialize};
 
 use crate::{JobState, JobStatus, QueueJob};
 
-/// The maximum number of delayed jobs that are scanned for failure reasons.
-pub const MAX_SCANNED_JOBS: usize = 10_000;
 /// How many running jobs are shown.
 pub const MAX_SHOWN_RUNNING: usize = 100;
 /// How far the jobs of a group are counted for a [`JobList`], in each state. Counting holds up commits.
@@ -74,8 +72,6 @@ pub struct Listed {
     pub running: Vec<QueueJob>,
     /// The failed jobs by their reasons, each with its most recent failures.
     pub failed: Vec<ReasonGroup<QueueJob>>,
-    /// The delayed jobs, whose reasons tell why jobs are retried.
-    pub delayed: Vec<QueueJob>,
 }
 
 impl Listed {
@@ -84,7 +80,6 @@ impl Listed {
         report.oldest = self.oldest.map(|wait| wait.as_secs_f64());
         report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
         report.failed = failed_reports(self.failed, text);
-        report.retried = most_frequent(&self.delayed);
     }
 }
 
@@ -106,13 +101,6 @@ fn failed_reports(
         reports.push(FailedReport { reason, count, jobs });
     }
     reports
-}
-
-/// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
-fn most_frequent(jobs: &[QueueJob]) -> Option<(String, usize)> {
-    let reasons = jobs.iter().filter_map(|job| Some((job.reason.as_deref()?, 1, ())));
-    let largest = group_reasons(reasons).into_iter().next()?;
-    Some((largest.reason, largest.count))
 }
 
 /// Returns the time since a job was pushed, in seconds.

@@ -196,6 +196,10 @@ pub struct QueueStatus {
     /// The number of the queue's [subscriptions](crate::OpenJobs::subscribe).
     #[serde(default)]
     pub subscriptions: usize,
+    /// How many of the running jobs a new leader still seeks. They may be at a worker that has not answered, or may
+    /// never have begun. It is 0 if the leader runs 0.6 or earlier.
+    #[serde(default)]
+    pub sought: usize,
 }
 
 /// The restore of a queue, until it is resumed.
@@ -228,6 +232,7 @@ impl QueueStatus {
             memory: 0,
             disk: 0,
             subscriptions: 0,
+            sought: 0,
             is_paused_everywhere: false,
         }
     }

@@ -260,6 +260,11 @@ impl Agenda {
             }
         };
 
+        if losses::is_loss(reason)
+            && let Some(lending) = self.queues.get_mut(&job.queue)
+        {
+            lending.crashes.on_loss(number, job);
+        }
         self.settle(job.queue, number, Some(back));
     }
 

@@ -81,9 +81,11 @@ impl Leader {
         queue: QueueNumber,
         now: Duration,
     ) -> Vec<ScheduleRow> {
-        // If there are too many, those that have skipped the most ticks are shown.
+        // If there are too many, those that have skipped the most ticks are shown, and paused ones last.
         let mut schedules: Vec<_> = state.schedules_of(queue).collect();
-        schedules.sort_by_key(|(_, schedule)| std::cmp::Reverse(schedule.skipped));
+        schedules.sort_by_key(|(key, schedule)| {
+            (state.is_schedule_paused(key), std::cmp::Reverse(schedule.skipped))
+        });
         schedules.truncate(MAX_SHOWN_SCHEDULES);
         schedules.sort_by_key(|(key, _)| *key);
 

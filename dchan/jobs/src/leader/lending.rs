@@ -19,6 +19,7 @@ use dchan_core::{JobCounts, QueueActivity};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
+    crashes::Crashes,
     group_pacers::GroupPacers,
     loans::Loans,
     losses::{self, Stagger},
@@ -74,6 +75,9 @@ pub(super) struct Lending {
     pub(super) texts: BTreeMap<JobNumber, String>,
     /// The failed jobs by their reasons, for that report.
     pub(super) reasons: ReasonCache,
+    /// The same for the delayed jobs.
+    pub(super) retry_reasons: ReasonCache,
+    pub(super) crashes: Crashes,
     /// The limits under which the held jobs were lent.
     pub(super) limits: Limits,
     /// A commit has changed the queue since the held jobs were compared with the others of their groups.
@@ -488,6 +492,11 @@ impl Lending {
         let jobs = state.jobs();
         let lent = jobs.in_phase(queue, Phase::Lent, 0);
         self.count_among(state, lent, |phase| jobs.count(queue, phase))
+    }
+
+    /// Returns how many jobs count as running only because an earlier leader has lent them.
+    pub(super) fn count_sought(&self, state: &State) -> usize {
+        uncancelled(state, self.loans.unclaimed()).count()
     }
 
     /// Like [`counts`](Self::counts), for some of the jobs. `lent` are the lent ones among them, and `count` returns how many

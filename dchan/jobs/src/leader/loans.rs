@@ -258,6 +258,11 @@ impl Loans {
         self.unclaimed.contains(&job)
     }
 
+    /// Iterates over the jobs that are [unclaimed](Self::is_unclaimed).
+    pub(super) fn unclaimed(&self) -> impl Iterator<Item = JobNumber> {
+        self.unclaimed.iter().copied()
+    }
+
     /// Returns whether a worker is known to have the job.
     pub(super) fn is_at_worker(&self, job: JobNumber) -> bool {
         matches!(self.states.get(&job), Some(LoanState::Running(_) | LoanState::Found))

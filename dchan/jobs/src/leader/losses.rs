@@ -9,6 +9,7 @@ use dchan_core::internal::{
     environment,
     retry::{Failure, RetryPolicy},
 };
+use dchan_report::internal::MISSING_JOB;
 
 use crate::{
     entry::{JobNumber, Millis, Return, millis},
@@ -18,8 +19,6 @@ use crate::{
 /// The longest wait after a loss.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-const MISSING: &str =
-    "it was handed out when the leader changed, and no worker has it: it may never have begun";
 /// Follows the reason of a loss that is not the first in a row.
 const AGAIN: &str = " (again)";
 
@@ -43,7 +42,7 @@ impl Stagger {
         now: Millis,
     ) -> Option<Return> {
         let job = state.jobs().get(number)?;
-        let has_waited = job.reason()?.strip_suffix(AGAIN).is_some_and(is_loss);
+        let has_waited = was_lost_again(job);
         let is_overdue = job.time.saturating_add(TOGETHER) < now;
         if !has_waited || !is_overdue {
             return None;
@@ -60,18 +59,23 @@ impl Stagger {
 
 /// Returns the failure of a job that no process has, and whose loan counts as an attempt.
 pub(super) fn missing() -> Failure {
-    Failure::Failed(MISSING.into(), Some(Duration::ZERO))
+    Failure::Failed(MISSING_JOB.into(), Some(Duration::ZERO))
 }
 
 /// Returns whether this is the reason of a loss.
 pub(super) fn is_loss(reason: &str) -> bool {
     let reason = reason.strip_suffix(AGAIN).unwrap_or(reason);
-    reason == Failure::Lost.reason() || reason == MISSING
+    reason == Failure::Lost.reason() || reason == MISSING_JOB
 }
 
 /// Returns whether the last attempt of a job was a loss.
 pub(super) fn was_lost(job: &Job) -> bool {
     job.reason().is_some_and(is_loss)
+}
+
+/// Returns whether the last two attempts of a job were losses, and it gets another.
+pub(super) fn was_lost_again(job: &Job) -> bool {
+    job.reason().and_then(|reason| reason.strip_suffix(AGAIN)).is_some_and(is_loss)
 }
 
 /// Returns the retry of a job after two or more losses in a row. `attempts` includes the last of them.

@@ -39,6 +39,7 @@ mod canceller;
 mod capacity;
 mod clocks;
 mod content_pool;
+mod crashes;
 mod dispatch;
 mod drain;
 mod fan_out;

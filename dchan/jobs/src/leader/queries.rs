@@ -310,6 +310,7 @@ pub(super) fn queue_status(
         memory: state.usage(number).memory,
         disk: state.usage(number).disk,
         subscriptions: state.subscriptions().of(number).count(),
+        sought: agenda.queues.entry(number).or_default().count_sought(state),
     })
 }
 

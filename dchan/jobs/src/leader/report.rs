@@ -24,7 +24,7 @@ use crate::{
     info::{
         excerpt::{excerpt, padded},
         failures::{FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion},
-        listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
+        listed::{Listed, MAX_SHOWN_RUNNING},
     },
     protocol::MAX_SUBSCRIBERS,
     state::{Batch, Phase, QueueNumber, State, raft_time},
@@ -242,10 +242,15 @@ impl Leader {
     fn add_details(&self, queue: QueueNumber, report: &mut QueueReport) {
         let now = raft_time(self.raft.now());
         let failed = self.failed_by_reason(queue, report, now).unwrap_or_default();
+        self.add_retried(queue, report);
         let found = self.with(|agenda, state| {
             report.dispatch = self.describe_dispatch(agenda, state, queue)?;
             let lending = agenda.queues.get_mut(&queue)?;
             report.unreadable = lending.redeliveries.unreadable();
+            report.shortest_runtime = self.shortest_runtime(lending).map(|time| time.as_secs_f64());
+
+            let blocking = state.subscriptions().of(queue).find(|(_, it)| !it.may_miss);
+            report.blocking_pattern = blocking.map(|(pattern, _)| pattern.into());
 
             let listed = list(lending, state, queue, failed, now);
             let cached = std::mem::take(&mut lending.texts);
@@ -276,6 +281,36 @@ impl Leader {
         }
     }
 
+    /// Returns the time for which all running jobs of a queue have been running, if it has any.
+    fn shortest_runtime(&self, lending: &Lending) -> Option<Duration> {
+        let now = self.raft.now();
+        let runtimes = lending.loans.running().map(|job| match lending.loans.running_since(job) {
+            Some(since) => now.saturating_sub(since),
+            None if lending.loans.is_sought(job) => self.began.elapsed(),
+            // The job has just ended.
+            None => Duration::ZERO,
+        });
+        runtimes.min()
+    }
+
+    /// Adds the most frequent reason for which jobs wait for a retry. Blocks.
+    fn add_retried(&self, queue: QueueNumber, report: &mut QueueReport) {
+        let cache = self
+            .agenda
+            .lock()
+            .queues
+            .get(&queue)
+            .map(|lending| lending.retry_reasons.clone());
+        let Some(cache) = cache else {
+            return;
+        };
+
+        let raft = self.raft.clone();
+        cache.add_retried(report, move |first| {
+            raft.read(|state| failure_page(state, queue, Phase::Delayed, first))
+        });
+    }
+
     /// Returns the failed jobs of a queue by their reasons, or `None` if it has none. Blocks.
     fn failed_by_reason(
         &self,
@@ -301,15 +336,15 @@ impl Leader {
         Some(cache.rows(
             report,
             version,
-            move |first| raft.read(|state| failure_page(state, queue, first)),
+            move |first| raft.read(|state| failure_page(state, queue, Phase::Failed, first)),
             |failure| self.raft.read(|state| describe_failure(state, failure, now)),
         ))
     }
 }
 
-fn failure_page(state: &State, queue: QueueNumber, first: JobNumber) -> FailurePage {
+fn failure_page(state: &State, queue: QueueNumber, phase: Phase, first: JobNumber) -> FailurePage {
     let mut page = Vec::new();
-    for number in state.jobs().in_phase(queue, Phase::Failed, first).take(FAILURES_PER_PAGE) {
+    for number in state.jobs().in_phase(queue, phase, first).take(FAILURES_PER_PAGE) {
         if let Some(job) = state.jobs().get(number) {
             page.push((Failure { at: job.time, number }, job.reason().unwrap_or_default().into()));
         }
@@ -330,11 +365,17 @@ fn describe_failure(state: &State, failure: Failure, now: Millis) -> Option<Queu
 fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<SeenQueue> {
     let queue = state.queue(number)?;
     let lending = agenda.queues.entry(number).or_default();
+    let runs = &lending.activity.runs;
+    let mean_runtime = (runs.count() > 0).then(|| runs.sum().as_secs_f64() / runs.count() as f64);
+
     let report = QueueReport {
         name: queue.name.as_str().into(),
         counts: lending.counts(state, number),
         is_paused: queue.is_paused,
         is_replicated: true,
+        mean_runtime,
+        sought: lending.count_sought(state),
+        crash_loop: lending.crashes.review(state),
         ..QueueReport::default()
     };
     Some(SeenQueue { report, pushed: lending.activity.pushed, done: lending.activity.done })
@@ -355,15 +396,13 @@ fn list(
         .map(|backlog| backlog.oldest)
         .max();
 
-    let running = lending.list(state, queue, &[JobState::Running], 0, MAX_SHOWN_RUNNING);
-    let delayed = lending.list(state, queue, &[JobState::Delayed], 0, MAX_SCANNED_JOBS);
+    let claimed = |phase| {
+        let jobs = state.jobs().in_phase(queue, phase, 0);
+        jobs.filter(|job| !lending.loans.is_unclaimed(*job))
+    };
+    let running = lending.list_among(state, claimed, &[JobState::Running], MAX_SHOWN_RUNNING);
 
-    Listed {
-        oldest,
-        running: describe_all(state, running, JobState::Running, now),
-        failed,
-        delayed: describe_all(state, delayed, JobState::Delayed, now),
-    }
+    Listed { oldest, running: describe_all(state, running, JobState::Running, now), failed }
 }
 
 fn batch_row(state: &State, id: JobId, batch: &Batch) -> BatchRow {

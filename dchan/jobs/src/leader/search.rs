@@ -31,7 +31,7 @@ use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::info;
 
-use super::{Leader, agenda::Agenda, loans::LoanId, losses::missing};
+use super::{Leader, agenda::Agenda, lending::Lending, loans::LoanId, losses::missing};
 use crate::{
     JobState, QueueChange,
     entry::{JobNumber, Return},
@@ -164,13 +164,37 @@ fn queue_of_waiting_list(query: &Query) -> Option<&Namespace> {
     }
 }
 
-/// Returns whether a request lists or can discard the waiting jobs of a queue that [has unclaimed ones](has_unclaimed).
+/// Returns whether a query would call jobs running that the search is about to find waiting. This holds only while the
+/// queue's own jobs wait for the search, and so not for a worker that is silent.
+fn would_overstate_running(agenda: &Agenda, state: &State, query: &Query) -> bool {
+    let is_searched = |lending: &Lending| lending.awaits_search && lending.loans.has_unclaimed();
+    match query {
+        Query::Queues { .. } | Query::Find { queue: None, .. } => {
+            agenda.queues.values().any(is_searched)
+        }
+        Query::Queue(queue)
+        | Query::Status { queue, .. }
+        | Query::Find { queue: Some(queue), .. }
+        | Query::GroupCounts { queue, .. }
+        | Query::Jobs { queue, state: JobState::Running, .. }
+        | Query::GroupJobs { queue, state: JobState::Running, .. } => {
+            let lending = state.number_of(queue).and_then(|queue| agenda.queues.get(&queue));
+            lending.is_some_and(is_searched)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether a request shows or can discard the jobs of a queue that [has unclaimed ones](has_unclaimed).
 fn is_premature(agenda: &Agenda, state: &State, request: &Request) -> bool {
     if let Some(selection) = request.selection() {
         return selection.needs_running_jobs_known()
             && has_unclaimed(agenda, state, &selection.queue);
     }
     if let Request::Query(query) = request {
+        if would_overstate_running(agenda, state, query) {
+            return true;
+        }
         return queue_of_waiting_list(query)
             .is_some_and(|queue| has_unclaimed(agenda, state, queue));
     }

@@ -4,6 +4,7 @@
 //! its founding is its *birth*. A *fault* is why this node cannot use its copy, such as a damaged file.
 
 use std::{
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -36,6 +37,8 @@ const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The part of a node with a data directory. It is idle unless the node is or was a founder.
 pub(crate) struct Member {
     pub(crate) node: Node,
+    /// The directory with this copy, and with those that were set aside.
+    pub(crate) dir: PathBuf,
     group: Group<State>,
     wall_clock: WallClock,
     /// The smallest budget of the founders.
@@ -53,12 +56,14 @@ impl Member {
         config: GroupConfig,
         wall_clock: WallClock,
     ) -> Result<Arc<Self>, OpenError> {
+        let dir = config.dir.clone();
         let group = Group::start(node, config);
         let (smallest, budget) = watch::channel(None);
         tokio::spawn(environment::task(budget::follow(node.that_lets_stop(), smallest)));
 
         let member = Arc::new(Self {
             node: node.that_lets_stop(),
+            dir,
             group,
             wall_clock: wall_clock.clone(),
             budget,

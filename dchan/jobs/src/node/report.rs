@@ -1,6 +1,6 @@
 //! What a node tells the overview and the metrics about its copy of the replicated queues.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use dchan_core::{NodeId, QueueLeaderMetrics, ReplicaMetrics};
 use dchan_raft::internal::{DiskSpeed, MEMBER_TAG, Replica, ReplicaState, Status};
@@ -52,6 +52,11 @@ impl Replicated {
             lack_of_majority,
             unreported_queues: elected.map(|elected| elected.queue_names()).unwrap_or_default(),
         })
+    }
+
+    /// Returns the directory of this node's copy, or `None` if the node cannot keep one.
+    pub fn dir(&self) -> Option<&Path> {
+        Some(&self.member.get()?.dir)
     }
 
     /// Returns the reports of the replicated queues if this node leads them.

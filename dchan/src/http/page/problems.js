@@ -22,6 +22,7 @@ const STATE_OF_PROBLEM = {
   "no-workers": "waiting",
   "queue-full": "waiting",
   stuck: "running",
+  hung: "running",
 };
 
 /** The entries of the menu whose views also show these problems. */
@@ -78,7 +79,9 @@ const nodeOfTarget = (target) => nodesByAddress.get(target.replace("node/", ""))
 function problem(trouble) {
   const { level, kind, on, what, why } = trouble;
   const queue = snapshot.channels.find((channel) => channel.queue && on[0] === `channel/${channel.name}`);
-  const todo = (queue && PAGE_ADVICE[kind]) || trouble.todo;
+  // The warning of a job that may kill its worker must not be replaced.
+  const isRoutine = queue && !trouble.todo.includes("--discard");
+  const todo = (isRoutine && PAGE_ADVICE[kind]) || trouble.todo;
   const title = unbroken(what.replace(SENTENCE_START, capitalized));
   // Backticks in a name mark no command.
   const format = on.join().includes("`") ? unbroken : prose;

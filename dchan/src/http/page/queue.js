@@ -60,6 +60,7 @@ function queueFacts(queue) {
     ["Done", `${short(queue.out)}/s`],
     ["Oldest waiting", queue.oldest && time(queue.oldest)],
     ["Workers", !queue.workers.length && "none"],
+    ["Sought after a failover", queue.sought && whole(queue.sought)],
     ["Limits", limits],
     ["Held back", held_back && `${whole(held_back)} by ${held_back_by}`],
     ["Unfinished", at_most && `${counted(unfinished(queue), "job")}, ${percent(unfinished(queue), at_most)} full`],

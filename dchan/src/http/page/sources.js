@@ -7,7 +7,8 @@ const queueColumn = (css) => textColumn("Queue", (row) => row.channel, { css, ce
 
 function batchesCard(rows, first) {
   const finished = (batch) => batch.done + batch.failed + batch.removed;
-  const progressCell = (batch) => [
+  // An idle batch may lack any number of members, so it must not look complete.
+  const progressCell = (batch) => batch.idle !== null ? soft("not closed") : [
     meter({ done: batch.done / batch.total, failed: batch.failed / batch.total, delayed: batch.removed / batch.total }),
     el("strong.percent", percent(finished(batch), batch.total)),
   ];

@@ -4,9 +4,11 @@
 //! are per second, but `done` of a worker is per minute. `places` is a worker's number of slots, and 0 marks a plain
 //! receiver. Only a replicated queue has a `dispatch`, with its limits and schedules.
 
-use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, jobs_command, quoted};
+use dchan_report::internal::QueueReport;
+
+use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, quoted, room, workers};
 use crate::overview::{
-    ChannelRow, WorkerRow,
+    ChannelRow,
     parts::ChannelParts,
     units::{short, time},
 };
@@ -15,26 +17,34 @@ use crate::overview::{
 const BACKLOG_SECONDS: f64 = 600.0;
 /// A backlog is growing if jobs arrive more than this many times as fast as they are completed.
 const GROWTH_FACTOR: f64 = 1.02;
-/// A job is stuck if it runs for longer than this many seconds, and [`STUCK_FACTOR`] times longer than the average job.
-const STUCK_SECONDS: f64 = 60.0;
-const STUCK_FACTOR: f64 = 10.0;
 
 /// A schedule is reported once it has skipped so many ticks in a row.
 const MIN_SKIPPED: u64 = 3;
 
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
+    let queue = parts.and_then(ChannelParts::replicated);
+
     let mut troubles = Vec::new();
     troubles.extend(refused(row, parts));
-    troubles.extend(near_bound(row, parts));
     troubles.extend(paused(row));
-    troubles.extend(no_workers(row));
-    troubles.extend(skips(row));
+    troubles.extend(no_workers(row, queue));
+    if let Some(queue) = queue {
+        troubles.extend(room::near_bound(row, queue));
+        troubles.extend(skips(row, queue));
+        troubles.extend(workers::crash_loop(queue));
+    }
+
+    // Hung slots explain both the backlog and the age of each worker's jobs.
+    if let Some(hung) = parts.and_then(|parts| workers::hung(row, parts)) {
+        troubles.push(hung);
+    } else {
+        troubles.extend(lacks_memory(row).or_else(|| behind(row)));
+        troubles.extend(workers::stuck(row, parts));
+    }
 
     let unreadable = unreadable(row, parts);
     let has_unreadable = unreadable.is_some();
     troubles.extend(unreadable);
-    troubles.extend(lacks_memory(row).or_else(|| behind(row)));
-    troubles.extend(stuck(row));
     troubles.extend(failures::find(row, parts, has_unreadable));
     troubles
 }
@@ -52,43 +62,6 @@ fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
         .why(quoted(refusal))
         .todo("Free disk space or fix the reported error. Do not delete queue files.");
     Some(trouble)
-}
-
-/// Reports a replicated queue whose unfinished jobs have reached four fifths of its bound.
-fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
-    let bound = row.dispatch.at_most?;
-    let (_, queue) = parts?.queues.iter().find(|(_, queue)| queue.is_replicated)?;
-    let counts = queue.counts;
-    let by_state = [counts.waiting, counts.delayed, counts.running, counts.failed];
-    let jobs = by_state.into_iter().fold(0, usize::saturating_add) as u64;
-    if jobs < bound - bound / 5 {
-        return None;
-    }
-
-    let (level, what) = if jobs >= bound {
-        (CRITICAL, format!("{} is full, and is rejecting new jobs", row.name))
-    } else {
-        (WARNING, format!("{} is nearly full", row.name))
-    };
-    let why = format!(
-        "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
-        counts.failed
-    );
-    let remedy = if counts.failed as u64 > jobs / 2 {
-        "Retry or discard its failed jobs"
-    } else {
-        "Run more workers"
-    };
-    let todo = format!(
-        "{remedy}, or raise the bound with `{}`.",
-        jobs_command(&row.name, &["--at-most", "N"])
-    );
-    Some(
-        Trouble::new(level, "queue-full", what)
-            .on("channel", &row.name)
-            .why(why)
-            .todo(todo),
-    )
 }
 
 /// Reports jobs that wait although workers have free slots, because the leader has no memory for their contents.
@@ -129,10 +102,12 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
     Some(trouble)
 }
 
-/// Reports the schedule that has skipped the most ticks, because its last job is not over.
-fn skips(row: &ChannelRow) -> Option<Trouble> {
+/// Reports the schedule that has skipped the most ticks, because its last job is not over or its queue is full.
+fn skips(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
+    let is_full = room::is_full(queue);
     let blocked = row.dispatch.schedules.iter().filter(|schedule| {
-        !schedule.paused && matches!(&*schedule.last_status, "waiting" | "delayed" | "running")
+        let is_busy = matches!(&*schedule.last_status, "waiting" | "delayed" | "running");
+        !schedule.paused && (is_busy || is_full)
     });
     let worst = blocked.max_by_key(|schedule| schedule.skipped)?;
     if worst.skipped < MIN_SKIPPED || row.paused {
@@ -145,11 +120,20 @@ fn skips(row: &ChannelRow) -> Option<Trouble> {
         row.name,
         worst.skipped
     );
-    let trouble = Trouble::new(WARNING, "skips", what)
-        .on("channel", &row.name)
-        .why(format!("Its last job, {}, is still {}.", worst.last_job, worst.last_status))
-        .todo("Check or cancel that job. If it needs that long, tick less often or allow overlap.");
-    Some(trouble)
+    let trouble = Trouble::new(WARNING, "skips", what).on("channel", &row.name);
+    if is_full {
+        return Some(trouble.why("Its queue is full.").todo(room::advice_at_bound(row, queue)));
+    }
+
+    // If a waiting job were cancelled, the next one would wait in the same way.
+    let todo = if worst.last_status == "waiting" {
+        let remedy = room::remedy_for_waiting(row).unwrap_or_else(|| "Run more workers".into());
+        format!("{remedy}, so that this job begins.")
+    } else {
+        "Check or cancel that job. If it needs that long, tick less often or allow overlap.".into()
+    };
+    let why = format!("Its last job, {}, is still {}.", worst.last_job, worst.last_status);
+    Some(trouble.why(why).todo(todo))
 }
 
 fn paused(row: &ChannelRow) -> Option<Trouble> {
@@ -166,7 +150,7 @@ fn paused(row: &ChannelRow) -> Option<Trouble> {
     Some(trouble)
 }
 
-fn no_workers(row: &ChannelRow) -> Option<Trouble> {
+fn no_workers(row: &ChannelRow, queue: Option<&QueueReport>) -> Option<Trouble> {
     // A plain receiver, which has no slots, gets no jobs of a queue.
     let has_consumer = row.workers.iter().any(|worker| worker.places > 0 || !row.queue);
     if row.waiting == 0 || row.paused || has_consumer {
@@ -177,9 +161,10 @@ fn no_workers(row: &ChannelRow) -> Option<Trouble> {
     let trouble = if row.queue {
         let what =
             are_waiting(row.waiting, "job", &format!(" of {name}")) + ", but there is no worker";
+        let for_subscriber = queue.and_then(|queue| room::advice_if_abandoned(row, queue));
         Trouble::new(CRITICAL, "no-workers", what)
             .why("The jobs are stored on disk, and wait there.")
-            .todo(format!("Start a worker for {name}."))
+            .todo(for_subscriber.unwrap_or_else(|| format!("Start a worker for {name}.")))
     } else {
         let what = are_waiting(row.waiting, "message", &format!(" of {name}"))
             + ", but there is no receiver";
@@ -193,7 +178,7 @@ fn no_workers(row: &ChannelRow) -> Option<Trouble> {
 /// Reports a backlog that the workers need long to process. It grows if more jobs arrive than they complete.
 fn behind(row: &ChannelRow) -> Option<Trouble> {
     let seconds_to_clear = row.waiting as f64 / row.done;
-    if row.waiting == 0 || row.done <= 0.0 || seconds_to_clear < BACKLOG_SECONDS {
+    if row.waiting == 0 || row.paused || row.done <= 0.0 || seconds_to_clear < BACKLOG_SECONDS {
         return None;
     }
 
@@ -207,10 +192,8 @@ fn behind(row: &ChannelRow) -> Option<Trouble> {
         format!("{name} has a backlog of {waiting}, which will take {needed} to clear")
     };
 
-    // This names the limit that keeps the waiting jobs from beginning, such as `rate`. It is empty if none does.
-    let limit = &row.dispatch.held_back_by;
-    let todo = if !limit.is_empty() {
-        format!("Raise the limit `{limit}` of the queue. More workers do not help.")
+    let todo = if let Some(remedy) = room::remedy_for_waiting(row) {
+        format!("{remedy}. More workers do not help.")
     } else if is_growing {
         format!("Start {}.", count(missing_workers(row), "more worker"))
     } else {
@@ -237,44 +220,4 @@ fn missing_workers(row: &ChannelRow) -> u64 {
     let present = working.count() as f64;
     let needed = (row.arrived / row.done * present).ceil();
     (needed - present).max(1.0) as u64
-}
-
-/// Reports each worker whose oldest job has been running for much longer than the average job.
-fn stuck(row: &ChannelRow) -> Vec<Trouble> {
-    let running: f64 = row.workers.iter().map(|worker| worker.running as f64).sum();
-    let done_per_minute: f64 = row.workers.iter().map(|worker| worker.done).sum();
-
-    // The average duration follows from Little's law, if the workers are always as busy as now. While no job is
-    // completed, all jobs may take long, and none counts as stuck.
-    let usual_seconds = if done_per_minute > 0.0 {
-        running * 60.0 / done_per_minute
-    } else {
-        f64::INFINITY
-    };
-    let max_age = STUCK_SECONDS.max(usual_seconds * STUCK_FACTOR);
-
-    let workers = row.workers.iter().filter(|worker| worker.age > max_age);
-    workers.map(|worker| stuck_job(row, worker)).collect()
-}
-
-fn stuck_job(row: &ChannelRow, worker: &WorkerRow) -> Trouble {
-    let what = format!(
-        "a job of {} has been running for {} on {}",
-        row.name,
-        time(worker.age),
-        worker.node
-    );
-    // Without a queue, the job's sender may have chosen at-most-once delivery.
-    let todo = if row.queue {
-        "Check what blocks the job. If you stop the worker, the queue keeps the job."
-    } else {
-        "Check what blocks the job. Killing the worker may lose the job."
-    };
-
-    Trouble::new(WARNING, "stuck", what)
-        .on("channel", &row.name)
-        .on("node", &worker.node)
-        .cells(&["age"])
-        .why(format!("Other jobs finish much faster. The job is {}.", quoted(&worker.job)))
-        .todo(todo)
 }

@@ -22,6 +22,10 @@ pub(super) const SILENT_SECONDS: f64 = 5.0;
 /// A node with at least so many unstable connections gets one problem for all of them.
 const MANY_UNSTABLE_LINKS: usize = 10;
 
+/// The advice if most founders have lost their files.
+pub(super) const RECOVER: &str =
+    "Bring their disks back, or run `dchan recover` on a founder with its data.";
+
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = Vec::new();
     // The lack of a leader names the founders that are down, so they need no second problem.
@@ -60,24 +64,34 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let founders = snapshot.nodes.iter().filter(|node| node.votes);
     let silent: Vec<&str> =
         founders.filter(|node| node.silent > 0.0).map(|node| &*node.name).collect();
-    let down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
+    let wiped = &parts.wiped_founders;
+    let mut down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
+    down.retain(|founder| !wiped.contains(founder));
 
     let what = "the cluster has no leader with a quorum of founders".into();
-    let advice = if down.is_empty() {
-        ""
-    } else {
-        " If most founders are lost for good, see `dchan recover --help`."
+    let mut why = match wiped[..] {
+        [] => String::new(),
+        [one] => format!("{one} runs, but has lost its data directory. "),
+        _ => format!("{} run, but have lost their data directories. ", list(wiped)),
     };
-    let why =
-        format!("Open channels keep working. New receivers, workers and nodes must wait.{advice}");
-    let todo = if down.is_empty() {
+    why += "Open channels keep working. New receivers, workers and nodes must wait.";
+
+    let todo = if leaves_no_majority(wiped, parts) {
+        RECOVER.into()
+    } else if down.is_empty() {
         "Check that a majority of the founders are running and can reach each other.".into()
     } else {
+        why += " If most founders are lost for good, see `dchan recover --help`.";
         format!("Start the founders that are down: {}.", list(&down))
     };
 
     let trouble = Trouble::new(CRITICAL, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
     Some(trouble.on_each("node", &silent))
+}
+
+/// Returns whether the founders besides these are no majority.
+pub(super) fn leaves_no_majority(lost: &[&str], parts: &Parts<'_>) -> bool {
+    !lost.is_empty() && lost.len() * 2 >= parts.founders.len()
 }
 
 /// Reports founders that have shut down, or were lost before the first snapshot. Unlike other nodes that leave, they
@@ -113,7 +127,12 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     };
 
     let why = format!("{running} of {all} founders are running.{risk}");
-    Some(Trouble::new(level, "founder-down", what).why(why).todo(todo))
+    Some(
+        Trouble::new(level, "founder-down", what)
+            .on_each("node", &down)
+            .why(why)
+            .todo(todo),
+    )
 }
 
 /// The addresses of the founders that have left the view, and are not shown as silent nodes.

@@ -6,11 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_core::JobId;
-use dchan_report::internal::{FailureReport, are_reasons_alike, group_reasons};
+use dchan_core::{JobId, internal::retry::Failure};
+use dchan_report::internal::{
+    FailureReport, MISSING_JOB, are_reasons_alike, group_reasons, reason_matches,
+};
 
-use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted};
-use crate::overview::{ChannelRow, WorkerRow, parts::ChannelParts, units::short};
+use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted, shell_quoted};
+use crate::overview::{ChannelRow, ReasonRow, WorkerRow, parts::ChannelParts, units::short};
 
 /// A worker is examined after this many consecutive failures. A failure rate would not do, because senders have a
 /// circuit breaker, which gives such a worker few jobs.
@@ -70,11 +72,11 @@ fn workers<'a>(row: &'a ChannelRow, parts: Option<&ChannelParts<'a>>) -> Vec<Wor
 
 /// Returns the critical problems, if any. If many jobs fail and no worker succeeds, the cause is something that all
 /// jobs need. If other workers succeed, a failing worker is to blame once it has failed at many jobs that do not fail
-/// there.
+/// there. A job that is refused or postponed on purpose counts for neither.
 fn blame(row: &ChannelRow, failing: &[Worker<'_>], others: &[Worker<'_>]) -> Vec<Trouble> {
     let all = || failing.iter().chain(others).copied();
     if !all().any(Worker::succeeds) {
-        if different_jobs(failing, |_| true) < MANY_JOBS {
+        if different_jobs(failing, |failure| !failure.is_deliberate) < MANY_JOBS {
             return Vec::new();
         }
         return vec![all_fail(row, failing)];
@@ -141,6 +143,16 @@ impl<'a> Worker<'a> {
         self.failures.iter().filter(|failure| failure.reason.is_some())
     }
 
+    /// Whether the streak consists of refused jobs, which the problem `failed` reports.
+    fn has_only_refused(self, queue: &ChannelRow) -> bool {
+        let is_reported = |failure: &FailureReport| {
+            let reason = failure.reason.as_deref().unwrap_or_default();
+            failure.is_deliberate
+                && queue.reasons.iter().any(|row| reason_matches(&row.reason, reason))
+        };
+        !self.failures.is_empty() && self.streak().all(is_reported)
+    }
+
     /// Whether a failure is this worker's fault. It is not if the worker has refused or postponed the job on purpose,
     /// or if a healthy worker has failed at the same job. Nor is it if a healthy worker has just failed for a like
     /// reason, unless this worker's streak is long.
@@ -185,7 +197,7 @@ fn worker_fails(row: &ChannelRow, node: &str, workers: &[Worker<'_>]) -> Trouble
 fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
     // `later` counts the delayed jobs, including those that wait for a retry.
     let has_jobs = row.waiting > 0 || row.later > Some(0) || row.running > Some(0);
-    if failing.is_empty() || !has_jobs {
+    if !has_jobs || failing.iter().all(|worker| worker.has_only_refused(row)) {
         return None;
     }
 
@@ -258,7 +270,7 @@ fn by_reason(groups: &[(String, usize)], all: usize) -> String {
 
 /// The end of the advice if there are failed jobs to retry. Only a queue keeps them.
 fn then_retry(row: &ChannelRow) -> &'static str {
-    if row.queue && row.failed > 0 {
+    if row.queue && row.failed > 0 && !row.reasons.iter().any(may_kill_workers) {
         ", then retry the failed jobs"
     } else {
         ""
@@ -290,7 +302,7 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
             row.reasons.iter().map(|group| (group.reason.clone(), group.count)).collect();
         trouble
             .why(by_reason(&groups, row.failed as usize))
-            .todo(format!("Inspect and retry them with `{}`.", jobs_command(&row.name, &[])))
+            .todo(advice_for_failed(row))
     } else {
         trouble
             .why("Their senders stopped retrying them within the last hour.")
@@ -299,12 +311,45 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
     Some(trouble)
 }
 
+fn advice_for_failed(row: &ChannelRow) -> String {
+    let name = &row.name;
+    let Some(lost) = row.reasons.iter().find(|reason| may_kill_workers(reason)) else {
+        return format!("Inspect and retry them with `{}`.", jobs_command(name, &[]));
+    };
+
+    let command = match &lost.jobs[..] {
+        [job] => jobs_command(name, &["--discard", &job.id]),
+        _ if row.replicated => {
+            jobs_command(name, &["--reason", &shell_quoted(&lost.reason), "--discard", "failed"])
+        }
+        _ => jobs_command(name, &["--discard", "ID"]),
+    };
+    format!(
+        "A job whose worker has died may kill the next one too. Fix that first, or run `{command}`."
+    )
+}
+
+/// Returns whether these jobs have failed because their workers died. A worker that dies as the leader leaves its job
+/// missing, but so can one ordinary failover.
+fn may_kill_workers(row: &ReasonRow) -> bool {
+    let was_retried = row.jobs.iter().any(|job| job.attempts > 1);
+    row.reason.contains(Failure::Lost.reason()) || (row.reason.contains(MISSING_JOB) && was_retried)
+}
+
 /// Reports the most frequent reason for which jobs wait for a retry, if many do.
 fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let retried = parts?.queues.iter().filter_map(|(_, queue)| queue.retried.as_ref());
     let groups = group_reasons(retried.map(|(reason, jobs)| (&**reason, *jobs, ())));
     let largest = groups.first()?;
     if largest.count < MANY_RETRIES {
+        return None;
+    }
+
+    // The neighbours of a job that kills its workers are part of the problem `workers-die`.
+    let has_crash_loop = parts?.replicated().is_some_and(|queue| queue.crash_loop.is_some());
+    let is_loss = largest.reason.starts_with(Failure::Lost.reason())
+        || largest.reason.starts_with(MISSING_JOB);
+    if has_crash_loop && is_loss {
         return None;
     }
 

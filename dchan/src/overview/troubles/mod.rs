@@ -5,6 +5,7 @@
 
 mod absent;
 mod batches;
+mod causes;
 mod channels;
 mod clocks;
 mod cluster;
@@ -14,18 +15,18 @@ mod observer;
 mod outboxes;
 mod receivers;
 mod replicated;
+mod room;
 mod services;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod workers;
 
 #[cfg(feature = "queue")]
 pub(super) use self::absent::{stranded_unknown, with_stranded};
 pub(super) use self::{
-    absent::is_undecided,
-    lasting::Debouncer,
-    observer::blame_stall,
-    replicated::{QUEUES_NO_LEADER, hints},
+    absent::is_undecided, causes::merge_effects, lasting::Debouncer, observer::blame_stall,
+    replicated::QUEUES_NO_LEADER,
 };
 use super::{Snapshot, Trouble, parts::Parts};
 
@@ -46,6 +47,8 @@ const KINDS: &[&str] = &[
     "outbox-fault",
     "restore",
     "unreadable",
+    "workers-die",
+    "hung",
     "all-fail",
     "worker-fails",
     "no-workers",
@@ -104,8 +107,16 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         troubles.extend(services::find(row, parts.services.get(&*row.name)));
     }
 
+    room::name_set_aside(&mut troubles, parts);
     sort(&mut troubles);
     troubles
+}
+
+/// Returns the advice about things that are no problem yet.
+pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
+    let mut hints = replicated::hints(parts);
+    hints.extend(room::set_aside(parts));
+    hints
 }
 
 /// Sorts by severity. Problems of one kind keep their order from one snapshot to the next.

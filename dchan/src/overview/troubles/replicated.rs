@@ -7,10 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use dchan_core::Founder;
 use dchan_report::internal::{LeaderReport, Report, ShortageReport};
 
-use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
+use super::{
+    CRITICAL, HINT, Trouble, WARNING,
+    cluster::{RECOVER, SILENT_SECONDS, leaves_no_majority},
+    list, room,
+};
 use crate::overview::{
     CopyRow, CopyState, NodeRow, Snapshot,
     parts::{ChannelParts, Parts},
@@ -22,13 +25,20 @@ pub(in crate::overview) const QUEUES_NO_LEADER: &str = "queues-no-leader";
 const START_SECONDS: f64 = 10.0;
 /// How the fault of a founder that has not been sent a copy begins, in all releases.
 const AWAITS_COPY: &str = "this founder has no copy";
+/// How the leader's remedy for a shortage begins, whatever keeps the jobs in that queue.
+const RUN_WORKERS: &str = "Run workers for the largest queue";
+pub(super) const RECOVERY_NOTE: &str =
+    " If most copies are lost for good, see `dchan recover --help`.";
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = Vec::new();
 
-    // Each node reports on its own copy, with or without a leader.
+    // Each node reports on its own copy, with or without a leader. The loss of most copies is one problem.
+    let lost = lost_majority(parts);
     for (node, report) in &parts.nodes {
-        if let Some(fault) = fault_of(report) {
+        if let Some(fault) = fault_of(report)
+            && !lost.contains(node)
+        {
             troubles.push(copy_fault(node, cause(parts, node, fault)));
         }
     }
@@ -49,12 +59,12 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         return troubles;
     };
     let Some(leader) = &replicated.leader else {
-        troubles.extend(no_leader(snapshot, replicated, parts.founders));
+        troubles.extend(no_leader(snapshot, replicated, parts));
         return troubles;
     };
 
     // Only the leader reports shortages and missing copies.
-    troubles.extend(shortages(leader));
+    troubles.extend(shortages(leader, snapshot, parts));
     for copy in &leader.copies {
         let report = parts
             .nodes
@@ -91,7 +101,7 @@ fn is_explained(
 }
 
 /// Names the queues whose jobs lie on one disk, if three founders could keep them.
-pub(in crate::overview) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
+pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
     let can_replicate = parts.founders.iter().all(|founder| {
         let mut nodes = parts.nodes.iter();
         nodes.any(|(node, report)| *node == founder.addr.as_str() && report.replica.is_some())
@@ -168,18 +178,32 @@ fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
     }
 }
 
-fn no_leader(
-    snapshot: &Snapshot,
-    replicated: &Replicated,
-    founders: &[Founder],
-) -> Option<Trouble> {
+/// Returns the founders that run without a copy, if the queues have no leader and the others are no majority.
+fn lost_majority<'a>(parts: &Parts<'a>) -> Vec<&'a str> {
+    let mut lost = Vec::new();
+    for (node, report) in &parts.nodes {
+        if fault_of(report).is_some_and(|fault| fault.starts_with(AWAITS_COPY)) {
+            lost.push(*node);
+        }
+    }
+    lost.sort_unstable();
+
+    let lacks_leader = parts.replicated.is_some_and(Replicated::lacks_leader);
+    if lacks_leader && leaves_no_majority(&lost, parts) {
+        lost
+    } else {
+        Vec::new()
+    }
+}
+
+fn no_leader(snapshot: &Snapshot, replicated: &Replicated, parts: &Parts<'_>) -> Option<Trouble> {
     if !replicated.lacks_leader() {
         return None;
     }
 
     // `replicated.members` lacks a founder that was removed from the view while there was still a quorum.
     let mut members: BTreeSet<&str> = replicated.members.iter().map(String::as_str).collect();
-    members.extend(founders.iter().map(|founder| founder.addr.as_str()));
+    members.extend(parts.founders.iter().map(|founder| founder.addr.as_str()));
 
     let mut down: Vec<&str> = Vec::new();
     for member in members {
@@ -187,7 +211,7 @@ fn no_leader(
             .nodes
             .iter()
             .any(|node| node.name == member && node.silent < SILENT_SECONDS);
-        if !answers {
+        if !answers && !parts.wiped_founders.contains(&member) {
             down.push(member);
         }
     }
@@ -197,15 +221,19 @@ fn no_leader(
     } else {
         "are shown as last seen"
     };
-    let cause = match &replicated.lack_of_majority {
+    let mut cause = match &replicated.lack_of_majority {
         Some((node, lack)) => format!(" {node} reports “{lack}”."),
         None => String::new(),
     };
-    let why = format!(
-        "Their pushes fail, no job begins, and their jobs {shown}.{cause} If most copies are lost for good, see `dchan recover --help`."
-    );
+    let lost = lost_majority(parts);
+    if !lost.is_empty() {
+        cause += &format!(" These founders run without a copy on their disks: {}.", list(&lost));
+    }
+    let why =
+        format!("Their pushes fail, no job begins, and their jobs {shown}.{cause}{RECOVERY_NOTE}");
 
     let todo = match down[..] {
+        [] if !lost.is_empty() => RECOVER.into(),
         [] if !cause.is_empty() => {
             "Start those nodes, or fix the cause, such as a full disk. Keep their files.".into()
         }
@@ -251,12 +279,21 @@ fn diverged(node: &str, path: &str) -> Trouble {
         .todo("Export and import every queue of that directory. Only then remove it.")
 }
 
-fn shortages(leader: &LeaderReport) -> impl Iterator<Item = Trouble> {
+fn shortages(
+    leader: &LeaderReport,
+    snapshot: &Snapshot,
+    parts: &Parts<'_>,
+) -> impl Iterator<Item = Trouble> {
     let disk = match &leader.lack_of_room {
         Some(reason) => Some(full(reason, &leader.copies)),
-        None => leader.disk.as_ref().map(|report| shortage("disk", "disk space", report)),
+        None => leader.disk.as_ref().map(|report| {
+            shortage("disk", "disk space", report).todo(remedy(report, snapshot, parts))
+        }),
     };
-    let memory = leader.memory.as_ref().map(|report| shortage("memory", "memory", report));
+    let memory = leader
+        .memory
+        .as_ref()
+        .map(|report| shortage("memory", "memory", report).todo(remedy(report, snapshot, parts)));
     let crowded = leader
         .crowded_topic
         .as_ref()
@@ -283,9 +320,24 @@ fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
     if let Some(largest) = report.queues.first() {
         trouble = trouble.on("channel", largest);
     }
-    trouble
-        .why(format!("Large queues are refused from seven eighths on, and {}.", report.usage))
-        .todo(&report.remedy)
+    trouble.why(format!(
+        "Large queues refuse jobs and skip ticks from seven eighths on, and {}.",
+        report.usage
+    ))
+}
+
+/// Returns the leader's remedy, without the advice to run workers if those would not make the largest queue smaller.
+fn remedy(report: &ShortageReport, snapshot: &Snapshot, parts: &Parts<'_>) -> String {
+    let largest = snapshot.channels.iter().find(|row| Some(&row.name) == report.queues.first());
+    let Some((row, alternatives)) = largest.zip(report.remedy.strip_prefix(RUN_WORKERS)) else {
+        return report.remedy.clone();
+    };
+
+    let queue = parts.channels.get(&*row.name).and_then(ChannelParts::replicated);
+    if let Some(advice) = queue.and_then(|queue| room::advice_if_abandoned(row, queue)) {
+        return advice;
+    }
+    room::remedy_besides_workers(row).unwrap_or_else(|| RUN_WORKERS.into()) + alternatives
 }
 
 /// Reports that the leader refuses pushes for `reason`. `all` is all copies.

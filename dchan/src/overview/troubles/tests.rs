@@ -1,10 +1,11 @@
 use dchan_core::{Founder, NodeId};
-use dchan_report::internal::{QueueReport, Report, SendersReport};
+use dchan_report::internal::{LeaderReport, QueueReport, Report, SendersReport, ShortageReport};
 
 use super::*;
 use crate::overview::{
     ChannelRow, LinkRow, NodeRow, ServerRow, ServiceRow, WorkerRow,
     parts::{ChannelParts, ServiceParts},
+    replicated::Replicated,
 };
 
 /// The cluster of `tests/overview/shop.json`, without its troubles.
@@ -312,4 +313,24 @@ fn a_name_is_one_argument_of_a_suggested_command() {
     ] {
         assert_eq!(jobs_command(name, &["--at-most", "N"]), format!("dchan jobs {arguments}"));
     }
+}
+
+#[test]
+fn a_full_disk_names_what_was_set_aside_and_what_keeps_the_jobs() {
+    let shortage = ShortageReport {
+        remedy: "Run workers for the largest queue, or free disk space.".into(),
+        queues: vec!["pictures".into()],
+        ..ShortageReport::default()
+    };
+    let leader = LeaderReport { disk: Some(shortage), ..LeaderReport::default() };
+    let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
+    let set_aside = vec![("damaged-1".into(), None)];
+    let report = Report { set_aside, has_leader: true, ..Report::default() };
+    let parts =
+        Parts { nodes: vec![("a", &report)], replicated: Some(&replicated), ..Parts::default() };
+
+    let paused = ChannelRow { paused: true, ..queue(Vec::new()) };
+    let low = &find(&Snapshot { channels: vec![paused], ..Snapshot::default() }, &parts)[0];
+    assert!(low.why.contains("damaged-1 on a"), "{low:?}");
+    assert!(low.todo.ends_with("delete it. Resume the queue, or free disk space."), "{low:?}");
 }

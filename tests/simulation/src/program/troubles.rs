@@ -56,6 +56,8 @@ async fn expect_none(app: &App) {
         troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
         // A connection that has dropped often within the last hour is a problem of the past, too.
         troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
+        // So are recent crashes, but no job may still be blamed for them.
+        troubles.retain(|trouble| !trouble.why.ends_with("No single job was there each time."));
         // Nobody sets a clock right again.
         let has_jumps =
             app.plan().has_skewed_clocks() || app.plan().faults.contains(&FaultKind::ClockJump);

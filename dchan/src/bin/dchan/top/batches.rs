@@ -22,9 +22,12 @@ pub(super) const BATCHES: [Column; 6] = [
 ];
 
 pub(super) fn batch_row(batch: &BatchRow, terminal: Capabilities) -> Row {
+    // An idle batch may lack any number of members, so it must not look complete.
+    let progress = batch.idle.is_none().then(|| percent_finished(batch));
+
     let cells = vec![
         Cell::text(escaped(&batch.queue, terminal)),
-        Cell::number(percent_finished(batch), |percent| format!("{percent} %")),
+        Cell::optional(progress, |percent| format!("{percent} %")),
         Cell::number(batch.total as f64, short),
         Cell::number(batch.failed as f64, short),
         Cell::number(batch.removed as f64, short),

@@ -167,6 +167,7 @@ fn facts_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<(&'stat
         ("waiting", job_count(channel, channel.waiting, terminal).text),
         ("oldest", channel.oldest.map_or_else(String::new, time)),
         ("running", count(channel.running)),
+        ("sought", count(Some(channel.sought).filter(|jobs| *jobs > 0))),
         ("delayed", count(channel.later)),
         ("limits", escaped(&dispatch.limits, terminal)),
         ("held back", held_back),

@@ -220,6 +220,8 @@ fn channel(channel: &ChannelRow, terminal: Capabilities) -> Row {
     let mut running = Cell::optional(channel.running.map(|running| running as f64), short);
     if channel.paused {
         running.text = "paused".into();
+    } else if channel.sought > 0 {
+        running.text += &format!("+{}?", short(channel.sought as f64));
     }
     // `arrived` and `done` are per second, `past` is the backlog of each minute, and `later` counts delayed jobs. A
     // full bar stands for a backlog of at least ten seconds of work, so that a busy channel does not look overloaded.

@@ -47,7 +47,7 @@ fn the_screen_and_the_report_show_them() {
         r"paid\n 1.2k 3 2 s ago",
         "BATCHES 2 of 500 queue progress total failed removed state",
         "a1 rows 99 % 900 2 1 closed",
-        "b2 rows 100 % 4 0 0 idle 2 min",
+        "b2 rows 4 0 0 idle 2 min",
         "SUBSCRIPTIONS 2 of 30 queue missed",
         "order.* mails 7",
         "refund mails",

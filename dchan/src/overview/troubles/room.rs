@@ -1,0 +1,125 @@
+//! Detects queues that are full, and finds out what would make room in them or on the disks.
+
+use dchan_report::internal::{ByteSize, QueueReport};
+
+use super::{CRITICAL, HINT, Trouble, WARNING, jobs_command, list, quoted, shell_quoted};
+use crate::overview::{ChannelRow, parts::Parts};
+
+/// Reports a replicated queue whose unfinished jobs have reached four fifths of its bound.
+pub(super) fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
+    let bound = queue.dispatch.at_most?;
+    let jobs = unfinished(queue);
+    if jobs < bound - bound / 5 {
+        return None;
+    }
+
+    let (level, what) = if is_full(queue) {
+        (CRITICAL, format!("{} is full, and is rejecting new jobs", row.name))
+    } else {
+        (WARNING, format!("{} is nearly full", row.name))
+    };
+    let mut why = format!(
+        "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
+        queue.counts.failed
+    );
+    if let Some(pattern) = &queue.blocking_pattern {
+        why += &format!(" While it is full, no queue gets the events of {}.", quoted(pattern));
+    }
+
+    let trouble = Trouble::new(level, "queue-full", what).on("channel", &row.name);
+    Some(trouble.why(why).todo(advice_at_bound(row, queue)))
+}
+
+pub(super) fn is_full(queue: &QueueReport) -> bool {
+    queue.dispatch.at_most.is_some_and(|bound| unfinished(queue) >= bound)
+}
+
+fn unfinished(queue: &QueueReport) -> u64 {
+    let counts = queue.counts;
+    let by_state = [counts.waiting, counts.delayed, counts.running, counts.failed];
+    by_state.into_iter().fold(0, usize::saturating_add) as u64
+}
+
+pub(super) fn advice_at_bound(row: &ChannelRow, queue: &QueueReport) -> String {
+    if let Some(advice) = advice_if_abandoned(row, queue) {
+        return advice;
+    }
+
+    let remedy = remedy_besides_workers(row).unwrap_or_else(|| "Run more workers".into());
+    let command = jobs_command(&row.name, &["--at-most", "N"]);
+    format!("{remedy}, or raise the bound with `{command}`.")
+}
+
+/// Returns the advice for a subscriber without a worker, whose service may be gone for good.
+pub(super) fn advice_if_abandoned(row: &ChannelRow, queue: &QueueReport) -> Option<String> {
+    let pattern = queue.blocking_pattern.as_ref()?;
+    if row.workers.iter().any(|worker| worker.places > 0) {
+        return None;
+    }
+
+    let command = jobs_command(&row.name, &["--unsubscribe", &shell_quoted(pattern)]);
+    Some(format!(
+        "If it is abandoned, run `{command}` and discard its jobs. Otherwise start its worker."
+    ))
+}
+
+/// Returns what makes a queue smaller, as the start of a sentence. Returns `None` if more workers do.
+pub(super) fn remedy_besides_workers(row: &ChannelRow) -> Option<String> {
+    let due = row.waiting.saturating_add(row.running.unwrap_or(0));
+    let delayed = row.later.unwrap_or(0);
+
+    if row.failed > due.max(delayed) {
+        Some("Retry or discard its failed jobs".into())
+    } else if delayed > due {
+        Some("Run its delayed jobs early or cancel them".into())
+    } else {
+        remedy_for_waiting(row)
+    }
+}
+
+/// Like [`remedy_besides_workers`], for the waiting jobs alone.
+pub(super) fn remedy_for_waiting(row: &ChannelRow) -> Option<String> {
+    match &*row.dispatch.held_back_by {
+        _ if row.paused => Some("Resume the queue".into()),
+        "" => None,
+        "max_memory" => Some("Raise the founders' `max_memory`".into()),
+        limit => Some(format!("Raise the limit `{limit}` of the queue")),
+    }
+}
+
+/// Returns a hint that names the copies which nodes have set aside, the largest first.
+pub(super) fn set_aside(parts: &Parts<'_>) -> Option<Trouble> {
+    let mut copies = Vec::new();
+    for (node, report) in &parts.nodes {
+        for (path, bytes) in &report.set_aside {
+            let size = bytes.map_or("unknown size".into(), |bytes| ByteSize(bytes).to_string());
+            copies.push((*bytes, format!("{path} on {node} ({size})")));
+        }
+    }
+    if copies.is_empty() {
+        return None;
+    }
+
+    copies.sort_unstable();
+    let names: Vec<&str> = copies.iter().rev().map(|(_, name)| &**name).collect();
+    let hint =
+        Trouble::new(HINT, "set-aside", "the replicas that were set aside take disk space".into())
+            .why(format!("Set aside, and no longer used: {}.", list(&names)))
+            .todo("Export any jobs that you need from what was set aside, and delete it.");
+    Some(hint)
+}
+
+/// Adds those copies to each problem about disk space.
+pub(super) fn name_set_aside(troubles: &mut [Trouble], parts: &Parts<'_>) {
+    let Some(hint) = set_aside(parts) else {
+        return;
+    };
+
+    for trouble in troubles {
+        if matches!(&*trouble.kind, "disk-full" | "disk-low") {
+            trouble.why = format!("{} {}", trouble.why, hint.why);
+            let otherwise = trouble.todo.replace("delete queue files", "delete other queue files");
+            trouble.todo = format!("{} {otherwise}", hint.todo);
+        }
+    }
+}
