@@ -112,7 +112,8 @@ async fn make_room_for_majority(world: &World) -> Option<()> {
 async fn make_room_for_leader(world: &World) -> Option<()> {
     let (process, node) = started(world).ok()?.pop()?;
     let troubles = process.run(async move { node.overview().next().await.troubles }).await?;
-    let why = &troubles.iter().find(|trouble| trouble.kind == "queues-no-leader")?.why;
+    // While the membership has no leader either, `no-leader` includes `queues-no-leader`.
+    let why = &troubles.iter().find(|trouble| trouble.kind.ends_with("no-leader"))?.why;
     (why.contains("for a snapshot") && why.contains("has lost this copy")).then(|| {
         process.record(Event::MadeRoomForLeader);
         world.enlarge_disks();
