@@ -51,8 +51,7 @@ pub(crate) use self::{
     path::{path, resolve as resolve_path},
     publish::PublishArgs,
     queue::{
-        Cancelled, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, ShownState, WhichJobs,
-        short_name,
+        Cancelled, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, WhichJobs, short_name,
     },
     schedule::ScheduleArgs,
     top::TopArgs,

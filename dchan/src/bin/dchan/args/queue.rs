@@ -8,7 +8,7 @@ use std::{
 
 use clap::{ArgGroup, ValueEnum};
 use dchan::{
-    Addr, JobId, JobState, Namespace, Priority,
+    Addr, JobId, JobState, Namespace, Priority, QueueChange,
     internal::{backoff, delay, duration, job_id, positive, rate, timestamp},
 };
 use dchan_jobs::internal::{MAX_TEXT_LEN, check_pattern};
@@ -230,6 +230,20 @@ pub(crate) struct JobsArgs {
     pub(crate) timeout: TimeoutArgs,
 }
 
+impl JobsArgs {
+    /// Returns the change that the arguments ask for, if any.
+    pub(crate) fn queue_change(&self) -> Option<QueueChange> {
+        match (&self.retry, &self.discard) {
+            (Some(jobs), _) => Some(QueueChange::Retry(jobs.id())),
+            (_, Some(Discarded::Jobs(jobs))) => Some(QueueChange::Discard(jobs.id())),
+            (_, Some(Discarded::All(state))) => Some(QueueChange::DiscardAll(*state)),
+            _ if self.pause => Some(QueueChange::Pause),
+            _ if self.resume => Some(QueueChange::Resume),
+            _ => None,
+        }
+    }
+}
+
 /// The limits of a replicated queue. Those that are not given stay as they are.
 #[derive(Debug, clap::Args)]
 #[group(multiple = true, requires = "queue", conflicts_with_all = ["change", "json", "state", "count"])]
@@ -317,6 +331,14 @@ pub(crate) enum WhichJobs {
 }
 
 impl WhichJobs {
+    /// Returns the job as a [`QueueChange`] names it, where `None` stands for all failed jobs.
+    fn id(self) -> Option<JobId> {
+        match self {
+            Self::AllFailed => None,
+            Self::One(id) => Some(id),
+        }
+    }
+
     fn parse(text: &str) -> Result<Self, &'static str> {
         if text == "failed" {
             return Ok(Self::AllFailed);
@@ -372,4 +394,15 @@ pub(crate) enum ShownState {
     Delayed,
     Running,
     Failed,
+}
+
+impl From<ShownState> for JobState {
+    fn from(state: ShownState) -> Self {
+        match state {
+            ShownState::Waiting => Self::Waiting,
+            ShownState::Delayed => Self::Delayed,
+            ShownState::Running => Self::Running,
+            ShownState::Failed => Self::Failed,
+        }
+    }
 }

@@ -1,0 +1,126 @@
+//! Lists the first jobs in each state, of queues of any kind and release.
+
+use dchan::{JobState, Namespace, Node, QueueError, QueueJob, internal};
+use dchan_report::internal::Text;
+
+use super::{
+    errors::Errors,
+    job_rows::{JobRow, explain_unreadable, jobs_table},
+    queue_rows,
+    queues::{FoundQueue, Queues},
+    to_json,
+};
+use crate::{args::JobsArgs, exit::Failure, job_control, queue_store::QueueStore};
+
+/// Lists the jobs of the queues that were found. As text, the list follows the job counts of these queues.
+pub(super) async fn show(
+    mut queues: Queues<'_>,
+    name: &Namespace,
+    args: &JobsArgs,
+    errors: &mut Errors,
+) -> Result<String, Failure> {
+    let node = queues.node;
+    if let Some(group) = &args.group {
+        // Only a replicated queue has groups. The group's counts are shown in place of the queue's.
+        queues.stranded.clear();
+        queues.found.retain(|queue| queue.status.is_replicated);
+        for queue in &mut queues.found {
+            // `unopened` is a handle that does not create the queue.
+            let counts = internal::unopened(node, name).group(group).counts().await;
+            queue.status.jobs = counts.map_err(job_control::queue_failure)?;
+        }
+    }
+
+    let mut rows = Vec::new();
+    for queue in &queues.found {
+        let answer = job_rows(node, queue, args).await;
+        if let Some(listed) = queue.record(answer, errors) {
+            rows.extend(listed);
+        }
+    }
+    explain_unreadable(node, name, &mut rows).await;
+
+    if args.json {
+        return Ok(to_json(&rows));
+    }
+    let mut text = queue_rows::show(&queues, false, errors).await;
+    if !rows.is_empty() {
+        text.push('\n');
+        text += &jobs_table(&rows);
+    }
+    Ok(text)
+}
+
+/// Lists the jobs of one queue with their payloads.
+async fn job_rows(
+    node: &Node,
+    queue: &FoundQueue,
+    args: &JobsArgs,
+) -> Result<Vec<JobRow>, QueueError> {
+    let store = queue.store(node);
+    let name = &queue.status.name;
+    let states = match args.state {
+        Some(state) => vec![state.into()],
+        None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
+    };
+
+    let mut rows = Vec::new();
+    for state in states {
+        let jobs = jobs_in_state(node, &store, name, state, args).await?;
+        for job in jobs {
+            // The table shows only the beginning of a payload.
+            let payload = if args.json {
+                read_payload(&store, name, &job).await
+            } else {
+                store.excerpt(name, job.id).await
+            };
+            let text = match payload {
+                Ok(text) => text,
+                // A damaged job cannot be read. It is listed without its payload, and has its reason.
+                Err(QueueError::Refused(_)) if job.state == JobState::Failed => None,
+                Err(error) => return Err(error),
+            };
+            rows.push(JobRow::new(queue, job, text));
+        }
+    }
+    Ok(rows)
+}
+
+/// Fetches up to `--count` jobs in one state, page by page.
+async fn jobs_in_state(
+    node: &Node,
+    store: &QueueStore<'_>,
+    name: &Namespace,
+    state: JobState,
+    args: &JobsArgs,
+) -> Result<Vec<QueueJob>, QueueError> {
+    let mut jobs = Vec::new();
+    while jobs.len() < args.count {
+        let after = jobs.last();
+        let most = args.count - jobs.len();
+        let page = match &args.group {
+            Some(group) => {
+                internal::unopened(node, name).group(group).jobs(state, after, most).await?
+            }
+            None => store.jobs(name, state, after, most).await?,
+        };
+        if page.is_empty() {
+            break;
+        }
+        jobs.extend(page);
+    }
+    Ok(jobs)
+}
+
+/// Reads the whole payload of a job as text. Returns `None` if the job is gone, or cannot be shown as text.
+async fn read_payload(
+    store: &QueueStore<'_>,
+    name: &Namespace,
+    job: &QueueJob,
+) -> Result<Option<String>, QueueError> {
+    let Some(message) = store.read(name, job.id).await? else {
+        return Ok(None);
+    };
+    let text = message.read::<Text>().ok();
+    Ok(text.map(|text| String::from_utf8_lossy(&text).into_owned()))
+}
