@@ -131,7 +131,7 @@ fn the_caller_learns_why_a_command_has_failed() {
     assert!(said.ends_with("error: sh ended with exit status 3: no picture here\n"), "{said}");
     // So does whoever runs the server.
     assert!(server.stderr().contains("\nno picture here\n"), "{}", server.stderr());
-    assert!(server.stderr().contains("call 'picture' has failed: sh ended"), "{}", server.stderr());
+    assert!(server.stderr().contains("a call has failed: sh ended"), "{}", server.stderr());
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn run_examples(interpreter: &str, extension: &str) {
     assert_eq!(ok(&cluster, &format!("jobs greetings --wait {}", id.trim()), "").out, "done\n");
     until("it greets", || worker.stderr().contains("hello Änn"));
     ok(&cluster, "push greetings --replicated --json", "{}\n");
-    until("it fails", || worker.stderr().contains("attempt 1 of '{}' has failed"));
+    until("it fails", || worker.stderr().contains("attempt 1 of job"));
     worker.signal("-TERM");
     worker.ends_with(0);
     assert!(!worker.stderr().contains("started again"), "{}", worker.stderr());

@@ -35,9 +35,7 @@ fn a_worker_logs_a_few_failures_and_counts_the_others() {
 
     let verbose = work_script(&cluster, &["-vv"], "exit 1");
     send(&cluster, &[], &"job\n".repeat(8)).ends_with(1);
-    until("all failures are logged", || {
-        verbose.stderr().matches("of 'job' has failed").count() == 8
-    });
+    until("all failures are logged", || verbose.stderr().matches("attempt 1 of job").count() == 8);
 }
 
 #[test]

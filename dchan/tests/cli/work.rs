@@ -100,7 +100,7 @@ fn ctrl_c_lets_commands_finish_and_other_workers_get_the_rest() {
     // What fails goes to the other one.
     assert_eq!(first_line(&mut second), "2.2\n");
     first.ends_with(0);
-    assert!(first.stderr().contains("attempt 1 of '2' has failed"), "{}", first.stderr());
+    assert!(first.stderr().contains("attempt 1 of job"), "{}", first.stderr());
     assert!(first.stderr().contains("sh ended with exit status 1"), "{}", first.stderr());
     assert_eq!(written(first), "");
     send.ends_with(0);

@@ -12,10 +12,9 @@ use tracing::{info, warn};
 
 use crate::{
     args::BatchArgs,
-    escape::Escaped,
+    escape::{Escaped, to_json},
     exit::{Exit, Failure},
     job_control::queue_failure,
-    jobs::to_json,
     log::TARGET,
     node::{give_up_when_cut_off, shut_down, start_viewer},
     output::write_to_stdout,

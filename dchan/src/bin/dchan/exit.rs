@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::stderr;
+use crate::{escape::Lines, stderr};
 
 /// The exit codes, which `--help` lists, too. A command with several outcomes ends with the highest code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,8 @@ impl Failure {
 
     /// Prints the error, and returns the exit code.
     pub(crate) fn report(&self) -> Exit {
-        stderr::print(&format!("error: {:#}\n", self.error));
+        let error = format!("{:#}", self.error);
+        stderr::print(&format!("error: {}\n", Lines(&error)));
         self.exit
     }
 }

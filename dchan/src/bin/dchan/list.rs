@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::{
     args::ListArgs,
-    escape::Escaped,
+    escape::{Escaped, escape_json},
     exit::{Exit, Failure},
     founders::copies_table,
     node::{has_quorum, shut_down, start_viewer},
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: ListArgs, stop: Stop) -> Result<Exit, Failure> {
     let text = if args.json {
         let json = serde_json::to_string_pretty(&cluster)
             .map_err(|error| Failure::new(Exit::Broken, error))?;
-        json + "\n"
+        escape_json(json) + "\n"
     } else {
         cluster.to_string()
     };

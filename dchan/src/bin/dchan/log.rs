@@ -6,9 +6,15 @@ use dchan::core::LogLimit;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
-use tracing_subscriber::{EnvFilter, Layer, layer::SubscriberExt, util::SubscriberInitExt};
+use tracing_subscriber::{
+    EnvFilter, Layer,
+    field::RecordFields,
+    fmt::format::{DefaultFields, FormatFields, Writer},
+    layer::SubscriberExt,
+    util::SubscriberInitExt,
+};
 
-use crate::{stderr::LogWriter, terminal};
+use crate::{escape::Lines, stderr::LogWriter, terminal};
 
 /// The log target of the commands themselves. Their messages are shown by default.
 pub(crate) const TARGET: &str = "dchan::cli";
@@ -39,10 +45,22 @@ pub(crate) fn init(verbose: u8) {
     };
 
     let layer = tracing_subscriber::fmt::layer()
+        .fmt_fields(EscapedFields)
         .with_writer(|| LogWriter)
         .with_ansi(terminal::shows_colour())
         .with_filter(filter);
     tracing_subscriber::registry().with(layer).init();
+}
+
+/// Escapes the message and the fields of each line, which may have users' text, whichever crate has logged them.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut to: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        write!(to, "{}", Lines(&text))
+    }
 }
 
 /// Logs a warning about one job, call or message. Beyond the rate limit of its kind, the line has the level `debug`.

@@ -17,11 +17,10 @@ use tracing::warn;
 
 use crate::{
     args::ScheduleArgs,
-    escape::{Escaped, Quoted},
+    escape::{Escaped, Quoted, to_json},
     exit::{Exit, Failure},
     input::{Format, Source, describe_excess, largest_message},
     job_control::{queue_failure, replicated_statuses},
-    jobs::to_json,
     lines::Line,
     log::TARGET,
     node::{shut_down, start_viewer},

@@ -14,7 +14,7 @@ use tracing::info;
 
 use crate::{
     args::ServeArgs,
-    escape::{Escaped, Excerpt},
+    escape::Escaped,
     exit::{Exit, Failure},
     log::{TARGET, warn_limited},
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
@@ -194,16 +194,13 @@ impl CommandService {
             Outcome::Failed(reason) => {
                 // Only the first line is logged. The others are from the command's stderr, which is forwarded anyway.
                 let line = reason.lines().next().unwrap_or_default().trim_end_matches(':');
-                warn_limited(
-                    "failed call",
-                    format_args!("call {} has failed: {}", Excerpt(&request), Escaped(line)),
-                );
+                warn_limited("failed call", format_args!("a call has failed: {}", Escaped(line)));
                 Err(reason)
             }
             Outcome::Refused(reason) => {
                 warn_limited(
                     "refused call",
-                    format_args!("call {} is refused: {}", Excerpt(&request), Escaped(&reason)),
+                    format_args!("a call is refused: {}", Escaped(&reason)),
                 );
                 Err(format!("the request is refused: {reason}"))
             }

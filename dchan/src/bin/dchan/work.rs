@@ -25,7 +25,7 @@ use tracing::{error, info};
 use crate::{
     args::WorkArgs,
     errors::{report_recv_error, write_failure},
-    escape::{Excerpt, Lines, Quoted},
+    escape::{Lines, Quoted},
     exit::{Exit, Failure},
     jobs::count_jobs,
     log::{TARGET, warn_limited},
@@ -244,13 +244,15 @@ impl WorkLoop<'_> {
 
 /// Settles a job by the outcome of its command. Returns the job if the command could not be started.
 fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<UnstartedJob> {
+    // The log names a job by its id, because its content may be personal data.
+    let id = job.id();
     let number = job.attempt();
     let is_told_to_stop = job.cancelled().now_or_never().is_some();
 
     match outcome {
         // A command that fails after a cancellation is not at fault, so no failed attempt is reported.
         Outcome::Failed(reason) if is_told_to_stop => {
-            info!(target: TARGET, "attempt {number} of {} is stopped: {}", Excerpt(&job), Lines(&reason));
+            info!(target: TARGET, "attempt {number} of job {id} is stopped: {}", Lines(&reason));
             job.hand_back();
         }
         Outcome::Done(_) => {
@@ -258,19 +260,15 @@ fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<Unstarted
             counts.add(1, 0);
         }
         Outcome::Failed(reason) => {
-            let shown = Excerpt(&job);
             let why = Lines(&reason);
             warn_limited(
                 "failed attempt",
-                format_args!("attempt {number} of {shown} has failed: {why}"),
+                format_args!("attempt {number} of job {id} has failed: {why}"),
             );
             job.fail(reason);
         }
         Outcome::Refused(reason) => {
-            warn_limited(
-                "refused job",
-                format_args!("{} is refused: {}", Excerpt(&job), Lines(&reason)),
-            );
+            warn_limited("refused job", format_args!("job {id} is refused: {}", Lines(&reason)));
             job.refuse(reason);
         }
         Outcome::Snoozed(time) => job.snooze(time),

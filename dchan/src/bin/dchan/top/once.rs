@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     args::TopArgs,
+    escape::escape_json,
     exit::{Exit, Failure},
     node::{shut_down, start_viewer},
     output::write_to_stdout,
@@ -81,7 +82,7 @@ async fn complete_snapshot(node: &Node) -> Snapshot {
 
 fn json(snapshot: &Snapshot) -> Result<String, Failure> {
     match serde_json::to_string_pretty(snapshot) {
-        Ok(text) => Ok(text + "\n"),
+        Ok(text) => Ok(escape_json(text) + "\n"),
         Err(error) => Err(Failure::new(Exit::Broken, error)),
     }
 }
