@@ -35,7 +35,7 @@ fn an_option_that_would_not_limit_a_change_is_refused() {
 
     for options in [
         "--state failed --delete",
-        "--group g --state failed --cancel all",
+        &format!("--state failed --cancel {ID}"),
         "--discard waiting --count 1",
     ] {
         let refused = run(&cluster, &format!("jobs q {options}"), "");

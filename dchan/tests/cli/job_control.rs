@@ -152,8 +152,8 @@ fn a_group_is_listed_limited_and_cancelled() {
     );
     for wrong in [
         "jobs q --cancel all",
-        "jobs q --group a --discard all",
-        "jobs q --state failed --discard all",
+        "jobs q --group a --delete",
+        "jobs q --state failed --discard waiting",
         "jobs q --group a --rate 1/s",
         "push q --attempts 16",
         "push q --replicated --at 2100-01-01T00:00:00",

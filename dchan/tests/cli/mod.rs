@@ -62,6 +62,8 @@ mod queues;
 mod replicated;
 mod secrets;
 mod secure;
+#[cfg(unix)]
+mod selections;
 mod stopping;
 mod timeouts;
 mod top;

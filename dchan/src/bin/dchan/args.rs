@@ -19,6 +19,7 @@ mod path;
 mod publish;
 mod queue;
 mod schedule;
+mod selection;
 #[cfg(unix)]
 mod serve;
 mod tag;
@@ -51,9 +52,10 @@ pub(crate) use self::{
     path::{path, resolve as resolve_path},
     publish::PublishArgs,
     queue::{
-        Cancelled, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, WhichJobs, short_name,
+        AllOrOne, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, WhichJobs, short_name,
     },
     schedule::ScheduleArgs,
+    selection::GivenId,
     top::TopArgs,
     variables::variable,
     web::{HttpArgs, PlainNodeArgs, ProxyArgs, WebArgs},
@@ -121,9 +123,9 @@ pub(crate) enum Command {
     #[cfg(unix)]
     #[command(after_help = help::WORK, override_usage = "dchan work <NAME> [OPTIONS] -- <COMMAND>...")]
     Work(WorkArgs),
-    /// List queues and their jobs, retry, cancel or export jobs, and pause, limit, subscribe, replicate or delete a queue
+    /// List queues, find, retry, cancel or export their jobs, and pause, limit, subscribe, replicate or delete a queue
     #[command(after_help = help::JOBS, override_usage = "dchan jobs [NAME] [ID] [OPTIONS]")]
-    Jobs(JobsArgs),
+    Jobs(Box<JobsArgs>),
     /// Show the progress of a batch of jobs, wait for its end, or forget it
     ///
     /// `dchan push --batch` adds members, and `dchan push --after-batch` closes the batch. It ends when it is closed and

@@ -1,37 +1,46 @@
 //! `dchan jobs --export`: writes the jobs of a queue to stdout.
 
-use std::{path::Path, pin::pin};
+use std::{
+    io::{self, IsTerminal},
+    path::Path,
+    pin::pin,
+};
 
 use anyhow::anyhow;
 use dchan::{
     JobId, JobState, Namespace, QueueError,
     internal::{Export, ExportedJob, StoppedQueues},
 };
-use futures::StreamExt;
+use dchan_jobs::internal::{Client, ClientError, Condition, ExportedOrError, Scan, Selection};
+use futures::{StreamExt, future::join};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tracing::{error, warn};
 
 use crate::{
-    escape::{Escaped, Quoted},
+    escape::{Escaped, Quoted, escape_json},
     exit::{Exit, Failure},
     job_line,
     jobs::count_jobs,
     log::TARGET,
     output::{warn_if_stdout_is_public, write_to_stdout},
+    progress::Progress,
     queue_store::QueueStore,
     stderr,
     stop::Stop,
 };
 
-/// Lines are collected until they have this many bytes.
+/// Jobs are collected until they have this many bytes, or are this many.
 const BUFFER_SIZE: usize = 1 << 20;
+const BUFFER_JOBS: usize = 4096;
 
 /// Writes jobs as JSON lines, and counts them.
 pub(crate) struct Exporter<'a> {
     /// Only jobs in this state are written.
     state: Option<JobState>,
     stop: &'a Stop,
-    buffer: String,
+    buffer: Vec<ExportedJob>,
+    /// The size of the values in `buffer`.
+    buffered_bytes: usize,
     written: usize,
     /// The number of jobs that could not be read.
     skipped: usize,
@@ -47,7 +56,8 @@ impl<'a> Exporter<'a> {
         Self {
             state,
             stop,
-            buffer: String::new(),
+            buffer: Vec::new(),
+            buffered_bytes: 0,
             written: 0,
             skipped: 0,
             members: 0,
@@ -84,6 +94,47 @@ impl<'a> Exporter<'a> {
                 }
             }
         }
+    }
+
+    /// Like [`export`](Self::export) for the replicated queue, with whole pages of jobs if its leader can send those.
+    pub(crate) async fn export_replicated(
+        &mut self,
+        client: &Client,
+        queue: &Namespace,
+    ) -> Result<Result<(), QueueError>, Failure> {
+        match self.selection_for(client, queue).await {
+            Ok(Some(selection)) => self.export_selected(client, selection).await,
+            Ok(None) => self.export(&QueueStore::Replicated(client), queue).await,
+            Err(error) => Ok(Err(error.into())),
+        }
+    }
+
+    /// Like [`export`](Self::export) for the jobs of a selection. Each page is written while the leader reads the next.
+    pub(crate) async fn export_selected(
+        &mut self,
+        client: &Client,
+        selection: Selection,
+    ) -> Result<Result<(), QueueError>, Failure> {
+        let mut scan = Scan::new(client, selection);
+        let progress = if io::stdout().is_terminal() {
+            Progress::hidden()
+        } else {
+            Progress::of_scan(&scan)
+        };
+
+        let mut page = Vec::new();
+        while !scan.is_over() {
+            let (next, written) = join(scan.export_next(), self.write_page(page)).await;
+            written?;
+            page = match next {
+                Ok(page) => page,
+                Err(error) => return Ok(Err(error.into())),
+            };
+            progress.follow(&scan);
+        }
+
+        self.write_page(page).await?;
+        Ok(Ok(()))
     }
 
     /// Writes the jobs of a replicated queue from the files in `dir`.
@@ -152,6 +203,39 @@ impl<'a> Exporter<'a> {
         Ok(())
     }
 
+    /// Returns a selection that has at least the wanted jobs, or `None` if there is no queue that can be scanned.
+    async fn selection_for(
+        &self,
+        client: &Client,
+        queue: &Namespace,
+    ) -> Result<Option<Selection>, ClientError> {
+        let all = Selection::new(queue.clone());
+        if client.status(queue).await?.is_none()
+            || !Scan::new(client, all.clone()).is_supported().await?
+        {
+            return Ok(None);
+        }
+
+        let state = match self.state {
+            Some(JobState::Delayed) => JobState::Delayed,
+            Some(JobState::Failed) if !may_run_last_attempt(client, &all).await => JobState::Failed,
+            // A new leader refuses to select waiting or running jobs while it seeks the workers of some.
+            _ => return Ok(Some(all)),
+        };
+        Ok(Some(all.and(Condition::State(state))))
+    }
+
+    async fn write_page(&mut self, page: Vec<ExportedOrError>) -> Result<(), Failure> {
+        for job in page {
+            match job {
+                Ok(job) if self.is_wanted(job.state) => self.write(job).await?,
+                Ok(_) => {}
+                Err((id, error)) => self.skip(id, &error.to_string()),
+            }
+        }
+        self.flush().await
+    }
+
     fn is_wanted(&self, state: JobState) -> bool {
         self.state.is_none_or(|wanted| wanted == state)
     }
@@ -166,11 +250,11 @@ impl<'a> Exporter<'a> {
             self.members += 1;
         }
 
-        self.buffer += &job_line::write(job);
-        self.buffer.push('\n');
+        self.buffered_bytes += job.message.value.len();
+        self.buffer.push(job);
         self.written += 1;
 
-        if self.buffer.len() >= BUFFER_SIZE {
+        if self.buffered_bytes >= BUFFER_SIZE || self.buffer.len() >= BUFFER_JOBS {
             self.flush().await?;
         }
         Ok(())
@@ -183,8 +267,39 @@ impl<'a> Exporter<'a> {
     }
 
     async fn flush(&mut self) -> Result<(), Failure> {
-        write_to_stdout(std::mem::take(&mut self.buffer), self.stop).await
+        let jobs = std::mem::take(&mut self.buffer);
+        self.buffered_bytes = 0;
+
+        // Another thread makes the lines, so that this one can receive the next page.
+        let lines = spawn_blocking(move || to_lines(jobs))
+            .await
+            .map_err(|error| Failure::new(Exit::Broken, error))?;
+        let lines = lines.map_err(|error| Failure::new(Exit::Broken, error))?;
+        write_to_stdout(lines, self.stop).await
     }
+}
+
+fn to_lines(jobs: Vec<ExportedJob>) -> anyhow::Result<String> {
+    let mut lines = Vec::with_capacity(BUFFER_SIZE);
+    for job in jobs {
+        job_line::write(job, &mut lines)?;
+    }
+    Ok(escape_json(String::from_utf8(lines)?))
+}
+
+/// Returns `false` if no job is running its last attempt. An export shows such a job as failed, unlike a selection.
+async fn may_run_last_attempt(client: &Client, all: &Selection) -> bool {
+    let mut scan = Scan::new(client, all.clone().and(Condition::State(JobState::Running)));
+    while !scan.is_over() {
+        // The export itself meets an error that lasts, and reports it.
+        let Ok(page) = scan.export_next().await else {
+            return true;
+        };
+        if page.iter().flatten().any(|job| job.state == JobState::Failed) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Reads a founder's copy of the replicated queues from `dir`, and checks that it has this queue. Blocks.

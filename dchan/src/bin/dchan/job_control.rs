@@ -8,14 +8,16 @@ use anyhow::anyhow;
 use dchan::{
     JobEnd, JobId, JobStatus, Namespace, Node, OpenQueueError, QueueError, QueueStatus, internal,
 };
+use dchan_jobs::internal::ClientError;
 
 use crate::{
-    args::{Cancelled, JobsArgs, LimitArgs},
+    args::{AllOrOne, GivenId, JobsArgs, LimitArgs},
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
     job_view,
-    jobs::count_jobs,
+    jobs::{complete_id, count_jobs},
     queue_store::QueueStore,
+    schedule::change_failure,
     subscriptions,
     wait_report::report_while_waiting,
 };
@@ -34,6 +36,7 @@ pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, F
 
     let needs_replicated_queue = args.group.is_some()
         || args.cancel.is_some()
+        || args.run_now.is_some()
         || args.job.is_some()
         || args.wait.is_some()
         || args.unsubscribe.is_some()
@@ -47,14 +50,17 @@ pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, F
         return Some(Err(failure));
     }
 
-    if let Some(job) = args.job {
+    if let Some(job) = &args.job {
         return Some(show(node, queue, job, args.json).await);
     }
     if let Some(group) = &args.group {
         return change_group(node, queue, group, args).await;
     }
-    if let Some(Cancelled::One(job)) = args.cancel {
+    if let Some(AllOrOne::One(job)) = args.cancel {
         return Some(cancel(node, queue, job).await);
+    }
+    if let Some(AllOrOne::One(job)) = args.run_now {
+        return Some(run_now(node, queue, job).await);
     }
     if let Some(job) = args.wait {
         return Some(wait(node, queue, job).await);
@@ -89,9 +95,14 @@ pub(crate) async fn replicated_statuses(node: &Node) -> Result<Vec<QueueStatus>,
 async fn show(
     node: &Node,
     queue: &Namespace,
-    job: JobId,
+    job: &GivenId,
     as_json: bool,
 ) -> Result<String, Failure> {
+    let job = match job {
+        GivenId::Whole(id) => *id,
+        GivenId::Short { first, last } => complete_id(node, queue, first, last).await?,
+    };
+
     let text = job_view::show(node, queue, job, as_json).await.map_err(queue_failure)?;
     text.ok_or_else(|| refusal(UNKNOWN_JOB))
 }
@@ -124,6 +135,15 @@ async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Fa
         JobStatus::Expired => Err(refusal("the job has expired already")),
         _ => Err(refusal(UNKNOWN_JOB)),
     }
+}
+
+async fn run_now(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
+    let was_delayed =
+        internal::queue_client(node).run_now(queue, job).await.map_err(client_failure)?;
+    if !was_delayed {
+        return Err(refusal("no such job, or the job is not delayed, or waits for a batch"));
+    }
+    Ok("1 job made ready\n".into())
 }
 
 /// Waits for the end of a job. Fails unless the job is done.
@@ -178,11 +198,16 @@ async fn set_limits(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Resul
 }
 
 /// Returns the failure for a request that the queue has answered, but not as the user wanted.
-fn refusal(text: &str) -> Failure {
+pub(crate) fn refusal(text: &str) -> Failure {
     Failure::new(Exit::Incomplete, anyhow!("{text}"))
 }
 
 /// Returns the failure for a queue that could not be asked. The text is escaped, because it may come from another node.
 pub(crate) fn queue_failure(error: QueueError) -> Failure {
     Failure::new(Exit::Broken, anyhow!("{}", Escaped(&error.to_string())))
+}
+
+/// Returns the failure for a request that the leader has refused, or has not answered.
+pub(crate) fn client_failure(error: ClientError) -> Failure {
+    change_failure(error.into())
 }

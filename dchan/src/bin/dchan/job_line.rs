@@ -69,8 +69,8 @@ pub(crate) fn longest_line() -> u64 {
     largest_message() / 3 * 4 + MAX_METADATA_LEN
 }
 
-/// Returns the line for a job, without its end.
-pub(crate) fn write(job: ExportedJob) -> String {
+/// Appends the line for a job.
+pub(crate) fn write(job: ExportedJob, to: &mut Vec<u8>) -> serde_json::Result<()> {
     // An import accepts only times in this range.
     let latest = UNIX_EPOCH + Duration::from_secs(MAX_PUSHED_AT);
     let pushed_at = job.pushed_at.clamp(UNIX_EPOCH, latest);
@@ -103,8 +103,9 @@ pub(crate) fn write(job: ExportedJob) -> String {
         value: BASE64_STANDARD.encode(job.message.value),
     };
 
-    // Texts and numbers can always be written.
-    serde_json::to_string(&line).unwrap_or_default()
+    serde_json::to_writer(&mut *to, &line)?;
+    to.push(b'\n');
+    Ok(())
 }
 
 /// Reads a line. An error says why it is no job.

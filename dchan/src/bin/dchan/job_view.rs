@@ -10,8 +10,8 @@ use dchan_report::internal::Text;
 use serde::Serialize;
 
 use crate::{
-    escape::{Escaped, Lines},
-    jobs::{format_seconds, seconds_since, to_json},
+    escape::{Escaped, Lines, to_json},
+    jobs::{WorkerSearch, format_seconds, seconds_since},
     table::table,
 };
 
@@ -45,6 +45,9 @@ struct Details {
     age: u64,
     due_in: u64,
     runtime: Option<u64>,
+    /// The name and the address of the node that runs the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<String>,
     failed_ago: Option<u64>,
     expires_in: Option<u64>,
     reason: Option<String>,
@@ -73,6 +76,12 @@ pub(crate) async fn show(
         details.headers = headers.iter().map(|(key, value)| (key.into(), value.into())).collect();
         details.text =
             message.read::<Text>().ok().map(|text| String::from_utf8_lossy(&text).into());
+    }
+
+    if let Some(details) = &mut details
+        && found.status == JobStatus::Running
+    {
+        details.worker = WorkerSearch::new(node, queue).find(&[id]).await.remove(&id);
     }
 
     let job =
@@ -133,6 +142,9 @@ impl Details {
         if let Some(seconds) = self.runtime {
             rows.push(row("runtime", &format_seconds(seconds)));
         }
+        if let Some(worker) = &self.worker {
+            rows.push(row("worker", worker));
+        }
         if let Some(seconds) = self.failed_ago {
             rows.push(row("failed", &format!("{} ago", format_seconds(seconds))));
         }
@@ -161,6 +173,7 @@ impl From<JobView> for Details {
             age: seconds_since(job.pushed_at),
             due_in: job.due_in.as_secs(),
             runtime: runtime.map(|time| time.as_secs()),
+            worker: None,
             failed_ago: failed_ago.map(|time| time.as_secs()),
             expires_in: job.expires_in.map(|time| time.as_secs()),
             reason: job.reason,

@@ -10,23 +10,28 @@
 //! - A queue is *open* unless its node has failed to open it. The jobs of a *closed* one are neither counted nor
 //!   delivered.
 //! - A *change* is a retry, a discard, a pause or a resume.
+//! - An *action* changes the jobs of a *selection*, for which the leader scans a replicated queue.
 
+mod action;
 mod change;
 mod errors;
 mod job_rows;
 mod list;
 mod queue_rows;
 mod queues;
+mod search;
+mod workers;
 
 use std::time::SystemTime;
 
 use anyhow::anyhow;
 use dchan::{Addr, Namespace, Node, StrandedJobs, internal};
+use dchan_jobs::internal::{Change, Selection};
 use dchan_report::internal::{Style, Text};
-use serde::Serialize;
 use tracing::warn;
 
-use self::{change::Changer, errors::Errors, queues::Queues};
+use self::{change::Changer, errors::Errors, queues::Queues, search::Search};
+pub(crate) use self::{search::complete_id, workers::WorkerSearch};
 use crate::{
     args::JobsArgs,
     exit::{Exit, Failure},
@@ -36,7 +41,6 @@ use crate::{
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
     plural,
-    queue_store::QueueStore,
     stop::Stop,
     wait_report::report_while_waiting,
 };
@@ -63,7 +67,17 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     }
 
     let mut errors = Errors::new(&node);
-    let finished = stop.interrupt(dispatch(&node, &args, &mut errors, &stop), if_stopped).await;
+    let finished = match (args.selection(), args.change_of_many()) {
+        (Some(selection), Some(change)) if !args.scan.dry_run => {
+            // An action is not dropped at a signal, because it has to say how far it has come.
+            act(&node, &args, selection, change, &mut errors, &stop).await
+        }
+        (Some(selection), _) => {
+            stop.interrupt(read_selected(&node, &args, selection, &mut errors, &stop), if_stopped)
+                .await
+        }
+        (None, _) => stop.interrupt(dispatch(&node, &args, &mut errors, &stop), if_stopped).await,
+    };
     let incomplete = errors.into_failure();
     shut_down(node).await;
 
@@ -79,7 +93,51 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     result.map(|_| Exit::Done)
 }
 
-/// Does what the arguments ask for, and returns the text to print.
+/// Changes the jobs of a selection. The inner error says that no fitting queue was found, which `errors` may explain.
+async fn act(
+    node: &Node,
+    args: &JobsArgs,
+    selection: Selection,
+    change: Change,
+    errors: &mut Errors,
+    stop: &Stop,
+) -> Result<Result<String, Failure>, Failure> {
+    let queues = stop
+        .interrupt(Queues::find(node, args, errors), "stopped before it has changed a job")
+        .await?;
+    if let Err(refusal) = queues.only_replicated(&selection.queue) {
+        return Ok(Err(refusal));
+    }
+
+    action::run(internal::queue_client(node), selection, change, stop).await?;
+    Ok(Ok(String::new()))
+}
+
+/// Counts, exports or lists the jobs of a selection, and returns the text to print.
+async fn read_selected(
+    node: &Node,
+    args: &JobsArgs,
+    selection: Selection,
+    errors: &mut Errors,
+    stop: &Stop,
+) -> Result<String, Failure> {
+    let queues = Queues::find(node, args, errors).await;
+    let queue = queues.only_replicated(&selection.queue)?;
+
+    if args.scan.dry_run {
+        return Search::new(node, queue, args).dry_run(selection).await;
+    }
+    if !args.export {
+        return Search::new(node, queue, args).list(selection, stop).await;
+    }
+
+    let mut exporter = Exporter::new(None, stop);
+    let exported = exporter.export_selected(internal::queue_client(node), selection).await?;
+    errors.record_replicated(exported);
+    finish_export(&queues, exporter, errors).await
+}
+
+/// Does what arguments without a selection ask for, and returns the text to print.
 async fn dispatch(
     node: &Node,
     args: &JobsArgs,
@@ -138,10 +196,19 @@ async fn export(
     let answer = internal::has_replicated_queues(queues.node).await;
     let has_replicated_queues = errors.record_replicated(answer).unwrap_or(false);
     if has_replicated_queues {
-        let exported = exporter.export(&QueueStore::replicated(queues.node), name).await?;
+        let exported =
+            exporter.export_replicated(internal::queue_client(queues.node), name).await?;
         errors.record_replicated(exported);
     }
 
+    finish_export(queues, exporter, errors).await
+}
+
+async fn finish_export(
+    queues: &Queues<'_>,
+    exporter: Exporter<'_>,
+    errors: &mut Errors,
+) -> Result<String, Failure> {
     let stranded = queues.stranded.iter().map(StrandedJobs::count).fold(0, usize::saturating_add);
     if stranded > 0 {
         let fault = format!("the export lacks {} (out of reach)", count_jobs(stranded));
@@ -193,10 +260,4 @@ pub(crate) fn format_seconds(seconds: u64) -> String {
 /// The number of jobs in words.
 pub(crate) fn count_jobs(count: usize) -> String {
     plural::count(count as u64, "job")
-}
-
-/// Formats a value as indented JSON that ends with a newline.
-pub(crate) fn to_json(value: &impl Serialize) -> String {
-    // Texts and numbers can always be written.
-    serde_json::to_string_pretty(value).unwrap_or_default() + "\n"
 }

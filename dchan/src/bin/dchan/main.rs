@@ -177,7 +177,7 @@ async fn dispatch(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
         Command::Publish(args) => publish::run(args, stop).await,
         Command::Outbox(args) => outbox::run(args, stop).await,
         Command::Batch(args) => batch::run(args, stop).await,
-        Command::Jobs(args) => jobs::run(args, stop).await,
+        Command::Jobs(args) => jobs::run(*args, stop).await,
         Command::Schedule(args) => schedule::run(*args, stop).await,
         #[cfg(unix)]
         Command::Work(args) => work::run(args, stop).await,

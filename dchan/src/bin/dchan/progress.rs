@@ -10,6 +10,7 @@ use std::{
 };
 
 use dchan::overview::units::{short, time};
+use dchan_jobs::internal::Scan;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -113,8 +114,19 @@ impl Progress {
         )
     }
 
+    /// Shows a bar for the jobs that a scan has looked at.
+    pub(crate) fn of_scan(scan: &Scan<'_>) -> Self {
+        let progress = Self::hidden();
+        progress.follow(scan);
+        progress.shown_in(
+            ["job scanned", "jobs scanned"],
+            StatusLine::Inline { is_shown: false },
+            None,
+        )
+    }
+
     /// Counts without showing a line.
-    fn hidden() -> Self {
+    pub(crate) fn hidden() -> Self {
         Self { counts: Arc::default(), shown: None }
     }
 
@@ -135,6 +147,11 @@ impl Progress {
     pub(crate) fn set(&self, messages: u64, total_messages: u64) {
         self.counts.messages.store(messages, Ordering::Relaxed);
         self.counts.total_messages.store(total_messages, Ordering::Relaxed);
+    }
+
+    /// Takes over the numbers of a scan.
+    pub(crate) fn follow(&self, scan: &Scan<'_>) {
+        self.set(scan.progress().scanned as u64, scan.progress().total as u64);
     }
 
     /// Counts messages, and their bytes.

@@ -2,31 +2,40 @@
 
 /// Returns a table whose columns are as wide as their widest cell, in characters.
 pub(crate) fn table<const N: usize>(rows: &[[String; N]]) -> String {
-    table_of_columns(rows, [true; N])
+    Table::default().add(rows, [true; N])
 }
 
-/// Like [`table`], with only some of the columns.
-pub(crate) fn table_of_columns<const N: usize>(
-    rows: &[[String; N]],
-    is_shown: [bool; N],
-) -> String {
-    let mut widths = [0_usize; N];
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
+/// A table that can be printed in parts. Its columns grow with the widest cell so far.
+pub(crate) struct Table<const N: usize> {
+    widths: [usize; N],
+}
 
-    let mut text = String::new();
-    for row in rows {
-        let mut cells = Vec::new();
-        for (column, cell) in row.iter().enumerate() {
-            if is_shown[column] {
-                cells.push(format!("{cell:width$}", width = widths[column]));
+impl<const N: usize> Default for Table<N> {
+    fn default() -> Self {
+        Self { widths: [0; N] }
+    }
+}
+
+impl<const N: usize> Table<N> {
+    /// Returns the lines for further rows, with only some of the columns.
+    pub(crate) fn add(&mut self, rows: &[[String; N]], is_shown: [bool; N]) -> String {
+        for row in rows {
+            for (width, cell) in self.widths.iter_mut().zip(row) {
+                *width = (*width).max(cell.chars().count());
             }
         }
-        text += cells.join("  ").trim_end();
-        text.push('\n');
+
+        let mut text = String::new();
+        for row in rows {
+            let mut cells = Vec::new();
+            for (column, cell) in row.iter().enumerate() {
+                if is_shown[column] {
+                    cells.push(format!("{cell:width$}", width = self.widths[column]));
+                }
+            }
+            text += cells.join("  ").trim_end();
+            text.push('\n');
+        }
+        text
     }
-    text
 }

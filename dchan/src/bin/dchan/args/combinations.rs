@@ -7,13 +7,17 @@
 //! conflicts with one that is given.
 
 use clap::{ArgMatches, Args as _, parser::ValueSource};
-use dchan::JobState;
+use dchan_jobs::internal::Condition;
 
-use super::{Cancelled, Command, Discarded, JobsArgs, NodeArgs, WhichJobs};
+use super::{AllOrOne, Command, JobsArgs, NodeArgs};
 
 /// The options of `dchan jobs` that change something, and that clap allows beside `--state` or `--count`.
-const CHANGES: [&str; 8] =
-    ["retry", "discard", "cancel", "delete", "pause", "resume", "replicate", "forget"];
+const CHANGES: [&str; 9] =
+    ["retry", "run-now", "discard", "cancel", "delete", "pause", "resume", "replicate", "forget"];
+
+/// The options of `dchan jobs` that apply only to a selection of jobs.
+const SELECTING: [&str; 8] =
+    ["state", "group", "reason", "contains", "batch", "older-than", "newer-than", "dry-run"];
 
 /// Returns the warnings for a command, or its usage error. `definition` and `matches` are those of the whole program.
 pub(super) fn check(
@@ -51,8 +55,8 @@ pub(super) fn check(
 }
 
 fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
-    if args.cancel == Some(Cancelled::Group) && args.group.is_none() {
-        return Err("`--cancel all` needs --group. `--discard all` empties a whole queue".into());
+    if args.cancel == Some(AllOrOne::All) && args.conditions().is_empty() {
+        return Err("`--cancel all` needs a selection, such as --group or --batch. `--discard all` empties a whole queue".into());
     }
     if args.may_miss && args.subscribe.is_none() {
         return Err("--may-miss needs --subscribe".into());
@@ -61,28 +65,40 @@ fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
         return Err("--from needs --export".into());
     }
 
-    let names_one_job = matches!(args.cancel, Some(Cancelled::One(_)))
-        || matches!(args.retry, Some(WhichJobs::One(_)));
-    if names_one_job && args.group.is_some() {
-        return Err("expected the id of a job or --group, not both".into());
+    let change = CHANGES.into_iter().find(|change| given.has(change));
+    if args.json && !args.scan.dry_run && (change.is_some() || args.export) {
+        return Err("--json is only for a list, a job or a --dry-run; nothing has changed".into());
     }
 
-    if let Some(change) = CHANGES.into_iter().find(|change| given.has(change)) {
+    if let Some(change) = change {
         if given.has("count") {
             return Err(format!(
                 "--count limits only a list, and would not limit --{change}; nothing has changed"
             ));
         }
-        if let Some(state) = args.state
-            && changed_state(args) != Some(state.into())
+        if args.change_of_many().is_none()
+            && let Some(option) = SELECTING.into_iter().find(|option| given.has(option))
         {
             return Err(format!(
-                "--state selects only what is listed or exported, and would not limit --{change}; nothing has \
-                 changed. To change the jobs in one state, name it as in `--retry failed` or `--discard failed`"
+                "--{option} is for many jobs, as with `--retry failed` or `--discard all`, and would not limit this \
+                 --{change}; nothing has changed"
             ));
         }
     }
 
+    if let Some(mut selection) = args.selection() {
+        if args.from.is_some() {
+            return Err(
+                "an export with --from can select only by --state, and has no --dry-run".into()
+            );
+        }
+        selection.conditions.extend(args.change_of_many().map(Condition::Allows));
+        selection.check()?;
+    }
+
+    if args.scan.dry_run {
+        given.warn_of(&["count"], "with --dry-run");
+    }
     if args.wait.is_some() {
         given.warn_of(&["state", "count"], "with --wait");
     }
@@ -90,19 +106,6 @@ fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
         given.warn_of_node_options("with --from");
     }
     Ok(())
-}
-
-/// Returns the state to which a change is limited by its own value, as in `--discard failed`.
-fn changed_state(args: &JobsArgs) -> Option<JobState> {
-    if args.retry == Some(WhichJobs::AllFailed) {
-        return Some(JobState::Failed);
-    }
-
-    match args.discard? {
-        Discarded::All(state) => state,
-        Discarded::Jobs(WhichJobs::AllFailed) => Some(JobState::Failed),
-        Discarded::Jobs(WhichJobs::One(_)) => None,
-    }
 }
 
 /// The options on the command line. Variables do not count, because they are set for many commands at once.

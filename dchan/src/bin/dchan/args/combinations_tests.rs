@@ -7,14 +7,16 @@ use std::{collections::BTreeSet, ffi::OsString};
 use clap::CommandFactory;
 
 use super::node_options;
-use crate::args::Args;
+use crate::args::{Args, Command};
 
 /// The commands that change neither a queue nor the founders by their options, and overwrite no file but their output.
 const OTHER_COMMANDS: [&str; 11] =
     ["node", "work", "top", "web", "send", "recv", "tap", "call", "serve", "list", "certs"];
 
 /// The words that stand for others in [`FORMS`]. `--peers` represents all options of a node, which apply together.
-const ABBREVIATIONS: [(&str, &str); 6] = [
+const ABBREVIATIONS: [(&str, &str); 8] = [
+    ("STATE", "--state=failed --state=waiting"),
+    ("SELECT", "--group=g --reason=r --contains=c --batch=ID --older-than=1h --newer-than=2h"),
     ("PUSH", "--attempts=2 --header=a=b INPUT HTTP NODE"),
     ("JOB", "--replicated --priority=low --group=g --job-attempts=2 --retry-after=1s"),
     ("INPUT", "--json --text --null --file=f"),
@@ -28,15 +30,29 @@ const ABBREVIATIONS: [(&str, &str); 6] = [
 const FORMS: &[(&str, &str)] = &[
     ("jobs", "--json NODE"),
     ("jobs --forget=a:1", "NODE"),
-    ("jobs q", "--state=failed --state=waiting --group=g --count=20 --json NODE"),
+    ("jobs q", "STATE SELECT --count=20 --json NODE"),
+    (
+        "jobs q --dry-run",
+        "--export --retry=failed --run-now=all --discard=failed --discard=waiting --discard=all --cancel=all \
+         STATE SELECT --json NODE",
+    ),
     ("jobs q ID", "--json NODE"),
-    ("jobs q --retry=failed", "--state=failed --group=g NODE"),
+    ("jobs q --retry=failed", "--state=failed SELECT NODE"),
     ("jobs q --retry=ID", "NODE"),
-    ("jobs q --discard=failed", "--state=failed NODE"),
-    ("jobs q --discard=waiting", "--state=waiting NODE"),
-    ("jobs q --discard=all", "NODE"),
+    ("jobs q --run-now=all", "SELECT NODE"),
+    ("jobs q --run-now=ID", "NODE"),
+    ("jobs q --discard=failed", "--state=failed SELECT NODE"),
+    ("jobs q --discard=waiting", "--state=waiting SELECT NODE"),
+    ("jobs q --discard=all", "STATE SELECT NODE"),
     ("jobs q --discard=ID", "NODE"),
-    ("jobs q --cancel=all --group=g", "NODE"),
+    ("jobs q --cancel=all --state=failed", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --state=waiting", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --group=g", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --reason=r", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --contains=c", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --batch=ID", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --older-than=1h", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --newer-than=2h", "STATE SELECT NODE"),
     ("jobs q --cancel=ID", "NODE"),
     ("jobs q --wait=ID", "NODE"),
     ("jobs q --subscribe=t", "--may-miss NODE"),
@@ -46,7 +62,7 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --resume", "NODE"),
     ("jobs q --replicate", "NODE"),
     ("jobs q --forget=a:1", "NODE"),
-    ("jobs q --export", "--state=failed --state=waiting NODE"),
+    ("jobs q --export", "STATE SELECT NODE"),
     ("jobs q --export --from=d", "--state=failed --state=waiting --timeout=1s"),
     (
         "jobs q",
@@ -236,5 +252,23 @@ fn a_requirement_that_clap_waives_gets_a_warning() {
         ("list --insecure --cert=c --key=k", "--cert has no effect with --insecure"),
     ] {
         assert_eq!(warnings_for(&mut program, &words(line)).unwrap()[0], expected);
+    }
+}
+
+#[test]
+fn what_local_queues_and_older_leaders_can_do_needs_no_selection() {
+    let mut program = Args::command();
+    for options in [
+        "--state=failed --group=g",
+        "--state=failed --export",
+        "--state=failed --group=g --retry=failed",
+        "--state=waiting --discard=waiting",
+        "--discard=all",
+        "--group=g --cancel=all",
+    ] {
+        let line = words(&format!("dchan jobs q {options}"));
+        let given: Vec<_> = line.iter().map(OsString::from).collect();
+        let command = Args::try_read(&mut program, &given).unwrap().command;
+        assert!(matches!(command, Command::Jobs(args) if args.selection().is_none()), "{options}");
     }
 }

@@ -224,6 +224,9 @@ Examples:
   dchan jobs pictures --discard waiting
   dchan jobs pictures --cancel \"$id\"
   dchan jobs pictures --group acme --cancel all
+  dchan jobs pictures --contains 4711
+  dchan jobs pictures --reason timeout --run-now all
+  dchan jobs pictures --older-than 30d --discard failed --dry-run
   dchan jobs pictures --at-once 8 --at-once-per-group 2 --rate 10/s
   dchan jobs pictures --at-most 1000000
   dchan jobs stock --subscribe 'order.*'
@@ -235,6 +238,10 @@ Examples:
   dchan jobs --forget 10.0.0.4:7001
       stops reporting the jobs of a node that will not return
 
+--state, --group, --reason, --contains, --batch, --older-than and --newer-than select the jobs of a replicated queue
+for a list, --export, --retry, --run-now, --discard and --cancel. All that are given must hold. A change leaves out the
+jobs that are pushed after it has begun, and is safe to repeat.
+
 A replicated queue is listed once. Any other row is the local queue of one node, whose jobs are lost with its disk:
 see `dchan help push` for when that is the better choice.
 
@@ -243,8 +250,8 @@ stderr and exits with code 4. The output then lacks those queues. If NAME is a r
 respond only causes a warning.
 
 ",
-    1: "the queue or job does not exist, the change was refused, or the job of --wait did not succeed",
-    4: "a node or the queue is out of reach, or an export is incomplete",
+    1: "the queue or job does not exist, the request was refused, or the job of --wait did not succeed",
+    4: "a node or the queue is out of reach, or an export or a change is incomplete",
     higher: [7: "the --timeout has passed"]
 );
 

@@ -15,7 +15,12 @@ use dchan_jobs::internal::{MAX_TEXT_LEN, check_pattern};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    HttpArgs, InputArgs, NodeArgs, addr::trimmed, header, limit::Limit, path::path,
+    HttpArgs, InputArgs, NodeArgs,
+    addr::trimmed,
+    header,
+    limit::Limit,
+    path::path,
+    selection::{GivenId, ScanArgs, WITHOUT_SELECTION},
     timeout::TimeoutArgs,
 };
 
@@ -148,34 +153,33 @@ pub(crate) struct JobsArgs {
     /// The queue whose jobs to list; without it, all queues are listed with their job counts and subscriptions
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Option<Namespace>,
-    /// Show this job of a replicated queue, with its content, headers, attempts and last error
-    #[arg(value_name = "ID", value_parser = job_id, conflicts_with_all = ["change", "state", "group", "count", "LimitArgs"])]
-    pub(crate) job: Option<JobId>,
-    /// List or export only jobs in this state
+    /// Show this job of a replicated queue, with its content, headers, attempts and last error. The first digits will do
+    #[arg(value_name = "ID", value_parser = GivenId::parse, conflicts_with_all = ["change", "state", "group", "count", "LimitArgs"])]
+    pub(crate) job: Option<GivenId>,
+    /// Select the jobs in this state
     #[arg(long, value_enum, value_name = "STATE", requires = "queue")]
     pub(crate) state: Option<ShownState>,
-    /// Count and list only the jobs of this group, or change them with `--retry failed` or `--cancel all`
-    #[arg(
-        long,
-        value_name = "GROUP",
-        value_parser = short_name,
-        requires = "queue",
-        conflicts_with_all = ["discard", "wait", "delete", "pause", "resume", "replicate", "export", "forget", "LimitArgs"]
-    )]
+    /// Select the jobs of this group
+    #[arg(long, value_name = "GROUP", value_parser = short_name, requires = "queue", conflicts_with_all = WITHOUT_SELECTION, conflicts_with = "LimitArgs")]
     pub(crate) group: Option<String>,
+    #[command(flatten)]
+    pub(crate) scan: ScanArgs,
 
-    /// The maximum number of jobs to list per state
+    /// The maximum number of jobs to list: per state, or in all if more than --state and --group select them
     #[arg(long, value_name = "N", default_value_t = 20, requires = "queue")]
     pub(crate) count: usize,
     /// Retry a failed or delayed job now and reset its attempt count; JOB is a job id, or `failed` for all failed jobs
     #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change")]
     pub(crate) retry: Option<WhichJobs>,
+    /// End the delay of a job of a replicated queue, or of `all` that are selected. They keep their attempt counts
+    #[arg(long, value_name = "JOB", value_parser = AllOrOne::parse, requires = "queue", group = "change")]
+    pub(crate) run_now: Option<AllOrOne>,
     /// Delete jobs permanently; JOB is a job id, `failed`, `waiting`, `delayed` or `all`. Running jobs are not affected
     #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change")]
     pub(crate) discard: Option<Discarded>,
-    /// Cancel a job of a replicated queue, or `all` of a --group. A running one is stopped by its worker, and is not retried
-    #[arg(long, value_name = "ID", value_parser = Cancelled::parse, requires = "queue", group = "change")]
-    pub(crate) cancel: Option<Cancelled>,
+    /// Cancel a job of a replicated queue, or `all` that are selected. A running one is stopped by its worker, and is not retried
+    #[arg(long, value_name = "ID", value_parser = AllOrOne::parse, requires = "queue", group = "change")]
+    pub(crate) cancel: Option<AllOrOne>,
 
     /// Wait for the end of a job of a replicated queue. The exit code is 0 only if it is done, and 4 if the
     /// queue has had no leader for 10 s
@@ -221,8 +225,8 @@ pub(crate) struct JobsArgs {
     /// queue. No job is deleted
     #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change")]
     pub(crate) forget: Option<Addr>,
-    /// Print machine-readable JSON
-    #[arg(long, conflicts_with = "change")]
+    /// Print a list, a job or a dry run as machine-readable JSON
+    #[arg(long, conflicts_with_all = WITHOUT_SELECTION)]
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
@@ -349,20 +353,22 @@ impl WhichJobs {
     }
 }
 
-/// The jobs that `--cancel` is for.
+/// The jobs that `--cancel` or `--run-now` is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cancelled {
-    /// All jobs of the `--group`.
-    Group,
+pub(crate) enum AllOrOne {
+    /// All jobs that are selected.
+    All,
     One(JobId),
 }
 
-impl Cancelled {
+impl AllOrOne {
     fn parse(text: &str) -> Result<Self, &'static str> {
         if text == "all" {
-            Ok(Self::Group)
+            Ok(Self::All)
         } else {
-            job_id(text).map(Self::One)
+            job_id(text)
+                .map(Self::One)
+                .map_err(|_| "expected 32 hexadecimal digits, or `all`")
         }
     }
 }

@@ -2,10 +2,13 @@
 
 use anyhow::anyhow;
 use dchan::{Namespace, QueueChange, QueueError};
+use tracing::warn;
 
 use super::{count_jobs, errors::Errors, queues::Queues};
 use crate::{
     exit::{Exit, Failure},
+    log::TARGET,
+    plural,
     schedule::change_failure,
 };
 
@@ -22,6 +25,12 @@ impl Changer<'_> {
         name: &Namespace,
         change: &QueueChange,
     ) -> Result<String, Failure> {
+        let running: u64 =
+            self.queues.found.iter().map(|queue| queue.status.jobs.running as u64).sum();
+        if matches!(change, QueueChange::DiscardAll(None)) && running > 0 {
+            warn!(target: TARGET, "the discard spares {}", plural::count(running, "running job"));
+        }
+
         // Without a replicated queue, even nodes on which the search found nothing get the change. With one, it goes
         // only to the queues that were found, so that absent nodes cannot make it fail.
         if !self.queues.includes_replicated() {

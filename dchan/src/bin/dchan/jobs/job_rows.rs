@@ -1,21 +1,29 @@
 //! Shows jobs as a table, or as JSON.
 
-use dchan::{JobState, Namespace, Node, Priority, QueueJob};
+use std::time::Duration;
+
+use dchan::{JobId, JobState, Namespace, Node, Priority, QueueJob};
 use serde::Serialize;
 
-use super::{format_seconds, queues::FoundQueue, seconds_since};
+use super::{format_seconds, queues::FoundQueue, seconds_since, workers::WorkerSearch};
 use crate::{
-    escape::{Escaped, Excerpt},
-    table::table_of_columns,
+    escape::{Escaped, Excerpt, Quoted},
+    table::Table,
 };
 
 /// The beginning of the reason that a queue gives for a job that no worker could read.
 const UNREADABLE_REASON: &str = "no free worker can read it";
 
+const HEAD: [&str; 12] = [
+    "JOB", "STATE", "PRIORITY", "GROUP", "TOPIC", "BATCH", "ATTEMPTS", "AGE", "RUNTIME", "WORKER",
+    "PAYLOAD", "REASON",
+];
+
 /// A job, in the table and in JSON. Times are in seconds.
 #[derive(Serialize)]
 pub(super) struct JobRow {
-    id: String,
+    #[serde(with = "dchan::hex_id")]
+    id: JobId,
     queue: String,
     node: String,
     replicated: bool,
@@ -40,19 +48,32 @@ pub(super) struct JobRow {
     /// The batch for whose end the job waits.
     #[serde(skip_serializing_if = "Option::is_none")]
     after_batch: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    runtime: Option<u64>,
+    /// The name and the address of the node that runs the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<String>,
+    /// The part of the job that has the text of `--contains`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) matched: Option<String>,
     /// The job: a text as it is, and any other value as JSON.
     text: Option<String>,
 }
 
 impl JobRow {
-    pub(super) fn new(queue: &FoundQueue, job: QueueJob, text: Option<String>) -> Self {
+    pub(super) fn new(
+        queue: &FoundQueue,
+        job: QueueJob,
+        text: Option<String>,
+        runtime: Option<Duration>,
+    ) -> Self {
         let priority = match job.priority {
             Priority::Normal => None,
             priority => Some(priority.to_string()),
         };
 
         Self {
-            id: job.id.to_string(),
+            id: job.id,
             queue: queue.status.name.as_str().into(),
             node: queue.node.to_string(),
             replicated: queue.status.is_replicated,
@@ -68,24 +89,29 @@ impl JobRow {
             topic: job.topic,
             batch: job.batch.map(|id| id.to_string()),
             after_batch: job.after_batch.map(|id| id.to_string()),
+            runtime: runtime.map(|time| time.as_secs()),
+            worker: None,
+            matched: None,
             text,
         }
     }
 
-    /// Returns the cells of this job's row in [`jobs_table`].
-    fn cells(&self) -> [String; 10] {
+    /// Returns the cells of this job's row in a [`JobTable`].
+    fn cells(&self) -> [String; HEAD.len()] {
         let state = match self.state {
             _ if self.after_batch.is_some() => "after batch".into(),
             JobState::Delayed => format!("in {}", format_seconds(self.due_in)),
             state => format!("{state:?}").to_lowercase(),
         };
-        let payload = match &self.text {
-            Some(text) => Excerpt(text.as_bytes()).to_string(),
-            None => String::new(),
+        let payload = match (&self.matched, &self.text) {
+            (Some(part), _) => Quoted(part).to_string(),
+            (None, Some(text)) => Excerpt(text.as_bytes()).to_string(),
+            (None, None) => String::new(),
         };
+        let if_missing = if self.state == JobState::Running { "unknown" } else { "" };
 
         [
-            self.id.clone(),
+            self.id.to_string(),
             state,
             Escaped(self.priority.as_deref().unwrap_or("normal")).to_string(),
             Escaped(self.group.as_deref().unwrap_or_default()).to_string(),
@@ -93,29 +119,57 @@ impl JobRow {
             self.batch.as_ref().or(self.after_batch.as_ref()).cloned().unwrap_or_default(),
             self.attempts.to_string(),
             format_seconds(self.age),
+            self.runtime.map_or(if_missing.into(), format_seconds),
+            Escaped(self.worker.as_deref().unwrap_or(if_missing)).to_string(),
             payload,
             Escaped(self.reason.as_deref().unwrap_or_default()).to_string(),
         ]
     }
+
+    fn needs_column(&self, column: &str) -> bool {
+        match column {
+            "PRIORITY" | "GROUP" => self.priority.is_some() || self.group.is_some(),
+            "TOPIC" => self.topic.is_some(),
+            "BATCH" => self.batch.is_some() || self.after_batch.is_some(),
+            "RUNTIME" | "WORKER" => self.state == JobState::Running,
+            _ => true,
+        }
+    }
 }
 
-pub(super) fn jobs_table(jobs: &[JobRow]) -> String {
-    let head = [
-        "JOB", "STATE", "PRIORITY", "GROUP", "TOPIC", "BATCH", "ATTEMPTS", "AGE", "PAYLOAD",
-        "REASON",
-    ];
-    let mut rows = vec![head.map(str::to_owned)];
-    rows.extend(jobs.iter().map(JobRow::cells));
+/// A table of jobs that can be printed in parts.
+#[derive(Default)]
+pub(super) struct JobTable {
+    table: Table<{ HEAD.len() }>,
+    is_shown: [bool; HEAD.len()],
+}
 
-    let is_shown = head.map(|column| match column {
-        "PRIORITY" | "GROUP" => {
-            jobs.iter().any(|job| job.priority.is_some() || job.group.is_some())
+impl JobTable {
+    /// Returns the lines for further jobs. They begin with a head if they need a column that the earlier ones lack.
+    pub(super) fn add(&mut self, jobs: &[JobRow]) -> String {
+        let was_shown = self.is_shown;
+        for (is_shown, column) in self.is_shown.iter_mut().zip(HEAD) {
+            *is_shown |= jobs.iter().any(|job| job.needs_column(column));
         }
-        "TOPIC" => jobs.iter().any(|job| job.topic.is_some()),
-        "BATCH" => jobs.iter().any(|job| job.batch.is_some() || job.after_batch.is_some()),
-        _ => true,
-    });
-    table_of_columns(&rows, is_shown)
+
+        let mut rows = Vec::new();
+        if self.is_shown != was_shown {
+            rows.push(HEAD.map(str::to_owned));
+        }
+        rows.extend(jobs.iter().map(JobRow::cells));
+        self.table.add(&rows, self.is_shown)
+    }
+}
+
+/// Gives the running jobs their workers. Without such jobs, no node is asked.
+pub(super) async fn add_workers(search: &mut WorkerSearch<'_>, rows: &mut [JobRow]) {
+    let running = rows.iter().filter(|row| row.state == JobState::Running);
+    let ids: Vec<_> = running.map(|row| row.id).collect();
+
+    let mut workers = search.find(&ids).await;
+    for row in rows {
+        row.worker = workers.remove(&row.id);
+    }
 }
 
 /// Gives the jobs that no worker can read a more precise reason. The queue does not learn why a worker cannot read a job,

@@ -1,16 +1,22 @@
 //! Lists the first jobs in each state, of queues of any kind and release.
 
+use std::time::Duration;
+
 use dchan::{JobState, Namespace, Node, QueueError, QueueJob, internal};
 use dchan_report::internal::Text;
+use tracing::info;
 
 use super::{
     errors::Errors,
-    job_rows::{JobRow, explain_unreadable, jobs_table},
+    job_rows::{JobRow, JobTable, add_workers, explain_unreadable},
     queue_rows,
     queues::{FoundQueue, Queues},
-    to_json,
+    workers::WorkerSearch,
 };
-use crate::{args::JobsArgs, exit::Failure, job_control, queue_store::QueueStore};
+use crate::{
+    args::JobsArgs, escape::to_json, exit::Failure, job_control, log::TARGET,
+    queue_store::QueueStore,
+};
 
 /// Lists the jobs of the queues that were found. As text, the list follows the job counts of these queues.
 pub(super) async fn show(
@@ -39,6 +45,7 @@ pub(super) async fn show(
         }
     }
     explain_unreadable(node, name, &mut rows).await;
+    add_workers(&mut WorkerSearch::new(node, name), &mut rows).await;
 
     if args.json {
         return Ok(to_json(&rows));
@@ -46,7 +53,7 @@ pub(super) async fn show(
     let mut text = queue_rows::show(&queues, false, errors).await;
     if !rows.is_empty() {
         text.push('\n');
-        text += &jobs_table(&rows);
+        text += &JobTable::default().add(&rows);
     }
     Ok(text)
 }
@@ -67,20 +74,16 @@ async fn job_rows(
     let mut rows = Vec::new();
     for state in states {
         let jobs = jobs_in_state(node, &store, name, state, args).await?;
+        let total = count_in(queue, state);
+        if !jobs.is_empty() && jobs.len() == args.count && total > args.count {
+            let state = format!("{state:?}").to_lowercase();
+            info!(target: TARGET, "--count limits the list to {} of {total} {state} jobs", args.count);
+        }
+
         for job in jobs {
-            // The table shows only the beginning of a payload.
-            let payload = if args.json {
-                read_payload(&store, name, &job).await
-            } else {
-                store.excerpt(name, job.id).await
-            };
-            let text = match payload {
-                Ok(text) => text,
-                // A damaged job cannot be read. It is listed without its payload, and has its reason.
-                Err(QueueError::Refused(_)) if job.state == JobState::Failed => None,
-                Err(error) => return Err(error),
-            };
-            rows.push(JobRow::new(queue, job, text));
+            let text = payload(node, queue, &job, args.json).await?;
+            let runtime = runtime(node, queue, &job).await?;
+            rows.push(JobRow::new(queue, job, text, runtime));
         }
     }
     Ok(rows)
@@ -110,6 +113,57 @@ async fn jobs_in_state(
         jobs.extend(page);
     }
     Ok(jobs)
+}
+
+fn count_in(queue: &FoundQueue, state: JobState) -> usize {
+    let counts = queue.status.jobs;
+    match state {
+        JobState::Waiting => counts.waiting,
+        JobState::Delayed => counts.delayed,
+        JobState::Running => counts.running,
+        JobState::Failed => counts.failed,
+        _ => 0,
+    }
+}
+
+/// Returns for how long a job has been running, if its queue knows that.
+async fn runtime(
+    node: &Node,
+    queue: &FoundQueue,
+    job: &QueueJob,
+) -> Result<Option<Duration>, QueueError> {
+    if job.state != JobState::Running || !queue.status.is_replicated {
+        return Ok(None);
+    }
+
+    match internal::find_job(node, &queue.status.name, job.id).await {
+        Ok(found) => Ok(found.and_then(|found| found.view?.runtime)),
+        // The leader is older than this request.
+        Err(QueueError::Refused(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads the payload of a job as text: the whole for JSON, and its beginning for a table.
+pub(super) async fn payload(
+    node: &Node,
+    queue: &FoundQueue,
+    job: &QueueJob,
+    as_json: bool,
+) -> Result<Option<String>, QueueError> {
+    let store = queue.store(node);
+    let name = &queue.status.name;
+    let read = if as_json {
+        read_payload(&store, name, job).await
+    } else {
+        store.excerpt(name, job.id).await
+    };
+
+    match read {
+        // A damaged job cannot be read. It is listed without its payload, and has its reason.
+        Err(QueueError::Refused(_)) if job.state == JobState::Failed => Ok(None),
+        read => read,
+    }
 }
 
 /// Reads the whole payload of a job as text. Returns `None` if the job is gone, or cannot be shown as text.

@@ -7,10 +7,9 @@ use serde::Serialize;
 use super::{
     errors::Errors,
     queues::{FoundQueue, Queues},
-    to_json,
 };
 use crate::{
-    escape::Escaped,
+    escape::{Escaped, to_json},
     subscriptions::{self, SubscriptionRow},
     table::table,
 };

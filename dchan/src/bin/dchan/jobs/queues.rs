@@ -48,7 +48,7 @@ impl<'a> Queues<'a> {
                     "cannot ask any founder or keeper whether jobs are out of reach: {error}"
                 );
                 // A list is then incomplete, but a change is judged by the nodes that confirm it.
-                if args.delete || args.queue_change().is_some() {
+                if args.delete || args.queue_change().is_some() || args.change_of_many().is_some() {
                     warn!(target: TARGET, "{text}");
                 } else {
                     errors.add_fault(text);
@@ -62,6 +62,20 @@ impl<'a> Queues<'a> {
 
     pub(super) fn includes_replicated(&self) -> bool {
         self.found.iter().any(|queue| queue.status.is_replicated)
+    }
+
+    /// Returns the replicated queue. Fails if the name has a local queue, whose jobs a selection would miss.
+    pub(super) fn only_replicated(&self, name: &Namespace) -> Result<&FoundQueue, Failure> {
+        if let Some(local) = self.found.iter().find(|queue| !queue.status.is_replicated) {
+            let error = anyhow!(
+                "{} is a local queue on {}, and these options need a replicated one; nothing has changed. \
+                 `dchan jobs NAME --replicate` moves its jobs there",
+                Quoted(name.as_str()),
+                local.addr
+            );
+            return Err(Failure::new(Exit::Incomplete, error));
+        }
+        self.found.first().ok_or_else(|| self.not_found(name))
     }
 
     /// Returns the failure for a name of which no open queue was found.

@@ -1,0 +1,159 @@
+//! The arguments with which `dchan jobs` selects jobs.
+
+use std::time::Duration;
+
+use dchan::{
+    JobId, JobState,
+    internal::{duration, job_id},
+};
+use dchan_jobs::internal::{Change, Condition, Selection};
+
+use super::{AllOrOne, Discarded, JobsArgs, WhichJobs};
+
+/// The options that are for a whole queue, or wait for one job.
+pub(super) const WITHOUT_SELECTION: [&str; 8] =
+    ["wait", "subscribe", "unsubscribe", "delete", "pause", "resume", "replicate", "forget"];
+
+/// A shorter argument is more likely a mistake than the beginning of an id.
+const MIN_ID_DIGITS: usize = 4;
+
+/// The options for which the leader of the replicated queues always has to scan the jobs.
+#[derive(Debug, Default, PartialEq, clap::Args)]
+#[group(multiple = true, requires = "queue", conflicts_with_all = WITHOUT_SELECTION, conflicts_with_all = ["job", "LimitArgs"])]
+pub(crate) struct ScanArgs {
+    /// Select the jobs whose last error contains this text
+    #[arg(long, value_name = "TEXT", value_parser = search_text)]
+    reason: Option<String>,
+    /// Select the jobs that have this text in their content, their unique key, or a header as KEY=VALUE
+    ///
+    /// A value from a Rust program or from `push --json` is searched as compact JSON, such as {"version":7}. Upper and
+    /// lower case differ, and there are no wildcards.
+    #[arg(long, value_name = "TEXT", value_parser = search_text)]
+    pub(crate) contains: Option<String>,
+    /// Select the members of this batch
+    #[arg(long, value_name = "ID", value_parser = job_id)]
+    batch: Option<JobId>,
+    /// Select the jobs that were pushed at least this long ago, such as 30d
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    older_than: Option<Duration>,
+    /// Select the jobs that were pushed less than this long ago
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    newer_than: Option<Duration>,
+    /// Print the number of jobs that would be listed, exported or changed, and a few of them. Nothing changes
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+impl JobsArgs {
+    /// Returns the selection, unless the command can do with the requests that local queues and older leaders know too.
+    pub(crate) fn selection(&self) -> Option<Selection> {
+        if !self.needs_scan() {
+            return None;
+        }
+
+        let mut conditions = self.conditions();
+        if let Some(state) = self.changed_state().map(Condition::State)
+            && !conditions.contains(&state)
+        {
+            conditions.push(state);
+        }
+        Some(Selection { queue: self.queue.clone()?, conditions })
+    }
+
+    /// Returns the change, unless it is for a single job.
+    pub(crate) fn change_of_many(&self) -> Option<Change> {
+        if self.retry == Some(WhichJobs::AllFailed) {
+            return Some(Change::Retry);
+        }
+        if self.run_now == Some(AllOrOne::All) {
+            return Some(Change::RunNow);
+        }
+        if self.cancel == Some(AllOrOne::All) {
+            return Some(Change::Cancel);
+        }
+
+        match self.discard? {
+            Discarded::Jobs(WhichJobs::One(_)) => None,
+            Discarded::Jobs(WhichJobs::AllFailed) | Discarded::All(_) => Some(Change::Discard),
+        }
+    }
+
+    /// Returns a condition for each option that selects jobs.
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let conditions = [
+            self.state.map(|state| Condition::State(state.into())),
+            self.group.clone().map(Condition::Group),
+            self.scan.reason.clone().map(Condition::Reason),
+            self.scan.contains.clone().map(Condition::Contains),
+            self.scan.batch.map(Condition::Batch),
+            self.scan.older_than.map(Condition::OlderThan),
+            self.scan.newer_than.map(Condition::NewerThan),
+        ];
+        conditions.into_iter().flatten().collect()
+    }
+
+    fn needs_scan(&self) -> bool {
+        if self.scan != ScanArgs::default() {
+            return true;
+        }
+
+        let adds_state = self.state.is_some_and(|state| self.changed_state() != Some(state.into()));
+        match self.change_of_many() {
+            Some(Change::RunNow) => true,
+            Some(Change::Discard) => adds_state || self.group.is_some(),
+            Some(Change::Retry | Change::Cancel) => adds_state,
+            None => self.export && self.group.is_some(),
+        }
+    }
+
+    /// Returns the state to which a change is limited by its own value, as in `--discard failed`.
+    fn changed_state(&self) -> Option<JobState> {
+        if self.retry == Some(WhichJobs::AllFailed) {
+            return Some(JobState::Failed);
+        }
+
+        match self.discard? {
+            Discarded::All(state) => state,
+            Discarded::Jobs(WhichJobs::AllFailed) => Some(JobState::Failed),
+            Discarded::Jobs(WhichJobs::One(_)) => None,
+        }
+    }
+}
+
+/// The id of the job to show.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GivenId {
+    Whole(JobId),
+    /// The first digits and perhaps the last, in lower case. The dashboard shows them as `4f2a9c…07e1`.
+    Short {
+        first: String,
+        last: String,
+    },
+}
+
+impl GivenId {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        if let Ok(id) = job_id(text) {
+            return Ok(Self::Whole(id));
+        }
+
+        let text = text.to_ascii_lowercase().replace('-', "").replace("...", "…");
+        let (first, last) = text.split_once('…').unwrap_or((&text, ""));
+        let is_hexadecimal =
+            first.chars().chain(last.chars()).all(|digit| digit.is_ascii_hexdigit());
+        if !is_hexadecimal || !(MIN_ID_DIGITS..32).contains(&first.len()) {
+            return Err(format!(
+                "expected 32 hexadecimal digits, or at least the first {MIN_ID_DIGITS}"
+            ));
+        }
+        Ok(Self::Short { first: first.into(), last: last.into() })
+    }
+}
+
+/// Refuses what `"$name"` and `"$first $last"` become without their variables, because nearly all jobs contain it.
+fn search_text(text: &str) -> Result<String, &'static str> {
+    if text.trim_matches(' ').is_empty() {
+        return Err("the text is empty, as from a variable that is not set");
+    }
+    Ok(text.into())
+}

@@ -1,0 +1,191 @@
+//! Changes the jobs of a selection, and says how far that has come and what follows from it.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use dchan::{JobState, JobStatus};
+use dchan_jobs::internal::{
+    Change, Client, ClientError, Condition, MAX_FOLLOW_UPS, Scan, Selection, WaitingFollowUp,
+};
+use futures::{FutureExt, future::join_all};
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::count_jobs;
+use crate::{
+    escape::Quoted,
+    exit::{Exit, Failure},
+    job_control::client_failure,
+    log::TARGET,
+    output::write_to_stdout,
+    plural,
+    progress::Progress,
+    stop::Stop,
+};
+
+/// How long a command that is to stop waits for an answer. It is less than the grace after a `--timeout`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why an action has not reached the end of its selection.
+enum EarlyEnd {
+    Stopped,
+    /// The command was stopped, and the leader has not answered for the page in flight.
+    Unanswered,
+    Failed(ClientError),
+}
+
+/// Makes the change, and prints the number of changed jobs, also if it then fails. It obeys `stop` by itself.
+pub(super) async fn run(
+    client: &Client,
+    selection: Selection,
+    change: Change,
+    stop: &Stop,
+) -> Result<(), Failure> {
+    let mut scan = Scan::new(client, selection.clone());
+    let ended = change_pages(&mut scan, change, stop).await;
+
+    let changed = scan.progress().changed;
+    let may_be_more =
+        matches!(ended, Err(EarlyEnd::Unanswered | EarlyEnd::Failed(ClientError::Unconfirmed(_))));
+    let bound = if may_be_more { "at least " } else { "" };
+    let summary = format!("{bound}{} {}", count_jobs(changed), past_participle(change));
+    let printed = write_to_stdout(format!("{summary}\n"), stop).await;
+
+    if removes_jobs(change) && (changed > 0 || may_be_more) {
+        let follow_ups = &scan.progress().follow_ups;
+        match ended {
+            Ok(()) | Err(EarlyEnd::Stopped) => report_follow_ups(client, follow_ups, stop).await,
+            Err(_) => warn_of_follow_ups(follow_ups),
+        }
+    }
+    if change == Change::Discard && ended.is_ok() {
+        with_grace(warn_of_running(client, selection, &scan), stop).await;
+    }
+
+    // The error has the number too, because Ctrl-C also ends a program that reads stdout.
+    let partway = format!("stopped with {summary}, and safe to repeat");
+    match ended {
+        Ok(()) => printed,
+        Err(EarlyEnd::Stopped | EarlyEnd::Unanswered) => {
+            Err(Failure::new(Exit::Interrupted, anyhow!(partway)))
+        }
+        Err(EarlyEnd::Failed(error)) if changed == 0 => Err(client_failure(error)),
+        Err(EarlyEnd::Failed(error)) => {
+            Err(Failure::new(Exit::Broken, client_failure(error).error.context(partway)))
+        }
+    }
+}
+
+async fn change_pages(scan: &mut Scan<'_>, change: Change, stop: &Stop) -> Result<(), EarlyEnd> {
+    let progress = Progress::of_scan(scan);
+    while !scan.is_over() {
+        if stop.requested().now_or_never().is_some() {
+            return Err(EarlyEnd::Stopped);
+        }
+
+        // Only the answer for the page in flight makes the number exact.
+        let answer =
+            with_grace(scan.change_next(change), stop).await.ok_or(EarlyEnd::Unanswered)?;
+        answer.map_err(EarlyEnd::Failed)?;
+        progress.follow(scan);
+    }
+    Ok(())
+}
+
+/// Waits for `work`, but only for [`STOP_TIMEOUT`] once the command is to stop.
+async fn with_grace<T>(work: impl Future<Output = T>, stop: &Stop) -> Option<T> {
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        () = stop.requested().then(|()| sleep(STOP_TIMEOUT)) => None,
+    }
+}
+
+/// Says what has become of the follow-ups that were waiting for removed jobs.
+async fn report_follow_ups(client: &Client, follow_ups: &[WaitingFollowUp], stop: &Stop) {
+    let asking = follow_ups.iter().map(|job| with_grace(describe_fate(client, job), stop));
+    for (job, fate) in follow_ups.iter().zip(join_all(asking).await) {
+        let fate = match fate {
+            Some(Ok(fate)) => fate,
+            Some(Err(error)) => format!("may be released: {error}"),
+            None => "may be released".into(),
+        };
+        warn!(target: TARGET, "{} {fate}", name_of(job));
+    }
+    warn_if_more(follow_ups);
+}
+
+async fn describe_fate(client: &Client, job: &WaitingFollowUp) -> Result<String, ClientError> {
+    // The selection may have included the follow-up itself.
+    if client.job_status(&job.queue, job.id).await? == JobStatus::Cancelled {
+        return Ok("is removed too".into());
+    }
+
+    match client.batch_counts(job.batch).await? {
+        Some(counts) if !counts.has_ended => Ok(format!(
+            "begins after the end of {}",
+            plural::count(counts.unfinished(), "more job")
+        )),
+        _ => Ok("is released, because the batch has ended".into()),
+    }
+}
+
+/// Names the follow-ups that wait for jobs whose removal is not certain.
+pub(super) fn warn_of_follow_ups(follow_ups: &[WaitingFollowUp]) {
+    for job in follow_ups {
+        warn!(target: TARGET, "this may release {}", name_of(job));
+    }
+    warn_if_more(follow_ups);
+}
+
+fn warn_if_more(follow_ups: &[WaitingFollowUp]) {
+    if follow_ups.len() >= MAX_FOLLOW_UPS {
+        warn!(target: TARGET, "only the first {MAX_FOLLOW_UPS} follow-ups are named");
+    }
+}
+
+fn name_of(job: &WaitingFollowUp) -> String {
+    format!("the follow-up {} in {} of the batch {}", job.id, Quoted(job.queue.as_str()), job.batch)
+}
+
+/// Says how many jobs of the selection the scan of a discard has left out, because they are running.
+pub(super) async fn warn_of_running(client: &Client, selection: Selection, discard: &Scan<'_>) {
+    // The state of a discard is never `running`.
+    if selection
+        .conditions
+        .iter()
+        .any(|condition| matches!(condition, Condition::State(_)))
+    {
+        return;
+    }
+
+    let mut scan = Scan::new(client, selection.and(Condition::State(JobState::Running)));
+    if let Some(bookmark) = discard.bookmark() {
+        scan = scan.resume_at(bookmark.rewound());
+    }
+    while !scan.is_over() {
+        if let Err(error) = scan.count_next().await {
+            warn!(target: TARGET, "it is unknown whether running jobs match, which a discard spares: {error}");
+            return;
+        }
+    }
+
+    let running = scan.progress().matched as u64;
+    if running > 0 {
+        warn!(target: TARGET, "the discard spares {}: `--cancel all` also stops those that are selected", plural::count(running, "running job"));
+    }
+}
+
+/// Returns whether a change can end a batch.
+pub(super) fn removes_jobs(change: Change) -> bool {
+    matches!(change, Change::Discard | Change::Cancel)
+}
+
+pub(super) fn past_participle(change: Change) -> &'static str {
+    match change {
+        Change::Retry => "requeued",
+        Change::RunNow => "made ready",
+        Change::Discard => "discarded",
+        Change::Cancel => "cancelled",
+    }
+}

@@ -1,0 +1,182 @@
+//! Lists or counts the jobs of a selection. Nothing here changes a job.
+
+use dchan::{JobId, Namespace, Node, internal};
+use dchan_jobs::internal::{Change, Condition, Scan, Selection};
+use serde::Serialize;
+use tracing::info;
+
+use super::{
+    action::{past_participle, removes_jobs, warn_of_follow_ups, warn_of_running},
+    count_jobs,
+    job_rows::{JobRow, JobTable, add_workers},
+    list::payload,
+    queues::FoundQueue,
+    workers::WorkerSearch,
+};
+use crate::{
+    args::JobsArgs,
+    escape::to_json,
+    exit::Failure,
+    job_control::{client_failure, queue_failure, refusal},
+    log::TARGET,
+    output::write_to_stdout,
+    progress::Progress,
+    stop::Stop,
+};
+
+/// How many jobs a dry run shows.
+const DRY_RUN_JOBS: usize = 5;
+
+/// A search in a replicated queue.
+pub(super) struct Search<'a> {
+    node: &'a Node,
+    queue: &'a FoundQueue,
+    args: &'a JobsArgs,
+    workers: WorkerSearch<'a>,
+}
+
+/// The result of a dry run in JSON. Fields are never renamed or removed, as programs read them.
+#[derive(Serialize)]
+struct DryRun {
+    count: usize,
+    jobs: Vec<JobRow>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(node: &'a Node, queue: &'a FoundQueue, args: &'a JobsArgs) -> Self {
+        Self { node, queue, args, workers: WorkerSearch::new(node, &queue.status.name) }
+    }
+
+    /// Lists up to `--count` matches. A table is printed as they are found. Returns the rest of the text to print.
+    pub(super) async fn list(
+        mut self,
+        selection: Selection,
+        stop: &Stop,
+    ) -> Result<String, Failure> {
+        let count = self.args.count;
+        let mut scan = Scan::new(internal::queue_client(self.node), selection).at_most(count);
+
+        let mut table = JobTable::default();
+        let mut json_rows = Vec::new();
+        while !scan.is_over() {
+            let rows = self.next_rows(&mut scan, count).await?;
+            if self.args.json {
+                json_rows.extend(rows);
+            } else {
+                write_to_stdout(table.add(&rows), stop).await?;
+            }
+        }
+
+        if !scan.has_seen_all() {
+            info!(target: TARGET, "--count has ended the list after {}, and more may match: --dry-run counts them", count_jobs(count));
+        }
+        if self.args.json {
+            return Ok(to_json(&json_rows));
+        }
+        if scan.has_seen_all() && scan.progress().matched == 0 {
+            return Ok("No job matches.\n".into());
+        }
+        Ok(String::new())
+    }
+
+    /// Counts the jobs that the command is for, and returns the text to print.
+    pub(super) async fn dry_run(mut self, selection: Selection) -> Result<String, Failure> {
+        let client = internal::queue_client(self.node);
+        let change = self.args.change_of_many();
+        let mut affected = selection.clone();
+        affected.conditions.extend(change.map(Condition::Allows));
+
+        let mut scan = Scan::new(client, affected);
+        let mut jobs = Vec::new();
+        while !scan.is_over() && jobs.len() < DRY_RUN_JOBS {
+            jobs.extend(self.next_rows(&mut scan, DRY_RUN_JOBS - jobs.len()).await?);
+        }
+
+        let progress = Progress::of_scan(&scan);
+        while !scan.is_over() {
+            scan.count_next().await.map_err(client_failure)?;
+            progress.follow(&scan);
+        }
+        drop(progress);
+
+        if change.is_some_and(removes_jobs) {
+            warn_of_follow_ups(&scan.progress().follow_ups);
+        }
+        if change == Some(Change::Discard) {
+            warn_of_running(client, selection, &scan).await;
+        }
+
+        let count = scan.progress().matched;
+        if self.args.json {
+            return Ok(to_json(&DryRun { count, jobs }));
+        }
+        let table = JobTable::default().add(&jobs);
+        let done = change.map_or("selected", past_participle);
+        Ok(format!("{table}{} would be {done}; nothing has changed\n", count_jobs(count)))
+    }
+
+    /// Goes on to the next page that has matches, and returns up to `most` of them.
+    async fn next_rows(
+        &mut self,
+        scan: &mut Scan<'_>,
+        most: usize,
+    ) -> Result<Vec<JobRow>, Failure> {
+        // The line is gone again before the rows are printed.
+        let progress = Progress::of_scan(scan);
+        let mut views = Vec::new();
+        while views.is_empty() && !scan.is_over() {
+            views = scan.list_next().await.map_err(client_failure)?;
+            progress.follow(scan);
+        }
+
+        let mut rows = Vec::new();
+        for view in views.into_iter().take(most) {
+            let text = if self.args.json {
+                payload(self.node, self.queue, &view.job, true).await.map_err(queue_failure)?
+            } else {
+                view.excerpt.clone()
+            };
+
+            let mut row = JobRow::new(self.queue, view.job, text, view.runtime);
+            if self.args.scan.contains.is_some() {
+                row.matched = view.excerpt;
+            }
+            rows.push(row);
+        }
+
+        add_workers(&mut self.workers, &mut rows).await;
+        Ok(rows)
+    }
+}
+
+/// Returns the id of the only job in the queue that has these first and last digits.
+pub(crate) async fn complete_id(
+    node: &Node,
+    queue: &Namespace,
+    first: &str,
+    last: &str,
+) -> Result<JobId, Failure> {
+    let selection = Selection::new(queue.clone()).and(Condition::IdPrefix(first.into()));
+    let mut scan = Scan::new(internal::queue_client(node), selection);
+    let progress = Progress::of_scan(&scan);
+
+    let mut ids = Vec::new();
+    while !scan.is_over() && ids.len() < 2 {
+        for view in scan.list_next().await.map_err(client_failure)? {
+            if view.job.id.to_string().ends_with(last) {
+                ids.push(view.job.id);
+            }
+        }
+        progress.follow(&scan);
+    }
+
+    match ids[..] {
+        [id] => Ok(id),
+        [] => {
+            Err(refusal("no job in the queue has such an id: one that is over needs all 32 digits"))
+        }
+        [one, other, ..] => {
+            Err(refusal(&format!("several jobs have such an id, such as {one} and {other}")))
+        }
+    }
+}

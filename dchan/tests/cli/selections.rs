@@ -1,0 +1,220 @@
+//! Selecting jobs with `dchan jobs`: searches, exports, dry runs and actions.
+
+use std::{
+    fs::{self, File},
+    process::Stdio,
+};
+
+use dchan::JobId;
+use serde_json::{Value, json};
+
+use crate::cli::{
+    process::{Cluster, until},
+    replicated::{Ended, each, json, ok, one, run, work},
+};
+
+const ID: JobId = JobId(0x4f2a9c00_00000000_00000000_000007e1);
+/// Characters that reverse a text, mark its direction, and command a terminal.
+const DISRUPTIVE: [char; 4] = ['\u{202e}', '\u{200f}', '\u{9b}', '\x1b'];
+
+#[track_caller]
+fn assert_said(ended: &Ended, code: i32, text: &str) {
+    assert!(ended.code == code && ended.err.contains(text), "{ended:?}");
+}
+
+/// Runs `dchan jobs q`, which must succeed.
+#[track_caller]
+fn jobs(cluster: &Cluster, options: &str) -> Ended {
+    ok(cluster, &format!("jobs q {options}"), "")
+}
+
+/// Returns the contents of the selected jobs.
+fn texts(cluster: &Cluster, options: &str) -> Value {
+    each(&json(cluster, &format!("jobs q --json {options}")), "text")
+}
+
+fn count(cluster: &Cluster, state: &str) -> u64 {
+    json(cluster, "jobs --json")[0][state].as_u64().unwrap()
+}
+
+#[test]
+fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
+    let (cluster, node) = one();
+    ok(&cluster, "push q --replicated --job-attempts 1", "503-a\n404-b\n503-c\n");
+    ok(&cluster, "push q --replicated --retry-after 1h..1h", "503-d\n");
+    ok(&cluster, "push q --replicated --after 7d --group g", "503-e\n");
+    let _worker = work(&cluster, &["q", "--", "sh", "-c", "cat >&2; exit 1"], Stdio::null());
+    until("all have failed", || count(&cluster, "failed") == 3 && count(&cluster, "delayed") == 2);
+    jobs(&cluster, "--pause");
+
+    for (action, expected) in [
+        ("--retry failed", 3),
+        ("--run-now all", 2),
+        ("--discard all", 5),
+        ("--group g --cancel all", 1),
+    ] {
+        let dry_run = json(&cluster, &format!("jobs q {action} --dry-run --json"));
+        assert_eq!(dry_run["count"], expected, "{action}");
+    }
+
+    assert_eq!(jobs(&cluster, "--reason 503 --retry failed").out, "2 jobs requeued\n");
+    assert_eq!(jobs(&cluster, "--reason 503 --run-now all").out, "1 job made ready\n");
+    let waiting = json(&cluster, "jobs q --state waiting --newer-than 1h --json");
+    assert_eq!(each(&waiting, "text"), json!(["503-a", "503-c", "503-d"]));
+    assert_eq!(each(&waiting, "attempts"), json!([0, 0, 1]));
+
+    let exported = json(&cluster, "jobs q --group g --export");
+    jobs(&cluster, &format!("--run-now {}", exported["id"].as_str().unwrap()));
+    assert_eq!(jobs(&cluster, "--older-than 1h --discard failed").out, "0 jobs discarded\n");
+    assert_eq!(jobs(&cluster, "--state failed --discard all").out, "1 job discarded\n");
+    assert_eq!(jobs(&cluster, "--group g --discard waiting").out, "1 job discarded\n");
+
+    jobs(&cluster, "--contains 503 --discard all --name ann");
+    until("the leader logs it", || node.stderr().contains("queue=\"q\" jobs=3 from=\"ann (127."));
+}
+
+#[test]
+fn any_text_is_found_and_shown_as_text() {
+    let (cluster, _node) = one();
+    let padding = "漢".repeat(100);
+    let path = cluster.path("binary");
+    fs::write(&path, b"\xff\0\x1b[2J=binary=\xfe").unwrap();
+    ok(&cluster, &format!("push q --replicated --file {}", path.display()), "");
+    ok(&cluster, "push q --replicated --json", "{\"version\": 7}\n{\"version\": 8}\n");
+    ok(
+        &cluster,
+        "push q --replicated",
+        &format!("{padding}<b>\"Zoë's\"</b>\n{}=large=\n", padding.repeat(2000)),
+    );
+    ok(&cluster, "push q --replicated --unique order-17 --header tenant=acme", "x\n");
+
+    for text in
+        ["=binary=", "\"version\":7", "<b>\"Zoë's\"</b>", "=large=", "order-17", "tenant=acme"]
+    {
+        let listed = jobs(&cluster, &format!("--contains {text}")).out;
+        assert_eq!(listed.lines().count(), 2, "{listed}");
+        assert!(listed.contains(text) && !listed.contains(DISRUPTIVE), "{listed}");
+    }
+
+    let exported = jobs(&cluster, "--contains =large= --export").out;
+    assert!(exported.lines().count() == 1 && exported.len() > 600_000);
+    assert_eq!(jobs(&cluster, "--contains nowhere").out, "No job matches.\n");
+    assert_said(&jobs(&cluster, "--contains version --count 1"), 0, "more may match");
+    assert_said(&jobs(&cluster, "--count 1"), 0, "1 of 6 waiting jobs");
+}
+
+#[test]
+fn no_text_of_a_job_commands_the_terminal_and_its_content_is_not_logged() {
+    let (cluster, node) = one();
+    let text = String::from_iter(DISRUPTIVE);
+    let push =
+        format!("push q --replicated --id {ID} --group {text} --unique {text} --header h={text}");
+    ok(&cluster, &push, &format!("secret{text}\n"));
+
+    let answer = json!({"id": ID.to_string(), "outcome": "refuse", "reason": text}).to_string();
+    let script = "while read -r job; do printf '%s\\n' \"$0\"; done";
+    let args = ["q", "--name", "w\u{202e}", "--keep-running", "--", "sh", "-c", script, &answer];
+    let worker = work(&cluster, &args, Stdio::null());
+    until("it is refused", || worker.stderr().contains(&format!("job {ID} is refused")));
+    until("it has failed", || count(&cluster, "failed") == 1);
+
+    for command in
+        ["jobs q", "jobs q 4f2a", "jobs q --json", "jobs q --export", "list --json", "top --json"]
+    {
+        let shown = run(&cluster, command, "").out;
+        assert!(shown.contains("202e") && !shown.contains(DISRUPTIVE), "{command}: {shown:?}");
+    }
+    assert_eq!(
+        texts(&cluster, &format!("--contains {text} --reason {text}")),
+        json!([format!("secret{text}")])
+    );
+
+    // The library leaves this mark in the name of a channel as it is.
+    let idle = work(&cluster, &["r\u{200f}", "--", "true"], Stdio::null());
+    for log in [node.stderr(), worker.stderr(), idle.stderr()] {
+        assert!(!log.contains(DISRUPTIVE) && !log.contains("secret"), "{log:?}");
+    }
+}
+
+#[test]
+fn a_selection_that_cannot_be_honoured_changes_nothing() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q", "a\n");
+    for options in ["--contains a", "--contains a --discard all", "--discard all --dry-run"] {
+        assert_said(&run(&cluster, &format!("jobs q {options}"), ""), 1, "is a local queue");
+    }
+
+    jobs(&cluster, "--replicate");
+    for (options, code, error) in [
+        ("--contains= --discard all", 2, "is empty"),
+        ("--older-than= --discard all", 2, "expected a time"),
+        ("--state waiting --retry failed", 2, "no job can be in such a state"),
+        ("--contains a --export --from d", 2, "only by --state"),
+        (&format!("--discard {ID} --dry-run"), 2, "would not limit"),
+        (&format!("--batch {ID} --cancel all"), 1, "there is no batch"),
+    ] {
+        assert_said(&run(&cluster, &format!("jobs q {options}"), ""), code, error);
+    }
+    assert_eq!(count(&cluster, "waiting"), 1);
+}
+
+#[test]
+fn a_running_job_has_its_worker_and_a_cancelled_batch_names_its_follow_up() {
+    let (cluster, _node) = one();
+    ok(&cluster, &format!("push q --replicated --attempts 1 --id {ID}"), "hangs\n");
+    ok(&cluster, &format!("push q --replicated --id {}", JobId(ID.0 + 1)), "hangs too\n");
+    let worker = work(
+        &cluster,
+        &["q", "--name", "bob", "--at-once", "2", "--", "sleep", "600"],
+        Stdio::null(),
+    );
+    until("both are at the worker", || {
+        jobs(&cluster, "--state running").out.matches("bob (").count() == 2
+    });
+    until("a short id shows the worker", || {
+        let job = json(&cluster, "jobs q 4F2A9C…07e1 --json");
+        job["worker"].is_string() && job["runtime"].is_u64()
+    });
+    assert_said(&run(&cluster, "jobs q 4f2a9c", ""), 1, "several jobs");
+
+    // Both are in their last attempt.
+    assert_eq!(jobs(&cluster, "--state failed --export").out.lines().count(), 2);
+    assert_said(&jobs(&cluster, "--contains too --discard all"), 0, "spares 1 running job");
+
+    ok(&cluster, &format!("push q --batch {ID} --after 1h"), "1\n2\n");
+    ok(&cluster, &format!("push report --after-batch {ID}"), "end\n");
+    assert_said(
+        &jobs(&cluster, &format!("--batch {ID} --cancel all --dry-run")),
+        0,
+        "may release the follow-up",
+    );
+    assert_said(&jobs(&cluster, "--contains 1 --cancel all"), 0, "after the end of 1 more job");
+    assert_said(&jobs(&cluster, &format!("--batch {ID} --cancel all")), 0, "is released");
+
+    assert_eq!(jobs(&cluster, "--state running --cancel all").out, "2 jobs cancelled\n");
+    until("both are stopped", || worker.stderr().matches("is stopped").count() == 2);
+}
+
+#[test]
+fn many_pages_are_exported_and_an_interrupted_action_says_how_far_it_came() {
+    const JOBS: u64 = 10_000;
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated", &"job\n".repeat(JOBS as usize));
+    assert_eq!(jobs(&cluster, "--export").out.lines().count() as u64, JOBS);
+
+    let out = cluster.path("changed");
+    let args = ["jobs", "q", "--contains", "job", "--discard", "all"];
+    let mut action = cluster.run(&args, Stdio::null(), File::create(&out).unwrap().into());
+    until("it has begun", || count(&cluster, "waiting") < JOBS);
+    action.signal("-INT");
+    let code = action.wait().code();
+
+    // The signal may come too late, and a slow leader may leave the last page unconfirmed.
+    let said = fs::read_to_string(out).unwrap();
+    let left = count(&cluster, "waiting");
+    assert!(code == Some(130) || left == 0, "{}", action.stderr());
+    assert!(
+        said == format!("{} jobs discarded\n", JOBS - left) || said.starts_with("at least"),
+        "{said}"
+    );
+}
