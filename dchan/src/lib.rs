@@ -217,6 +217,8 @@ mod pages {
     struct Deploying;
     #[doc = include_str!("../../docs/getting-started.md")]
     struct GettingStarted;
+    #[doc = include_str!("../../docs/incidents.md")]
+    struct Incidents;
     #[doc = include_str!("../../docs/jobs.md")]
     struct Jobs;
     #[doc = include_str!("../../docs/local-queues.md")]
