@@ -161,7 +161,7 @@ pub use dchan_local_queue::{
 pub use dchan_outbox::{Outbox, OutboxError};
 pub use error::StartError;
 #[cfg(feature = "http")]
-pub use http::{Dashboard, DashboardBody};
+pub use http::{Dashboard, DashboardBody, HttpOnly};
 pub use node::Node;
 
 /// The core crate, with the interfaces for implementing a transport or a membership.

@@ -2,12 +2,12 @@
 
 use std::num::NonZeroUsize;
 
-use dchan_core::{Addr, tls::Tls};
+use dchan_core::{Addr, ConfigError, tls::Tls};
 
 use super::{Builder, addrs::parse};
 use crate::{
     Node, StartError,
-    http::{Auth, Server, Token},
+    http::{Auth, HttpOnly, Server, Token},
 };
 
 /// What the builder was told about the HTTP server.
@@ -18,6 +18,7 @@ pub(super) struct HttpSettings {
     token: Option<Result<Token, &'static str>>,
     is_behind_proxy: bool,
     connections: Option<NonZeroUsize>,
+    only: Option<HttpOnly>,
 }
 
 /// The settings of an HTTP server that has not started yet.
@@ -28,6 +29,7 @@ pub(super) struct ServerToStart {
     cluster: String,
     auth: Option<Auth>,
     connections: Option<usize>,
+    only: Option<HttpOnly>,
 }
 
 impl Builder {
@@ -79,9 +81,24 @@ impl Builder {
         self
     }
 
+    /// Restricts the [HTTP server](Self::http) to reading, or to pushes and publishes. The probes and the metrics stay.
+    /// All other routes answer with the status 403, whatever token or certificate the client has.
+    ///
+    /// The start fails if the node has no HTTP server. A [`Dashboard`](crate::Dashboard) that the application mounts is no
+    /// part of that server, and only reads unless it is given [actions](crate::Dashboard::with_actions).
+    pub fn http_only(mut self, only: HttpOnly) -> Self {
+        self.http.only = Some(only);
+        self
+    }
+
     /// Validates the address and the token of the HTTP server, and returns the server's settings.
     pub(super) fn http_server(&self) -> Result<ServerToStart, StartError> {
         let at = self.http.addr.as_deref().map(|addr| parse("http", addr)).transpose()?;
+        if at.is_none() && self.http.only.is_some() {
+            let expected = "the address of the server that `http_only` restricts";
+            return Err(StartError::Config(ConfigError::new("http", "not set", expected)));
+        }
+
         #[cfg(any(feature = "grpc", feature = "quic"))]
         let tls = self.security.tls.clone();
         #[cfg(not(any(feature = "grpc", feature = "quic")))]
@@ -103,6 +120,7 @@ impl Builder {
             cluster: self.config.cluster_name.clone(),
             auth,
             connections: self.http.connections.map(usize::from),
+            only: self.http.only,
         })
     }
 }
@@ -119,7 +137,8 @@ impl ServerToStart {
         };
 
         let server =
-            Server::listen(&at, self.tls, self.cluster, self.auth, self.connections).await?;
+            Server::listen(&at, self.tls, self.cluster, self.auth, self.only, self.connections)
+                .await?;
         // A start that is cancelled must leave no server behind.
         let stop_if_dropped = server.stop_if_dropped();
 

@@ -17,7 +17,10 @@ use hyper::{
 use tokio::time::timeout;
 use tower::BoxError;
 
+#[cfg(feature = "queue")]
+use super::selection;
 use super::{
+    HttpOnly,
     api::Api,
     connections::Exchange,
     guard::{Access, Refusal},
@@ -95,6 +98,13 @@ impl Site {
         access: &Access,
         exchange: &Exchange,
     ) -> Answer {
+        if let Some(only) = self.api.only {
+            let is_open = only == HttpOnly::Read && route.only_reads();
+            if !is_open {
+                return forbidden(only.refusal());
+            }
+        }
+
         let headers = request.headers();
         if access.lacks_password(headers) {
             return ask_for_password();
@@ -118,8 +128,7 @@ impl Site {
         }
 
         match route {
-            // On the node's own server, the page always has its actions, such as retrying a job.
-            Route::Page => page::page(request.uri().query(), true),
+            Route::Page => page::page(request.uri().query(), self.api.only.is_none()),
             Route::Snapshot => match self.snapshots() {
                 Some(snapshots) => snapshots.recent().await,
                 None => starting(),
@@ -127,8 +136,15 @@ impl Site {
             Route::Events => event_stream(self.events.subscribe()),
             Route::Act => page::act(self.overview(), request.map(erase_body)).await,
             #[cfg(feature = "queue")]
+            Route::Change => match self.overview() {
+                Some(overview) => {
+                    selection::change(overview.client(), request.into_parts().0).await
+                }
+                None => starting(),
+            },
+            #[cfg(feature = "queue")]
             Route::Browse(question) => match self.overview() {
-                Some(overview) => question.answer(overview.client(), request.uri().query()).await,
+                Some(overview) => question.answer(overview, request.uri().query()).await,
                 None => starting(),
             },
         }

@@ -1,16 +1,18 @@
 //! Answers the page's questions about the jobs of replicated queues. Only the page reads this JSON.
 
-use dchan_core::{JobId, Namespace, internal::environment};
-use dchan_jobs::internal::{Client, FoundJob, JobView, Listing, MAX_COUNTED, start_of};
+use dchan_core::{JobId, Namespace, Node, internal::environment};
+use dchan_jobs::internal::{Client, FoundJob, Listing, MAX_COUNTED, start_of};
+use futures::future::join_all;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::{
     answers::Answer,
     api::{Params, Problem, json},
-    job_json,
+    job_json::{self, describe_views},
+    selection,
 };
-use crate::parse::job_id;
+use crate::{overview::Overview, parse::job_id};
 
 /// How much of a job's content the page shows.
 const CONTENT_CHARS: usize = 100_000;
@@ -24,27 +26,33 @@ pub(super) enum Question {
     Find,
     /// The headers and the content of a job, which the page asks for only once.
     Content,
+    /// One step of a search for a selection.
+    Search,
+    /// One step of a search for a short id.
+    ShortId,
 }
 
 impl Question {
-    pub(super) async fn answer(self, client: &Client, query: Option<&str>) -> Answer {
-        match self.try_answer(client, query).await {
+    pub(super) async fn answer(self, overview: &Overview, query: Option<&str>) -> Answer {
+        match self.try_answer(overview, query).await {
             Ok(body) => json(StatusCode::OK, &body),
             Err(problem) => problem.into_answer(),
         }
     }
 
-    async fn try_answer(self, client: &Client, query: Option<&str>) -> Result<Value, Problem> {
+    async fn try_answer(self, overview: &Overview, query: Option<&str>) -> Result<Value, Problem> {
         let params = Params::parse(query)?;
         match self {
-            Self::List => list(client, params).await,
-            Self::Find => find(client, params).await,
-            Self::Content => content(client, params).await,
+            Self::List => list(overview, params).await,
+            Self::Find => find(overview, params).await,
+            Self::Content => content(overview.client(), params).await,
+            Self::Search => selection::search(overview, params).await,
+            Self::ShortId => selection::look_up(overview.client(), params).await,
         }
     }
 }
 
-async fn list(client: &Client, mut params: Params) -> Result<Value, Problem> {
+async fn list(overview: &Overview, mut params: Params) -> Result<Value, Problem> {
     let listing = Listing {
         queue: params.require("queue", Namespace::new)?,
         group: params.take("group", str::parse)?,
@@ -55,25 +63,26 @@ async fn list(client: &Client, mut params: Params) -> Result<Value, Problem> {
 
     // The jobs of a group are counted only up to a limit, which the page needs to know.
     let counted_up_to = listing.group.as_ref().map(|_| MAX_COUNTED);
-    let Some(list) = client.browse(listing).await? else {
+    let Some(list) = overview.client().browse(listing.clone()).await? else {
         return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
     };
 
+    let jobs = describe_views(overview.node(), &listing.queue, &list.jobs).await;
     Ok(json!({
-        "jobs": Vec::from_iter(list.jobs.iter().map(describe)),
+        "jobs": jobs,
         "counts": list.counts,
         "counted_up_to": counted_up_to,
         "next": list.next.map(|number| number.to_string()),
     }))
 }
 
-async fn find(client: &Client, mut params: Params) -> Result<Value, Problem> {
+async fn find(overview: &Overview, mut params: Params) -> Result<Value, Problem> {
     let queue = params.take("queue", Namespace::new)?;
     let id = params.require("id", job_id)?;
     params.finish()?;
 
-    let found = client.find(queue, id).await?;
-    let jobs: Vec<_> = found.iter().map(|job| describe_found(id, job)).collect();
+    let found = overview.client().find(queue, id).await?;
+    let jobs = join_all(found.iter().map(|job| describe_found(overview.node(), id, job))).await;
     Ok(json!({"jobs": jobs}))
 }
 
@@ -95,22 +104,12 @@ async fn content(client: &Client, mut params: Params) -> Result<Value, Problem> 
     Ok(json!({"headers": Vec::from_iter(headers.iter()), "text": text}))
 }
 
-fn describe_found(id: JobId, found: &FoundJob) -> Value {
-    let mut job = match &found.view {
-        Some(view) => describe(view),
+async fn describe_found(node: &Node, id: JobId, found: &FoundJob) -> Value {
+    let mut job = match describe_views(node, &found.queue, found.view.as_slice()).await.pop() {
+        Some(job) => job,
         // The job has ended, and only its outcome is remembered.
         None => json!({"id": id.to_string(), "state": found.status.to_string()}),
     };
     job["channel"] = found.queue.as_str().into();
-    job
-}
-
-/// Describes a job as the API does, and adds the fields that only the page shows.
-fn describe(view: &JobView) -> Value {
-    let mut job = job_json::describe(&view.job);
-    job["max_attempts"] = view.max_attempts.into();
-    job["runtime"] = view.runtime.map(|time| time.as_secs_f64()).into();
-    job["failed_ago"] = view.failed_ago.map(|time| time.as_secs_f64()).into();
-    job["excerpt"] = view.excerpt.as_deref().into();
     job
 }

@@ -18,6 +18,8 @@ use hyper::{
 };
 use tower::{BoxError, Service};
 
+#[cfg(feature = "queue")]
+use super::selection;
 use super::{
     answers::{Answer, RequestBody, erase_body, forbidden, text},
     guard::check_proxied_origin,
@@ -29,7 +31,8 @@ use crate::overview::Overview;
 /// The web dashboard as a tower [`Service`]. Created by [`Node::dashboard`](crate::Node::dashboard).
 ///
 /// It shows the problems, queues, jobs, schedules and nodes of the whole cluster. It only reads, unless you call
-/// [`with_actions`](Self::with_actions). The HTTP API, the probes and the metrics are no part of it.
+/// [`with_actions`](Self::with_actions). The HTTP API, the probes and the metrics are no part of it, and
+/// [`Builder::http_only`](crate::Builder::http_only) does not restrict it.
 ///
 /// **It has no login of its own**, and shows the content of jobs. Mount it behind the application's authentication:
 ///
@@ -123,17 +126,22 @@ impl Dashboard {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
         }
 
+        if !self.has_actions && !route.only_reads() {
+            return forbidden("this dashboard only reads: see `Dashboard::with_actions`");
+        }
+
         match route {
             Route::Page => page::page(request.uri().query(), self.has_actions),
             Route::Snapshot => snapshots.recent().await,
             Route::Events => snapshots.next_event().await,
-            Route::Act if self.has_actions => page::act(Some(overview), request).await,
-            Route::Act => forbidden("this dashboard only reads: see `Dashboard::with_actions`"),
+            Route::Act => page::act(Some(overview), request).await,
+            #[cfg(feature = "queue")]
+            Route::Change => selection::change(overview.client(), request.into_parts().0).await,
             #[cfg(feature = "queue")]
             Route::Browse(question) => {
                 // The request is not `Sync`, so it cannot be borrowed across an `await`.
                 let uri = request.uri().clone();
-                question.answer(overview.client(), uri.query()).await
+                question.answer(overview, uri.query()).await
             }
         }
     }

@@ -1,8 +1,10 @@
 //! Listed jobs and batches as JSON. Fields are never renamed or removed, as programs read them.
 
-use dchan_core::JobId;
-use dchan_jobs::{BatchCounts, JobState, QueueJob};
+use dchan_core::{JobId, Namespace, Node};
+use dchan_jobs::{BatchCounts, JobState, QueueJob, internal::JobView};
 use serde_json::{Value, json};
+
+use super::workers::WorkerSearch;
 
 pub(super) fn describe(job: &QueueJob) -> Value {
     json!({
@@ -20,6 +22,36 @@ pub(super) fn describe(job: &QueueJob) -> Value {
         "batch": job.batch.map(|id| id.to_string()),
         "after_batch": job.after_batch.map(|id| id.to_string()),
     })
+}
+
+/// Describes jobs of one queue for the page, the running ones with the addresses of their workers.
+pub(super) async fn describe_views(
+    node: &Node,
+    queue: &Namespace,
+    views: &[JobView],
+) -> Vec<Value> {
+    let running = views.iter().filter(|view| view.job.state == JobState::Running);
+    let running: Vec<_> = running.map(|view| view.job.id).collect();
+    let workers = WorkerSearch::new(node, queue).find(&running).await;
+
+    let mut jobs = Vec::new();
+    for view in views {
+        let mut job = describe_view(view);
+        job["worker"] = workers.get(&view.job.id).map(|worker| worker.addr.as_str()).into();
+        jobs.push(job);
+    }
+    jobs
+}
+
+/// Describes a job as the API does, and adds the fields that only the page shows.
+pub(super) fn describe_view(view: &JobView) -> Value {
+    let mut job = describe(&view.job);
+    job["number"] = view.job.number.to_string().into();
+    job["max_attempts"] = view.max_attempts.into();
+    job["runtime"] = view.runtime.map(|time| time.as_secs_f64()).into();
+    job["failed_ago"] = view.failed_ago.map(|time| time.as_secs_f64()).into();
+    job["excerpt"] = view.excerpt.as_deref().into();
+    job
 }
 
 /// Describes a batch, for the API and the command line.

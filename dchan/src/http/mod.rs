@@ -13,18 +13,26 @@ mod events;
 mod guard;
 #[cfg(feature = "queue")]
 mod job_json;
+mod only;
 mod page;
+#[cfg(feature = "queue")]
+mod selection;
 mod server;
 mod site;
 mod snapshots;
 mod socket;
 mod token;
+#[cfg(feature = "queue")]
+mod workers;
 
-pub use self::dashboard::{Dashboard, DashboardBody};
 #[cfg(feature = "queue")]
 pub use self::job_json::describe_batch;
 pub(crate) use self::{
     api::Backend,
     server::Server,
     token::{Auth, Token},
+};
+pub use self::{
+    dashboard::{Dashboard, DashboardBody},
+    only::HttpOnly,
 };

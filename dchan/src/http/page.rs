@@ -32,6 +32,8 @@ const SCRIPT: &str = concat!(
     include_str!("page/overview.js"),
     include_str!("page/queue.js"),
     include_str!("page/jobs.js"),
+    include_str!("page/search.js"),
+    include_str!("page/changes.js"),
     include_str!("page/sources.js"),
     include_str!("page/services.js"),
     include_str!("page/nodes.js"),
@@ -67,6 +69,8 @@ pub(super) enum Route {
     Act,
     #[cfg(feature = "queue")]
     Browse(Question),
+    #[cfg(feature = "queue")]
+    Change,
 }
 
 impl Route {
@@ -82,14 +86,32 @@ impl Route {
             "/browse/find" => Self::Browse(Question::Find),
             #[cfg(feature = "queue")]
             "/browse/content" => Self::Browse(Question::Content),
+            #[cfg(feature = "queue")]
+            "/browse/search" => Self::Browse(Question::Search),
+            #[cfg(feature = "queue")]
+            "/browse/short-id" => Self::Browse(Question::ShortId),
+            #[cfg(feature = "queue")]
+            "/change" => Self::Change,
             _ => return None,
         })
+    }
+
+    /// Returns whether the route changes nothing. All others are closed on a dashboard that only reads.
+    pub(super) fn only_reads(self) -> bool {
+        match self {
+            Self::Page | Self::Snapshot | Self::Events => true,
+            Self::Act => false,
+            #[cfg(feature = "queue")]
+            Self::Browse(_) => true,
+            #[cfg(feature = "queue")]
+            Self::Change => false,
+        }
     }
 }
 
 /// Returns a refusal if the request has the wrong method. An action needs `POST`, and any other path `GET` or `HEAD`.
 pub(super) fn refuse_method<B>(request: &Request<B>) -> Option<Answer> {
-    let is_action = Route::of(request.uri().path()) == Some(Route::Act);
+    let is_action = Route::of(request.uri().path()).is_some_and(|route| !route.only_reads());
     let allowed = if is_action {
         &[Method::POST][..]
     } else {

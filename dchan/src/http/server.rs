@@ -38,7 +38,7 @@ use tokio_util::{
 use tracing::warn;
 
 use super::{
-    Auth, Backend,
+    Auth, Backend, HttpOnly,
     connections::{Connection, Connections, Exchange},
     guard::Access,
     site::Site,
@@ -82,17 +82,21 @@ impl Server {
         tls: Option<Tls>,
         cluster: String,
         auth: Option<Auth>,
+        only: Option<HttpOnly>,
         connections: Option<usize>,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Http { addr: at.clone(), source };
         let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
 
-        let site = Arc::new(Site::new(addr, tls, cluster, auth));
+        let site = Arc::new(Site::new(addr, tls, cluster, auth, only));
         let is_unprotected =
             site.tls.is_none() && matches!(site.access_without_tls(), Access::Unprotected);
         if is_unprotected && auth.is_some_and(|auth| !auth.is_behind_proxy) {
             warn!(%addr, "the HTTP API refuses all requests: beyond loopback it needs a certificate, or a declared proxy");
+        }
+        if only == Some(HttpOnly::Push) && auth.is_none() {
+            warn!(%addr, "the HTTP server has only probes and metrics: pushes need a token");
         }
 
         let stop = CancellationToken::new();
@@ -279,7 +283,8 @@ mod tests {
 
     /// Sends this and nothing more, and returns what is answered until the server closes the connection.
     async fn ask(request: &str) -> String {
-        let site = Arc::new(Site::new(([127, 0, 0, 1], 1).into(), None, "dchan".into(), None));
+        let site =
+            Arc::new(Site::new(([127, 0, 0, 1], 1).into(), None, "dchan".into(), None, None));
         let (mut client, server) = duplex(1 << 20);
         let mut connections = Connections::new(None);
         connections.add(|connection| answer_requests(site, server, Access::Machine, connection));

@@ -7,7 +7,7 @@ use dchan_core::{Node, NotReady, tls::Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Auth, api::Api, events::Events, guard::Access, snapshots::Snapshots};
+use super::{Auth, HttpOnly, api::Api, events::Events, guard::Access, snapshots::Snapshots};
 use crate::overview::Overview;
 
 /// How long the text with the metrics is cached. Many clients that ask and do not read then share a few texts, and cost
@@ -55,6 +55,7 @@ impl Site {
         tls: Option<Tls>,
         cluster: String,
         auth: Option<Auth>,
+        only: Option<HttpOnly>,
     ) -> Self {
         Self {
             is_loopback: addr.ip().to_canonical().is_loopback(),
@@ -63,7 +64,7 @@ impl Site {
             attached: OnceLock::new(),
             metrics: Mutex::new(None),
             events: Events::default(),
-            api: Api::new(auth),
+            api: Api::new(auth, only),
         }
     }
 

@@ -32,10 +32,7 @@ mod queues {
         let node = &overview.node;
         let client = overview.client();
 
-        if matches!(action.act, Act::RetryShown | Act::DiscardShown | Act::CancelShown)
-            || action.cursor.is_some()
-            || action.most.is_some()
-        {
+        if matches!(action.act, Act::RetryShown | Act::DiscardShown) || action.cursor.is_some() {
             return change_shown(overview, &queue, action).await;
         }
 
@@ -94,19 +91,16 @@ mod queues {
         queue: &Namespace,
         action: &Action,
     ) -> Result<String, ActError> {
-        let has_other_target =
-            action.id.is_some() || action.newest.is_some() || action.schedule.is_some();
+        let has_other_target = action.id.is_some()
+            || action.group.is_some()
+            || action.newest.is_some()
+            || action.schedule.is_some();
 
-        match (&action.reason, &action.cursor, &action.group, action.most) {
-            (Some(reason), Some(cursor), None, None) if !has_other_target => {
+        match (&action.reason, &action.cursor) {
+            (Some(reason), Some(cursor)) if !has_other_target => {
                 change_reason(overview, queue, action.act, reason, cursor).await
             }
-            (None, None, Some(group), Some(_)) if !has_other_target => {
-                change_group(overview.client(), queue, group, action).await
-            }
-            _ => Err(ActError::NotFound(
-                "expected only `reason` with `cursor`, or `group` with `most`".into(),
-            )),
+            _ => Err(ActError::NotFound("expected only `reason` with `cursor`".into())),
         }
     }
 
@@ -244,22 +238,9 @@ mod queues {
         }
         check_replicated(client, queue).await?;
 
-        let selection = Selection::new(queue.clone()).and(Condition::Group(group.into()));
-        let scan = Scan::new(client, selection);
-        let (changed, done) = match (action.act, action.most) {
-            (Act::Cancel, None) => (client.cancel_group(queue, group).await, "cancelled"),
-            (Act::Retry, None) => (client.retry_group(queue, group).await, "requeued"),
-            (Act::CancelShown, Some(most)) => {
-                (scan.at_most(most).change_all(Change::Cancel).await, "cancelled")
-            }
-            (Act::RetryShown, Some(most)) => {
-                (scan.at_most(most).change_all(Change::Retry).await, "requeued")
-            }
-            (_, Some(_)) => {
-                return Err(ActError::NotFound(
-                    "`most` needs `retry-shown` or `cancel-shown`".into(),
-                ));
-            }
+        let (changed, done) = match action.act {
+            Act::Cancel => (client.cancel_group(queue, group).await, "cancelled"),
+            Act::Retry => (client.retry_group(queue, group).await, "requeued"),
             _ => return Err(ActError::NotFound("a group can only be retried or cancelled".into())),
         };
         let changed = changed.map_err(no_answer)?;

@@ -289,6 +289,11 @@ impl Overview {
         Erased::new(act::act(self, action))
     }
 
+    #[cfg(all(feature = "http", feature = "queue"))]
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
+    }
+
     /// Returns the client of the replicated queues. It is made once, because its task lives as long as the node.
     #[cfg(feature = "queue")]
     pub(crate) fn client(&self) -> &dchan_jobs::internal::Client {

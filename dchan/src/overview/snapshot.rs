@@ -273,9 +273,6 @@ pub struct Action {
     /// The [`ReasonRow::cursor`] that goes with `reason`, for [`Act::RetryShown`] and [`Act::DiscardShown`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The number of jobs that goes with `group`, for [`Act::RetryShown`] and [`Act::CancelShown`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub most: Option<usize>,
 }
 
 /// The kind of an [`Action`].
@@ -301,13 +298,11 @@ pub enum Act {
     RunSchedule,
     /// Makes a delayed job of a replicated queue ready. Unlike a retry, this keeps its attempts and its expiry.
     RunNow,
-    /// Like `Retry` for a reason or a group, and for no more jobs than were shown. A node of release 0.6 refuses this
-    /// and the following kinds.
+    /// Like `Retry` for a reason, and for no more jobs than were shown. A node of release 0.6 refuses this
+    /// and the following kind.
     RetryShown,
     /// Like `Discard` for a reason, and for no more jobs than were shown.
     DiscardShown,
-    /// Like `Cancel` for a group, but refused if the group has more jobs than were shown.
-    CancelShown,
 }
 
 impl Action {
@@ -353,7 +348,6 @@ impl Action {
             group: None,
             schedule: None,
             cursor: None,
-            most: None,
         }
     }
 }

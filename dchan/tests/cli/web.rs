@@ -96,3 +96,31 @@ fn every_command_that_stays_takes_the_option_but_not_the_variable() {
         assert!(get(at, "/metrics").any(|line| line.starts_with(own)), "{command}");
     }
 }
+
+#[test]
+fn http_only_restricts_a_server_and_warns_without_one() {
+    let cluster = Cluster::start();
+    let start = |args: &[&str], only: &str, stdout: Stdio| {
+        let mut program = cluster.program();
+        program.env("DCHAN_HTTP_ONLY", only).args(args);
+        program.args(["--cluster", "test", "--peers", &cluster.founder, "--listen", "127.0.0.1:0"]);
+        cluster.spawn_with(&mut program, Stdio::null(), stdout)
+    };
+
+    let node = start(&["node", "--http", "127.0.0.1:0"], "push\r", Stdio::null()).ready();
+    let said = node.stderr();
+    let at = said.split_once("answers over HTTP addr=").unwrap().1.lines().next().unwrap();
+    assert_eq!(get(at, "/").next().unwrap(), "HTTP/1.1 403 Forbidden");
+    assert!(said.contains("pushes need a token"), "{said}");
+
+    let said = start(&["recv", "c"], "read", Stdio::null()).ready().stderr();
+    assert!(said.contains("has no effect without --http"), "{said}");
+    start(&["web"], "push", Stdio::null()).ends_with(2);
+
+    let to = cluster.path("address");
+    let _web = start(&["web", "--http-only", "read"], "", File::create(&to).unwrap().into());
+    until("the address", || fs::read_to_string(&to).unwrap().ends_with("/\n"));
+    let address = fs::read_to_string(&to).unwrap();
+    let at = address.strip_prefix("http://").unwrap().trim_end_matches("/\n");
+    assert!(get(at, "/").any(|line| line.contains(r#"class="read-only""#)));
+}

@@ -24,30 +24,30 @@ use tower::ServiceExt;
 
 use crate::http::browser::{Browser, ENTER, ESCAPE, TAB};
 
-const DAY: Duration = Duration::from_secs(86_400);
-const JSON: (&str, &str) = ("content-type", "application/json");
-const EVIL: &str = "<img src=x onerror=stolen=1>\u{202e}\u{7}?&#%2F+";
-const EVIL_SHOWN: &str = r"<img src=x onerror=stolen=1>\u{202e}\u{7}?&#%2F+";
+pub(super) const DAY: Duration = Duration::from_secs(86_400);
+pub(super) const JSON: (&str, &str) = ("content-type", "application/json");
+pub(super) const EVIL: &str = "<img src=x onerror=stolen=1>\u{202e}\u{7}?&#%2F+";
+pub(super) const EVIL_SHOWN: &str = r"<img src=x onerror=stolen=1>\u{202e}\u{7}?&#%2F+";
 
-async fn start() -> (Cluster, ReplicatedQueue<String>, Dashboard) {
+pub(super) async fn start() -> (Cluster, ReplicatedQueue<String>, Dashboard) {
     let cluster = Cluster::start(2).founders(1).await;
     let queue = cluster.node(1).jobs("q").attempts(5).await.unwrap();
     let dashboard = cluster.node(1).dashboard();
     (cluster, queue, dashboard)
 }
 
-async fn send(dashboard: &Dashboard, request: Request<String>) -> (u16, String) {
+pub(super) async fn send(dashboard: &Dashboard, request: Request<String>) -> (u16, String) {
     let (head, body) = dashboard.clone().oneshot(request).await.unwrap().into_parts();
     assert_eq!(head.headers["cache-control"], "no-store");
     let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();
     (head.status.as_u16(), String::from_utf8(body.into()).unwrap())
 }
 
-async fn fetch(dashboard: &Dashboard, path: &str) -> (u16, String) {
+pub(super) async fn fetch(dashboard: &Dashboard, path: &str) -> (u16, String) {
     send(dashboard, Request::get(path).body(String::new()).unwrap()).await
 }
 
-async fn browse(dashboard: &Dashboard, question: &str) -> Value {
+pub(super) async fn browse(dashboard: &Dashboard, question: &str) -> Value {
     let (status, body) = fetch(dashboard, &format!("/browse/{question}")).await;
     assert_eq!(status, 200, "{body}");
     serde_json::from_str(&body).unwrap()
@@ -172,6 +172,7 @@ async fn a_job_is_found_in_each_queue_while_it_runs_and_after_its_end() {
     cluster.skip(Duration::from_secs(100)).await;
     let found = find().await;
     assert!((100.0..200.0).contains(&found[0]["runtime"].as_f64().unwrap()), "{found}");
+    assert_eq!(found[0]["worker"], cluster.node(1).addr().as_str());
     assert_eq!(found[0]["max_attempts"], 5);
     assert_eq!(found[1]["channel"], "r");
     assert_eq!(found[1]["max_attempts"], Value::Null);
@@ -221,11 +222,10 @@ async fn an_operator_uses_it_by_keyboard_behind_a_login() {
     browser.press("n");
     browser.until("find('#jobs-card tbody')?.rows.length === 10");
     browser.assert_sound();
-    browser.press(&format!("/acme{ENTER}"));
-    browser.run("window.clock = 0; performance.now = () => clock");
-    choose(&browser, "#jobs-card", "Cancel all jobs of the group");
-    browser.run("clock = 1000");
-    browser.press(ENTER);
+    browser.press(&format!("/{TAB}{TAB}acme{ENTER}"));
+    browser.shows("Clear the search");
+    choose(&browser, "#jobs-card", "Cancel all…");
+    choose(&browser, "#proposal", "Cancel 60 jobs");
     browser.shows("60 jobs cancelled.");
     browser.shows("No delayed jobs.");
 
@@ -272,7 +272,7 @@ async fn fill(node: &Node, queue: &ReplicatedQueue<String>) -> JobId {
 }
 
 /// Starts an application with a login, and returns its URL.
-async fn serve(node: &Node) -> String {
+pub(super) async fn serve(node: &Node) -> String {
     let admins_only = async |request: Request| match request.headers().get("cookie") {
         Some(cookie) if cookie == "user=admin" => Ok(request),
         _ => Err(StatusCode::FORBIDDEN),

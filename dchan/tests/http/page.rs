@@ -180,8 +180,8 @@ fn a_failed_job_is_tried_again(browser: &Browser, server: &Pretended) {
     // What cannot be undone is asked once more, and not answered by a double click.
     let clock = "window.clock = 0; performance.now = () => clock;";
     let click_twice =
-        "window.all = button('Discard all'); all.click(); all.click(); return all.textContent";
-    assert_eq!(browser.run(&format!("{BUTTON} {clock} {click_twice}")), "Confirm");
+        "window.all = button('Discard 38 jobs'); all.click(); all.click(); return all.textContent";
+    assert_eq!(browser.run(&format!("{BUTTON} {clock} {click_twice}")), "Confirm: 38 jobs");
     browser.run("clock = 1000; all.click()");
     browser.until("!find('#reasons-card')");
     let discard = server.take_actions().pop().unwrap();

@@ -127,26 +127,12 @@ async fn a_row_of_several_local_queues_changes_the_share_of_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_has_grown_is_not_changed_as_a_whole() {
-    fn up_to(act: Act, most: usize) -> Action {
-        let mut action = Action::group(act, "q", "acme");
-        action.most = Some(most);
-        action
-    }
-
+async fn a_group_beside_a_cursor_is_refused_and_not_ignored() {
     let (cluster, queue) = start().await;
-    for _ in 0..3 {
-        queue.push("no ink".into()).group("acme").await.unwrap();
-    }
-    refuse(&cluster, 3).await;
-    rows(&cluster, 3).await;
+    queue.push("no ink".into()).await.unwrap();
+    refuse(&cluster, 1).await;
 
-    assert_eq!(act(&cluster, &up_to(Act::RetryShown, 2)).await, "2 jobs requeued.");
-    assert!(act(&cluster, &up_to(Act::Cancel, 2)).await.contains("`most` needs"));
-    assert!(
-        act(&cluster, &up_to(Act::CancelShown, 2))
-            .await
-            .contains("more jobs than were shown")
-    );
-    assert_eq!(act(&cluster, &up_to(Act::CancelShown, 3)).await, "3 jobs cancelled.");
+    let mut discard = shown(Act::DiscardShown, &rows(&cluster, 1).await[0]);
+    discard.group = Some("acme".into());
+    assert!(act(&cluster, &discard).await.contains("expected only `reason` with `cursor`"));
 }

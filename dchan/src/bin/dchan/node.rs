@@ -168,6 +168,9 @@ async fn start_serving(
     stop: &Stop,
 ) -> Result<Node, Failure> {
     let Some(http) = http else {
+        if proxy.http_only.is_some() {
+            warn!(target: TARGET, "--http-only (DCHAN_HTTP_ONLY) has no effect without --http");
+        }
         return start_built(builder, args, stop).await;
     };
 
@@ -177,6 +180,9 @@ async fn start_serving(
     }
     if proxy.http_behind_proxy {
         builder = builder.http_behind_proxy();
+    }
+    if let Some(only) = proxy.http_only {
+        builder = builder.http_only(only);
     }
     if let Some(connections) = proxy.http_connections {
         builder = builder.http_connections(connections);

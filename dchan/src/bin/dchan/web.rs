@@ -13,7 +13,10 @@ use crate::{
 /// Runs `dchan web`.
 pub(crate) async fn run(args: WebArgs, stop: Stop) -> Result<Exit, Failure> {
     let requested_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
-    let builder = viewer_builder(&args.node)?.http(requested_addr);
+    let mut builder = viewer_builder(&args.node)?.http(requested_addr);
+    if let Some(only) = args.http_only {
+        builder = builder.http_only(only);
+    }
     let node = start_built(builder, &args.node, &stop).await?;
 
     // If port 0 was requested, only the node knows the real port.

@@ -36,7 +36,7 @@ use self::{
 };
 pub(super) use self::{params::Params, problem::Problem};
 use super::{
-    Auth,
+    Auth, HttpOnly,
     answers::{Answer, OVERLOADED, event_stream, ok, whole},
     connections::Exchange,
     guard::{Access, check_own_origin},
@@ -56,6 +56,8 @@ const MAX_LISTENERS: usize = 64;
 pub(super) struct Api {
     /// `None` if the API is off.
     pub(super) auth: Option<Auth>,
+    /// The restriction of the whole server, if it has one.
+    pub(super) only: Option<HttpOnly>,
     /// Empty while the node is starting.
     backend: OnceLock<Backend>,
     /// Each listener holds one permit.
@@ -77,8 +79,13 @@ pub(crate) struct Backend {
 }
 
 impl Api {
-    pub(super) fn new(auth: Option<Auth>) -> Self {
-        Self { auth, backend: OnceLock::new(), listeners: Arc::new(Semaphore::new(MAX_LISTENERS)) }
+    pub(super) fn new(auth: Option<Auth>, only: Option<HttpOnly>) -> Self {
+        Self {
+            auth,
+            only,
+            backend: OnceLock::new(),
+            listeners: Arc::new(Semaphore::new(MAX_LISTENERS)),
+        }
     }
 
     pub(super) fn attach(&self, backend: Backend) {
@@ -133,6 +140,7 @@ impl Api {
         // The description is the only path that needs no token.
         if head.uri.path() == DESCRIPTION_PATH {
             Problem::check_method(&head.method, &[Method::GET, Method::HEAD])?;
+            self.check_purpose(Some(HttpOnly::Read))?;
             return Ok(ok(JSON, DESCRIPTION.into()));
         }
 
@@ -147,6 +155,7 @@ impl Api {
         let target = Target::of(head.uri.path())?;
         let route = target.route;
         Problem::check_method(&head.method, route.methods())?;
+        self.check_purpose(route.purpose(&head.method))?;
         let name = parse_name(target.name)?;
         let params = Params::parse(head.uri.query())?;
         let Some(backend) = self.backend.get() else {
@@ -205,6 +214,16 @@ impl Api {
             }
             Route::Events => channels::listen(node, &name, params, &self.listeners).await,
             Route::Call => calls::call(node, &name, params, body.await?).await,
+        }
+    }
+
+    /// Refuses a request unless the server is unrestricted, or is restricted to the request's `purpose`.
+    fn check_purpose(&self, purpose: Option<HttpOnly>) -> Result<(), Problem> {
+        match self.only {
+            Some(only) if purpose != Some(only) => {
+                Err(Problem::new(StatusCode::FORBIDDEN, only.refusal()))
+            }
+            _ => Ok(()),
         }
     }
 }

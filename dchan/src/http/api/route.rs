@@ -3,6 +3,7 @@
 use hyper::{Method, StatusCode};
 
 use super::Problem;
+use crate::http::HttpOnly;
 
 /// The paths are written as in `openapi.json`.
 const ROUTES: &[(&str, Route)] = &[
@@ -101,6 +102,25 @@ impl<'a> Target<'a> {
 }
 
 impl Route {
+    /// Returns the restriction that leaves a request open. A route that is not listed here is closed under each.
+    pub(super) fn purpose(self, method: &Method) -> Option<HttpOnly> {
+        let reads = method == Method::GET || method == Method::HEAD;
+        match self {
+            Self::Jobs | Self::Publish if method == Method::POST => Some(HttpOnly::Push),
+            // `Events` is not among these, because a listener takes messages from its channel.
+            Self::Queue
+            | Self::Job
+            | Self::Batch
+            | Self::Group(GroupRoute::Whole | GroupRoute::Jobs)
+            | Self::Schedule(ScheduleRoute::List)
+                if reads =>
+            {
+                Some(HttpOnly::Read)
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn methods(self) -> &'static [Method] {
         match self {
             Self::Job | Self::Group(GroupRoute::Whole) => {

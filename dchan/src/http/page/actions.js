@@ -2,35 +2,35 @@
 
 const HAS_ACTIONS = document.documentElement.classList.contains("actions");
 /** These cannot be undone, so their buttons must be pressed twice. */
-const DESTRUCTIVE_ACTS = ["discard", "cancel", "discard-shown", "cancel-shown"];
+const DESTRUCTIVE_ACTS = ["discard", "cancel", "discard-shown"];
 /** A second press within this time is a double click, and no confirmation. */
 const DOUBLE_CLICK_MILLIS = 400;
 const CONFIRM_MILLIS = 4000;
 const MESSAGE_MILLIS = 8000;
 
-/** The button that waits for its confirmation: { key, action, at }. */
+/** The button that waits for its confirmation: { key, action, confirmation, at }. */
 let armed = null;
 /** { text, isError } */
 let message = null;
 
 /** `action` is an `Action` of `overview/snapshot.rs`. */
-function actionButton(label, action) {
+function actionButton(label, action, confirmation = "Confirm") {
   if (!HAS_ACTIONS) return null;
 
   // The focus stays on a button that turns from Pause to Resume, and never passes to one that does something else.
-  const key = JSON.stringify({ ...action, act: action.act.replace("resume", "pause"), cursor: null, most: null });
+  const key = JSON.stringify({ ...action, act: action.act.replace("resume", "pause"), cursor: null });
   const isArmed = armed?.key === key;
-  const properties = { key, class: isArmed && "armed", onclick: (event) => press(event.target, key, action) };
-  return el("button.action", properties, isArmed ? "Confirm" : label);
+  const properties = { key, class: isArmed && "armed", onclick: (event) => press(event.target, key, action, confirmation) };
+  return el("button.action", properties, isArmed ? armed.confirmation : label);
 }
 
-function press(button, key, action) {
+function press(button, key, action, confirmation) {
   if (!DESTRUCTIVE_ACTS.includes(action.act)) {
     act(action);
   } else if (armed?.key !== key) {
     // The other label must not move the button away from the pointer.
     button.style.minWidth = `${button.offsetWidth}px`;
-    arm({ key, action, at: performance.now() });
+    arm({ key, action, confirmation, at: performance.now() });
   } else if (performance.now() - armed.at >= DOUBLE_CLICK_MILLIS) {
     // The action of the first press spares the jobs that have failed since.
     act(armed.action);
@@ -50,8 +50,10 @@ function arm(pressed) {
 async function act(action) {
   armed = null;
   say({ text: "Working…" });
+  conclude(await outcomeOf(action));
+}
 
-  const outcome = await outcomeOf(action);
+function conclude(outcome) {
   say(outcome);
   loadJobs();
 
@@ -80,6 +82,7 @@ function say(next) {
 function messageBox() {
   return el("div.message", { class: message?.isError && "level2" },
     el("output", message && prose(message.text)),
+    stopButton(),
     message?.isError && el("button", { onclick: () => say(null) }, "Dismiss"));
 }
 

@@ -10,7 +10,7 @@ function address(target, params = {}) {
 
 const jobAddress = ({ channel, id }) => address(`job/${channel}`, { id });
 const reasonsAddress = (channel) => address(`channel/${channel}`, { show: "reasons" });
-const listAddress = ({ channel, state, group, after }) => address(`jobs/${channel}`, { state, group, after });
+const listAddress = ({ channel, state, group, after }, conditions) => address(`jobs/${channel}`, { state, group, ...conditions, after });
 
 /** What the present address names: { kind, name }, and its parameters. */
 function route() {

@@ -9,7 +9,7 @@ const globals = { ...require("globals").browser };
 const directory = new URL(".", import.meta.url);
 for (const file of readdirSync(directory).filter((name) => name.endsWith(".js"))) {
   const source = readFileSync(new URL(file, directory), "utf8");
-  for (const [, keyword, name] of source.matchAll(/^(?:async )?(const|let|function) (\w+)/gm)) {
+  for (const [, keyword, name] of source.matchAll(/^(?:async )?(const|let|function\*?) (\w+)/gm)) {
     globals[name] = keyword === "let" ? "writable" : "readonly";
   }
 }

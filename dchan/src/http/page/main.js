@@ -24,6 +24,7 @@ function onNavigation({ oldURL }) {
   const left = new URL(oldURL).hash;
   scrollPositions.set(left, scrollY);
   armed = null;
+  withdrawProposal();
   if (message?.isError) message = null;
   loadJobs();
   render();
@@ -63,6 +64,9 @@ function onEscape(target) {
   if (target.matches("input")) {
     setFilter("");
     target.blur();
+  } else if (proposal) {
+    withdrawProposal();
+    render();
   } else {
     location.hash = find(".parent")?.hash ?? "";
   }
@@ -91,12 +95,18 @@ function onKey(event) {
 }
 
 function refreshJobs() {
-  if (!loading && !feed.isFrozen && !document.hidden) loadJobs();
+  if (!loading && !feed.isFrozen && !document.hidden && !isSearch()) loadJobs();
+}
+
+/** The page drives a change of many jobs, so the browser asks before it is closed. */
+function onLeave(event) {
+  if (changing) event.preventDefault();
 }
 
 history.scrollRestoration = "manual";
 history.replaceState("shown", "");
 window.onhashchange = onNavigation;
+window.onbeforeunload = onLeave;
 document.onkeydown = onKey;
 document.onvisibilitychange = pollSnapshot;
 setInterval(pollSnapshot, 1000);

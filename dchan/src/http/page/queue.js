@@ -38,18 +38,20 @@ function queueFrame(name, tab, content) {
 }
 
 function queueTabs(queue, current) {
-  const { group } = route();
+  const given = conditions();
+  const hasConditions = Object.keys(given).length > 0;
   const { counts, counted_up_to: most } = loadedJobs();
   const tab = (name, href, count) =>
     el("a", { href, "aria-current": name === current ? "page" : null }, capitalized(name), count && badge(count));
 
   const states = STATES.map((state) => {
-    // The snapshot does not count the jobs of a group, and the server only up to a limit.
-    const count = counts?.[state] ?? (group ? null : jobCount(queue, state));
-    let text = count === null ? UNKNOWN : whole(count);
+    // The snapshot does not count the selected jobs, and the server only those of a group, up to a limit.
+    const count = counts?.[state] ?? (hasConditions ? null : jobCount(queue, state));
+    let text = count === null ? !hasConditions && UNKNOWN : whole(count);
     if (most && count >= most) text = `${whole(most)}+`;
-    return tab(state, listAddress({ channel: queue.name, state, group }), text);
+    return tab(state, listAddress({ channel: queue.name, state }, given), text);
   });
+  states.push(tab("all", listAddress({ channel: queue.name, state: "all" }, given)));
   return el("nav", { id: "tabs", "aria-label": "Jobs by state" }, tab("overview", address(`channel/${queue.name}`)), states);
 }
 
@@ -128,8 +130,8 @@ function reasonGroup({ name: channel, replicated }, { reason, count, jobs, curso
     badge(counted(count, "job"), "failed"),
     el("pre", reason),
     buttons(
-      actionButton("Retry all", { act: "retry-shown", ...seen }),
-      actionButton("Discard all", { act: "discard-shown", ...seen })));
+      actionButton(`Retry ${exactJobs(count)}`, { act: "retry-shown", ...seen }),
+      actionButton(`Discard ${exactJobs(count)}`, { act: "discard-shown", ...seen }, `Confirm: ${exactJobs(count)}`)));
 
   return el("div.reason", { key: reason }, header, jobs.length > 0 && table({
     id: `reason ${channel} ${reason}`,

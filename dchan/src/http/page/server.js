@@ -5,7 +5,7 @@ const BASE = location.origin + location.pathname.replace(/\/?$/, "/");
 /** This is longer than the server waits for a leader, so that its own explanation arrives. */
 const REQUEST_SECONDS = 15;
 
-/** Returns { ok, text }, or throws if no answer comes. Posts `body` if there is one. `guard.rs` explains the header. */
+/** Returns { ok, text, status }, or throws if no answer comes. Posts `body` if there is one. `guard.rs` explains the header. */
 async function request(path, { body, signal }) {
   // The timeout also withdraws a request that the browser has not sent yet, so a click never takes effect much later.
   const timeout = AbortSignal.timeout(REQUEST_SECONDS * 1000);
@@ -20,21 +20,25 @@ async function request(path, { body, signal }) {
   });
   if (response.type === "opaqueredirect") return { ok: false, text: "your login may have expired: reload the page" };
 
+  const { ok, status } = response;
   const type = response.headers.get("content-type") ?? "";
   const text = await response.text();
-  if (type === "application/problem+json") return { ok: false, text: JSON.parse(text).detail };
+  if (type === "application/problem+json") return { ok: false, text: JSON.parse(text).detail, status };
   // Only a proxy or a login answers so.
-  if (!text || type.startsWith("text/html")) return { ok: false, text: `unexpected answer with the status ${response.status}` };
-  return { ok: response.ok, text };
+  if (!text || type.startsWith("text/html")) return { ok: false, text: `unexpected answer with the status ${status}`, status };
+
+  // Behind a load balancer, the page may have come from another node.
+  const lacksRoute = path !== "act" && (status === 404 || status === 405);
+  return { ok, text: lacksRoute ? "the node that has answered lacks this feature: upgrade it" : text, status };
 }
 
-/** Returns the JSON at a path, or { error }. */
-async function ask(path, signal) {
+/** Returns the JSON at a path, or { error, unconfirmed }. An unconfirmed request may have had its effect. */
+async function ask(path, signal, body) {
   try {
-    const { ok, text } = await request(path, { signal });
-    return ok ? JSON.parse(text) : { error: text };
+    const { ok, text, status } = await request(path, { signal, body });
+    return ok ? JSON.parse(text) : { error: text, unconfirmed: status >= 500 };
   } catch (error) {
-    return { error: whyUnanswered(error) };
+    return { error: whyUnanswered(error), unconfirmed: true };
   }
 }
 

@@ -1,6 +1,7 @@
 // Numbers, times and users' texts as the page shows them. `short`, `time` and `millis` are as in `overview/units.rs`.
 
 const UNKNOWN = "–";
+const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 const WHOLE_NUMBERS = new Intl.NumberFormat("en");
 const DATES = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
 const ZONES = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
@@ -21,6 +22,9 @@ const whole = (number) => number < 1e6 ? WHOLE_NUMBERS.format(number) : short(nu
 
 /** 1 job, 38 jobs */
 const counted = (number, noun) => `${whole(number)}\u00a0${noun}${number === 1 ? "" : "s"}`;
+
+/** 1 job, 1,204,311 jobs */
+const exactJobs = (number) => `${WHOLE_NUMBERS.format(number)} ${number === 1 ? "job" : "jobs"}`;
 
 /** 412 B, 1.2 MB */
 const bytes = (number) => short(number).replace(/[kMG]?$/, "\u00a0$&B");
@@ -49,14 +53,14 @@ function date(moment) {
   return `${DATES.format(then)} ${zone.value}`;
 }
 
-/** Ids that count, or that begin with a time, differ at their ends. */
-const shortId = (id) => `…${id.slice(-8)}`;
+/** An id is looked up by its first digits. Ids that count, or that begin with a time, differ only at their ends. */
+const shortId = (id) => `${id.slice(0, 6)}…${id.slice(-4)}`;
 
 const capitalized = (word) => word[0].toUpperCase() + word.slice(1);
 
 /** Escapes control characters, and marks that would reverse a text: a name could pretend to be another one. */
 function visible(text) {
-  const escape = (char) => ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[char] ?? `\\u{${char.codePointAt().toString(16)}}`;
+  const escape = (char) => SHORT_ESCAPES[char] ?? `\\u{${char.codePointAt().toString(16)}}`;
   return String(text).replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, escape);
 }
 

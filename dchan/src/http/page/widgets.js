@@ -83,8 +83,7 @@ function searchForm(field, addressOf) {
     location.hash = addressOf(event.target.elements[0].value);
     event.target.reset();
   };
-  // A new field is made for another value, because a browser keeps what was typed.
-  return el("form", { key: field.value, onsubmit }, searchField(field));
+  return el("form", { onsubmit }, searchField(field));
 }
 
 function searchField({ label, shortcut, ...properties }) {

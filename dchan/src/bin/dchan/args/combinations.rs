@@ -39,6 +39,7 @@ pub(super) fn check(
         Command::Outbox(args) if args.schema => {
             let case = "with --schema, which only prints the SQL";
             given.warn_of(&["url", "poll", "http", "http-behind-proxy", "http-connections"], case);
+            given.warn_of(&["http-only"], case);
             given.warn_of_node_options(case);
         }
         Command::Founders(args) if args.is_removal() => {

@@ -20,7 +20,7 @@ const ABBREVIATIONS: [(&str, &str); 8] = [
     ("PUSH", "--attempts=2 --header=a=b INPUT HTTP NODE"),
     ("JOB", "--replicated --priority=low --group=g --job-attempts=2 --retry-after=1s"),
     ("INPUT", "--json --text --null --file=f"),
-    ("HTTP", "--http=a:1 --http-behind-proxy --http-connections=1"),
+    ("HTTP", "--http=a:1 --http-behind-proxy --http-connections=1 --http-only=read"),
     ("NODE", "--peers=a:1 --timeout=1s"),
     ("ID", "00000000000000000000000000000007"),
 ];

@@ -1,8 +1,9 @@
 //! The arguments of the commands that serve HTTP.
 
-use dchan::Addr;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use dchan::{Addr, HttpOnly};
 
-use super::{NodeArgs, limit::Limit};
+use super::{NodeArgs, limit::Limit, variables::Unwrapped};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PlainNodeArgs {
@@ -48,6 +49,13 @@ pub(crate) struct ProxyArgs {
     /// How many requests --http serves at a time; further ones get 503 [default: 4096, or a quarter of the limit of open files]
     #[arg(long, value_name = "N", requires = "http")]
     pub(crate) http_connections: Option<std::num::NonZeroUsize>,
+    /// Restrict --http: with `read`, the dashboard and the API change nothing; `push` leaves only pushes and publishes
+    ///
+    /// The probes and the metrics stay, and all other routes answer with 403. `read` also refuses calls, and listening to
+    /// a channel, which takes its messages.
+    // It does not require `--http`, because the variable also reaches commands that serve nothing. They warn.
+    #[arg(long, env = "DCHAN_HTTP_ONLY", value_name = "WHAT", value_parser = http_only(&["read", "push"]))]
+    pub(crate) http_only: Option<HttpOnly>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -55,6 +63,15 @@ pub(crate) struct WebArgs {
     /// The port of the dashboard on 127.0.0.1 [default: any free port]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     pub(crate) port: u16,
+    /// Serve a dashboard that changes nothing
+    #[arg(long, env = "DCHAN_HTTP_ONLY", value_name = "WHAT", value_parser = http_only(&["read"]))]
+    pub(crate) http_only: Option<HttpOnly>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+}
+
+/// Returns the parser of `--http-only` for a command that has these values.
+fn http_only(values: &'static [&'static str]) -> impl TypedValueParser<Value = HttpOnly> {
+    let names = Unwrapped(PossibleValuesParser::new(values.iter().copied()));
+    names.map(|name| if name == "push" { HttpOnly::Push } else { HttpOnly::Read })
 }
