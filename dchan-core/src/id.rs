@@ -402,10 +402,13 @@ pub(crate) fn printable(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
-/// Returns whether this is a control character, a separator of lines or paragraphs, or a character that embeds,
+/// Returns whether this is a control character, a separator of lines or paragraphs, or a character that marks, embeds,
 /// overrides or isolates the direction of text.
-fn is_unprintable(char: char) -> bool {
-    char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+pub(crate) fn is_unprintable(char: char) -> bool {
+    let is_mark = matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}');
+    is_mark
+        || char.is_control()
+        || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl fmt::Debug for Namespace {

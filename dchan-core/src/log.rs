@@ -11,6 +11,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::id::is_unprintable;
+
 /// A rate limiter for log lines that peers, unknown hosts or unstable connections can trigger.
 ///
 /// It allows a fixed number of lines of each kind per interval. Suppressed lines are counted, and the next permitted
@@ -146,7 +148,7 @@ impl fmt::Display for ErrorChain<'_> {
         }
 
         for char in text.chars().take(Self::MAX_CHARS) {
-            if char.is_control() {
+            if is_unprintable(char) {
                 write!(f, "{}", char.escape_default())?;
             } else {
                 f.write_char(char)?;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Counted, Heartbeat, LateDone, Report, ReportAck, Skipped, TreeNote, WireError, encode,
 };
-use crate::{Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId};
+use crate::{Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId, id::is_unprintable};
 
 /// The most characters of a text from a peer that are shown.
 const MAX_SHOWN_CHARS: usize = 64;
@@ -214,11 +214,17 @@ fn describe_names(names: &[String], host: &str) -> String {
     format!("the certificate is for {}, and its node advertises {host}", names.join(", "))
 }
 
-/// Makes text from a peer safe for a log line: at most [`MAX_SHOWN_CHARS`] characters, none of them control characters.
+/// Makes text from a peer safe for a log line: at most [`MAX_SHOWN_CHARS`] characters, all of them printable.
 pub(crate) fn shown(text: &str) -> String {
     text.chars()
         .take(MAX_SHOWN_CHARS)
-        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
+        .map(|c| {
+            if is_unprintable(c) {
+                char::REPLACEMENT_CHARACTER
+            } else {
+                c
+            }
+        })
         .collect()
 }
 
