@@ -5,6 +5,7 @@ pub use crate::{
         export::{Export, ExportSource},
         founders::change_founders,
         stopped::StoppedQueues,
+        workers::WorkerSearch,
     },
     api::backup::{check_backup, resume_restored},
     base::{
@@ -30,6 +31,7 @@ pub use crate::{
         },
         listed::{FoundJob, JobList, JobView, Listed, Listing, MAX_COUNTED, MAX_SHOWN_RUNNING},
         selection::{Bookmark, Change, Condition, Selection, WaitingFollowUp},
+        short_id::ShortId,
         truncated,
     },
     node::{

@@ -1,10 +1,11 @@
 //! Listed jobs and batches as JSON. Fields are never renamed or removed, as programs read them.
 
 use dchan_core::{JobId, Namespace, Node};
-use dchan_jobs::{BatchCounts, JobState, QueueJob, internal::JobView};
+use dchan_jobs::{
+    BatchCounts, JobState, QueueJob,
+    internal::{JobView, WorkerSearch},
+};
 use serde_json::{Value, json};
-
-use super::workers::WorkerSearch;
 
 pub(super) fn describe(job: &QueueJob) -> Value {
     json!({

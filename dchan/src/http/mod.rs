@@ -22,8 +22,6 @@ mod site;
 mod snapshots;
 mod socket;
 mod token;
-#[cfg(feature = "queue")]
-mod workers;
 
 #[cfg(feature = "queue")]
 pub use self::job_json::describe_batch;

@@ -57,16 +57,14 @@ pub(super) async fn search(overview: &Overview, mut params: Params) -> Result<Va
 /// Lists the next jobs that have a short id.
 pub(super) async fn look_up(client: &Client, mut params: Params) -> Result<Value, Problem> {
     let queue = params.require("queue", Namespace::new)?;
-    let (first, last) = params.require("id", parse_short_id)?;
-    let mut scan = Scan::new(client, Selection::new(queue).and(Condition::IdPrefix(first)));
+    let id = params.require("id", str::parse)?;
+    let mut scan = Scan::new(client, Selection::new(queue).and(Condition::Id(id)));
     if let Some(bookmark) = params.take("from", str::parse)? {
         scan = scan.resume_at(bookmark);
     }
     params.finish()?;
 
-    let mut jobs = scan.list_next().await?;
-    jobs.retain(|view| view.job.id.to_string().ends_with(&last));
-
+    let jobs = scan.list_next().await?;
     let mut step = describe_step(&scan);
     step["jobs"] = jobs.iter().map(describe_view).collect();
     Ok(step)
@@ -133,18 +131,6 @@ fn parse_change(text: &str) -> Result<Change, &'static str> {
         "cancel" => Ok(Change::Cancel),
         _ => Err("expected retry, run-now, discard or cancel"),
     }
-}
-
-/// Returns the first and the last digits of an id such as `4f2a9c…07e1`. The last ones are optional.
-fn parse_short_id(text: &str) -> Result<(String, String), &'static str> {
-    let text = text.to_ascii_lowercase().replace('-', "").replace("...", "…");
-    let (first, last) = text.split_once('…').unwrap_or((&text, ""));
-
-    let is_hexadecimal = first.chars().chain(last.chars()).all(|digit| digit.is_ascii_hexdigit());
-    if first.is_empty() || !is_hexadecimal {
-        return Err("expected the first hexadecimal digits of an id, or an id as a list shows it");
-    }
-    Ok((first.into(), last.into()))
 }
 
 /// The page adds up the numbers of its steps, apart from `total`.

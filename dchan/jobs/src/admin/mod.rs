@@ -3,3 +3,4 @@
 pub(crate) mod export;
 pub(crate) mod founders;
 pub(crate) mod stopped;
+pub(crate) mod workers;

@@ -46,6 +46,8 @@ pub struct Scan<'a> {
     start: Option<Start>,
     /// The number of the next job to look at.
     next: u64,
+    /// It continues another scan, which may have changed jobs.
+    is_resumed: bool,
     /// The number of matches at which the scan ends.
     most: usize,
     /// The last bundle of the scan's own session, in which its changes hold up no other command of the node.
@@ -75,6 +77,7 @@ impl<'a> Scan<'a> {
             selection,
             start: None,
             next: 0,
+            is_resumed: false,
             most: usize::MAX,
             bundle: new_session(),
             progress: ScanProgress::default(),
@@ -83,7 +86,12 @@ impl<'a> Scan<'a> {
 
     /// Goes on where an earlier scan has stopped.
     pub fn resume_at(self, bookmark: Bookmark) -> Self {
-        Self { start: Some(bookmark.start), next: bookmark.next, ..self }
+        Self {
+            start: Some(bookmark.start),
+            next: bookmark.next,
+            is_resumed: bookmark.next > 0,
+            ..self
+        }
     }
 
     /// Begins behind the job with this number.
@@ -171,7 +179,7 @@ impl<'a> Scan<'a> {
 
         // An empty page is sent only to tell the leader that the change is complete.
         let is_last = self.is_over();
-        let completes_change = is_last && self.progress.changed > 0;
+        let completes_change = is_last && (self.progress.changed > 0 || self.is_resumed);
         if matches.is_empty() && !completes_change {
             return Ok(());
         }

@@ -6,6 +6,7 @@ pub(crate) mod exported;
 pub(crate) mod failures;
 pub(crate) mod listed;
 pub(crate) mod selection;
+pub(crate) mod short_id;
 pub(crate) mod status;
 pub(crate) mod text_search;
 pub(crate) mod topic;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
-use super::listed::JobView;
+use super::{listed::JobView, short_id::ShortId};
 use crate::{JobState, base::millis::Millis, options::retry::Retries};
 
 const MAX_CONDITIONS: usize = 16;
@@ -25,7 +25,7 @@ pub struct Selection {
 /// What must hold for a job to be selected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// It is in this state. A failed job must have failed before the scan began.
+    /// It is in this state. A failed or waiting job must have been so since the scan began.
     State(JobState),
     /// It is in this group.
     Group(String),
@@ -39,8 +39,8 @@ pub enum Condition {
     OlderThan(Duration),
     /// It had less than this age when the scan began.
     NewerThan(Duration),
-    /// Its id begins with these hexadecimal digits.
-    IdPrefix(String),
+    /// Its id has these digits.
+    Id(ShortId),
     /// A report has counted it as failed.
     Counted {
         /// The reason of the report's row, in which `<*>` stands for any variable.
@@ -207,8 +207,13 @@ impl Selection {
 
 impl fmt::Display for Selection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let conditions: Vec<_> = self.conditions.iter().map(Condition::to_string).collect();
-        f.write_str(&conditions.join(", "))
+        let mut texts = Vec::new();
+        for text in self.conditions.iter().map(Condition::to_string) {
+            if !texts.contains(&text) {
+                texts.push(text);
+            }
+        }
+        f.write_str(&texts.join(", "))
     }
 }
 
@@ -218,7 +223,7 @@ impl Condition {
             Self::Group(text) => ("the name of the group", text),
             Self::Reason(text) => ("the reason to search for", text),
             Self::Contains(text) => ("the text to search for", text),
-            Self::IdPrefix(text) => ("the beginning of the id", text),
+            Self::Id(id) => return id.check(),
             // Jobs can fail with an empty reason, and then have a row of their own.
             Self::Counted { reason, .. } if !reason.is_empty() => ("the reason", reason),
             _ => return Ok(()),
@@ -256,9 +261,9 @@ impl fmt::Display for Condition {
             Self::Batch(id) => write!(f, "in the batch {id}"),
             Self::OlderThan(age) => write!(f, "older than {age:?}"),
             Self::NewerThan(age) => write!(f, "newer than {age:?}"),
-            Self::IdPrefix(digits) => write!(f, "with an id that begins with {digits:?}"),
-            Self::Allows(Change::Retry) => f.write_str("failed for good"),
-            Self::Allows(Change::RunNow) => f.write_str("with a delay"),
+            Self::Id(id) => write!(f, "with the id {id}"),
+            Self::Allows(Change::Retry) => f.write_str("failed"),
+            Self::Allows(Change::RunNow) => f.write_str("delayed"),
             Self::Allows(Change::Discard) => f.write_str("not running"),
             Self::Allows(Change::Cancel) => f.write_str("unfinished"),
         }

@@ -107,10 +107,9 @@ impl<'a> Filter<'a> {
         let age = Duration::from_secs(self.start.wall.saturating_sub(job.pushed_at.into()));
 
         match condition {
-            // A later failure must not take the place of one that a person has seen and counted.
-            Condition::State(JobState::Failed) | Condition::Allows(Change::Retry) => {
-                job.time <= self.start.raft_time
-            }
+            // A job that fails or becomes ready later must not take the place of one that a person has counted.
+            Condition::State(JobState::Failed | JobState::Waiting)
+            | Condition::Allows(Change::Retry) => job.time <= self.start.raft_time,
             Condition::Counted { reason: pattern, until } => {
                 job.time <= *until && reason_matches(pattern, reason)
             }
@@ -122,7 +121,7 @@ impl<'a> Filter<'a> {
             Condition::Batch(id) => job.role() == Some(&Role::Member(*id)),
             Condition::OlderThan(least) => age >= *least,
             Condition::NewerThan(limit) => age < *limit,
-            Condition::IdPrefix(digits) => job.id().to_string().starts_with(digits),
+            Condition::Id(digits) => digits.matches(job.id()),
             Condition::State(_) | Condition::Allows(_) | Condition::Contains(_) => true,
         }
     }

@@ -100,7 +100,7 @@ async fn show(
 ) -> Result<String, Failure> {
     let job = match job {
         GivenId::Whole(id) => *id,
-        GivenId::Short { first, last } => complete_id(node, queue, first, last).await?,
+        GivenId::Short(digits) => complete_id(node, queue, digits).await?,
     };
 
     let text = job_view::show(node, queue, job, as_json).await.map_err(queue_failure)?;

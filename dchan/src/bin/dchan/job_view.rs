@@ -6,12 +6,13 @@ use dchan::{
     JobId, JobStatus, Namespace, Node, QueueError,
     internal::{self, JobView},
 };
+use dchan_jobs::internal::WorkerSearch;
 use dchan_report::internal::Text;
 use serde::Serialize;
 
 use crate::{
     escape::{Escaped, Lines, to_json},
-    jobs::{WorkerSearch, format_seconds, seconds_since},
+    jobs::{format_seconds, name_of_worker, seconds_since},
     table::table,
 };
 
@@ -81,7 +82,8 @@ pub(crate) async fn show(
     if let Some(details) = &mut details
         && found.status == JobStatus::Running
     {
-        details.worker = WorkerSearch::new(node, queue).find(&[id]).await.remove(&id);
+        let workers = WorkerSearch::new(node, queue).find(&[id]).await;
+        details.worker = workers.get(&id).map(name_of_worker);
     }
 
     let job =

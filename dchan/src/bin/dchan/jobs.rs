@@ -20,7 +20,6 @@ mod list;
 mod queue_rows;
 mod queues;
 mod search;
-mod workers;
 
 use std::time::SystemTime;
 
@@ -31,7 +30,7 @@ use dchan_report::internal::{Style, Text};
 use tracing::warn;
 
 use self::{change::Changer, errors::Errors, queues::Queues, search::Search};
-pub(crate) use self::{search::complete_id, workers::WorkerSearch};
+pub(crate) use self::{job_rows::name_of_worker, search::complete_id};
 use crate::{
     args::JobsArgs,
     exit::{Exit, Failure},

@@ -6,16 +6,13 @@ use dchan::{
     JobId, JobState,
     internal::{duration, job_id},
 };
-use dchan_jobs::internal::{Change, Condition, Selection};
+use dchan_jobs::internal::{Change, Condition, Selection, ShortId};
 
 use super::{AllOrOne, Discarded, JobsArgs, WhichJobs};
 
 /// The options that are for a whole queue, or wait for one job.
 pub(super) const WITHOUT_SELECTION: [&str; 8] =
     ["wait", "subscribe", "unsubscribe", "delete", "pause", "resume", "replicate", "forget"];
-
-/// A shorter argument is more likely a mistake than the beginning of an id.
-const MIN_ID_DIGITS: usize = 4;
 
 /// The options for which the leader of the replicated queues always has to scan the jobs.
 #[derive(Debug, Default, PartialEq, clap::Args)]
@@ -124,11 +121,7 @@ impl JobsArgs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GivenId {
     Whole(JobId),
-    /// The first digits and perhaps the last, in lower case. The dashboard shows them as `4f2a9c…07e1`.
-    Short {
-        first: String,
-        last: String,
-    },
+    Short(ShortId),
 }
 
 impl GivenId {
@@ -136,17 +129,7 @@ impl GivenId {
         if let Ok(id) = job_id(text) {
             return Ok(Self::Whole(id));
         }
-
-        let text = text.to_ascii_lowercase().replace('-', "").replace("...", "…");
-        let (first, last) = text.split_once('…').unwrap_or((&text, ""));
-        let is_hexadecimal =
-            first.chars().chain(last.chars()).all(|digit| digit.is_ascii_hexdigit());
-        if !is_hexadecimal || !(MIN_ID_DIGITS..32).contains(&first.len()) {
-            return Err(format!(
-                "expected 32 hexadecimal digits, or at least the first {MIN_ID_DIGITS}"
-            ));
-        }
-        Ok(Self::Short { first: first.into(), last: last.into() })
+        text.parse().map(Self::Short)
     }
 }
 

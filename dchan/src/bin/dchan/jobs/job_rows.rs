@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
-use dchan::{JobId, JobState, Namespace, Node, Priority, QueueJob};
+use dchan::{
+    JobId, JobState, Namespace, Node, Priority, QueueJob,
+    internal::{name_with_addr, node_name},
+};
+use dchan_core::NodeEntry;
+use dchan_jobs::internal::WorkerSearch;
 use serde::Serialize;
 
-use super::{format_seconds, queues::FoundQueue, seconds_since, workers::WorkerSearch};
+use super::{format_seconds, queues::FoundQueue, seconds_since};
 use crate::{
     escape::{Escaped, Excerpt, Quoted},
     table::Table,
@@ -166,10 +171,14 @@ pub(super) async fn add_workers(search: &mut WorkerSearch<'_>, rows: &mut [JobRo
     let running = rows.iter().filter(|row| row.state == JobState::Running);
     let ids: Vec<_> = running.map(|row| row.id).collect();
 
-    let mut workers = search.find(&ids).await;
+    let workers = search.find(&ids).await;
     for row in rows {
-        row.worker = workers.remove(&row.id);
+        row.worker = workers.get(&row.id).map(name_of_worker);
     }
+}
+
+pub(crate) fn name_of_worker(node: &NodeEntry) -> String {
+    name_with_addr(node_name(node), node.addr.as_str())
 }
 
 /// Gives the jobs that no worker can read a more precise reason. The queue does not learn why a worker cannot read a job,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dchan::{JobState, Namespace, Node, QueueError, QueueJob, internal};
+use dchan_jobs::internal::WorkerSearch;
 use dchan_report::internal::Text;
 use tracing::info;
 
@@ -11,7 +12,6 @@ use super::{
     job_rows::{JobRow, JobTable, add_workers, explain_unreadable},
     queue_rows,
     queues::{FoundQueue, Queues},
-    workers::WorkerSearch,
 };
 use crate::{
     args::JobsArgs, escape::to_json, exit::Failure, job_control, log::TARGET,
@@ -33,6 +33,7 @@ pub(super) async fn show(
         for queue in &mut queues.found {
             // `unopened` is a handle that does not create the queue.
             let counts = internal::unopened(node, name).group(group).counts().await;
+            queue.status.sought = 0;
             queue.status.jobs = counts.map_err(job_control::queue_failure)?;
         }
     }

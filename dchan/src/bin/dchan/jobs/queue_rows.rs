@@ -42,6 +42,9 @@ struct QueueRow {
     disk: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     subscriptions: Vec<SubscriptionRow>,
+    /// How many of the running jobs a new leader has not found at a worker yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sought: Option<usize>,
     #[serde(flatten)]
     jobs: JobCounts,
 }
@@ -102,6 +105,7 @@ impl From<&FoundQueue> for QueueRow {
             memory: found.status.is_replicated.then_some(found.status.memory),
             disk: found.status.is_replicated.then_some(found.status.disk),
             subscriptions: Vec::new(),
+            sought: Some(found.status.sought).filter(|jobs| *jobs > 0),
             jobs: found.status.jobs,
         }
     }
@@ -122,6 +126,7 @@ impl From<&StrandedJobs> for QueueRow {
             memory: None,
             disk: None,
             subscriptions: Vec::new(),
+            sought: None,
             jobs: stranded.jobs,
         }
     }
@@ -144,6 +149,8 @@ impl QueueRow {
         } else if self.paused {
             notes.push("paused");
         }
+        let sought = self.sought.map(|jobs| format!("{jobs} of the running may be waiting"));
+        notes.extend(sought.as_deref());
         if !self.limits.is_empty() {
             notes.push(self.limits.as_str());
         }

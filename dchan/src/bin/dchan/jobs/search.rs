@@ -1,7 +1,7 @@
 //! Lists or counts the jobs of a selection. Nothing here changes a job.
 
 use dchan::{JobId, Namespace, Node, internal};
-use dchan_jobs::internal::{Change, Condition, Scan, Selection};
+use dchan_jobs::internal::{Change, Condition, Scan, Selection, ShortId, WorkerSearch};
 use serde::Serialize;
 use tracing::info;
 
@@ -11,7 +11,6 @@ use super::{
     job_rows::{JobRow, JobTable, add_workers},
     list::payload,
     queues::FoundQueue,
-    workers::WorkerSearch,
 };
 use crate::{
     args::JobsArgs,
@@ -153,20 +152,16 @@ impl<'a> Search<'a> {
 pub(crate) async fn complete_id(
     node: &Node,
     queue: &Namespace,
-    first: &str,
-    last: &str,
+    id: &ShortId,
 ) -> Result<JobId, Failure> {
-    let selection = Selection::new(queue.clone()).and(Condition::IdPrefix(first.into()));
-    let mut scan = Scan::new(internal::queue_client(node), selection);
+    let selection = Selection::new(queue.clone()).and(Condition::Id(id.clone()));
+    let mut scan = Scan::new(internal::queue_client(node), selection).at_most(2);
     let progress = Progress::of_scan(&scan);
 
     let mut ids = Vec::new();
-    while !scan.is_over() && ids.len() < 2 {
-        for view in scan.list_next().await.map_err(client_failure)? {
-            if view.job.id.to_string().ends_with(last) {
-                ids.push(view.job.id);
-            }
-        }
+    while !scan.is_over() {
+        let views = scan.list_next().await.map_err(client_failure)?;
+        ids.extend(views.iter().map(|view| view.job.id));
         progress.follow(&scan);
     }
 

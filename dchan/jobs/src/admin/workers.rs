@@ -13,7 +13,7 @@ use tokio::time::timeout;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A search for the workers of one queue's jobs.
-pub(crate) struct WorkerSearch<'a> {
+pub struct WorkerSearch<'a> {
     node: &'a Node,
     queue: &'a Namespace,
     /// The nodes that have not missed a question. Any may have a job, as a closing worker is no longer in the view.
@@ -21,12 +21,13 @@ pub(crate) struct WorkerSearch<'a> {
 }
 
 impl<'a> WorkerSearch<'a> {
-    pub(crate) fn new(node: &'a Node, queue: &'a Namespace) -> Self {
+    /// Prepares to ask the nodes that are in the cluster now.
+    pub fn new(node: &'a Node, queue: &'a Namespace) -> Self {
         Self { node, queue, processes: QueueHost(node).processes() }
     }
 
     /// Returns the node of each job. A job is missing if it has ended, or its node does not answer.
-    pub(crate) async fn find(&mut self, jobs: &[JobId]) -> BTreeMap<JobId, NodeEntry> {
+    pub async fn find(&mut self, jobs: &[JobId]) -> BTreeMap<JobId, NodeEntry> {
         let view = self.node.view().borrow().clone();
 
         let mut answers = FuturesUnordered::new();
