@@ -292,6 +292,10 @@ impl Store {
         places: &[Place],
     ) -> io::Result<Vec<Option<Bytes>>> {
         let bytes = self.disk.read(file, range.start.into(), (range.end - range.start) as usize)?;
+        if let [place] = places {
+            place.verify(&bytes)?;
+            return Ok(vec![Some(bytes.into())]);
+        }
 
         let mut blobs = Vec::with_capacity(places.len());
         for place in places {
