@@ -73,6 +73,8 @@ pub struct Client {
     ends: Arc<EndWatcher>,
     /// Has a permit for each part of a large job that may be in flight.
     parts: Semaphore,
+    /// Has one permit, so that all scans of this node together search one large job at a time.
+    large_searches: Semaphore,
     /// The queue that has added the last large job. Its next one is uploaded without asking whether it has room.
     last_upload: Mutex<Option<Namespace>>,
     /// Limits the warnings about how queues are used.
@@ -115,6 +117,7 @@ impl Client {
             ends: EndWatcher::new(search.clone()),
             search,
             parts: Semaphore::new(MAX_PARTS_IN_FLIGHT),
+            large_searches: Semaphore::new(1),
             last_upload: Mutex::default(),
             log: LogLimit::default(),
         }

@@ -264,8 +264,17 @@ impl<'a> Scan<'a> {
         let mut details = job.details.take().ok_or_else(ClientError::unexpected)?;
 
         if !self.search.is_empty() {
-            let Some(content) = self.read(job).await? else {
-                return Ok(false);
+            // The semaphore is never closed.
+            let _turn = self.client.large_searches.acquire().await;
+            let content = match self.read(job).await {
+                Ok(Some(content)) => content,
+                Ok(None) => return Ok(false),
+                Err(error @ ClientError::TooLarge { .. }) => {
+                    let reason =
+                        format!("the job {} exceeds this node's `limits.message`: {error}", job.id);
+                    return Err(ClientError::Refused(reason));
+                }
+                Err(error) => return Err(error),
             };
             if purpose == Purpose::Export {
                 details.content = Some(content.clone());

@@ -244,11 +244,17 @@ impl<'a> Capacity<'a> {
 
         let job_len = self.state.jobs().largest_len();
         let kept_free = memory_to_hand_out(job_len);
-        if matches!(self.kind, Kind::Memory(_)) && kept_free > 0 {
+        if matches!(self.kind, Kind::Memory(_))
+            && kept_free > 0
+            && let Some(job) = self.state.jobs().largest()
+            && let Some(queue) = self.state.queue(job.queue)
+        {
             text += &format!(
-                ", which includes {} to hand out a job of {}",
+                ", which includes {} to hand out a job of {} ({} in {:?})",
                 ByteSize(kept_free),
-                ByteSize(job_len)
+                ByteSize(job_len),
+                job.id(),
+                queue.name.as_str()
             );
         }
         text

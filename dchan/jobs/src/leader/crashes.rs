@@ -75,12 +75,13 @@ impl Crashes {
     }
 }
 
-/// `is_calm` means that no crash is remembered. That clears a job that runs, but not one that waits in a paused queue.
+/// `is_calm` means that no crash is remembered. That clears a job that runs or has snoozed, but not one that waits in a
+/// paused queue.
 fn is_still_suspect(state: &State, number: JobNumber, is_calm: bool) -> bool {
     let Some(job) = state.jobs().get(number) else {
         return false;
     };
 
-    let is_cleared = is_calm && job.phase == Phase::Lent;
+    let is_cleared = is_calm && matches!(job.phase, Phase::Lent | Phase::Delayed);
     losses::was_lost_again(job) && !is_cleared && !state.jobs().options(number).is_cancelled
 }

@@ -446,8 +446,10 @@ impl Builder<'_> {
             if command.is_in_list && stopped_lists.contains(&command.queue) {
                 refusal = Some(Outcome::Full);
             } else if let Some((outcome, reason)) = self.refusal_of_job(&command) {
+                if command.is_in_list || outcome == Outcome::Full {
+                    self.admission.note_stopped_list(&command.queue, &reason);
+                }
                 // The queue has room for the later jobs of a list, which must not overtake this one.
-                self.admission.note_stopped_list(&command.queue, &reason);
                 if command.is_in_list {
                     stopped_lists.push(command.queue.clone());
                 }

@@ -486,6 +486,11 @@ impl Jobs {
         self.end
     }
 
+    /// Returns the largest of the jobs that have parts.
+    pub(crate) fn largest(&self) -> Option<&Job> {
+        self.large.last().and_then(|(_, number)| self.get(*number))
+    }
+
     /// Returns the size of the largest job that has parts, rounded up to whole parts.
     pub(crate) fn largest_len(&self) -> u64 {
         self.large.last().map_or(0, |(blobs, _)| (blobs * PART_LEN) as u64)

@@ -65,7 +65,7 @@ function proposalBox() {
 
   const question = label(exactJobs(found.matched));
   const removal = DESTRUCTIVE_ACTS.includes(change) && el("p", "This cannot be undone.", followUpWarning([...found.followUps.values()]));
-  return box([el("strong", `${question}?`), terms, removal], el("button.armed", { onclick: () => carryOut(proposal) }, question));
+  return box([el("strong", `${question}?`), terms, removal], el("button.armed", { onclick: () => confirmProposal(proposal) }, question));
 }
 
 /** A batch ends when its last member is removed, just as if that were done. */
@@ -80,6 +80,24 @@ function followUpWarning(jobs) {
     jobs.length > SHOWN_FOLLOW_UPS && " and others",
     ". Cancel a follow-up first if it must not run.",
   ];
+}
+
+/** Counts again, and asks again if there are more jobs. They would otherwise take the places of those that were counted. */
+async function confirmProposal(own) {
+  const confirmed = own.found;
+  own.found = { isPartial: true };
+  render();
+
+  const selection = { ...own.selection, allows: own.change, from: confirmed.start };
+  for await (const found of scan(selection, 0, own.counting.signal)) {
+    own.found = found;
+    render();
+  }
+
+  const { error, isPartial, matched } = own.found;
+  if (proposal !== own || error || isPartial) return;
+  if (matched > confirmed.matched) return say({ text: "More jobs match by now, so nothing has changed yet." });
+  await carryOut({ ...own, found: confirmed });
 }
 
 async function carryOut({ change, selection, found }) {

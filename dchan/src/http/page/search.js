@@ -34,7 +34,7 @@ function isSearch() {
 /** Lists the first `most` matches and counts all. Yields the result so far after each step, or else { error }. */
 async function* scan(selection, most, signal) {
   const found = { jobs: [], matched: 0, scanned: 0, followUps: new Map() };
-  let from;
+  let { from } = selection;
   do {
     const step = await ask(`browse/search?${query({ ...selection, from, list: most - found.jobs.length })}`, signal);
     if (signal.aborted) return;
