@@ -20,6 +20,15 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the age of jobs. A forgotten unit would select nearly all of them, so there is no default.
+pub fn age(text: &str) -> Result<Duration, String> {
+    let age = duration(text)?;
+    if text.trim().chars().all(is_part_of_number) {
+        return Err("an age needs a unit, as in 30d or 30s".into());
+    }
+    Ok(age)
+}
+
 /// Parses a time, such as `0`, `500ms`, `5 min`, `1.5h`, `1h30m` or `PT5M`. A number without a unit is in seconds.
 pub fn delay(text: &str) -> Result<Duration, String> {
     let text = text.trim();

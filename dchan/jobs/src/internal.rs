@@ -16,7 +16,7 @@ pub use crate::{
     },
     client::{
         Client, ClientError,
-        list::{as_list, stop_list},
+        list::{as_list, has_stopped as list_has_stopped, stop_list},
         ordered::{Destination, Fate, Item, ItemOptions, OrderedPusher},
         scan::{ExportedOrError, MAX_FOLLOW_UPS, Scan, ScanProgress},
         time_limit,

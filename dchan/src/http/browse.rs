@@ -63,11 +63,11 @@ async fn list(overview: &Overview, mut params: Params) -> Result<Value, Problem>
 
     // The jobs of a group are counted only up to a limit, which the page needs to know.
     let counted_up_to = listing.group.as_ref().map(|_| MAX_COUNTED);
-    let Some(list) = overview.client().browse(listing.clone()).await? else {
+    let Some(list) = overview.client().browse(listing).await? else {
         return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
     };
 
-    let jobs = describe_views(overview.node(), &listing.queue, &list.jobs).await;
+    let jobs = describe_views(overview.node(), &list.jobs).await;
     Ok(json!({
         "jobs": jobs,
         "counts": list.counts,
@@ -105,7 +105,7 @@ async fn content(client: &Client, mut params: Params) -> Result<Value, Problem> 
 }
 
 async fn describe_found(node: &Node, id: JobId, found: &FoundJob) -> Value {
-    let mut job = match describe_views(node, &found.queue, found.view.as_slice()).await.pop() {
+    let mut job = match describe_views(node, found.view.as_slice()).await.pop() {
         Some(job) => job,
         // The job has ended, and only its outcome is remembered.
         None => json!({"id": id.to_string(), "state": found.status.to_string()}),

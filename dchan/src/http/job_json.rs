@@ -1,6 +1,6 @@
 //! Listed jobs and batches as JSON. Fields are never renamed or removed, as programs read them.
 
-use dchan_core::{JobId, Namespace, Node};
+use dchan_core::{JobId, Node};
 use dchan_jobs::{
     BatchCounts, JobState, QueueJob,
     internal::{JobView, WorkerSearch},
@@ -26,14 +26,9 @@ pub(super) fn describe(job: &QueueJob) -> Value {
 }
 
 /// Describes jobs of one queue for the page, the running ones with the addresses of their workers.
-pub(super) async fn describe_views(
-    node: &Node,
-    queue: &Namespace,
-    views: &[JobView],
-) -> Vec<Value> {
-    let running = views.iter().filter(|view| view.job.state == JobState::Running);
-    let running: Vec<_> = running.map(|view| view.job.id).collect();
-    let workers = WorkerSearch::new(node, queue).find(&running).await;
+pub(super) async fn describe_views(node: &Node, views: &[JobView]) -> Vec<Value> {
+    let loans: Vec<_> = views.iter().filter_map(JobView::loan).collect();
+    let workers = WorkerSearch::new(node).find(&loans).await;
 
     let mut jobs = Vec::new();
     for view in views {

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     overview::Overview,
-    parse::{duration, job_id},
+    parse::{age, job_id},
 };
 
 /// After this time, a step of a change takes no further page. It takes several, as each step costs the founders a session.
@@ -30,7 +30,7 @@ const CHANGE_STEP_TIME: Duration = Duration::from_millis(500);
 /// Lists the next matches up to the number `list`. Without that parameter, it only counts them.
 pub(super) async fn search(overview: &Overview, mut params: Params) -> Result<Value, Problem> {
     let selection = take_selection(&mut params)?;
-    let mut scan = Scan::new(overview.client(), selection.clone());
+    let mut scan = Scan::new(overview.client(), selection);
     if let Some(job) = params.take("after", str::parse)? {
         scan = scan.after(job);
     }
@@ -50,7 +50,7 @@ pub(super) async fn search(overview: &Overview, mut params: Params) -> Result<Va
     }
 
     let mut step = describe_step(&scan);
-    step["jobs"] = describe_views(overview.node(), &selection.queue, &jobs).await.into();
+    step["jobs"] = describe_views(overview.node(), &jobs).await.into();
     Ok(step)
 }
 
@@ -113,8 +113,8 @@ fn take_selection(params: &mut Params) -> Result<Selection, Problem> {
         params.take("reason", str::parse)?.map(Condition::Reason),
         params.take("group", str::parse)?.map(Condition::Group),
         params.take("batch", job_id)?.map(Condition::Batch),
-        params.take("older-than", duration)?.map(Condition::OlderThan),
-        params.take("newer-than", duration)?.map(Condition::NewerThan),
+        params.take("older-than", age)?.map(Condition::OlderThan),
+        params.take("newer-than", age)?.map(Condition::NewerThan),
         params.take("allows", parse_change)?.map(Condition::Allows),
     ];
 

@@ -22,5 +22,5 @@ pub use crate::http::describe_batch;
 pub use crate::node_name::{check_node_name, name_with_addr, node_name};
 #[cfg(feature = "http")]
 pub use crate::parse::{
-    backoff, delay, duration, job_id, positive, rate, timestamp, unset_key_warning,
+    age, backoff, delay, duration, job_id, positive, rate, timestamp, unset_key_warning,
 };

@@ -138,7 +138,15 @@ async fn a_peer_that_is_needed_and_down_differs_from_an_idle_one() {
     // This is long after its lanes were given up for the first time.
     sleep(Duration::from_secs(300)).await;
     assert_eq!(link(), [1.0, 0.0]);
+
+    // The receiver may be waiting for the end of this sender, so the link is needed until it has been told.
     drop(sender);
+    sleep(Duration::from_secs(300)).await;
+    assert_eq!(link(), [1.0, 0.0]);
+    cluster.heal(0, 1);
+    until("the news has arrived", || node.metrics().peers.values().all(|peer| !peer.needed)).await;
+
+    cluster.partition(0, 1);
     sleep(Duration::from_secs(300)).await;
     assert!(node.metrics().peers.values().all(|peer| !peer.needed && !peer.up));
 }

@@ -71,6 +71,12 @@ fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
 
     jobs(&cluster, "--contains 503 --discard all --name ann");
     until("the leader logs it", || node.stderr().contains("queue=\"q\" jobs=3 from=\"ann (127."));
+
+    // A leader that is killed in the midst of a large change must have named its node already.
+    ok(&cluster, "push q --replicated", &"row\n".repeat(1100));
+    jobs(&cluster, "--contains row --discard all --name bob");
+    until("the leader logs the end", || node.stderr().contains("jobs=1100 from=\"bob"));
+    assert!(node.stderr().contains("jobs discarded so far"));
 }
 
 #[test]
@@ -148,6 +154,7 @@ fn a_selection_that_cannot_be_honoured_changes_nothing() {
     for (options, code, error) in [
         ("--contains= --discard all", 2, "is empty"),
         ("--older-than= --discard all", 2, "expected a time"),
+        ("--older-than 30 --discard all", 2, "needs a unit"),
         ("--state waiting --retry failed", 2, "no job can be in such a state"),
         ("--contains a --export --from d", 2, "only by --state"),
         (&format!("--discard {ID} --dry-run"), 2, "would not limit"),

@@ -20,7 +20,7 @@ const PAGE_READS: [&str; 9] = [
     "GET /browse/find?id={id}",
     "GET /browse/content?queue=q&id={id}",
     "GET /browse/search?queue=q",
-    "GET /browse/short-id?queue=q&id=0",
+    "GET /browse/short-id?queue=q&id=0000",
     "GET /openapi.json",
 ];
 const PAGE_CHANGES: [&str; 2] =

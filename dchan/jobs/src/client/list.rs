@@ -56,7 +56,7 @@ pub fn stop_list() {
 }
 
 /// Returns whether the running future has a list that is stopped.
-pub(super) fn has_stopped() -> bool {
+pub fn has_stopped() -> bool {
     List::current().is_some_and(|list| list.is_stopped())
 }
 

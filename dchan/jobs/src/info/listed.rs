@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use dchan_core::{JobCounts, Namespace, internal::environment};
+use dchan_core::{JobCounts, JobId, Namespace, internal::environment};
 use dchan_report::internal::{FailedJob, FailedReport, QueueReport, ReasonGroup};
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,16 @@ pub struct JobView {
     pub failed_ago: Option<Duration>,
     /// The start of the content. It is set only in a list, and only if the content was quick to read.
     pub excerpt: Option<String>,
+    /// The stamp under which its worker knows a running job. Release 0.6 does not tell it.
+    #[serde(default)]
+    pub stamp: Option<u64>,
+}
+
+impl JobView {
+    /// Returns the id and the stamp by which a running job is found at its worker.
+    pub fn loan(&self) -> Option<(JobId, u64)> {
+        Some((self.job.id, self.stamp?))
+    }
 }
 
 /// What one queue knows of an id.

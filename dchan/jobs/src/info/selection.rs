@@ -179,7 +179,9 @@ impl Selection {
         }
 
         if self.states().is_empty() {
-            return Err(format!("no job can be in such a state: {self}"));
+            return Err(format!(
+                "no job can be in such a state: {self}. Retries are for failed jobs, and only a cancellation stops running ones"
+            ));
         }
         Ok(())
     }

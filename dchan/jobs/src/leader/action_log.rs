@@ -1,7 +1,7 @@
 //! Logs who has changed many jobs, or has paused, resumed, deleted or restored a queue (an audit log).
 //!
-//! A change of many jobs takes several commands, and gets one line after the last of them. If its client falls silent or
-//! the term ends before, the line has the number so far.
+//! A change of many jobs takes several commands, and gets its line after the last of them. A line with the number so far
+//! is written after its first jobs, in case the leader is killed, and when its client falls silent or the term ends.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use crate::{
 /// How long the line of an unfinished change waits for its next command.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_UNFINISHED: usize = 64;
+const SO_FAR: &str = " so far";
 
 #[derive(Default)]
 pub(super) struct ActionLog {
@@ -104,6 +105,7 @@ impl ActionLog {
             None => Line { subject: subject.clone(), from, node: name(node, from), jobs: 0, due },
         };
 
+        let is_beginning = line.jobs == 0;
         line.jobs += match subject.selection {
             Some(_) => jobs as usize,
             None => state.number_of(&subject.queue).map_or(0, |queue| state.jobs().total(queue)),
@@ -111,6 +113,9 @@ impl ActionLog {
 
         if !command.has_more && rest.is_none() {
             return line.write("");
+        }
+        if is_beginning {
+            line.write(SO_FAR);
         }
         self.unfinished.push(line);
         if self.unfinished.len() > MAX_UNFINISHED {
@@ -134,18 +139,18 @@ impl ActionLog {
     }
 
     fn write_oldest(&mut self) {
-        self.unfinished.remove(0).write(" so far");
+        self.unfinished.remove(0).write(SO_FAR);
     }
 }
 
 impl Line {
-    fn write(self, suffix: &str) {
+    fn write(&self, suffix: &str) {
         let Self { subject: Subject { queue, what, selection }, node, jobs, .. } = self;
         let queue = queue.as_str();
 
         match selection {
             // A program may clear failed jobs every minute, and seldom find any.
-            Some(_) if jobs == 0 => {}
+            Some(_) if *jobs == 0 => {}
             Some(selection) => {
                 info!(target: targets::ACTIONS, queue, jobs, from = node, "{what}{suffix}: {selection}");
             }

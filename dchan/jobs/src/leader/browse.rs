@@ -118,6 +118,7 @@ pub(super) fn view(
         runtime: lending.loans.running_since(number).map(raft_time).map(since),
         failed_ago: (job.phase == Phase::Failed).then(|| since(job.time)),
         excerpt: None,
+        stamp: lending.loans.is_running(number).then(|| job.stamp(number)),
     })
 }
 

@@ -70,6 +70,7 @@ pub(crate) async fn show(
         return Ok(None);
     };
 
+    let loan = found.view.as_ref().and_then(JobView::loan);
     let mut details = found.view.map(Details::from);
     if let Some(details) = &mut details
         && let Some((headers, message)) = content
@@ -80,9 +81,9 @@ pub(crate) async fn show(
     }
 
     if let Some(details) = &mut details
-        && found.status == JobStatus::Running
+        && let Some(loan) = loan
     {
-        let workers = WorkerSearch::new(node, queue).find(&[id]).await;
+        let workers = WorkerSearch::new(node).find(&[loan]).await;
         details.worker = workers.get(&id).map(name_of_worker);
     }
 

@@ -13,7 +13,7 @@
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{JobId, PushError};
-use dchan_jobs::internal::as_list;
+use dchan_jobs::internal::{as_list, list_has_stopped};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tracing::{error, warn};
 
@@ -284,7 +284,8 @@ impl<T: PushTarget> PushSession<T> {
             self.left_out.push(number);
         }
 
-        if is_too_large {
+        // A job that the founders have found too large stops the list, so it is the cause of all later errors.
+        if is_too_large && !list_has_stopped() {
             error!(target: TARGET, "{}: {error}", self.input.source.name(number));
             return Ok(());
         }

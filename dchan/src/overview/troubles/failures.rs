@@ -24,7 +24,7 @@ const LONG_STREAK: u64 = 20;
 /// Jobs that wait for a retry are reported from this number on.
 const MANY_RETRIES: usize = 10;
 /// The number of reasons that a problem quotes.
-const MAX_QUOTED_REASONS: usize = 2;
+const MAX_QUOTED_REASONS: usize = 3;
 
 /// A worker with its last failed attempts.
 #[derive(Clone, Copy)]

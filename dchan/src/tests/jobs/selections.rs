@@ -139,29 +139,35 @@ async fn cancelling_a_batch_stops_its_running_members_and_names_its_follow_up() 
 #[tokio::test(start_paused = true)]
 async fn a_job_that_changes_between_its_page_and_the_change_is_spared() {
     let (cluster, queue) = start().await;
-    let mut worker = worker(&cluster.node(WORKER), 1).await;
-    fail(&queue, &mut worker, 1, "bad").await;
-    fail(&queue, &mut worker, 2, "bad").await;
-    fail(&queue, &mut worker, 3, "bad").await;
-    queue.pause().await.unwrap();
-
-    // The page takes two round trips, so it does not see these commands, and its change comes after them.
+    let node = cluster.node(CLIENT);
     let hop = Duration::from_millis(20);
     cluster.delay(hop..hop + Duration::from_micros(1));
-    let interfering = async {
-        sleep(hop).await;
-        let reuse = async { queue.push(2).id(JobId(2)).await };
-        let (retried, discarded, pushed) =
-            join!(queue.retry(JobId(1)), queue.discard(JobId(2)), reuse);
-        assert!(retried.unwrap() && discarded.unwrap() && pushed.is_ok());
-    };
 
-    let node = cluster.node(CLIENT);
-    let selection = Selection::new(queue.name().clone()).and(Condition::Reason("bad".into()));
-    let mut scan = Scan::new(node.replicated().client(), selection);
-    let (changed, ()) = join!(scan.change_all(Change::Discard), interfering);
-    assert_eq!((scan.progress().matched, changed), (3, Ok(1)));
-    assert_eq!(ids(queue.select()).await, [1, 2]);
+    // One job is retried, and the id of another is used again, at each moment of the discard in turn.
+    let mut has_spared = false;
+    for step in 0..20 {
+        queue.push(1).id(JobId(1)).after(HOUR).await.unwrap();
+        queue.push(1).id(JobId(2)).after(HOUR).await.unwrap();
+        let interfering = async {
+            sleep(step * hop / 2).await;
+            let reuse = async { queue.push(2).id(JobId(2)).after(HOUR).await.unwrap() };
+            let (retried, discarded, _) =
+                join!(queue.retry(JobId(1)), queue.discard(JobId(2)), reuse);
+            discarded.unwrap();
+            retried.unwrap()
+        };
+
+        let conditions = vec![Condition::State(JobState::Delayed), Condition::Contains("1".into())];
+        let selection = Selection { queue: queue.name().clone(), conditions };
+        let mut scan = Scan::new(node.replicated().client(), selection);
+        let (changed, is_retried) = join!(scan.change_all(Change::Discard), interfering);
+        has_spared |= changed.unwrap() < scan.progress().matched;
+
+        let expected: &[u128] = if is_retried { &[1, 2] } else { &[2] };
+        assert_eq!(ids(queue.select()).await, expected);
+        queue.select().discard().await.unwrap();
+    }
+    assert!(has_spared, "no round has come between a page and its change");
 }
 
 #[tokio::test(start_paused = true)]

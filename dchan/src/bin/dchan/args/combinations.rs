@@ -57,7 +57,7 @@ pub(super) fn check(
 
 fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
     if args.cancel == Some(AllOrOne::All) && args.conditions().is_empty() {
-        return Err("`--cancel all` needs a selection, such as --group or --batch. `--discard all` empties a whole queue".into());
+        return Err("`--cancel all` needs a selection, such as --group or --batch. `--discard all` removes all jobs that are not running".into());
     }
     if args.may_miss && args.subscribe.is_none() {
         return Err("--may-miss needs --subscribe".into());

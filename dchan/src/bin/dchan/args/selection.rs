@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dchan::{
     JobId, JobState,
-    internal::{duration, job_id},
+    internal::{age, job_id},
 };
 use dchan_jobs::internal::{Change, Condition, Selection, ShortId};
 
@@ -31,10 +31,10 @@ pub(crate) struct ScanArgs {
     #[arg(long, value_name = "ID", value_parser = job_id)]
     batch: Option<JobId>,
     /// Select the jobs that were pushed at least this long ago, such as 30d
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = age)]
     older_than: Option<Duration>,
     /// Select the jobs that were pushed less than this long ago
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = age)]
     newer_than: Option<Duration>,
     /// Print the number of jobs that would be listed, exported or changed, and a few of them. Nothing changes
     #[arg(long)]

@@ -1,13 +1,11 @@
 //! Shows jobs as a table, or as JSON.
 
-use std::time::Duration;
-
 use dchan::{
     JobId, JobState, Namespace, Node, Priority, QueueJob,
     internal::{name_with_addr, node_name},
 };
 use dchan_core::NodeEntry;
-use dchan_jobs::internal::WorkerSearch;
+use dchan_jobs::internal::{JobView, WorkerSearch};
 use serde::Serialize;
 
 use super::{format_seconds, queues::FoundQueue, seconds_since};
@@ -55,6 +53,8 @@ pub(super) struct JobRow {
     after_batch: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     runtime: Option<u64>,
+    #[serde(skip)]
+    loan: Option<(JobId, u64)>,
     /// The name and the address of the node that runs the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
@@ -70,7 +70,7 @@ impl JobRow {
         queue: &FoundQueue,
         job: QueueJob,
         text: Option<String>,
-        runtime: Option<Duration>,
+        view: Option<&JobView>,
     ) -> Self {
         let priority = match job.priority {
             Priority::Normal => None,
@@ -94,7 +94,8 @@ impl JobRow {
             topic: job.topic,
             batch: job.batch.map(|id| id.to_string()),
             after_batch: job.after_batch.map(|id| id.to_string()),
-            runtime: runtime.map(|time| time.as_secs()),
+            loan: view.and_then(JobView::loan),
+            runtime: view.and_then(|view| view.runtime).map(|time| time.as_secs()),
             worker: None,
             matched: None,
             text,
@@ -109,7 +110,8 @@ impl JobRow {
             state => format!("{state:?}").to_lowercase(),
         };
         let payload = match (&self.matched, &self.text) {
-            (Some(part), _) => Quoted(part).to_string(),
+            // Its backslashes stay single, so that the part can be pasted into another search.
+            (Some(part), _) => Quoted(part).to_string().replace(r"\\", r"\"),
             (None, Some(text)) => Excerpt(text.as_bytes()).to_string(),
             (None, None) => String::new(),
         };
@@ -168,10 +170,8 @@ impl JobTable {
 
 /// Gives the running jobs their workers. Without such jobs, no node is asked.
 pub(super) async fn add_workers(search: &mut WorkerSearch<'_>, rows: &mut [JobRow]) {
-    let running = rows.iter().filter(|row| row.state == JobState::Running);
-    let ids: Vec<_> = running.map(|row| row.id).collect();
-
-    let workers = search.find(&ids).await;
+    let loans: Vec<_> = rows.iter().filter_map(|row| row.loan).collect();
+    let workers = search.find(&loans).await;
     for row in rows {
         row.worker = workers.get(&row.id).map(name_of_worker);
     }

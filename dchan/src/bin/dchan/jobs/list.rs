@@ -1,9 +1,7 @@
 //! Lists the first jobs in each state, of queues of any kind and release.
 
-use std::time::Duration;
-
 use dchan::{JobState, Namespace, Node, QueueError, QueueJob, internal};
-use dchan_jobs::internal::WorkerSearch;
+use dchan_jobs::internal::{JobView, WorkerSearch};
 use dchan_report::internal::Text;
 use tracing::info;
 
@@ -46,7 +44,7 @@ pub(super) async fn show(
         }
     }
     explain_unreadable(node, name, &mut rows).await;
-    add_workers(&mut WorkerSearch::new(node, name), &mut rows).await;
+    add_workers(&mut WorkerSearch::new(node), &mut rows).await;
 
     if args.json {
         return Ok(to_json(&rows));
@@ -83,8 +81,8 @@ async fn job_rows(
 
         for job in jobs {
             let text = payload(node, queue, &job, args.json).await?;
-            let runtime = runtime(node, queue, &job).await?;
-            rows.push(JobRow::new(queue, job, text, runtime));
+            let view = view_if_running(node, queue, &job).await?;
+            rows.push(JobRow::new(queue, job, text, view.as_ref()));
         }
     }
     Ok(rows)
@@ -127,18 +125,18 @@ fn count_in(queue: &FoundQueue, state: JobState) -> usize {
     }
 }
 
-/// Returns for how long a job has been running, if its queue knows that.
-async fn runtime(
+/// Returns what the leader knows of a running job, such as its runtime.
+async fn view_if_running(
     node: &Node,
     queue: &FoundQueue,
     job: &QueueJob,
-) -> Result<Option<Duration>, QueueError> {
+) -> Result<Option<JobView>, QueueError> {
     if job.state != JobState::Running || !queue.status.is_replicated {
         return Ok(None);
     }
 
     match internal::find_job(node, &queue.status.name, job.id).await {
-        Ok(found) => Ok(found.and_then(|found| found.view?.runtime)),
+        Ok(found) => Ok(found.and_then(|found| found.view)),
         // The leader is older than this request.
         Err(QueueError::Refused(_)) => Ok(None),
         Err(error) => Err(error),

@@ -43,7 +43,7 @@ struct DryRun {
 
 impl<'a> Search<'a> {
     pub(super) fn new(node: &'a Node, queue: &'a FoundQueue, args: &'a JobsArgs) -> Self {
-        Self { node, queue, args, workers: WorkerSearch::new(node, &queue.status.name) }
+        Self { node, queue, args, workers: WorkerSearch::new(node) }
     }
 
     /// Lists up to `--count` matches. A table is printed as they are found. Returns the rest of the text to print.
@@ -136,7 +136,7 @@ impl<'a> Search<'a> {
                 view.excerpt.clone()
             };
 
-            let mut row = JobRow::new(self.queue, view.job, text, view.runtime);
+            let mut row = JobRow::new(self.queue, view.job.clone(), text, Some(&view));
             if self.args.scan.contains.is_some() {
                 row.matched = view.excerpt;
             }

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn each_variable_is_either_of_one_node_or_inherited() {
-        const INHERITED: [&str; 9] = [
+        const INHERITED: [&str; 10] = [
+            "DCHAN_HTTP_ONLY",
             "DCHAN_NAME",
             "DCHAN_PEERS",
             "DCHAN_CLUSTER",
