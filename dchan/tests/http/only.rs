@@ -61,6 +61,7 @@ async fn assert_open(only: HttpOnly, open: &[&str]) -> (usize, String) {
         let request = route
             .replace("{name}", "q")
             .replace("{id}", &JobId(7).to_string())
+            .replace("{group}/jobs", "g/jobs?state=waiting")
             .replace("{group}", "g")
             .replace("{schedule}", "s");
         let body = match route {

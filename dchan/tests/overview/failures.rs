@@ -53,7 +53,7 @@ async fn each_count_belongs_to_its_reason() {
     until(&mut cluster.node(2).overview(), has_failed).await;
     assert_eq!(
         trouble(&mut cluster.node(2).overview(), "all-fail").await.why,
-        "6 failures in a row: 1 with “no ink”, 1 with “no paper”, and 4 more. 6 jobs have failed."
+        "6 failures in a row: 1 with “no ink”, 1 with “no paper”, 1 with “no power”, and 3 more. 6 jobs have failed."
     );
 }
 
