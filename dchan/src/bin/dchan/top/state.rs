@@ -68,7 +68,6 @@ struct Opened {
 
 /// What the last line is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "the screen has only one footer")]
 pub(super) enum Footer {
     /// The line lists the keys, or shows a message.
     Keys,
