@@ -19,7 +19,7 @@ const DISK_SEEDS: Range<u64> = 7..23;
 /// So does this one, in which pushes find no leader.
 const LEADERLESS_SEEDS: Range<u64> = 860_014..860_015;
 /// These seeds always run with the scenario of restored volumes.
-const RESTORE_SEEDS: Range<u64> = 0..16;
+const RESTORE_SEEDS: Range<u64> = 0..20;
 /// These seeds always run with the scenario of bad applications.
 const APPLICATION_SEEDS: Range<u64> = 0..5;
 /// Here only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
@@ -39,6 +39,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
         if !coverage.unreached().is_empty() {
             coverage.add(&run(first..first + 10, simulate));
             coverage.add(&run(first..first + 4, replicate));
+            coverage.add(&run(first..first + 4, restore));
         }
     }
     assert_eq!(coverage.unreached(), [""; 0], "extend the program:\n{coverage}");
