@@ -11,7 +11,7 @@ use dchan_report::internal::{
     FailureReport, MISSING_JOB, are_reasons_alike, group_reasons, reason_matches,
 };
 
-use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted, shell_quoted};
+use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted};
 use crate::overview::{ChannelRow, ReasonRow, WorkerRow, parts::ChannelParts, units::short};
 
 /// A worker is examined after this many consecutive failures. A failure rate would not do, because senders have a
@@ -317,13 +317,15 @@ fn advice_for_failed(row: &ChannelRow) -> String {
         return format!("Inspect and retry them with `{}`.", jobs_command(name, &[]));
     };
 
-    let command = match &lost.jobs[..] {
-        [job] => jobs_command(name, &["--discard", &job.id]),
-        _ if row.replicated => {
-            jobs_command(name, &["--reason", &shell_quoted(&lost.reason), "--discard", "failed"])
-        }
-        _ => jobs_command(name, &["--discard", "ID"]),
+    // Among several such jobs, most may only have been running beside the one that is to blame.
+    let [job] = &lost.jobs[..] else {
+        return format!(
+            "A job whose worker has died may kill the next one too. Inspect them with `{}`, and retry them one at a time.",
+            jobs_command(name, &["--state", "failed"])
+        );
     };
+
+    let command = jobs_command(name, &["--discard", &job.id]);
     format!(
         "A job whose worker has died may kill the next one too. Fix that first, or run `{command}`."
     )
