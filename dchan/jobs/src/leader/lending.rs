@@ -95,6 +95,8 @@ pub(super) struct Lending {
     /// The highest priority of the jobs that were given back, and wait to be lent again. Lower priorities must not overtake
     /// them either. This is cleared when a job with the lowest priority has its turn.
     best_returned: Option<Priority>,
+    /// The highest priority of the jobs that the entry in flight lends. They are neither left waiting nor held yet.
+    best_being_lent: Option<Priority>,
 }
 
 /// For each priority, how many new jobs can be lent in the entry of their push.
@@ -184,6 +186,7 @@ impl Lending {
             }
         }
         self.best_unlent = best_unlent;
+        self.best_being_lent = turns.first().map(|turn| turn.priority);
 
         if round.is_slow {
             return Quota::default();
@@ -375,7 +378,7 @@ impl Lending {
         let is_higher = |other: Option<Priority>| other.is_some_and(|other| other < best);
 
         // A job that is being given back can be lent again after that commit.
-        if is_higher(self.loans.returning().best()) {
+        if is_higher(self.loans.returning().best()) || is_higher(self.best_being_lent) {
             return true;
         }
 
@@ -404,6 +407,13 @@ impl Lending {
         }
         // The feeder calls this only when it has a slot, whatever count the sender has reported.
         self.idle_slots = slots.max(1);
+    }
+
+    /// Notes that the loans of the last [`lend`](Self::lend) are committed, and their jobs held.
+    pub(super) fn on_lent(&mut self) {
+        if self.best_being_lent.take().is_some() {
+            self.wake_feeder();
+        }
     }
 
     /// Notes that the end of a job's loan is committed.

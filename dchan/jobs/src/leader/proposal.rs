@@ -70,6 +70,8 @@ pub(super) struct Proposal {
     pub(super) payloads: Vec<Bytes>,
     /// The jobs whose outcomes the entry contains.
     pub(super) settled: Vec<(QueueNumber, JobNumber)>,
+    /// The queues for which the entry may have loans.
+    pub(super) lending: Vec<QueueNumber>,
     /// The queues whose jobs must not begin until the entry is committed.
     pub(super) suspended: Vec<QueueNumber>,
     /// The clients whose requests the entry contains, in the order of these.
@@ -161,7 +163,8 @@ impl Proposal {
         builder.add_requests(request_bytes);
         builder.add_loans();
 
-        let Builder { mut proposal, loans, admission, .. } = builder;
+        let Builder { mut proposal, loans, admission, quotas, .. } = builder;
+        proposal.lending = quotas.into_keys().collect();
         proposal.reasons = admission.reasons;
         proposal.entry.ops.extend(loans);
         proposal.entry.wall = u32::try_from(conditions.wall / 1000).unwrap_or(u32::MAX);

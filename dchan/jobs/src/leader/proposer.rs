@@ -211,6 +211,12 @@ fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applie
         }
     }
 
+    for queue in &proposal.lending {
+        if let Some(lending) = agenda.queues.get_mut(queue) {
+            lending.on_lent();
+        }
+    }
+
     // An entry that removes held jobs has suspended their queue. A queue can be in this list several times.
     for queue in &proposal.suspended {
         let lending = agenda.queues.entry(*queue).or_default();

@@ -310,3 +310,19 @@ async fn burst(
     }
     counts
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_held_job_overtakes_the_last_high_ones_while_they_are_being_lent() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    queue.push_all(0..3).await.unwrap();
+    let running = next(&mut worker).await;
+    queue.push_all(10..30).priority(Priority::High).await.unwrap();
+
+    running.done();
+    for expected in (10..30).chain([1, 2]) {
+        let job = next(&mut worker).await;
+        assert_eq!(*job, expected);
+        job.done();
+    }
+}
