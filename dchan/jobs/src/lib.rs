@@ -54,7 +54,8 @@
 //!
 //! `state/usage` counts the memory and the disk that each queue takes. `leader/capacity` compares that with the founders'
 //! budget (`view/budget`), and refuses the pushes that do not fit. `leader/content_pool` does the same for running jobs, and
-//! `client/list` stops a list at its first refusal. `leader/losses` has the policy for a job that may kill its workers.
+//! `client/list` stops a list at its first refusal. Pushes that wait instead stay in `client/session/room`, until `leader/room`
+//! grants their node some room. `leader/losses` has the policy for a job that may kill its workers.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -48,8 +48,10 @@ const QUERIES: u8 = 42;
 pub(crate) const STATUS: u8 = 47;
 /// The service at which each such node tells the time on its wall clock, in milliseconds since 1970.
 pub(crate) const WALL_CLOCK: u8 = 48;
+/// The service at which the leader holds the requests for room, which must not hold up others. Release 0.6 lacks it.
+const ROOM: u8 = 49;
 /// The services at which the leader takes a [`Request`].
-pub(crate) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
+pub(crate) const SERVICES: [u8; 4] = [COMMANDS, PARTS, QUERIES, ROOM];
 
 /// The maximum number of commands in a bundle.
 pub(crate) const MAX_BUNDLE_COMMANDS: usize = 1024;
@@ -86,9 +88,16 @@ pub(crate) const MAX_ENDS: usize = 500;
 /// The maximum number of queues that get one event.
 pub(crate) const MAX_SUBSCRIBERS: usize = 256;
 
+/// The number of parts that the probe for a large job names. No job has that many.
+pub(crate) const PARTS_OF_PROBE: u32 = u32::MAX;
+
 /// How long a command waits for a cancelled job that is in its way. Such a job keeps its id, and keeps its queue from
 /// being deleted, until its worker has stopped it.
 pub(crate) const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a command is refused that has met such a job.
+pub(crate) const STOPPING: &str =
+    "a cancelled job is in the way until its worker has stopped it: try again later";
 
 /// Why the push of a follow-up with one of these options is refused.
 pub(crate) const FOLLOW_UP_OPTIONS: &str = "the follow-up of a batch takes no id, unique key, delay or expiry, and cannot be a member of a batch";
@@ -119,6 +128,22 @@ pub(crate) enum Request {
     /// A bundle that is sent while those with the listed ids are in flight. It is applied only if each of them is the last
     /// one of its session by then. Release 0.5 cannot decode it.
     BundleAhead(BundleId, Vec<Command>, Vec<BundleId>),
+    /// A bundle with a push that has `until_begun`. Release 0.6 would ignore that option, but cannot decode this.
+    BundleUntilBegun(BundleId, Vec<Command>),
+    /// The leader holds its answer for a moment, until there is room.
+    Room(RoomRequest),
+}
+
+/// Asks for how many of a node's waiting jobs a queue has room, or all subscribers of a topic.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RoomRequest {
+    pub(crate) name: Namespace,
+    pub(crate) is_topic: bool,
+    pub(crate) jobs: usize,
+    /// The size of the first job.
+    pub(crate) size: u64,
+    /// The time since the node last got room there. It keeps the node's place in the line, also through a failover.
+    pub(crate) waited: Millis,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -150,7 +175,7 @@ pub(crate) enum LeaseAction {
     Release,
 }
 
-/// The options of a push that need format 2.
+/// The options of a push that release 0.4 lacks. Most need format 2.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct PushExtras {
     pub(crate) retries: Retries,
@@ -159,6 +184,9 @@ pub(crate) struct PushExtras {
     /// This needs format 3.
     #[serde(default)]
     pub(crate) role: Option<Role>,
+    /// The leader decides whether the push replaces the job with its key. This needs no later format.
+    #[serde(default)]
+    pub(crate) until_begun: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -169,6 +197,18 @@ pub(crate) struct Command {
     /// The command belongs to a list, whose later commands must not overtake it. Release 0.6 ignores this.
     #[serde(default)]
     pub(crate) is_in_list: bool,
+    /// Set if the client waits for room after a refusal. Release 0.6 ignores this too.
+    #[serde(default)]
+    pub(crate) attempt: Option<Attempt>,
+}
+
+/// How far a push or a publish is that can wait for room.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Attempt {
+    /// It is refused while others wait, so that it does not take their room.
+    First,
+    /// It has had its turn.
+    Granted,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -380,6 +420,8 @@ pub(crate) enum Answer {
     /// A [`Request::BundleAhead`] does not follow the bundles that it names. It has changed nothing.
     OutOfTurn,
     Selected(Page),
+    /// There is room for so many jobs. With 0, the client asks again.
+    Room(usize),
 }
 
 /// Why some commands of a bundle have the outcome [`Outcome::Full`].
@@ -448,6 +490,10 @@ pub(crate) struct ContentPart {
 impl Request {
     /// Returns the request for a bundle, in a variant that a release can decode only if it knows all the commands.
     pub(crate) fn bundle(id: BundleId, commands: Vec<Command>) -> Self {
+        if commands.iter().any(|command| command.action.is_until_begun()) {
+            return Self::BundleUntilBegun(id, commands);
+        }
+
         match format_of(&commands) {
             Format::One => Self::Bundle(id, commands),
             Format::Two => Self::Bundle2(id, commands),
@@ -461,6 +507,7 @@ impl Request {
             Self::Bundle(_, commands)
             | Self::Bundle2(_, commands)
             | Self::Bundle3(_, commands)
+            | Self::BundleUntilBegun(_, commands)
             | Self::BundleAhead(_, commands, _) => commands,
             _ => &[],
         }
@@ -469,12 +516,18 @@ impl Request {
     /// Returns the format that the queues need for this request. A query needs only a leader that knows that format.
     pub(crate) fn format(&self) -> Format {
         match self {
-            Self::Bundle(_, commands) | Self::BundleAhead(_, commands, _) => format_of(commands),
+            Self::Bundle(_, commands)
+            | Self::BundleUntilBegun(_, commands)
+            | Self::BundleAhead(_, commands, _) => format_of(commands),
             Self::Bundle2(_, commands) => format_of(commands).max(Format::Two),
             Self::Bundle3(..)
             | Self::Query(Query::Subscriptions { .. } | Query::BatchCounts(_)) => Format::Three,
             Self::Lease(_) | Self::RestoreToken(_) => Format::Two,
-            Self::Part { .. } | Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => Format::One,
+            Self::Part { .. }
+            | Self::Outcomes(_)
+            | Self::Query(_)
+            | Self::Backup(_)
+            | Self::Room(_) => Format::One,
         }
     }
 
@@ -487,17 +540,28 @@ impl Request {
         }
     }
 
+    /// Names what the request is for, if it needs a leader of release 0.7 whatever the format is.
+    pub(crate) fn feature_of_0_7(&self) -> Option<&'static str> {
+        match self {
+            Self::BundleUntilBegun(..) => Some("`until_begun`"),
+            Self::Room(_) => Some("the queue is full, and waiting for room"),
+            _ => self.selection().map(|_| "selecting jobs"),
+        }
+    }
+
     /// Returns the service to which the request is sent.
     pub(crate) fn service(&self) -> u8 {
         match self {
             Self::Bundle(..)
             | Self::Bundle2(..)
             | Self::Bundle3(..)
+            | Self::BundleUntilBegun(..)
             | Self::BundleAhead(..)
             | Self::Outcomes(_)
             | Self::RestoreToken(_) => COMMANDS,
             Self::Part { .. } | Self::Backup(_) | Self::Query(Query::Select(_)) => PARTS,
             Self::Query(_) | Self::Lease(_) => QUERIES,
+            Self::Room(_) => ROOM,
         }
     }
 
@@ -509,6 +573,7 @@ impl Request {
             Self::Bundle(_, commands)
             | Self::Bundle2(_, commands)
             | Self::Bundle3(_, commands)
+            | Self::BundleUntilBegun(_, commands)
             | Self::BundleAhead(_, commands, _) => {
                 for command in commands {
                     command.action.check()?;
@@ -540,6 +605,12 @@ impl Request {
             Self::Query(Query::Ends(jobs) | Query::NextEnds(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Select(page)) => return page.selection.check(),
+            Self::Room(request) => {
+                if request.is_topic {
+                    check_topic(request.name.as_str())?;
+                }
+                (1..=MAX_BUNDLE_COMMANDS).contains(&request.jobs)
+            }
             Self::Lease(LeaseRequest { name, action, .. }) => {
                 check_name("singleton", name)?;
                 match action {
@@ -562,12 +633,13 @@ impl Request {
             Self::Bundle(_, commands)
             | Self::Bundle2(_, commands)
             | Self::Bundle3(_, commands)
+            | Self::BundleUntilBegun(_, commands)
             | Self::BundleAhead(_, commands, _) => {
                 REQUEST_WEIGHT + commands.iter().map(Command::weight).sum::<usize>()
             }
             Self::Part { content, .. } => REQUEST_WEIGHT + content.len(),
             Self::Lease(_) | Self::RestoreToken(_) => 4 * MAX_NAME_LEN,
-            Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => 0,
+            Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) | Self::Room(_) => 0,
         }
     }
 
@@ -577,12 +649,13 @@ impl Request {
             Self::Bundle(_, commands)
             | Self::Bundle2(_, commands)
             | Self::Bundle3(_, commands)
+            | Self::BundleUntilBegun(_, commands)
             | Self::BundleAhead(_, commands, _) => {
                 commands.iter().any(|command| command.action.needs_raft_group())
             }
             Self::Part { .. } | Self::RestoreToken(_) => true,
             Self::Lease(lease) => matches!(lease.action, LeaseAction::Acquire(_)),
-            Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => false,
+            Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) | Self::Room(_) => false,
         }
     }
 }
@@ -610,9 +683,8 @@ impl Action {
         match self {
             Self::Open(settings) => settings.format(),
             Self::ChangeSelected(page) if page.change == Change::RunNow => Format::Three,
-            Self::Push { extras: Some(extras), .. } if extras.role.is_some() => Format::Three,
-            Self::Push { extras: Some(_), .. }
-            | Self::LimitWithGroupRate(..)
+            Self::Push { extras: Some(extras), .. } => extras.format(),
+            Self::LimitWithGroupRate(..)
             | Self::CancelGroup(_)
             | Self::RetryGroup(..)
             | Self::SetSchedulePaused(..)
@@ -631,6 +703,10 @@ impl Action {
             | Self::BeginFormat3 => Format::Three,
             _ => Format::One,
         }
+    }
+
+    pub(crate) fn is_until_begun(&self) -> bool {
+        matches!(self, Self::Push { extras: Some(extras), .. } if extras.until_begun)
     }
 
     /// Returns why the action is invalid. A client checks this first, because the leader refuses the whole bundle.
@@ -729,7 +805,24 @@ impl PushExtras {
         self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
     }
 
+    fn format(&self) -> Format {
+        if self.role.is_some() {
+            Format::Three
+        } else if self.until_begun && self.at.is_none() && self.retries == Retries::NONE {
+            Format::One
+        } else {
+            Format::Two
+        }
+    }
+
     fn check(&self, job: &NewJob, options: &PushOptions) -> Result<(), String> {
+        if self.until_begun && job.unique.is_none() {
+            return Err("`until_begun` needs a unique key".into());
+        }
+        if self.until_begun && options.replaces {
+            return Err("expected `until_begun` or `replace`, not both".into());
+        }
+
         let has_timing = job.delay > 0 || self.at.is_some() || options.expires_in.is_some();
         if matches!(self.role, Some(Role::FollowUp(_))) && (has_timing || job.unique.is_some()) {
             return Err(FOLLOW_UP_OPTIONS.into());
@@ -783,6 +876,11 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
 }
 
 impl Command {
+    /// Returns a command that belongs to no list, and does not wait for room.
+    pub(crate) fn new(queue: Namespace, action: Action) -> Self {
+        Self { queue, action, is_in_list: false, attempt: None }
+    }
+
     /// Returns an upper bound for the bytes that the command adds to an entry, without its lists of jobs or queues.
     pub(crate) fn weight(&self) -> usize {
         let variable = match &self.action {
@@ -836,6 +934,14 @@ impl Command {
     /// Returns whether the command pushes a large job, whose first parts were sent before it.
     pub(crate) fn has_parts(&self) -> bool {
         matches!(&self.action, Action::Push { job, .. } if job.upload.is_some())
+    }
+
+    /// Returns whether the command [has parts](Self::has_parts) that exist, unlike those of a probe.
+    pub(crate) fn has_uploaded_parts(&self) -> bool {
+        let Action::Push { job, .. } = &self.action else {
+            return false;
+        };
+        job.upload.is_some_and(|upload| upload.parts != PARTS_OF_PROBE)
     }
 
     /// Returns whether the key and the reason of a pushed job are together within the sum of their limits.

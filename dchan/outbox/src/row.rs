@@ -70,6 +70,7 @@ impl<'a> Row<'a> {
         let id = JobId(u128::from_be_bytes(id));
 
         let options = ItemOptions {
+            until_begun: false,
             delay: self.delay()?,
             remember: REMEMBER,
             priority: self.priority()?,

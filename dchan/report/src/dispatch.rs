@@ -27,6 +27,10 @@ pub struct Dispatch {
     pub restored: Option<bool>,
     /// The number of unfinished jobs at which the queue refuses pushes, if it has such a bound.
     pub at_most: Option<u64>,
+    /// Whether producers have waited for room in the last few seconds.
+    pub has_waiting_producers: bool,
+    /// Whether a push that does not wait has been refused for room in that time.
+    pub has_refused_pushes: bool,
     /// The memory that the queue takes on each founder, in bytes.
     pub memory: u64,
     /// The size of its jobs on the disk of each founder, in bytes.

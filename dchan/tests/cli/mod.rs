@@ -72,6 +72,7 @@ mod topics_and_batches;
 mod usage;
 mod version;
 mod votes;
+mod waiting;
 mod waits;
 mod web;
 #[cfg(unix)]

@@ -326,6 +326,7 @@ async fn bad_requests_are_refused_with_the_reason() {
         ("POST /queues/q/jobs?unique=%ff", 400, "UTF-8"),
         ("POST /queues/q/jobs?header=dchan.job=1", 400, "dchan."),
         ("POST /queues/q/jobs?replace", 422, "unique key"),
+        ("POST /queues/q/jobs?until-begun", 422, "`until_begun` needs a unique key"),
         ("POST /queues/a*/jobs", 400, "*"),
         ("POST /queues/a/b/jobs", 404, "%2F"),
         ("POST /calls/s?within=2h", 400, "at most"),

@@ -10,8 +10,8 @@ use dchan_jobs::internal::Fate;
 use crate::{
     history::{
         Admitted, Answer, BatchEvent, CallMode, Change, Disposal, Effect, End, Ending, Entry,
-        Event, Offer, OutboxEvent, Outcome, PushResult, ReceiverOptions, SenderOptions,
-        SingletonEvent, StreamEnd, TaskEnding, TaskEvent, Tick, TopicEvent,
+        Event, Offer, OutboxEvent, Outcome, PushResult, ReceiverOptions, RefreshEvent,
+        SenderOptions, SingletonEvent, StreamEnd, TaskEnding, TaskEvent, Tick, TopicEvent,
     },
     plan::FaultKind,
 };
@@ -119,6 +119,7 @@ goals! {
     "topic: at the bound": Event::Topic(TopicEvent::AtBound(..)),
     "outbox: run stopped": Event::Outbox(OutboxEvent::Pushed(_, fates)) if fates.contains(&Fate::Untried),
     "outbox: finished": Event::Outbox(OutboxEvent::Finished),
+    "refresh: known": Event::Refresh(RefreshEvent::Confirmed { is_known: true, .. }),
     "batch: producer killed": Event::Batch(_, BatchEvent::Producing(true)),
     "batch: closed again": Event::Batch(_, BatchEvent::Closed(.., PushResult::Known(_))),
     "batch: empty": Event::Batch(_, BatchEvent::Counted(_, Some(counts))) if counts.total == 0,

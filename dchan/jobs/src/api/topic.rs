@@ -40,6 +40,7 @@ pub struct Publish<T> {
     remember: Millis,
     options: PushOptions,
     headers: Headers,
+    waits_for_room: bool,
 }
 
 impl<T> Topic<T> {
@@ -85,6 +86,7 @@ impl<T> Topic<T> {
             remember: 0,
             options: PushOptions::default(),
             headers: Headers::default(),
+            waits_for_room: false,
         }
     }
 }
@@ -129,6 +131,13 @@ impl<T> Publish<T> {
         self
     }
 
+    /// [Waits for room](crate::ReplicatedPush::wait_for_room) while a subscribed queue is full. A subscriber that may miss events
+    /// is not waited for.
+    pub fn wait_for_room(mut self) -> Self {
+        self.waits_for_room = true;
+        self
+    }
+
     /// Sets the [headers](crate::ReplicatedPush::headers) of the jobs.
     pub fn headers(mut self, headers: Headers) -> Self {
         self.headers = headers;
@@ -141,7 +150,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for Publish<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { topic, value, id, delay, remember, options, mut headers } = self;
+        let Self { topic, value, id, delay, remember, options, mut headers, waits_for_room } = self;
         Box::pin(async move {
             let client = topic.replicated.client();
             if remember > 0 && id.is_none() {
@@ -159,7 +168,8 @@ impl<T: Serialize + Send + 'static> IntoFuture for Publish<T> {
             let event = Event { id, delay, remember, options };
 
             let span = begin_publishing(topic.name(), id, &mut headers);
-            let published = client.publish(topic.name(), event, headers, message).await;
+            let published =
+                client.publish(topic.name(), event, headers, message, waits_for_room).await;
             span.end(published.as_ref().err().map(ClientError::kind));
 
             published.map_err(|error| error.for_push(value))

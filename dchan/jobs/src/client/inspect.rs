@@ -350,10 +350,17 @@ impl Client {
         let extras = if retries == Retries::NONE && topic.is_none() {
             None
         } else {
-            Some(Box::new(PushExtras { retries, at: None, role: topic.map(Role::Event) }))
+            Some(Box::new(PushExtras {
+                retries,
+                role: topic.map(Role::Event),
+                ..PushExtras::default()
+            }))
         };
 
-        match self.push_with(queue, metadata, options, extras, &headers, message).await? {
+        match self
+            .push_with(queue, metadata, options, extras, &headers, message, false)
+            .await?
+        {
             Outcome::Added => Ok(PushOutcome::Added(id)),
             Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
             _ => Err(ClientError::unexpected()),

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     entry::{NewJob, Outcome, Upload},
-    protocol::Action,
+    protocol::{Action, PARTS_OF_PROBE},
     view::budget::JOB_WITHIN_BASE,
 };
 
@@ -21,15 +21,35 @@ use crate::{
 pub(super) async fn run(
     client: &Client,
     queue: &Namespace,
+    push: Action,
+    mut turn: Turn,
+) -> Result<Outcome, ClientError> {
+    if !list::waits_for_room() {
+        return attempt(client, queue, push, &mut turn, false).await;
+    }
+
+    // It is the probe that waits for room. If that is gone again after the upload, the founders have dropped the parts.
+    loop {
+        match attempt(client, queue, push.clone(), &mut turn, true).await {
+            Ok(Outcome::PartsMissing) => {}
+            result => return result,
+        }
+    }
+}
+
+async fn attempt(
+    client: &Client,
+    queue: &Namespace,
     mut push: Action,
-    turn: Turn,
+    turn: &mut Turn,
+    waits_for_room: bool,
 ) -> Result<Outcome, ClientError> {
     let Action::Push { job, size, content, options, extras } = &mut push else {
         return client.submit(queue, push).await;
     };
     let upload = environment::unpredictable();
     let probe = Action::Push {
-        job: NewJob { upload: Some(Upload { id: upload, parts: u32::MAX }), ..job.clone() },
+        job: NewJob { upload: Some(Upload { id: upload, parts: PARTS_OF_PROBE }), ..job.clone() },
         size: *size,
         content: Bytes::new(),
         options: options.clone(),
@@ -38,7 +58,8 @@ pub(super) async fn run(
 
     turn.wait_to_upload().await;
     let may_be_too_large = *size > JOB_WITHIN_BASE;
-    let needs_probe = may_be_too_large || client.last_upload.lock().as_ref() != Some(queue);
+    let needs_probe =
+        waits_for_room || may_be_too_large || client.last_upload.lock().as_ref() != Some(queue);
     if needs_probe {
         turn.wait().await;
     }
@@ -46,9 +67,15 @@ pub(super) async fn run(
         return Err(list::skipped());
     }
     if needs_probe {
-        match send_probe(client, queue, probe.clone()).await {
+        let probed = if waits_for_room {
+            // It waits behind the earlier jobs of its list, and stops that list itself if it fails.
+            Ok(client.submit(queue, probe.clone()).await.map_err(as_not_stored)?)
+        } else {
+            send_probe(client, queue, probe.clone()).await
+        };
+        match probed {
             Ok(Outcome::PartsMissing | Outcome::OutOfTurn) => {}
-            Ok(Outcome::TooLarge { limit }) => {
+            Ok(Outcome::TooLarge { limit }) if !waits_for_room => {
                 return Err(fail(ClientError::TooLarge { size: *size, limit }));
             }
             Ok(outcome) => return Ok(outcome),
@@ -62,9 +89,13 @@ pub(super) async fn run(
         Ok(upload) => {
             job.upload = Some(upload);
             let submitted = client.submit(queue, push);
-            drop(turn);
+            // A push that waits may need another attempt, which the later jobs of its list must not overtake.
+            if !waits_for_room {
+                turn.end();
+            }
             submitted.await
         }
+        Err(ClientError::Full(_)) if waits_for_room => Ok(Outcome::PartsMissing),
         Err(error) => Err(fail(error)),
     };
     *client.last_upload.lock() = (result == Ok(Outcome::Added)).then(|| queue.clone());
@@ -82,10 +113,15 @@ async fn send_probe(
     probe: Action,
 ) -> Result<Outcome, ClientError> {
     // Its missing parts would stop the list of the job, so it has a list of its own.
-    match list::as_list(async { client.submit(queue, probe).await }).await {
-        // Whatever has become of the probe, the job is not stored.
-        Err(ClientError::Unconfirmed(reason)) => Err(ClientError::NoQuorum(reason)),
-        result => result,
+    let probing = list::as_list(false, async { client.submit(queue, probe).await });
+    probing.await.map_err(as_not_stored)
+}
+
+/// Returns the error of a job whose probe has failed. Whatever has become of the probe, the job is not stored.
+fn as_not_stored(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Unconfirmed(reason) => ClientError::NoQuorum(reason),
+        error => error,
     }
 }
 

@@ -87,6 +87,10 @@ impl LeaderSearch {
         Self { node, leader: Mutex::default(), failures: Mutex::default() }
     }
 
+    pub(super) fn node(&self) -> &Node {
+        &self.node
+    }
+
     /// Returns the leader's answer to a request that is safe to repeat.
     pub(super) async fn ask(
         &self,
@@ -126,11 +130,15 @@ impl LeaderSearch {
             };
 
             // A node of an older release may not know the request. That case is rare, so its future is boxed.
-            let answer = match answer {
-                Err(CallError::WrongRequest) => {
-                    Box::pin(self.ask_older(at, request, attempts)).await
-                }
-                answer => answer,
+            let is_unknown = match answer {
+                Err(CallError::WrongRequest) => true,
+                Err(CallError::NoServer { .. }) => matches!(**request, Request::Room(_)),
+                _ => false,
+            };
+            let answer = if is_unknown {
+                Box::pin(self.ask_older(at, request, attempts)).await
+            } else {
+                answer
             };
 
             let reason = match answer {
@@ -220,9 +228,9 @@ impl LeaderSearch {
                     Some(entry) => entry.addr.to_string(),
                     None => format!("node {at}"),
                 };
-                if request.selection().is_some() {
+                if let Some(feature) = request.feature_of_0_7() {
                     return Ok(Answer::Refused(format!(
-                        "selecting jobs needs dchan 0.7 or later on the leader: upgrade {leader}"
+                        "{feature} needs dchan 0.7 or later on the leader: upgrade {leader}"
                     )));
                 }
 

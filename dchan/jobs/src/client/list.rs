@@ -2,11 +2,13 @@
 //!
 //! The first refusal *stops* the list, and the session then skips its later commands. Those in the same entry meet the same
 //! lack of room. Those that were sent ahead come back from the leader as out of turn.
+//!
+//! A list that *waits* is not stopped by a lack of room, and sends nothing ahead (`session/room`).
 
 use std::{
     collections::VecDeque,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -28,6 +30,11 @@ tokio::task_local! {
 
 #[derive(Default)]
 pub(super) struct List {
+    pub(super) waits_for_room: bool,
+    /// It only lets a single push wait for room, and has no order to keep.
+    pub(super) is_single: bool,
+    /// Names the list among those that wait for room.
+    pub(super) producer: OnceLock<u64>,
     is_stopped: AtomicBool,
     /// For each of the last jobs that have taken a [`Turn`], a token that is cancelled once it is submitted.
     turns: Mutex<VecDeque<CancellationToken>>,
@@ -40,15 +47,26 @@ pub(super) struct Turn {
     previous: Option<CancellationToken>,
     /// The job after whose submission this one may be uploaded.
     before_upload: Option<CancellationToken>,
-    _own: Option<DropGuard>,
+    own: Option<DropGuard>,
 }
 
 /// Makes one list of all pushes and publishes that `future` begins.
-pub fn as_list<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(Arc::default(), future)
+pub fn as_list<F: Future>(waits_for_room: bool, future: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(Arc::new(List { waits_for_room, ..List::default() }), future)
 }
 
-/// Stops the list of the running future, because one of its jobs has failed before it was submitted.
+/// Lets the one push or publish that `future` begins wait for room.
+pub(super) fn as_waiting_push<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let list = List { waits_for_room: true, is_single: true, ..List::default() };
+    CURRENT.scope(Arc::new(list), future)
+}
+
+/// Returns whether the pushes of the running future wait for room.
+pub(super) fn waits_for_room() -> bool {
+    List::current().is_some_and(|list| list.waits_for_room)
+}
+
+/// Stops the list of the running future, for example because one of its jobs has failed before it was submitted.
 pub fn stop_list() {
     if let Some(list) = List::current() {
         list.stop();
@@ -100,7 +118,12 @@ impl Turn {
         };
         let own = CancellationToken::new();
         turns.push_back(own.clone());
-        Some(Self { previous, before_upload, _own: Some(own.drop_guard()) })
+        Some(Self { previous, before_upload, own: Some(own.drop_guard()) })
+    }
+
+    /// Lets the next job go on.
+    pub(super) fn end(&mut self) {
+        self.own = None;
     }
 
     /// Waits until only a few earlier jobs are not submitted.

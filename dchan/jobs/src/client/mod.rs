@@ -181,11 +181,13 @@ impl Client {
         message: StoredMessage,
     ) -> Erased<'a, Result<Outcome, ClientError>> {
         Erased::new(async move {
-            self.push_with(queue, job, PushOptions::default(), None, headers, message).await
+            self.push_with(queue, job, PushOptions::default(), None, headers, message, false)
+                .await
         })
     }
 
     /// Adds a job. One of up to [`PART_LEN`] bytes joins the next bundle at once, so that its future is small.
+    #[expect(clippy::too_many_arguments, reason = "these are the parts of a push")]
     pub(crate) fn push_with<'a>(
         &'a self,
         queue: &'a Namespace,
@@ -194,6 +196,7 @@ impl Client {
         extras: Option<Box<PushExtras>>,
         headers: &Headers,
         message: StoredMessage,
+        waits_for_room: bool,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
         let id = job.id;
         let size = (message.schema.len() + message.value.len()) as u64;
@@ -206,10 +209,26 @@ impl Client {
         let content = content::encode(headers, &message);
         let is_large = content.len() > PART_LEN;
         let push = Action::Push { job, size, content, options, extras };
-        let submitted = self.submit_push(queue, push, is_large);
+        let submitted = if waits_for_room {
+            Either::Right(self.submit_waiting(queue, push, is_large))
+        } else {
+            Either::Left(self.submit_push(queue, push, is_large))
+        };
 
         // An async block would hold the inner future twice, and a bulk push has thousands of these.
         Either::Right(submitted.map(move |outcome| self.on_pushed(queue, id, size, outcome?)))
+    }
+
+    /// Submits a single push or publish, which waits if there is no room for it.
+    fn submit_waiting<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        push: Action,
+        is_large: bool,
+    ) -> Erased<'a, Result<Outcome, ClientError>> {
+        Erased::new(list::as_waiting_push(
+            async move { self.submit_push(queue, push, is_large).await },
+        ))
     }
 
     /// Submits a push at once, unless it or an earlier one of its list has parts to upload first.

@@ -40,6 +40,7 @@ pub struct ItemOptions {
     pub priority: Priority,
     pub group: Option<Box<str>>,
     pub unique: Option<Box<str>>,
+    pub until_begun: bool,
     pub attempts: Option<u32>,
     pub headers: Headers,
 }
@@ -90,7 +91,16 @@ impl<'a> OrderedPusher<'a> {
         message: &StoredMessage,
         options: ItemOptions,
     ) -> Result<Item, String> {
-        let ItemOptions { delay, remember, priority, group, unique, attempts, headers } = options;
+        let ItemOptions {
+            delay,
+            remember,
+            priority,
+            group,
+            unique,
+            until_begun,
+            attempts,
+            headers,
+        } = options;
         let delay = millis(delay);
         let remember = millis(remember);
         let job = NewJob { delay, remember, unique, ..NewJob::new(id) };
@@ -104,15 +114,15 @@ impl<'a> OrderedPusher<'a> {
         let content = content::encode(&headers, message);
         let action = match &destination {
             Destination::Queue(_) => {
-                let extras = attempts.map(|attempts| {
-                    let retries = Retries::new(Some(attempts), None);
-                    Box::new(PushExtras { retries, ..PushExtras::default() })
+                let extras = (attempts.is_some() || until_begun).then(|| {
+                    let retries = Retries::new(attempts, None);
+                    Box::new(PushExtras { retries, until_begun, ..PushExtras::default() })
                 });
                 Action::Push { job, size, content, options, extras }
             }
             Destination::Topic(topic) => {
                 check_topic(topic.as_str())?;
-                if job.unique.is_some() || attempts.is_some() {
+                if job.unique.is_some() || until_begun || attempts.is_some() {
                     return Err("an event takes neither a unique key nor attempts".into());
                 }
                 self.client.check_event_size(size).map_err(|error| error.to_string())?;
@@ -234,7 +244,7 @@ impl Destination {
     }
 
     fn command(&self, action: Action) -> Command {
-        Command { queue: self.name().clone(), action, is_in_list: false }
+        Command::new(self.name().clone(), action)
     }
 }
 

@@ -191,11 +191,8 @@ impl<'a> Scan<'a> {
             jobs: matches.iter().map(|job| job.number).collect(),
             is_last,
         };
-        let command = Command {
-            queue: self.selection.queue.clone(),
-            action: Action::ChangeSelected(Box::new(page)),
-            is_in_list: false,
-        };
+        let command =
+            Command::new(self.selection.queue.clone(), Action::ChangeSelected(Box::new(page)));
 
         match session.send_apart(&mut self.bundle, vec![command]).await?.pop().transpose()? {
             Some(Outcome::Changed { jobs, .. }) => self.progress.changed += jobs as usize,

@@ -9,6 +9,8 @@
 //! the session's last answer, or 0 before the first. If they have forgotten no session that was used after that entry,
 //! a bundle from an unknown session cannot be a repeat.
 
+mod room;
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use dchan_core::{Namespace, internal::environment};
@@ -20,7 +22,9 @@ use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
+use tokio_util::sync::DropGuard;
 
+use self::room::{Lines, Patience, Place};
 use super::{
     ClientError,
     leader_search::{Attempts, LeaderSearch},
@@ -30,8 +34,8 @@ use super::{
 use crate::{
     entry::{BundleId, Format, Outcome},
     protocol::{
-        Action, Answer, Cause, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT, Refusal, Request,
-        STOPPING_TIMEOUT,
+        Action, Answer, Attempt, Cause, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT, Refusal,
+        Request, STOPPING, STOPPING_TIMEOUT,
     },
 };
 
@@ -48,6 +52,8 @@ struct Caller {
     /// When the command was first submitted.
     since: Instant,
     list: Option<Arc<List>>,
+    /// Set if the caller waits for room.
+    patience: Option<Box<Patience>>,
 }
 
 /// Why the leader has refused one command.
@@ -74,8 +80,14 @@ struct Waiting {
     format: Format,
     /// Whether the leader that has answered last takes bundles that are sent ahead.
     takes_ahead: bool,
+    /// Whether that leader is known to take `until_begun`. Until then, such pushes get bundles of their own too.
+    takes_until_begun: bool,
     /// The number of commands that fill a bundle.
     bundle_len: usize,
+    /// The commands that wait for room.
+    lines: Lines,
+    /// Numbers the commands that can wait for room.
+    last_patient: u64,
 }
 
 /// The commands for one request. There is at least one.
@@ -86,7 +98,8 @@ struct Bundle {
     /// When the newest of the commands was submitted.
     newest: Instant,
     /// Whether it can be in flight together with others. That holds for pushes in a format that the queues have, because
-    /// the leader neither defers those nor refuses them for an old founder.
+    /// the leader neither defers those nor refuses them for an old founder. It does not if they can wait for room, or have
+    /// `until_begun`.
     can_overlap: bool,
 }
 
@@ -104,6 +117,20 @@ impl Caller {
     /// Returns whether an earlier command of the same list has failed.
     fn is_skipped(&self) -> bool {
         self.list.as_ref().is_some_and(|list| list.is_stopped())
+    }
+
+    /// Returns whether the command is not to be sent any more.
+    fn has_left(&self) -> bool {
+        self.reply.is_closed() || self.is_skipped()
+    }
+
+    /// Returns the place of a caller that can wait for room.
+    fn place(&self) -> Option<Place> {
+        Some(self.patience.as_ref()?.place)
+    }
+
+    fn take_grant(&mut self) -> Option<Arc<DropGuard>> {
+        self.patience.as_mut()?.grant.take()
     }
 
     fn answer(self, result: Result<Outcome, ClientError>) {
@@ -134,12 +161,15 @@ impl Waiting {
         while commands.len() < self.bundle_len
             && let Some((command, caller)) = self.commands.pop_front()
         {
-            // The caller has dropped its future, which withdraws a command that is not sent yet.
-            if caller.reply.is_closed() {
+            // A caller that drops its future withdraws a command that is not sent yet.
+            if caller.has_left() {
+                caller.answer(Err(list::skipped()));
                 continue;
             }
-            if caller.is_skipped() {
-                caller.answer(Err(list::skipped()));
+            if let Some(place) = caller.place()
+                && self.lines.has_earlier(&command, place)
+            {
+                self.lines.park(command, caller, place);
                 continue;
             }
 
@@ -151,7 +181,7 @@ impl Waiting {
             if let Some(first) = commands.first()
                 && (weight > MAX_BUNDLE_WEIGHT
                     || (has_list && !only_adds)
-                    || self.format_for(first) != self.format_for(&command))
+                    || self.may_be_refused_apart(first, &command))
             {
                 self.commands.push_front((command, caller));
                 break;
@@ -163,9 +193,7 @@ impl Waiting {
             callers.push(caller);
         }
 
-        let can_overlap = commands.iter().all(|command| {
-            matches!(command.action, Action::Push { .. }) && command.action.format() <= self.format
-        });
+        let can_overlap = commands.iter().all(|command| self.can_overlap(command));
         Some(Bundle { commands, callers, newest: newest?, can_overlap })
     }
 
@@ -192,9 +220,31 @@ impl Waiting {
         }
     }
 
+    fn can_overlap(&self, command: &Command) -> bool {
+        matches!(command.action, Action::Push { .. })
+            && command.action.format() <= self.format
+            && command.attempt.is_none()
+            && !command.action.is_until_begun()
+    }
+
+    /// Returns whether an old founder may refuse a bundle for only one of two commands.
+    fn may_be_refused_apart(&self, one: &Command, other: &Command) -> bool {
+        let differ_in_option = one.action.is_until_begun() != other.action.is_until_begun();
+        self.format_for(one) != self.format_for(other)
+            || (differ_in_option && !self.takes_until_begun)
+    }
+
     /// Returns the format that the queues have at least, once this command is applied.
     fn format_for(&self, command: &Command) -> Format {
         command.action.format().max(self.format)
+    }
+
+    /// Returns what the next command of a list needs to wait for room.
+    fn new_patience(&mut self, list: &List) -> Box<Patience> {
+        self.last_patient += 1;
+        let number = self.last_patient;
+        let producer = *list.producer.get_or_init(|| number);
+        Box::new(Patience { place: Place { producer, number }, grant: None })
     }
 }
 
@@ -206,7 +256,10 @@ impl Session {
             window: Some(Window::default()),
             format: Format::One,
             takes_ahead: false,
+            takes_until_begun: false,
             bundle_len: MAX_BUNDLE_COMMANDS,
+            lines: Lines::default(),
+            last_patient: 0,
         };
         Arc::new(Self { search, runtime: Handle::current(), waiting: Mutex::new(waiting) })
     }
@@ -241,21 +294,35 @@ impl Session {
         action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
         let list = List::current();
-        let command = Command { queue, action, is_in_list: list.is_some() };
+        let mut command = Command::new(queue, action);
+        command.is_in_list = list.as_ref().is_some_and(|list| !list.is_single);
+
+        let mut patience = None;
+        if let Some(list) = list.as_ref().filter(|list| list.waits_for_room) {
+            patience = Some(self.waiting.lock().new_patience(list));
+
+            // The probe of a large job has waited in its place.
+            let has_waited = command.has_uploaded_parts();
+            command.attempt = Some(if has_waited { Attempt::Granted } else { Attempt::First });
+        }
 
         let (reply, replied) = oneshot::channel();
-        self.enqueue(command, Caller { reply, since: Instant::now(), list });
+        self.enqueue(command, Caller { reply, since: Instant::now(), list, patience });
 
         replied.unwrap_or_else(|_| {
             Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()))
         })
     }
 
-    /// Adds a command to those that wait, and starts the sending task unless it runs.
+    /// Adds a command to those that wait for a bundle.
     fn enqueue(self: &Arc<Self>, command: Command, caller: Caller) {
         let mut waiting = self.waiting.lock();
         waiting.commands.push_back((command, caller));
+        self.start_sending(&mut waiting);
+    }
 
+    /// Starts the sending task unless it runs.
+    fn start_sending(self: &Arc<Self>, waiting: &mut Waiting) {
         if let Some(window) = waiting.window.take() {
             self.runtime.spawn(environment::task(self.clone().send_all(window)));
         }
@@ -292,7 +359,7 @@ impl Session {
             let callers = window.remove_oldest(flight.id.seen);
             // Each caller that is about to get its answer may well submit another command.
             let expected = self.count_waiting() + callers.len();
-            match sent {
+            match flight.refuse_singly_if_full(sent) {
                 Ok(results) => {
                     last_answer = Some(Instant::now());
                     self.conclude_all(flight.request.commands(), callers, results);
@@ -300,6 +367,7 @@ impl Session {
                 Err(error) => {
                     // The bundles behind this one can have run only if it has, so its error is true of them too.
                     flights = FuturesOrdered::new();
+                    self.waiting.lock().takes_until_begun = false;
                     let error = flight.attempts.final_error(error);
                     for caller in callers.into_iter().chain(window.give_up().flatten()) {
                         caller.answer(Err(error.clone()));
@@ -336,16 +404,33 @@ impl Session {
         self.waiting.lock().put_back(deferred.into_iter());
     }
 
-    /// Answers a caller, or repeats its command later if a cancelled job is in its way. Other commands go on meanwhile.
+    /// Answers a caller, or repeats its command later if it waits for room or a cancelled job is in its way. Other commands go
+    /// on meanwhile.
     fn conclude(
         self: &Arc<Self>,
         command: &Command,
-        caller: Caller,
+        mut caller: Caller,
         result: Result<Outcome, Refused>,
     ) {
         // `OK` is the outcome of the stand-in for a skipped command.
         if matches!(result, Err(_) | Ok(Outcome::OK)) && caller.is_skipped() {
             return caller.answer(Err(list::skipped()));
+        }
+
+        if let Some(place) = caller.place() {
+            let lacks_room = result.as_ref().is_err_and(Refused::is_for_room);
+            if lacks_room && !command.has_uploaded_parts() {
+                return room::park(self, command.clone(), caller, place);
+            }
+
+            // A large job goes on with its next upload, so its list must not stop.
+            if command.has_parts() && (lacks_room || matches!(result, Ok(Outcome::PartsMissing))) {
+                let _has_stopped_waiting = caller.reply.send(Ok(Outcome::PartsMissing));
+                return;
+            }
+
+            // Its line does not wait for a repeat.
+            drop(caller.take_grant());
         }
 
         let is_held_up = matches!(result, Err(Refused { cause: Cause::CancelledJob, .. }));
@@ -424,6 +509,7 @@ impl Session {
                     let mut waiting = self.waiting.lock();
                     waiting.format = waiting.format.max(request.format());
                     waiting.takes_ahead = takes_ahead;
+                    waiting.takes_until_begun |= matches!(**request, Request::BundleUntilBegun(..));
                     return Ok(into_results(outcomes, full, refusals));
                 }
                 Answer::Full(reason) => return Err(ClientError::Full(reason)),
@@ -439,6 +525,7 @@ impl Session {
                         Request::Bundle(sent_id, _)
                         | Request::Bundle2(sent_id, _)
                         | Request::Bundle3(sent_id, _)
+                        | Request::BundleUntilBegun(sent_id, _)
                             if seen != sent_id.seen && !attempts.may_have_run =>
                         {
                             *sent_id = *id;
@@ -474,6 +561,20 @@ impl Flight {
         Self { id, request: Arc::new(request), attempts: Attempts::since(since) }
     }
 
+    /// Turns the refusal of a whole bundle for full disks into one for each command, if some of them can wait for room.
+    fn refuse_singly_if_full(&self, sent: Sent) -> Sent {
+        let commands = self.request.commands();
+        match sent {
+            Err(ClientError::Full(reason))
+                if !self.attempts.may_have_run
+                    && commands.iter().any(|command| command.attempt.is_some()) =>
+            {
+                Ok(vec![Err(Refused { cause: Cause::Founders, reason }); commands.len()])
+            }
+            sent => sent,
+        }
+    }
+
     /// Returns the same bundle in a request that names no earlier ones, without the commands that are skipped by now.
     fn into_ordinary(self, callers: &[Caller]) -> Self {
         // The id stays as it was first sent. A later `seen` would be wrong if one of those attempts has run.
@@ -497,6 +598,11 @@ impl Flight {
 }
 
 impl Refused {
+    fn is_for_room(&self) -> bool {
+        // A list that has waited in vain for a cancelled job is refused like one that the founders have no room for.
+        matches!(self.cause, Cause::Bound | Cause::Founders) && self.reason != STOPPING
+    }
+
     fn into_error(self) -> ClientError {
         match self.cause {
             Cause::Bound => ClientError::AtBound(self.reason),

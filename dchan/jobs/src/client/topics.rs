@@ -67,6 +67,7 @@ impl Client {
         event: Event,
         headers: Headers,
         message: StoredMessage,
+        waits_for_room: bool,
     ) -> Erased<'a, Result<Published, ClientError>> {
         Erased::new(async move {
             let id = event.id;
@@ -75,10 +76,14 @@ impl Client {
             self.check_push(topic, &NewJob::from(&event), &event.options, size)?;
 
             let content = content::encode(&headers, &message);
-            let published = match self
-                .submit(topic, Action::Publish { event, size, content })
-                .await?
-            {
+            let publish = Action::Publish { event, size, content };
+            let outcome = if waits_for_room {
+                self.submit_waiting(topic, publish, false).await?
+            } else {
+                self.submit(topic, publish).await?
+            };
+
+            let published = match outcome {
                 Outcome::Published { added, known, missed } => {
                     Published { id, added, known, missed }
                 }

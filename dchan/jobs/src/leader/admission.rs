@@ -175,7 +175,11 @@ impl<'a> Admission<'a> {
         (!is_duplicate).then_some(reason)
     }
 
-    fn has_id(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
+    pub(super) fn has_id_or_key(&self, queue: QueueNumber, job: &NewJob) -> bool {
+        self.has_id(Some(queue), job) || self.key_holder(Some(queue), job).is_some()
+    }
+
+    pub(super) fn has_id(&self, queue: Option<QueueNumber>, job: &NewJob) -> bool {
         queue.is_some_and(|queue| {
             self.state.jobs().by_id(queue, job.id).is_some()
                 || self.state.is_remembered(queue, job.id)
@@ -196,9 +200,8 @@ impl<'a> Admission<'a> {
 
     /// Returns whether a queue, as one of so many `subscribers`, has room for the job of an event.
     pub(super) fn admit_event(&mut self, queue: QueueNumber, subscribers: usize) -> bool {
-        let mut capacities = self.memory.iter().chain(&self.disk);
-        let lacking = capacities.find(|capacity| !capacity.admits_event(queue, subscribers));
-        if self.full.is_some() || lacking.is_some() {
+        if !self.admits_event(queue, subscribers) {
+            let lacking = self.lacking_for_event(queue, subscribers);
             if let Some(queue) = self.state.queue(queue)
                 && !self.reasons.contains_key(&queue.name)
             {
@@ -208,6 +211,16 @@ impl<'a> Admission<'a> {
             return false;
         }
         !self.stays_at_bound(queue)
+    }
+
+    /// Like [`admits`](Self::admits), for the job of an event.
+    pub(super) fn admits_event(&self, queue: QueueNumber, subscribers: usize) -> bool {
+        self.full.is_none() && self.lacking_for_event(queue, subscribers).is_none()
+    }
+
+    fn lacking_for_event(&self, queue: QueueNumber, subscribers: usize) -> Option<&Capacity<'a>> {
+        let mut capacities = self.memory.iter().chain(&self.disk);
+        capacities.find(|capacity| !capacity.admits_event(queue, subscribers))
     }
 
     /// Counts the job of an admitted event against the rest of this entry.
@@ -236,6 +249,12 @@ impl<'a> Admission<'a> {
     /// Returns whether a queue may grow. `None` stands for one that does not exist yet.
     pub(super) fn admits(&self, queue: Option<QueueNumber>) -> bool {
         self.full.is_none() && self.lacking(queue).is_none()
+    }
+
+    /// Returns whether a queue may grow by a job of this size.
+    pub(super) fn admits_job(&self, queue: Option<QueueNumber>, size: u64) -> bool {
+        let fits = self.memory.as_ref().is_none_or(|memory| memory.why_too_large(size).is_none());
+        fits && self.admits(queue)
     }
 
     /// Returns whether a queue may get another schedule or subscription, which takes only memory.

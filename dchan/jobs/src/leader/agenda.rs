@@ -21,8 +21,8 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
 use super::{
-    action_log::ActionLog, leases::SingletonLeases, lending::Lending, losses, timetable::Timetable,
-    topic_activity::TopicActivity, watches::Watches,
+    action_log::ActionLog, leases::SingletonLeases, lending::Lending, losses, room::Room,
+    timetable::Timetable, topic_activity::TopicActivity, watches::Watches,
 };
 use crate::{
     entry::{JobNumber, Op, Return, millis},
@@ -55,10 +55,13 @@ pub(super) struct Agenda {
     pub(super) timetable: Timetable,
     pub(super) singleton_leases: SingletonLeases,
     pub(super) watches: Watches,
+    pub(super) room: Room,
     pub(super) topics: TopicActivity,
     pub(super) actions: ActionLog,
     /// When the entry in flight was proposed, if there is one.
     pub(super) proposed_at: Option<Instant>,
+    /// When an entry has last added a job.
+    pub(super) pushed_at: Option<Instant>,
     /// The jobs that the entry in flight lends, and whose loans count as attempts.
     pub(super) proposed_counted_loans: Vec<JobNumber>,
     /// A test has moved the Raft time forward. Only an entry makes that survive a restart.
@@ -184,8 +187,8 @@ impl Agenda {
         lending.loans.settle(job, lending.limits.per_group);
         let mut settlement = Settlement::new(queue, job, back, lending.limits);
 
-        // A client waits for the end of this job.
-        if self.watches.has(job) {
+        // A client waits for the end of this job, or for the room that it leaves.
+        if self.watches.has(job) || self.room.is_awaited(queue) {
             settlement.due = Instant::now();
         }
         self.add_outcome(settlement);
@@ -289,6 +292,8 @@ impl Agenda {
     pub(super) fn close(&mut self) {
         self.is_closed = true;
         self.actions.close();
+        // Those who wait for room then look for the next leader.
+        self.room = Room::default();
         for (_, Requester { answer, .. }) in self.requests.drain(..) {
             let reason = "it has just stopped leading".into();
             // An error means that the client has stopped waiting.

@@ -132,6 +132,7 @@ pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
     let (Request::Bundle(id, commands)
     | Request::Bundle2(id, commands)
     | Request::Bundle3(id, commands)
+    | Request::BundleUntilBegun(id, commands)
     | Request::BundleAhead(id, commands, _)) = request
     else {
         return;

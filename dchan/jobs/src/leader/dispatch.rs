@@ -10,6 +10,7 @@ use std::{
 
 use dchan_core::JobId;
 use dchan_report::{Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow, SubscriptionRow};
+use tokio::time::Instant;
 
 use super::{
     Leader,
@@ -28,6 +29,8 @@ const MAX_SHOWN_GROUPS: usize = 5;
 const MAX_SHOWN_SCHEDULES: usize = 50;
 const MAX_SHOWN_RUNNING: usize = 20;
 const MAX_SHOWN_SUBSCRIPTIONS: usize = 20;
+/// For how long the overview shows that a producer has waited, or that a push was refused.
+const RECENT: Duration = Duration::from_secs(5);
 
 /// The waiting jobs of a queue that have one priority.
 pub(super) struct Backlog {
@@ -57,6 +60,8 @@ impl Leader {
         let mut dispatch = Dispatch::default();
         dispatch.limits = state.describe_limits(queue);
         dispatch.at_most = state.bound(queue);
+        dispatch.has_waiting_producers = is_recent(lending.awaited_at);
+        dispatch.has_refused_pushes = is_recent(lending.refused_at);
         dispatch.memory = state.usage(queue).memory;
         dispatch.disk = state.usage(queue).disk;
         dispatch.restored = state.restore(queue).map(|restore| restore.is_whole);
@@ -269,6 +274,10 @@ fn last_status(
         return Some(lending.state_of(number, job).into());
     }
     state.last_end(queue, schedule).map(Into::into)
+}
+
+fn is_recent(time: Option<Instant>) -> bool {
+    time.is_some_and(|time| time.elapsed() < RECENT)
 }
 
 /// Describes running jobs, whose excerpts are in `texts`.

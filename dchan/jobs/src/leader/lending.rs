@@ -78,6 +78,9 @@ pub(super) struct Lending {
     /// The same for the delayed jobs.
     pub(super) retry_reasons: ReasonCache,
     pub(super) crashes: Crashes,
+    /// When a producer has last asked for room, and when a push that does not wait was last refused.
+    pub(super) awaited_at: Option<Instant>,
+    pub(super) refused_at: Option<Instant>,
     /// The limits under which the held jobs were lent.
     pub(super) limits: Limits,
     /// A commit has changed the queue since the held jobs were compared with the others of their groups.

@@ -32,7 +32,7 @@ use crate::{
 /// each loan of each job with this id.
 pub(super) type LoanId = (JobId, u64);
 
-/// The lent jobs of a queue. All fields but `unclaimed` are indexes of `states`.
+/// The lent jobs of a queue. All fields but `unclaimed` and `unbegun` are indexes of `states`.
 #[derive(Default)]
 pub(super) struct Loans {
     states: BTreeMap<JobNumber, LoanState>,
@@ -51,6 +51,9 @@ pub(super) struct Loans {
     leaving_groups: BTreeSet<JobNumber>,
     /// The jobs of earlier leaders that no worker has said it has, until the end of their loans is committed.
     unclaimed: BTreeSet<JobNumber>,
+    /// The jobs with a unique key that only this leader has lent, and that it has never handed out. The log does not tell
+    /// one that was given back from one that a worker has handed back.
+    unbegun: BTreeSet<JobNumber>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,9 +90,25 @@ impl Loans {
         }
     }
 
+    /// Notes that a job with a unique key is lent for the first time.
+    pub(super) fn note_first_loan(&mut self, job: JobNumber) {
+        self.unbegun.insert(job);
+    }
+
+    /// Returns whether a job with a unique key has been lent, but no worker can ever have had it.
+    pub(super) fn is_unbegun(&self, job: JobNumber) -> bool {
+        self.unbegun.contains(&job)
+    }
+
+    /// Forgets the unbegun jobs that have left the queue.
+    pub(super) fn prune_unbegun(&mut self, jobs: &Jobs) {
+        self.unbegun.retain(|job| jobs.get(*job).is_some());
+    }
+
     /// Takes the held job whose turn it is, for a worker.
     pub(super) fn begin_next(&mut self, now: Duration) -> Option<JobNumber> {
         let job = self.held.pop()?;
+        self.unbegun.remove(&job);
         self.states.insert(job, LoanState::Running(now));
         self.running += 1;
         Some(job)

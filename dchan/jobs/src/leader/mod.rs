@@ -27,6 +27,7 @@
 //! | a feeder | `Lending::feeder` | the proposer after a commit, [`Leader::stop_feeding`] and [`Leader::skip`] |
 //! | canceller | `has_cancellations` | the proposer, after each commit while any job is cancelled |
 //! | clocks | `has_schedules` | the proposer, after a commit that has changed a schedule |
+//! | [`room`] | `has_room_news` | a request for room, and the proposer after each commit while any producer waits |
 //!
 //! The agenda's lock is taken before that of the state.
 
@@ -60,6 +61,7 @@ mod queries;
 mod read_ahead;
 mod refusals;
 mod report;
+mod room;
 mod round_robin;
 mod scanner;
 mod search;
@@ -68,6 +70,7 @@ mod topic_activity;
 mod turns;
 #[cfg(test)]
 mod turns_tests;
+mod until_begun;
 mod watches;
 
 use std::{sync::Arc, time::Duration};
@@ -125,6 +128,8 @@ pub struct Leader {
     has_schedules: Notify,
     /// Wakes the canceller.
     has_cancellations: Notify,
+    /// Wakes the task that grants room.
+    has_room_news: Notify,
     /// Set once the [`handover`] is prepared.
     prepared: OnceCell<()>,
     wall_clock: WallClock,
@@ -157,6 +162,7 @@ impl Leader {
             has_news: Notify::new(),
             has_schedules: Notify::new(),
             has_cancellations: Notify::new(),
+            has_room_news: Notify::new(),
             prepared: OnceCell::new(),
             wall_clock,
             budget,
@@ -190,6 +196,7 @@ impl Leader {
             () = searching => {}
             () = canceller::run(self) => {}
             () = clocks::run(self) => {}
+            () = room::run(self) => {}
         }
 
         self.agenda.lock().close();
@@ -209,6 +216,7 @@ impl Leader {
             }
             Request::Lease(request) => leases::answer(self, request).await,
             Request::Backup(request) => backups::answer(self, request).await,
+            Request::Room(request) => room::answer(self, request).await,
             request => self.commit(request).await,
         }
     }

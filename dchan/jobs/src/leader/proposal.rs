@@ -34,8 +34,9 @@ use super::{
     filter::Filter,
     lending::{Quota, successor},
     losses,
-    refusals::{BundleOutline, STOPPING},
+    refusals::BundleOutline,
     timetable::{NO_JOB, with_tick},
+    until_begun::KeysInEntry,
 };
 use crate::{
     JobState, QueueChange,
@@ -46,7 +47,7 @@ use crate::{
     },
     info::selection::PageChange,
     options::retry::Retries,
-    protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
+    protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request, STOPPING},
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
 };
 
@@ -120,6 +121,7 @@ struct Builder<'a> {
     entered: BTreeSet<(QueueNumber, GroupKey)>,
     /// The cancelled jobs whose keys a push in this entry takes.
     freed_keys: BTreeSet<JobNumber>,
+    keys: KeysInEntry,
     /// How much of [`MAX_SCANNED`] is used.
     scanned: usize,
     /// How much of [`MAX_TICK_BYTES`] is used.
@@ -148,6 +150,7 @@ impl Proposal {
             quotas: BTreeMap::new(),
             entered: BTreeSet::new(),
             freed_keys: BTreeSet::new(),
+            keys: KeysInEntry::default(),
             scanned: 0,
             tick_bytes: 0,
             is_in_run: false,
@@ -366,6 +369,7 @@ impl Builder<'_> {
             Request::Bundle(id, commands)
             | Request::Bundle2(id, commands)
             | Request::Bundle3(id, commands)
+            | Request::BundleUntilBegun(id, commands)
             | Request::BundleAhead(id, commands, _) => {
                 let is_new = self.state.is_new(id);
                 let outline = BundleOutline::new(&commands, is_new);
@@ -400,9 +404,13 @@ impl Builder<'_> {
                 Op::Revoke { name, offer }
             }
             Request::RestoreToken(token) => Op::RestoreToken(token),
-            // The outcomes of a request reach the entry through the agenda. Backups, renewals and queries are answered
-            // without an entry, and never get here.
-            Request::Backup(_) | Request::Lease(_) | Request::Outcomes(_) | Request::Query(_) => {
+            // The outcomes of a request reach the entry through the agenda. The other requests are answered without an
+            // entry, and never get here.
+            Request::Backup(_)
+            | Request::Lease(_)
+            | Request::Outcomes(_)
+            | Request::Query(_)
+            | Request::Room(_) => {
                 return Waiter::Fixed(Answer::Committed);
             }
         };
@@ -440,13 +448,27 @@ impl Builder<'_> {
         let count = commands.len();
         let mut steps = Vec::with_capacity(count);
         let mut stopped_lists = Vec::new();
-        for command in commands {
+        let mut yielding_lists = Vec::new();
+        for mut command in commands {
             if self.fan_out.defers(&command.action) {
                 break;
             }
 
+            if let Some(holder) = self.keys.resolve(self.agenda, self.state, &mut command) {
+                steps.push(self.look_up(command, holder));
+                continue;
+            }
+
+            let is_in_waiting_list = command.is_in_list && command.attempt.is_some();
             let mut refusal = None;
-            if command.is_in_list && stopped_lists.contains(&command.queue) {
+            if (command.is_in_list && stopped_lists.contains(&command.queue))
+                || (is_in_waiting_list && yielding_lists.contains(&command.queue))
+            {
+                refusal = Some(Outcome::Full);
+            } else if self.agenda.room.must_yield(self.state, &self.admission, &command) {
+                if is_in_waiting_list {
+                    yielding_lists.push(command.queue.clone());
+                }
                 refusal = Some(Outcome::Full);
             } else if let Some((outcome, reason)) = self.refusal_of_job(&command) {
                 if command.is_in_list || outcome == Outcome::Full {
@@ -474,6 +496,14 @@ impl Builder<'_> {
 
         steps.resize(count, Step::Answer(Outcome::Deferred));
         steps
+    }
+
+    /// Returns a step that adds no job for a push, and is `Known` if an earlier step has added the job `holder`.
+    fn look_up(&mut self, push: Command, holder: JobId) -> Step {
+        if let Action::Push { job, .. } = &push.action {
+            self.abandon_parts(job);
+        }
+        Step::Push { queue: push.queue, job: NewJob::new(holder), payload: NO_PAYLOAD, lend: false }
     }
 
     /// Returns the outcome and the reason for a push or a publish that is refused because of its own size or id.
@@ -612,6 +642,9 @@ impl Builder<'_> {
         {
             options.replaces |= self.claim_cancelled_key(queue, key);
         }
+
+        self.keys
+            .on_accepted(&name, &job, &options, &extras, || !self.admission.has_id(queue, &job));
 
         let lend = match queue {
             Some(queue) => self.try_lend_at_push(queue, &job, &options, &extras),

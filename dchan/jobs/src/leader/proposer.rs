@@ -24,7 +24,7 @@ use super::{
     agenda::Agenda,
     feeder,
     proposal::{Conditions, Proposal, Waiter},
-    refusals,
+    refusals::{self, BundleOutline},
 };
 use crate::{
     JobStatus,
@@ -98,6 +98,10 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             }
             if !state.jobs().cancelled().is_empty() {
                 leader.has_cancellations.notify_one();
+            }
+
+            if agenda.room.is_in_use() {
+                leader.has_room_news.notify_one();
             }
 
             // The feeder of a suspended queue must go on even if the entry has left that queue as it was.
@@ -193,7 +197,16 @@ fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applie
         agenda.singleton_leases.begin(name.clone());
     }
     for (queue, tally) in &applied.changed {
-        agenda.queues.entry(*queue).or_default().on_changed(*tally);
+        if tally.pushed > 0 {
+            agenda.pushed_at = Some(Instant::now());
+            agenda.room.on_pushed(*queue, tally.pushed);
+        }
+
+        let lending = agenda.queues.entry(*queue).or_default();
+        lending.on_changed(*tally);
+        if tally.cancelled + tally.expired > 0 {
+            lending.loans.prune_unbegun(state.jobs());
+        }
     }
 
     // The old loans end before the new ones are held, as they do in the entry.
@@ -202,12 +215,16 @@ fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applie
             lending.on_settled(*job);
         }
     }
-    for (queue, job) in &applied.lent {
+    for &(queue, number) in &applied.lent {
         // A later step of the same entry may have removed or postponed the job.
-        if let Some(lending) = agenda.queues.get_mut(queue)
-            && state.jobs().get(*job).is_some_and(|job| job.phase == Phase::Lent)
+        if let Some(lending) = agenda.queues.get_mut(&queue)
+            && let Some(job) = state.jobs().get(number)
+            && job.phase == Phase::Lent
         {
-            lending.loans.hold(*job, state.jobs().options(*job));
+            lending.loans.hold(number, state.jobs().options(number));
+            if job.loans() == 1 && job.unique().is_some() {
+                lending.loans.note_first_loan(number);
+            }
         }
     }
 
@@ -302,7 +319,7 @@ fn answer(
 
                     let refusals =
                         refusals::explain(state, &proposal.reasons, &bundle, &mut outcomes);
-                    count_refusals(agenda, &refusals);
+                    count_refusals(agenda, &bundle, &refusals);
 
                     for (outcome, queue) in outcomes.iter_mut().zip(bundle.queues()) {
                         correct_known_state(agenda, state, queue, outcome);
@@ -330,14 +347,17 @@ fn sum_up(outcomes: &[Outcome]) -> Outcome {
     Outcome::Changed { jobs: changed.fold(0, u32::saturating_add), rest: None }
 }
 
-/// Counts the commands that were refused because a queue was at its bound, or the founders were full.
-fn count_refusals(agenda: &mut Agenda, refusals: &[Refusal]) {
+/// Counts the commands that have failed because a queue was at its bound, or the founders were full.
+fn count_refusals(agenda: &mut Agenda, bundle: &BundleOutline, refusals: &[Refusal]) {
     for refusal in refusals {
-        if matches!(refusal.cause, Cause::Bound | Cause::Founders)
+        let failed = bundle.count_failed(refusal);
+        if failed > 0
+            && matches!(refusal.cause, Cause::Bound | Cause::Founders)
             && let Some(queue) = refusal.queue
         {
-            let activity = &mut agenda.queues.entry(queue).or_default().activity;
-            activity.pushes_failed += refusal.commands.len() as u64;
+            let lending = agenda.queues.entry(queue).or_default();
+            lending.activity.pushes_failed += failed as u64;
+            lending.refused_at = Some(Instant::now());
         }
     }
 }

@@ -9,15 +9,12 @@ use dchan_core::Namespace;
 use super::admission::Reasons;
 use crate::{
     entry::Outcome,
-    protocol::{Action, Cause, Command, Refusal},
+    protocol::{Action, Cause, Command, Refusal, STOPPING},
     state::{End, Phase, QueueNumber, State},
 };
 
 const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
     `dchan restore --resume`";
-
-pub(super) const STOPPING: &str =
-    "a cancelled job is in the way until its worker has stopped it: try again later";
 
 /// The number of reasons that a client of an earlier release gets for one bundle.
 const MAX_SUMMARIZED: usize = 3;
@@ -34,6 +31,8 @@ pub(super) struct BundleOutline {
     is_new: bool,
     /// Its only command changes a selection, in any number of steps.
     pub(super) is_selection: bool,
+    /// The positions of the commands that wait for room after a refusal.
+    waiting: Vec<usize>,
 }
 
 impl BundleOutline {
@@ -45,7 +44,17 @@ impl BundleOutline {
             is_ordered: matches!(commands, [Command { action: Action::BeginRun, .. }, ..]),
             is_new,
             is_selection: matches!(commands, [Command { action: Action::ChangeSelected(_), .. }]),
+            waiting: (0..commands.len()).filter(|at| commands[*at].attempt.is_some()).collect(),
         }
+    }
+
+    /// Counts the refused commands that fail, instead of waiting for room.
+    pub(super) fn count_failed(&self, refusal: &Refusal) -> usize {
+        refusal
+            .commands
+            .iter()
+            .filter(|at| self.waiting.binary_search(at).is_err())
+            .count()
     }
 
     /// Iterates over the queue of each command.
@@ -201,7 +210,7 @@ mod tests {
             options: PushOptions::default(),
             extras: None,
         };
-        Command { queue: Namespace::new(queue).unwrap(), action, is_in_list: false }
+        Command::new(Namespace::new(queue).unwrap(), action)
     }
 
     #[test]

@@ -2,12 +2,14 @@
 //!
 //! A page takes a few *rounds*. Each lists some hundred jobs under the locks, and reads and searches their contents outside
 //! of them, off the runtime. Large jobs are left to the client, because the leader may not have the memory for them.
+//!
+//! While jobs are being pushed, a scan rests after each round, so that a push seldom waits for a lock or a processor.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::internal::environment;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{Leader, browse, filter::Filter, queries};
 use crate::{
@@ -26,6 +28,9 @@ use crate::{
 /// The limits of one round.
 const ROUND_JOBS: usize = 512;
 const ROUND_BYTES: usize = 512 << 10;
+/// A scan rests as long as its round has taken, up to this time, if a job was pushed within [`RECENT_PUSH`].
+const MAX_REST: Duration = Duration::from_millis(10);
+const RECENT_PUSH: Duration = Duration::from_millis(500);
 /// The limits of one page.
 const PAGE_ROUNDS: usize = 32;
 const PAGE_TIME: Duration = Duration::from_millis(50);
@@ -73,12 +78,18 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: PageRequest) -> Option
             break;
         }
 
+        let round_began = Instant::now();
         scanner = environment::spawn_reading(move || scanner.list()).await.ok()?;
         let contents = match scanner.blobs() {
             blobs if blobs.is_empty() => Vec::new(),
             blobs => leader.raft.read_blobs(blobs, ROUND_BYTES).await.ok()?,
         };
         scanner = environment::spawn_reading(move || scanner.finish_round(contents)).await.ok()?;
+
+        let pushed_at = leader.agenda.lock().pushed_at;
+        if pushed_at.is_some_and(|time| time.elapsed() < RECENT_PUSH) {
+            sleep(round_began.elapsed().min(MAX_REST)).await;
+        }
 
         if began.elapsed() >= PAGE_TIME {
             break;

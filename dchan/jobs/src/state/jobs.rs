@@ -230,6 +230,11 @@ impl Job {
         }
     }
 
+    /// Returns how often the job has been lent.
+    pub(crate) fn loans(&self) -> u32 {
+        self.loans
+    }
+
     /// Returns whether the id stays taken after the job is over.
     pub(crate) fn will_be_remembered(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.remember > 0)

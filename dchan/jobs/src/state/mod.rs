@@ -178,15 +178,18 @@ impl State {
     }
 
     pub(crate) fn is_at_bound(&self, queue: QueueNumber) -> bool {
-        let Some(bound) = self.bound(queue) else {
-            return false;
-        };
+        self.room_within_bound(queue) == Some(0)
+    }
+
+    /// Returns how many further jobs the bound of a queue allows, or `None` if it has no bound.
+    pub(crate) fn room_within_bound(&self, queue: QueueNumber) -> Option<u64> {
+        let bound = self.bound(queue)?;
 
         // A cancelled job stays in the tables until its worker has stopped it, but does not count against the bound.
         let cancelled_jobs = self.jobs.cancelled().iter().filter_map(|job| self.jobs.get(*job));
         let cancelled = cancelled_jobs.filter(|job| job.queue == queue).count();
         let unfinished = self.jobs.total(queue).saturating_sub(cancelled);
-        unfinished as u64 >= bound
+        Some(bound.saturating_sub(unfinished as u64))
     }
 
     /// Returns the limits and the bound of a queue in words.

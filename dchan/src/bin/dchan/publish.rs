@@ -42,8 +42,9 @@ pub(crate) async fn run(args: PublishArgs, stop: Stop) -> Result<Exit, Failure> 
     info!(target: TARGET, addr = %node.addr(), topic = %args.topic, "ready");
 
     let base_id = args.ids;
+    let waits_for_room = args.wait_for_room;
     let publisher = Publisher { topic, args, headers, unrouted: 0, missed: 0 };
-    let mut session = PushSession::new(publisher, input, base_id);
+    let mut session = PushSession::new(publisher, input, base_id, waits_for_room);
     let result = session.push_all(&stop).await;
 
     shut_down(node).await;

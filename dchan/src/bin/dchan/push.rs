@@ -81,15 +81,18 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
 
+    let waits_for_room = args.wait_for_room;
+
     // An import pushes through the node. Opening has created the queue, and has applied `--attempts`.
     if args.import {
         let importer = Importer::new(&node, &args);
-        return run_session(PushSession::new(importer, input, None), node, &stop).await;
+        return run_session(PushSession::new(importer, input, None, waits_for_room), node, &stop)
+            .await;
     }
 
     let base_id = args.ids;
     let pusher = Pusher { target, args, headers, answered: 0, has_warned_of_failed_job: false };
-    run_session(PushSession::new(pusher, input, base_id), node, &stop).await
+    run_session(PushSession::new(pusher, input, base_id, waits_for_room), node, &stop).await
 }
 
 /// Pushes the input, stops the node, and prints the summary.
@@ -279,6 +282,8 @@ impl Pusher {
             warn!(target: TARGET, "--id gives all messages of the input the same id, so the later ones are skipped while it is taken: --ids gives each its own");
         } else if self.args.replace {
             warn!(target: TARGET, "--unique gives all messages of the input the same key, so each replaces the one before it, unless that has begun");
+        } else if self.args.until_begun {
+            warn!(target: TARGET, "--unique gives all messages of the input the same key, so they are skipped while one of them has not begun");
         } else if self.args.unique.is_some() {
             warn!(target: TARGET, "--unique gives all messages of the input the same key, so they are skipped while one of them is in the queue");
         }
@@ -344,6 +349,9 @@ impl Pusher {
         }
         if args.replace {
             push = push.replace();
+        }
+        if args.until_begun {
+            push = push.until_begun();
         }
         push
     }

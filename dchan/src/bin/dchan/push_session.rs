@@ -13,7 +13,7 @@
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{JobId, PushError};
-use dchan_jobs::internal::{as_list, list_has_stopped};
+use dchan_jobs::internal::{as_list, list_has_stopped, stop_list};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tracing::{error, warn};
 
@@ -84,6 +84,9 @@ pub(crate) struct PushSession<T> {
     input: PushInput,
     /// The value of `--ids`.
     base_id: Option<JobId>,
+    waits_for_room: bool,
+    /// A stop has ended the wait for room, so it is no error that the waiting messages are left out.
+    has_ended_wait: bool,
     /// The position of the next message.
     position: u64,
     /// The number of the message that was read last, or 0 before the first.
@@ -130,11 +133,18 @@ impl<T> From<PushError<T>> for NotPushed {
 type InFlight<O> = FuturesUnordered<BoxFuture<'static, FinishedPush<O>>>;
 
 impl<T: PushTarget> PushSession<T> {
-    pub(crate) fn new(target: T, input: PushInput, base_id: Option<JobId>) -> Self {
+    pub(crate) fn new(
+        target: T,
+        input: PushInput,
+        base_id: Option<JobId>,
+        waits_for_room: bool,
+    ) -> Self {
         Self {
             target,
             input,
             base_id,
+            waits_for_room,
+            has_ended_wait: false,
             position: 0,
             last_number: 0,
             pushed: 0,
@@ -148,7 +158,7 @@ impl<T: PushTarget> PushSession<T> {
     /// Pushes the messages of the input until its end, the first error or a stop. Then waits for the pushes in flight, so
     /// that each is accounted for. Returns the first error.
     pub(crate) async fn push_all(&mut self, stop: &Stop) -> anyhow::Result<()> {
-        as_list(self.push_list(stop)).await
+        as_list(self.waits_for_room, self.push_list(stop)).await
     }
 
     async fn push_list(&mut self, stop: &Stop) -> anyhow::Result<()> {
@@ -157,7 +167,7 @@ impl<T: PushTarget> PushSession<T> {
         let mut in_flight = InFlight::new();
         let mut result = self.push_input(input, &mut in_flight, &progress, stop).await;
 
-        while let Some(finished) = in_flight.next().await {
+        while let Some(finished) = self.next_finished(&mut in_flight, stop).await {
             let recorded = self.record_push(finished, &progress);
             if result.is_ok() {
                 result = recorded;
@@ -202,12 +212,31 @@ impl<T: PushTarget> PushSession<T> {
                 }
 
                 while in_flight.len() >= window
-                    && let Some(finished) = in_flight.next().await
+                    && let Some(finished) = self.next_finished(in_flight, stop).await
                 {
                     self.record_push(finished, progress)?;
                 }
             }
         }
+    }
+
+    /// Waits for the end of a push. After a stop, those that wait for room end without being added.
+    async fn next_finished(
+        &mut self,
+        in_flight: &mut InFlight<T::Outcome>,
+        stop: &Stop,
+    ) -> Option<FinishedPush<T::Outcome>> {
+        if self.waits_for_room && !self.has_ended_wait {
+            tokio::select! {
+                biased;
+                () = stop.requested() => {}
+                finished = in_flight.next() => return finished,
+            }
+            self.has_ended_wait = true;
+            stop_list();
+        }
+
+        in_flight.next().await
     }
 
     /// Returns the number of pushes in flight at which the message after `line` has to wait. With 1, it waits until the
@@ -282,6 +311,9 @@ impl<T: PushTarget> PushSession<T> {
             self.unconfirmed.push(number);
         } else {
             self.left_out.push(number);
+        }
+        if self.has_ended_wait && !may_be_stored {
+            return Ok(());
         }
 
         // A job that the founders have found too large stops the list, so it is the cause of all later errors.

@@ -285,6 +285,9 @@ fn with_options(
     if params.flag("replace")? {
         push = push.replace();
     }
+    if params.flag("until-begun")? {
+        push = push.until_begun();
+    }
     params.finish()?;
 
     Ok((push, warnings))

@@ -29,7 +29,7 @@ pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Tr
     troubles.extend(paused(row));
     troubles.extend(no_workers(row, queue));
     if let Some(queue) = queue {
-        troubles.extend(room::near_bound(row, queue));
+        troubles.extend(room::shortage(row, queue));
         troubles.extend(skips(row, queue));
         troubles.extend(workers::crash_loop(queue));
     }

@@ -73,6 +73,7 @@ const KINDS: &[&str] = &[
     "behind",
     "slow",
     "later",
+    "producers-wait",
     "stuck",
     "skips",
     "batch-open",

@@ -5,15 +5,42 @@ use dchan_report::internal::{ByteSize, QueueReport};
 use super::{CRITICAL, HINT, Trouble, WARNING, jobs_command, list, quoted, shell_quoted};
 use crate::overview::{ChannelRow, parts::Parts};
 
+/// Reports a replicated queue that is short of room.
+pub(super) fn shortage(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
+    if !only_makes_wait(queue) {
+        return near_bound(row, queue);
+    }
+
+    // That is what a bound is for, as long as the queue goes on.
+    let goes_on = queue.done > 0.0 || queue.counts.running > 0;
+    if !goes_on && is_full(queue) {
+        return near_bound(row, queue);
+    }
+
+    let hint =
+        Trouble::new(HINT, "producers-wait", format!("producers wait for room in {}", row.name))
+            .on("channel", &row.name)
+            .why("They add jobs as quickly as the queue gets room for them.")
+            .todo("Nothing, unless they should be quicker. Then the workers must be.");
+    Some(hint)
+}
+
+/// Returns whether the lack of room makes producers wait, and fails no push.
+fn only_makes_wait(queue: &QueueReport) -> bool {
+    queue.dispatch.has_waiting_producers && !queue.dispatch.has_refused_pushes
+}
+
 /// Reports a replicated queue whose unfinished jobs have reached four fifths of its bound.
-pub(super) fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
+fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
     let bound = queue.dispatch.at_most?;
     let jobs = unfinished(queue);
     if jobs < bound - bound / 5 {
         return None;
     }
 
-    let (level, what) = if is_full(queue) {
+    let (level, what) = if only_makes_wait(queue) {
+        (CRITICAL, format!("producers wait for room in {}, where no job completes", row.name))
+    } else if is_full(queue) {
         (CRITICAL, format!("{} is full, and is rejecting new jobs", row.name))
     } else {
         (WARNING, format!("{} is nearly full", row.name))

@@ -19,6 +19,8 @@ mod schedules;
 mod selections;
 mod singletons;
 mod topics;
+mod until_begun;
+mod waiting_for_room;
 mod without_faults;
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A list goes into one ordered group of a bounded queue, and is repeated until it fits. Its rows run once, and in their
-//! order (`docs/jobs.md`).
+//! A list goes into one ordered group of a bounded queue, and waits for room or is repeated until it fits. Its rows run once,
+//! and in their order (`docs/jobs.md`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,11 @@ use futures::future::try_join;
 use tokio::time::sleep;
 
 use super::{TIMEOUT, Verdict, on_client, patiently, supervise_with_failovers};
-use crate::{program::describe, random::pick, world::World};
+use crate::{
+    program::describe,
+    random::{chance, pick},
+    world::World,
+};
 
 const QUEUE: &str = "rows";
 const ROWS: usize = 80;
@@ -28,6 +32,14 @@ pub(super) async fn play(world: Arc<World>) -> Verdict {
 }
 
 async fn push(queue: &ReplicatedQueue<usize>) -> Verdict {
+    if chance(0.5) {
+        // A failover is no reason for an error, so this list needs no ids.
+        let pushed = queue.push_all(0..ROWS).group("g").wait_for_room().await;
+        return pushed
+            .map(drop)
+            .map_err(|error| format!("a list that waits has failed: {error}"));
+    }
+
     while let Err(error) = queue.push_all(0..ROWS).group("g").ids(JobId(1)).remember(TIMEOUT).await
     {
         if error.added.len() + error.errors.len() + error.unsent.len() != ROWS {

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
-use super::{BatchEvent, OutboxEvent, SingletonEvent, TaskEvent, TopicEvent};
+use super::{BatchEvent, OutboxEvent, RefreshEvent, SingletonEvent, TaskEvent, TopicEvent};
 use crate::plan::FaultKind;
 
 /// Something that happened.
@@ -123,6 +123,7 @@ pub(crate) enum Event {
     Topic(TopicEvent),
     Batch(u64, BatchEvent),
     Outbox(OutboxEvent),
+    Refresh(RefreshEvent),
     Singleton(SingletonEvent),
     /// A push of this job to one of the queues of overload begins.
     OverloadOffered(&'static str, JobId),

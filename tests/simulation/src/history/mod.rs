@@ -3,6 +3,7 @@
 mod batch;
 mod event;
 mod outbox;
+mod refresh;
 mod task;
 mod topic;
 
@@ -15,7 +16,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::{batch::*, event::*, outbox::*, task::*, topic::*};
+pub(crate) use self::{batch::*, event::*, outbox::*, refresh::*, task::*, topic::*};
 
 /// Collects the entries of a run.
 pub(crate) struct History {

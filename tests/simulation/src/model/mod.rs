@@ -17,6 +17,7 @@ mod order;
 mod outbox;
 mod overload;
 mod queues;
+mod refreshes;
 mod repeats;
 mod replicated;
 mod restore;
@@ -61,6 +62,7 @@ const PROMISES: &[Promise] = &[
     ("topics", topics::check),
     ("batches", batches::check),
     ("outbox", outbox::check),
+    ("a run after every push", refreshes::check),
     ("long jobs", long_jobs::check),
     ("calls", calls::check),
     ("memory within its limits", memory::check),

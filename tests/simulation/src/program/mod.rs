@@ -15,6 +15,7 @@ mod overload;
 mod queue_admin;
 mod queues;
 mod receivers;
+mod refreshes;
 mod replicated;
 mod senders;
 mod singleton;
@@ -74,6 +75,7 @@ pub(crate) fn start(app: &App) {
     topics::start(app);
     batches::start(app);
     outbox::start(app);
+    refreshes::start(app);
     backups::start(app);
 }
 
@@ -104,7 +106,8 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
     }
     // The last inspection waits for the jobs of a replicated queue, as it may have to resume it.
     let is_replicated = |name: &str| {
-        [TaskPlan::QUEUE, RUNAWAY, BOUNDED, MEMBERS, FOLLOW_UPS, RELAYED].contains(&name)
+        [TaskPlan::QUEUE, RUNAWAY, BOUNDED, MEMBERS, FOLLOW_UPS, RELAYED, refreshes::QUEUE]
+            .contains(&name)
             || SUBSCRIBERS.contains(&name)
             || plan.channel(name).is_some_and(|it| it.has_replicated)
     };
@@ -123,6 +126,7 @@ pub(crate) fn conclude(app: App) {
     topics::conclude(&app);
     batches::conclude(&app);
     outbox::conclude(&app);
+    refreshes::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
         if !channel.own().is_moving {

@@ -70,7 +70,13 @@ async fn push_and_discard(app: App) -> Option<()> {
     let queue = app.node.jobs::<()>(BOUNDED).at_most(BOUND as u64).await.ok()?;
     let pushes = (0..2).map(async |_| {
         let id = JobId(app.next_id().0.into());
-        if push(&app, BOUNDED, id, queue.push(())).await == Admitted::Yes {
+        let admitted = if chance(0.3) {
+            // One that is dropped may still be added, which the model assumes of every push without an answer.
+            app.while_active(push(&app, BOUNDED, id, queue.push(()).wait_for_room())).await
+        } else {
+            Some(push(&app, BOUNDED, id, queue.push(())).await)
+        };
+        if admitted == Some(Admitted::Yes) {
             discard_later(&app, &queue, id).await;
         }
     });

@@ -40,6 +40,7 @@ pub struct ReplicatedPush<T> {
     /// Whether the caller has replaced the random id.
     has_own_id: bool,
     after_batch: Option<JobId>,
+    waits_for_room: bool,
 }
 
 impl<T> ReplicatedPush<T> {
@@ -53,6 +54,7 @@ impl<T> ReplicatedPush<T> {
             headers: Headers::default(),
             has_own_id: false,
             after_batch: None,
+            waits_for_room: false,
         }
     }
 
@@ -97,7 +99,8 @@ impl<T> ReplicatedPush<T> {
     /// Deduplicates the job: it is only added if no other job in the queue has this key, which may have up to 4 KiB.
     ///
     /// A key is free again once its job is done, cancelled or [discarded](ReplicatedQueue::discard). A failed job keeps
-    /// its key.
+    /// its key. So does a running one, which may miss the change that this push is for: see
+    /// [`until_begun`](Self::until_begun).
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.metadata.unique = Some(key.into().into());
@@ -111,6 +114,35 @@ impl<T> ReplicatedPush<T> {
     #[doc(alias = "debounce")]
     pub fn replace(mut self) -> Self {
         self.options.replaces = true;
+        self
+    }
+
+    /// Deduplicates the job by its [`unique`](Self::unique) key only until the job with that key begins, so that a run begins
+    /// after every push.
+    ///
+    /// If that job is waiting or delayed, it keeps its place and its content, and the push is [`Known`](PushOutcome::Known).
+    /// If it may have begun, or can [expire](Self::expires_after), this job [replaces](Self::replace) it. Two runs can then
+    /// overlap, unless their [group](Self::group) has a limit of 1.
+    ///
+    /// The push fails with [`PushError::Refused`] without a key, together with `replace`, or if the leader runs a release
+    /// before 0.7.
+    pub fn until_begun(mut self) -> Self {
+        self.extras.get_or_insert_default().until_begun = true;
+        self
+    }
+
+    /// Waits while the queue is at its [bound](crate::OpenJobs::at_most) or the founders have no room, instead of failing.
+    ///
+    /// The producers that wait take turns, and hold up no other push of their node. A delay and an expiry count from the end
+    /// of the wait. That has no time limit, but fails like any push with [`PushError::NoQuorum`] if no leader answers, or if
+    /// the node stops. It fails with [`PushError::Refused`] if the leader runs a release before 0.7.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the job may or may not be added, but it is not sent again.
+    #[doc(alias = "backpressure")]
+    pub fn wait_for_room(mut self) -> Self {
+        self.waits_for_room = true;
         self
     }
 
@@ -198,6 +230,7 @@ pub(super) fn begin<T: Serialize + 'static>(
     options: PushOptions,
     extras: Option<Box<PushExtras>>,
     mut headers: Headers,
+    waits_for_room: bool,
 ) -> impl Future<Output = Result<PushOutcome, PushError<T>>> {
     let id = metadata.id;
     let message = match StoredMessage::new(&job) {
@@ -209,7 +242,15 @@ pub(super) fn begin<T: Serialize + 'static>(
 
     let name = queue.name();
     let span = begin_pushing(name, id, &mut headers);
-    let pushing = queue.client().push_with(name, metadata, options, extras, &headers, message);
+    let pushing = queue.client().push_with(
+        name,
+        metadata,
+        options,
+        extras,
+        &headers,
+        message,
+        waits_for_room,
+    );
 
     // The future keeps the job only to give it back with an error.
     Either::Right(pushing.map(move |pushed| {
@@ -241,6 +282,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
             headers,
             has_own_id,
             after_batch,
+            waits_for_room,
         } = self;
         Box::pin(async move {
             if metadata.remember > 0 && !has_own_id {
@@ -260,7 +302,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
                 metadata.remember = 0;
             }
 
-            begin(&queue, job, metadata, options, extras, headers).await
+            begin(&queue, job, metadata, options, extras, headers, waits_for_room).await
         })
     }
 }

@@ -51,6 +51,7 @@ pub struct PushAll<T> {
     /// The id from which those of the jobs are derived.
     base: Option<JobId>,
     remember: Duration,
+    waits_for_room: bool,
 }
 
 /// The error returned when not all jobs of [`ReplicatedQueue::push_all`] were added. It accounts for each job.
@@ -74,6 +75,7 @@ impl<T> PushAll<T> {
             extras: None,
             base: None,
             remember: Duration::ZERO,
+            waits_for_room: false,
         }
     }
 
@@ -91,6 +93,13 @@ impl<T> PushAll<T> {
     /// Has the queue [remember](crate::ReplicatedPush::remember) each of the [`ids`](Self::ids) after its job is over.
     pub fn remember(mut self, time: Duration) -> Self {
         self.remember = time;
+        self
+    }
+
+    /// [Waits for room](crate::ReplicatedPush::wait_for_room) where a job would be refused. The jobs keep their order, and only
+    /// the next few thousand are encoded.
+    pub fn wait_for_room(mut self) -> Self {
+        self.waits_for_room = true;
         self
     }
 
@@ -182,6 +191,8 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
                         options,
                         extras,
                         Headers::default(),
+                        // Whether the jobs wait for room is up to their list.
+                        false,
                     );
                     chunk.push(maybe_done(pushing));
                 }
@@ -260,7 +271,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for PushAll<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(as_list(self.run()))
+        Box::pin(as_list(self.waits_for_room, self.run()))
     }
 }
 
@@ -274,7 +285,8 @@ impl<T> fmt::Debug for PushAll<T> {
 
 impl<T> PushAllError<T> {
     /// Returns whether all errors are [`PushError::Full`]. With [`ids`](PushAll::ids) and
-    /// [`remember`](PushAll::remember), a later repeat of the whole list adds as many further jobs as fit by then.
+    /// [`remember`](PushAll::remember), a later repeat of the whole list adds as many further jobs as fit by then. To add all
+    /// of them, use [`wait_for_room`](PushAll::wait_for_room) instead.
     pub fn is_full(&self) -> bool {
         self.errors.iter().all(|error| matches!(error, PushError::Full { .. }))
     }

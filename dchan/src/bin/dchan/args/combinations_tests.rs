@@ -71,14 +71,18 @@ const FORMS: &[(&str, &str)] = &[
     ("push q", "--after=1s --unique=k --id=ID --copies=1 PUSH"),
     ("push q --replicated", REPLICATED_PUSH),
     ("push q --replicated --unique=k --replace", REPLICATED_PUSH),
+    ("push q --replicated --unique=k --until-begun", REPLICATED_PUSH),
     ("push q --batch=ID", REPLICATED_PUSH),
     ("push q --ids=ID", REPLICATED_PUSH),
-    ("push q --after-batch=ID", "JOB PUSH"),
-    ("push q --import", "--replicated --revive --remember=1h --attempts=2 HTTP NODE"),
+    ("push q --after-batch=ID", "--wait-for-room JOB PUSH"),
+    (
+        "push q --import",
+        "--replicated --revive --remember=1h --attempts=2 --wait-for-room HTTP NODE",
+    ),
     (
         "publish t",
         "--after=1s --priority=low --group=g --expires-after=1h --id=ID --ids=ID --remember=1h --header=a=b \
-         INPUT HTTP NODE",
+         --wait-for-room INPUT HTTP NODE",
     ),
     ("schedule", "--json NODE"),
     ("schedule q", "--json NODE"),
@@ -110,7 +114,7 @@ const FORMS: &[(&str, &str)] = &[
 ];
 
 const REPLICATED_PUSH: &str = "--after=1s --at=2030-01-01T00:00:00Z --unique=k --expires-after=1h --id=ID \
-    --ids=ID --batch=ID --remember=1h JOB PUSH";
+    --ids=ID --batch=ID --remember=1h --wait-for-room JOB PUSH";
 
 struct Form {
     required: Vec<String>,

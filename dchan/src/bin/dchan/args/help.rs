@@ -138,6 +138,8 @@ Examples:
   echo 17 | dchan push invoices --replicated --id \"$uuid\" --remember 1d
   echo v7.mp4 | dchan push videos --replicated --group \"$tenant\" --priority high --expires-after 1h
   echo 17 | dchan push index --replicated --unique 'page 17' --replace --after 10s
+  echo 17 | dchan push index --replicated --unique 'page 17' --until-begun
+  dchan push rows --replicated --wait-for-room < rows.txt
   dchan push rows --ids \"$uuid\" --remember 1w --batch \"$uuid\" < rows.txt
   dchan push pictures --import < pictures.jsonl
 

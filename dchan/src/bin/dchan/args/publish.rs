@@ -40,6 +40,11 @@ pub(crate) struct PublishArgs {
     /// Keep each id taken for this long after its job is over, which makes the command safe to repeat
     #[arg(long, value_name = "TIME", value_parser = delay, requires = "identified")]
     pub(crate) remember: Option<Duration>,
+    /// Wait while a subscribed queue is full, instead of failing
+    ///
+    /// The events keep their order, and the input is read only a little further. Ctrl-C and --timeout end the wait.
+    #[arg(long)]
+    pub(crate) wait_for_room: bool,
     /// Add a header to each job; may be repeated
     #[arg(long = "header", value_name = "KEY=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,

@@ -49,6 +49,16 @@ pub(crate) struct PushArgs {
     /// Replace the waiting or delayed job that has the --unique key. With --after, this debounces
     #[arg(long, requires = "unique", requires = "replicating")]
     pub(crate) replace: bool,
+    /// Skip the push only if the job with the --unique key has not begun, so that a run begins after every push
+    ///
+    /// That job then keeps its place. One that may have begun, or can expire, is treated as by --replace.
+    #[arg(long, requires = "unique", requires = "replicating", conflicts_with_all = ["replace", "import", "after_batch"])]
+    pub(crate) until_begun: bool,
+    /// Wait while the queue is at its bound or the founders have no room, instead of failing
+    ///
+    /// The jobs keep their order, and the input is read only a little further. Ctrl-C and --timeout end the wait.
+    #[arg(long, requires = "replicating")]
+    pub(crate) wait_for_room: bool,
     /// No job begins while one of a higher priority could [default: normal]
     #[arg(long, value_enum, value_name = "PRIORITY", requires = "replicating")]
     pub(crate) priority: Option<PriorityArg>,
