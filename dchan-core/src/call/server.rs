@@ -193,7 +193,7 @@ impl<F> Dispatcher<F> {
     {
         let from = job.from();
         let is_withdrawn = job.is_withdrawn();
-        let (Request { caller, id, within, trace, body }, job) = job.into_parts();
+        let (Request { caller, id, within, trace, body }, job) = job.take_message();
         let calls = self.calls.clone();
         let call = (from, id);
 

@@ -44,7 +44,8 @@ use crate::{
     wire::{Flags, NackReason, Report},
 };
 
-/// A job that a [`Worker`](crate::Worker) is running. Dereferences to its content.
+/// A job that a [`Worker`](crate::Worker) is running. Dereferences to its content, which
+/// [`into_parts`](Self::into_parts) moves out.
 ///
 /// In a handler of [`run`](crate::OpenWorker::run), the result of the handler completes the job or fails the attempt,
 /// unless the handler has called a method that consumes the job.
@@ -73,7 +74,7 @@ pub struct Job<T: Send + 'static> {
     guard: JobGuard,
     /// Set if the result of a handler decides the outcome. Dropping the job then sends it to the task that runs the
     /// handler.
-    runner: Option<oneshot::Sender<Self>>,
+    runner: Option<oneshot::Sender<Job<()>>>,
 }
 
 /// Reports the outcome of a job. Dropping the guard before it has reported an outcome fails the job.
@@ -389,14 +390,18 @@ impl<T: Send + 'static> Job<T> {
     }
 
     /// Makes the job come out of the returned channel when it is dropped, instead of failing.
-    pub(super) fn return_when_dropped(&mut self) -> oneshot::Receiver<Self> {
+    pub(super) fn return_when_dropped(&mut self) -> oneshot::Receiver<Job<()>> {
         let (runner, returned) = oneshot::channel();
         self.runner = Some(runner);
         returned
     }
 
-    /// Moves the job into a new value, and leaves a settled one behind.
-    fn move_out(&mut self) -> Self {
+    /// Moves the job into one without a message, and leaves a settled one behind.
+    fn move_out(&mut self) -> Job<()> {
+        if let Some(value) = self.value.take() {
+            self.release_message(value);
+        }
+
         let JobGuard { shared, id, flags, return_parts, span } = &mut self.guard;
         let guard = JobGuard {
             shared: shared.take(),
@@ -406,9 +411,25 @@ impl<T: Send + 'static> Job<T> {
             span: std::mem::take(span),
         };
 
-        let value = self.value.take();
         let meta = self.meta.take();
-        Self { value, from: self.from, id: self.id, meta, guard, runner: None }
+        let runner = self.runner.take();
+        Job { value: Some(()), from: self.from, id: self.id, meta, guard, runner }
+    }
+
+    /// Drops the message, unless a sender in this process may need it back. In that case, it moves into the return
+    /// parts, in the form in which it was sent.
+    fn release_message(&mut self, value: T) {
+        let return_parts = self.guard.return_parts.get_mut();
+        *return_parts = match std::mem::replace(return_parts, ReturnParts::Nothing) {
+            ReturnParts::Value { mut queue, bytes } => {
+                if let Some(Values(values)) = Values::<T>::of_mut(&mut *queue) {
+                    let flags = self.guard.flags;
+                    values.push_front(LocalItem { value, bytes, flags, meta: self.meta.clone() });
+                }
+                ReturnParts::Whole(Body::Values(queue))
+            }
+            other => other,
+        };
     }
 
     /// Returns the id of the sending node. For a job of a replicated queue, that is the leader of the queues, and not the
@@ -423,8 +444,8 @@ impl<T: Send + 'static> Job<T> {
         self.guard.flags.is_withdrawn()
     }
 
-    /// Separates the message from its job. The job must still be reported as done: dropping it fails the job.
-    pub(crate) fn into_parts(mut self) -> (T, OpenJob<T>) {
+    /// Moves the message out, and never copies it. The job must still be reported as done: dropping it fails the job.
+    pub(crate) fn take_message(mut self) -> (T, OpenJob<T>) {
         let value = self.value.take().expect("a job has its message until it is settled");
         // The message is moved out, so it can no longer be returned to its sender.
         *self.guard.return_parts.get_mut() = ReturnParts::Nothing;
@@ -455,26 +476,72 @@ impl<T: Send + 'static> Job<T> {
             hook.report(self.envelope(), &why, kind);
         }
 
-        // A sender in this process gets the message back in the form in which it has sent it.
+        self.release_message(value);
         let return_parts =
             std::mem::replace(self.guard.return_parts.get_mut(), ReturnParts::Nothing);
-        let flags = self.guard.flags;
-        let body = match return_parts {
-            ReturnParts::Nothing => None,
-            ReturnParts::Whole(body) => Some(body),
-            ReturnParts::Value { mut queue, bytes } => {
-                if let Some(Values(values)) = Values::<T>::of_mut(&mut *queue) {
-                    values.push_front(LocalItem { value, bytes, flags, meta: self.meta.take() });
-                }
-                Some(Body::Values(queue))
-            }
-        };
-
-        self.guard.settle_job(Some(why), body);
+        self.guard.settle_job(Some(why), return_parts.into_body());
     }
 }
 
 impl<T: DeserializeOwned + Send + 'static> Job<T> {
+    /// Separates a job into its message, which you then own, and the rest, which has the id, the attempt and all
+    /// methods that settle the job. `T` need not be `Clone`.
+    ///
+    /// In a handler of [`run`](crate::OpenWorker::run), the result still decides the outcome, even if the rest is dropped
+    /// at once. In a loop of your own, dropping the rest fails the attempt.
+    ///
+    /// A queue keeps the message for further attempts, so nothing is copied. A [`Sender`](crate::Sender) on the same node
+    /// has kept nothing, so you get a decoded copy, as a worker on another node does. If serde cannot make that copy, you
+    /// get the original, and the job has no further attempt and no dead letter.
+    ///
+    /// Call it as `Job::into_parts(job)`. A method would hide one of the message with the same name.
+    ///
+    /// ```
+    /// # use std::{io, time::Duration};
+    /// # use dchan_core::{Job, JobId};
+    /// # async fn upload(_: Vec<u8>, _: JobId) -> io::Result<bool> { Ok(true) }
+    /// async fn store(job: Job<Vec<u8>>) -> io::Result<()> {
+    ///     let (picture, job) = Job::into_parts(job);
+    ///     let is_accepted = upload(picture, Job::idempotency_key(&job)).await?;
+    ///     if !is_accepted {
+    ///         job.snooze(Duration::from_secs(60));
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    #[doc(alias = "into_inner")]
+    #[doc(alias = "take")]
+    pub fn into_parts(mut job: Self) -> (T, Job<()>) {
+        let value = match job.copy_local_message() {
+            Some(copy) => copy,
+            None => job.value.take().expect("a job has its message until it is settled"),
+        };
+        (value, job.move_out())
+    }
+
+    /// Returns a copy of the message, if a sender in this process may need the original back and serde can make one.
+    fn copy_local_message(&mut self) -> Option<T> {
+        let shared = self.guard.shared.as_ref()?;
+        let ReturnParts::Value { queue, bytes } = self.guard.return_parts.get_mut() else {
+            return None;
+        };
+
+        // `T` need not be `Serialize`. The sender's queue can encode the message, so that goes there for a moment.
+        let Values(values) = Values::<T>::of_mut(&mut **queue)?;
+        let value = self.value.take()?;
+        values.push_front(LocalItem { value, bytes: *bytes, flags: self.guard.flags, meta: None });
+
+        let mut copy = None;
+        let converted = catch_panic(|| {
+            let original = queue.first().ok_or(DecodeError::Value)?;
+            convert(&mut copy, original, &shared.inbox.namespace, &shared.node)
+        });
+
+        let Values(values) = Values::<T>::of_mut(&mut **queue)?;
+        self.value = values.pop_front().map(|item| item.value);
+        converted.ok().and(copy)
+    }
+
     /// Decodes a job that has arrived. If that fails, counts and logs the job, settles it as undecodable (or as failed
     /// if decoding panicked), and returns `None`.
     pub(super) fn decode(
@@ -570,7 +637,7 @@ fn settle_undecodable(
 }
 
 impl ReturnParts {
-    /// Returns the undecodable message, to be handed back to a sender in this process.
+    /// Returns the message, to be handed back to a sender in this process.
     fn into_body(self) -> Option<Body> {
         match self {
             Self::Whole(body) => Some(body),

@@ -317,7 +317,7 @@ async fn values_that_are_too_deep_or_claim_a_huge_length_are_left_out() {
     let (mut done, mut got) = (Vec::new(), Vec::new());
     let working = async {
         while let Some(job) = worker.recv().await? {
-            let (chain, job) = job.into_parts();
+            let (chain, job) = job.take_message();
             done.push(chain);
             job.done();
         }

@@ -13,6 +13,7 @@ mod operators;
 mod options;
 mod orphans;
 mod overload;
+mod owned;
 mod retries;
 mod round_trips;
 mod schedules;
