@@ -127,6 +127,20 @@ fn schedules_are_declared_listed_and_removed() {
 }
 
 #[test]
+fn other_schedules_are_removed_unless_a_name_to_retain_is_misspelt() {
+    let (cluster, _node) = one();
+    for name in ["a", "b", "c"] {
+        ok(&cluster, &format!("schedule q {name} --every 1h"), "x\n");
+    }
+
+    let misspelt = run(&cluster, "schedule q --retain a --retain B", "");
+    assert!(misspelt.code == 1 && misspelt.err.contains("has no schedule"), "{misspelt:?}");
+
+    assert_eq!(ok(&cluster, "schedule q --retain a --retain b", "").out, "c\n");
+    assert_eq!(each(&json(&cluster, "schedule --json"), "name"), json!(["a", "b"]));
+}
+
+#[test]
 fn a_group_is_listed_limited_and_cancelled() {
     let (cluster, _node) = one();
     ok(&cluster, "push q --replicated --attempts 25 --group a", "1\n2\n");

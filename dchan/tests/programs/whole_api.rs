@@ -54,6 +54,7 @@ async fn jobs(node: &Node, order: &Order) -> Done {
     let id = queue.push(order.clone()).unique("first").await?.id();
     queue.push_all([order.clone()]).await?;
     queue.schedule("hourly", every(HOUR), order.clone()).await?;
+    queue.retain_schedules(["hourly"]).await?;
     println!("{:?} {:?}", queue.counts().await?, queue.jobs(JobState::Failed, None, 10).await?);
     println!("{:?} {:?}", queue.read(id).await?, queue.schedules().await?);
     println!("{:?} {:?}", queue.cancel(id).await?, queue.outcome(id).await?);

@@ -84,6 +84,12 @@ async fn execute(
     args: &ScheduleArgs,
     declaration: Option<Declaration>,
 ) -> Result<String, Failure> {
+    if let Some(queue) = &args.queue
+        && !args.retain.is_empty()
+    {
+        return retain(node, queue, &args.retain).await;
+    }
+
     let (Some(queue), Some(name)) = (&args.queue, &args.name) else {
         return list(node, args.queue.as_ref(), args.json).await;
     };
@@ -214,8 +220,12 @@ async fn change(
         }
     }
 
+    Err(no_such_schedule(queue, name))
+}
+
+fn no_such_schedule(queue: &Namespace, name: &str) -> Failure {
     let error = anyhow!("{} has no schedule {}", Quoted(queue.as_str()), Quoted(name));
-    Err(Failure::new(Exit::Incomplete, error))
+    Failure::new(Exit::Incomplete, error)
 }
 
 /// Makes the change that the arguments ask for. Returns the line to print, or `None` if there is no such schedule.
@@ -245,6 +255,28 @@ async fn try_change(
         return Ok(None);
     }
     Ok(Some(done.into()))
+}
+
+/// Removes the schedules of a queue that are not among `names`, and returns a line with the name of each.
+async fn retain(node: &Node, queue: &Namespace, names: &[String]) -> Result<String, Failure> {
+    let queue = internal::unopened(node, queue);
+    let mut present = Vec::new();
+    if internal::has_replicated_queues(node).await.map_err(queue_failure)? {
+        present = queue.schedules().await.map_err(queue_failure)?;
+    }
+
+    // A misspelt name would remove the schedule that it was meant to keep.
+    for name in names {
+        if !present.iter().any(|schedule| schedule.name == *name) {
+            return Err(no_such_schedule(queue.name(), name));
+        }
+    }
+
+    let mut text = String::new();
+    for name in queue.retain_schedules(names).await.map_err(change_failure)? {
+        text += &format!("{}\n", Escaped(&name));
+    }
+    Ok(text)
 }
 
 /// Lists the schedules of all replicated queues, or `only` of one.

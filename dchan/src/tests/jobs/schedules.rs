@@ -86,6 +86,29 @@ async fn a_tick_is_skipped_while_the_last_job_is_not_over_and_a_failed_one_block
     assert_idle(&mut worker).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_renamed_schedule_ticks_only_under_the_name_that_is_retained() {
+    let (cluster, queue) = start().await;
+    let other = cluster.node(CLIENT).jobs::<u32>("other").await.unwrap();
+    other.schedule("old", every(DAY), 0).await.unwrap();
+    queue.schedule("old", every(HOUR), 1).allow_overlap().await.unwrap();
+    queue.run_schedule_now("old").await.unwrap();
+
+    queue.schedule("new", every(HOUR), 2).await.unwrap();
+    assert_eq!(queue.retain_schedules(["new", "undeclared"]).await.unwrap(), ["old"]);
+    assert_eq!(queue.retain_schedules(["new"]).await, Ok(vec![]));
+    assert_eq!(other.schedules().await.unwrap().len(), 1);
+
+    // The job that the old schedule has added stays, and the next hour brings only that of the new one.
+    cluster.skip(HOUR + LONG).await;
+    let mut worker = worker(&cluster.node(WORKER), 3).await;
+    let jobs = [next(&mut worker).await, next(&mut worker).await];
+    assert_eq!([*jobs[0], *jobs[1]], [1, 2]);
+    assert_idle(&mut worker).await;
+
+    assert_eq!(queue.retain_schedules(Vec::<String>::new()).await.unwrap(), ["new"]);
+}
+
 #[cfg(feature = "cron")]
 #[tokio::test(start_paused = true)]
 async fn equal_schedules_of_two_queues_give_their_jobs_different_ids() {

@@ -54,10 +54,17 @@ pub(super) fn conclude(app: &App) {
 
 async fn ask_outcomes(app: &App) -> Option<()> {
     let queue = app.expect("opening the queue of tasks", despite_full_disks(|| open(app)).await)?;
-    let listed = app.expect("listing schedules", queue.schedules().await)?;
-    for schedule in listed.iter().map(|it| it.name.as_str()).chain([INTERVAL, CRON, SERIAL]) {
+
+    // A session that a fault has ended in `run_paused` has left its schedule behind.
+    let declared = [INTERVAL, CRON, SERIAL];
+    let removed = app.expect("retaining schedules", queue.retain_schedules(declared).await)?;
+    let left = app.expect("listing schedules", queue.schedules().await)?;
+    assert!(!removed.iter().any(|name| declared.contains(&name.as_str())), "{removed:?}");
+    assert!(left.iter().all(|it| declared.contains(&it.name.as_str())), "{left:?}");
+    for schedule in declared {
         app.expect("removing a schedule", queue.unschedule(schedule).await)?;
     }
+
     loop {
         let counts = app.expect("counting tasks", queue.counts().await)?;
         if counts.waiting + counts.delayed + counts.running == 0 {

@@ -154,6 +154,32 @@ impl<T> ReplicatedQueue<T> {
         Ok(self.client().unschedule(&self.name, name).await?)
     }
 
+    /// Removes all schedules of the queue but those with these names, and logs and returns the names of the removed ones.
+    /// Their jobs stay.
+    ///
+    /// Call it after a program has declared its schedules, so that one that was renamed or deleted in the code stops
+    /// ticking. A name without a schedule has no effect. An old instance of the program that starts later brings its own
+    /// schedules back: see `docs/schedules.md#rename-or-remove-a-schedule`.
+    ///
+    /// ```
+    /// # async fn example(reports: dchan::ReplicatedQueue<String>) -> Result<(), dchan::QueueError> {
+    /// let hourly = dchan::every(std::time::Duration::from_secs(3600));
+    /// reports.schedule("sales", hourly, "sales".into()).await?;
+    /// reports.retain_schedules(["sales"]).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The schedules are removed one by one. After an error, some may be gone, and another call removes the rest.
+    pub fn retain_schedules(
+        &self,
+        names: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> impl Future<Output = Result<Vec<String>, QueueError>> + Send {
+        let kept = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+        schedule::remove_others(self.client(), &self.name, kept)
+    }
+
     /// Stops the ticks of a schedule, and returns whether the queue has one with this name. Declaring the schedule again
     /// does not resume it.
     pub async fn pause_schedule(&self, name: &str) -> Result<bool, QueueError> {

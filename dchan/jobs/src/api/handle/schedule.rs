@@ -1,12 +1,16 @@
-//! The declaration of a schedule.
+//! The declaration of a schedule, and the removal of those that a program no longer declares.
 
-use std::{fmt, future::IntoFuture, pin::Pin};
+use std::{collections::BTreeSet, fmt, future::IntoFuture, pin::Pin};
 
 use bytes::Bytes;
-use dchan_core::{Headers, StoredMessage};
+use dchan_core::{Headers, Namespace, StoredMessage, internal::Erased};
 use serde::Serialize;
+use tracing::info;
 
-use crate::{Priority, QueueError, ReplicatedQueue, Timing, base::content, entry::Recurring};
+use crate::{
+    Priority, QueueError, ReplicatedQueue, Timing, base::content, client::Client, entry::Recurring,
+    targets,
+};
 
 /// The header with the name of a job's schedule.
 const NAME_HEADER: &str = "schedule";
@@ -79,4 +83,28 @@ impl<T> fmt::Debug for DeclareSchedule<T> {
             .field("name", &self.name)
             .finish_non_exhaustive()
     }
+}
+
+/// Removes the schedules of a queue whose names are not in `kept`, and returns their names.
+pub(super) fn remove_others<'a>(
+    client: &'a Client,
+    queue: &'a Namespace,
+    kept: BTreeSet<String>,
+) -> Erased<'a, Result<Vec<String>, QueueError>> {
+    Erased::new(async move {
+        let mut removed = Vec::new();
+        for schedule in client.schedules(queue).await? {
+            if kept.contains(&schedule.name) {
+                continue;
+            }
+
+            // Another instance of the program may have removed it since it was listed.
+            let was_there = client.unschedule(queue, &schedule.name).await?;
+            if was_there {
+                info!(target: targets::REPLICATED, %queue, schedule = schedule.name, "removed a schedule that is not among those to retain");
+                removed.push(schedule.name);
+            }
+        }
+        Ok(removed)
+    })
 }

@@ -87,6 +87,7 @@ const FORMS: &[(&str, &str)] = &[
         "schedule q s --cron=0_3_*_*_*",
         "--zone=UTC --allow-overlap --priority=low --group=g --json --text NODE",
     ),
+    ("schedule q --retain=s", "NODE"),
     ("schedule q s --remove", "NODE"),
     ("schedule q s --pause", "NODE"),
     ("schedule q s --resume", "NODE"),

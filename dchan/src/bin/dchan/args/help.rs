@@ -204,6 +204,8 @@ Examples:
   dchan schedule
       lists all schedules, with their next times in UTC
   dchan schedule reports nightly --remove
+  dchan schedule reports --retain nightly --retain weekly
+      removes all other schedules of that queue
 
 A tick is skipped while the job of the previous one is waiting or running, unless --allow-overlap is given. Declaring a
 name again replaces its timing, job and options.

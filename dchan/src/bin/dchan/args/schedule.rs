@@ -11,6 +11,10 @@ use super::{
     timeout::TimeoutArgs,
 };
 
+/// All other arguments but the queue. clap would waive their `requires`, because what they require conflicts with `--retain`.
+const NOT_WITH_RETAIN: [&str; 8] =
+    ["name", "change", "zone", "allow_overlap", "priority", "group", "json", "text"];
+
 #[derive(Debug, clap::Args)]
 #[command(group(ArgGroup::new("timing").requires("name")), group(ArgGroup::new("change")))]
 pub(crate) struct ScheduleArgs {
@@ -57,6 +61,13 @@ pub(crate) struct ScheduleArgs {
     /// Add its job now, even while it is paused, and print the job's id. As for a tick, its last job must be over
     #[arg(long, requires = "name", group = "change")]
     pub(crate) run_now: bool,
+
+    /// Keep this schedule, remove all others of the queue, and print their names; repeat the option to keep several
+    ///
+    /// Their jobs stay in the queue. If the queue has no schedule with this name, nothing is removed.
+    #[arg(long, value_name = "NAME", value_parser = short_name, requires = "queue", conflicts_with_all = NOT_WITH_RETAIN)]
+    pub(crate) retain: Vec<String>,
+
     /// Parse the job as a JSON value, as `dchan push --json` does. For a list, print machine-readable JSON
     #[arg(long, conflicts_with_all = ["remove", "pause", "resume", "run_now"])]
     pub(crate) json: bool,
