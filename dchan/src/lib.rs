@@ -84,7 +84,7 @@
 //! | Probes, metrics and the data of `dchan top` | [`Builder::http`], [`Health`], [`Metrics`], [`overview`] |
 //! | The dashboard, inside your application | [`Node::dashboard`] |
 //! | Backups of all queues | [`Node::backup`], [`Node::restore`] |
-//! | A local queue, for a device that must accept jobs offline | [`Node::queue`] |
+//! | A local queue, for a device that must accept jobs offline | [`Node::local_queue`] |
 //! | Your own network or membership | [`Transport`], [`Membership`] |
 //! | The types of other crates in this API | [`reexports`] |
 //!

@@ -163,7 +163,7 @@ impl Node {
     /// All founders must have a [data directory](crate::Builder::data_dir), and must be running when the cluster's first
     /// queue is opened. After that, a majority of them is enough.
     ///
-    /// The jobs of [local queues](Self::queue) with this name move into the queue, in the background. See
+    /// The jobs of [local queues](Self::local_queue) with this name move into the queue, in the background. See
     /// [`replicate_queue`](Self::replicate_queue).
     ///
     /// ```
@@ -314,8 +314,18 @@ impl Node {
     ///
     /// If the future is dropped, the queue may or may not have been opened. Later calls are not affected.
     #[cfg(feature = "queue")]
-    pub fn queue<T>(&self, name: &str) -> OpenQueue<T> {
+    pub fn local_queue<T>(&self, name: &str) -> OpenQueue<T> {
         OpenQueue::new(self.core.clone(), self.local_queues.clone(), name)
+    }
+
+    /// The former name of [`local_queue`](Self::local_queue), which hid that the jobs are on a single disk.
+    #[cfg(feature = "queue")]
+    #[deprecated(
+        since = "0.7.0",
+        note = "use `jobs` for the replicated queue, or `local_queue` for the same queue as before, on a single disk"
+    )]
+    pub fn queue<T>(&self, name: &str) -> OpenQueue<T> {
+        self.local_queue(name)
     }
 
     /// Returns the ids of the nodes that may have queues on their disks.

@@ -1,6 +1,6 @@
 //! The local queues of dchan: job queues on the disk of one node.
 //!
-//! Applications use these types through the crate `dchan`, starting with `node.queue(name)`. What this page does not list
+//! Applications use these types through the crate `dchan`, starting with `node.local_queue(name)`. What this page does not list
 //! is shared with that crate only, and can change in any release.
 //!
 //! # How it works

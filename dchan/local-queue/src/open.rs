@@ -75,7 +75,7 @@ impl From<&Settings> for ReplicatedSettings {
     }
 }
 
-/// A builder for a [`Queue`], returned by `Node::queue`. Await it to open the
+/// A builder for a [`Queue`], returned by `Node::local_queue`. Await it to open the
 /// queue.
 ///
 /// The options apply to the node's whole queue, including the jobs that are already in it, and

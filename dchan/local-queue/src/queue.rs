@@ -37,7 +37,7 @@ use crate::{
 /// # async fn example(node: dchan::Node) -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 ///
-/// let mails = node.queue::<Mail>("mails").await?;
+/// let mails = node.local_queue::<Mail>("mails").await?;
 /// mails.push(Mail { to: "ann@example.org".into() }).await?; // Ok: it is on disk
 /// let reminder = Mail { to: "bob@example.org".into() };
 /// mails.push(reminder).after(Duration::from_secs(3600)).unique("invoice 17").await?;

@@ -56,7 +56,7 @@ impl StartCluster {
 
     /// Gives each node a data directory under `path`.
     ///
-    /// The node stores its [queues](crate::Node::queue) there, as well as copies of other nodes' jobs. A restarted node
+    /// The node stores its [queues](crate::Node::local_queue) there, as well as copies of other nodes' jobs. A restarted node
     /// uses the same directory again.
     #[cfg(feature = "queue")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {

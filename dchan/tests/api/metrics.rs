@@ -51,7 +51,7 @@ async fn a_queue_and_its_worker_count_and_time_their_jobs() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(2).data_dir(dir.path()).await;
     let (home, other) = (cluster.node(0), cluster.node(1));
-    let queue = home.queue::<u32>("mails").attempts(2).await.unwrap();
+    let queue = home.local_queue::<u32>("mails").attempts(2).await.unwrap();
     queue.push(0).after(Duration::from_secs(3600)).unique("key").await.unwrap();
     queue.push(0).unique("key").await.unwrap();
     let oldest = || value(&home, "dchan_oldest_waiting_job_seconds{namespace=\"mails\"}");
@@ -159,7 +159,7 @@ async fn the_rules_use_only_metrics_that_exist() {
         .start()
         .await
         .unwrap();
-    let _queue = node.queue::<u32>("mails").await.unwrap();
+    let _queue = node.local_queue::<u32>("mails").await.unwrap();
     let _worker = node.worker::<u32>("mails").await.unwrap();
     let _server = node.serve("price", async |(): ()| ()).await.unwrap();
     assert_eq!([value(&node, "dchan_founders"), value(&node, "dchan_founders_up")], [1.0, 1.0]);

@@ -35,7 +35,7 @@ async fn start(nodes: usize, dir: &Path) -> Cluster {
 async fn jobs_wait_for_a_worker_and_reach_no_plain_receiver() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(2, dir.path()).await;
-    let queue = cluster.node(0).queue::<String>("mails").await.unwrap();
+    let queue = cluster.node(0).local_queue::<String>("mails").await.unwrap();
     let mut plain = cluster.node(1).receiver::<String>("mails").await.unwrap();
     let mut tap = cluster.node(1).tap::<String>("mails").await.unwrap();
     let headers = Headers::from_iter([("to", "ann")]);
@@ -76,7 +76,7 @@ async fn what_fails_is_tried_again_and_then_stays_with_its_reason() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(1, dir.path()).await;
     let node = cluster.node(0);
-    let open = || node.queue::<u32>("q").attempts(2).retry_after(MOMENT..=MOMENT);
+    let open = || node.local_queue::<u32>("q").attempts(2).retry_after(MOMENT..=MOMENT);
     let queue = open().await.unwrap();
     let mut worker = node.worker::<u32>("q").await.unwrap();
     let id = queue.push(7).await.unwrap();
@@ -112,7 +112,7 @@ async fn what_fails_is_tried_again_and_then_stays_with_its_reason() {
 async fn delays_unique_keys_and_pauses_hold_over_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(1, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("Q / 1").await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("Q / 1").await.unwrap();
     let first = queue.push(1).unique("invoice 17").after(SOON * 10).await.unwrap();
     assert_eq!(queue.push(2).unique("invoice 17").await.unwrap(), first);
     queue.push(3).await.unwrap();
@@ -122,7 +122,7 @@ async fn delays_unique_keys_and_pauses_hold_over_a_restart() {
     cluster.restart(0).await;
     let node = cluster.node(0);
     let mut worker = node.worker::<u32>("Q / 1").await.unwrap();
-    let queue = node.queue::<u32>("Q / 1").await.unwrap();
+    let queue = node.local_queue::<u32>("Q / 1").await.unwrap();
     assert!(queue.is_paused());
     assert_eq!(queue.push(2).unique("invoice 17").await.unwrap(), first);
     has(&queue, [1, 1, 0, 0]).await;
@@ -164,7 +164,7 @@ async fn kills_lose_no_job_and_repeat_none_whose_worker_lives() {
     work(2);
     let (mut pushed, mut next) = (BTreeSet::new(), 0);
     for _ in 0..kills {
-        let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+        let queue = WAIT.soon("the queue", cluster.node(0).local_queue::<u32>("q")).await.unwrap();
         let pushing = async {
             loop {
                 next += 1;
@@ -179,7 +179,7 @@ async fn kills_lose_no_job_and_repeat_none_whose_worker_lives() {
         cluster.kill(0).await;
         cluster.restart(0).await;
     }
-    let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+    let queue = WAIT.soon("the queue", cluster.node(0).local_queue::<u32>("q")).await.unwrap();
     has(&queue, [0; 4]).await;
     let done = done.lock().clone();
     let unique: BTreeSet<u32> = done.iter().copied().collect();
@@ -193,7 +193,7 @@ async fn kills_lose_no_job_and_repeat_none_whose_worker_lives() {
 async fn what_was_done_while_the_queue_was_down_runs_again_if_its_worker_is_killed_too() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(3, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("q").await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").await.unwrap();
     let mut workers = Vec::new();
     for at in [1, 2] {
         workers.push(cluster.node(at).worker::<u32>("q").await.unwrap());
@@ -212,7 +212,7 @@ async fn what_was_done_while_the_queue_was_down_runs_again_if_its_worker_is_kill
     for killed in [1, 0] {
         cluster.restart(killed).await;
     }
-    let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+    let queue = WAIT.soon("the queue", cluster.node(0).local_queue::<u32>("q")).await.unwrap();
     let job = next(&mut workers[1]).await;
     assert_eq!((*job, job.attempt()), (first, 2));
     job.done();
@@ -226,7 +226,7 @@ async fn a_job_that_has_another_attempt_when_the_queue_is_killed_is_not_repeated
     let cluster = start(3, dir.path()).await;
     let mut begun = Vec::new();
     for (name, first, second) in [("a", 1, 2), ("b", 2, 1)] {
-        let queue = cluster.node(0).queue::<u32>(name).retry_after(MOMENT..=MOMENT);
+        let queue = cluster.node(0).local_queue::<u32>(name).retry_after(MOMENT..=MOMENT);
         queue.await.unwrap().push(7).await.unwrap();
         let mut worker = cluster.node(first).worker::<u32>(name).await.unwrap();
         next(&mut worker).await.fail("no paper");
@@ -236,7 +236,7 @@ async fn a_job_that_has_another_attempt_when_the_queue_is_killed_is_not_repeated
     }
     cluster.restart(0).await;
     for (name, job, _worker) in begun {
-        let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>(name)).await.unwrap();
+        let queue = WAIT.soon("the queue", cluster.node(0).local_queue::<u32>(name)).await.unwrap();
         let mut other = cluster.node(0).worker::<u32>(name).await.unwrap();
         assert!(timeout(MOMENT * 100, other.recv()).await.is_err(), "it runs twice");
         job.done();
@@ -248,7 +248,7 @@ async fn a_job_that_has_another_attempt_when_the_queue_is_killed_is_not_repeated
 async fn what_a_worker_has_done_is_known_before_all_others_have_answered() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(3, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("q").await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").await.unwrap();
     queue.push(7).await.unwrap();
     let mut worker = cluster.node(1).worker::<u32>("q").await.unwrap();
     let job = next(&mut worker).await;
@@ -257,7 +257,7 @@ async fn what_a_worker_has_done_is_known_before_all_others_have_answered() {
     job.done();
     cluster.isolate(2);
     cluster.restart(0).await;
-    let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+    let queue = WAIT.soon("the queue", cluster.node(0).local_queue::<u32>("q")).await.unwrap();
     let known = timeout(Duration::from_secs(4), has(&queue, [0; 4])).await;
     assert!(known.is_ok(), "it waits for the one that does not answer");
 }
@@ -267,12 +267,12 @@ async fn a_sender_cannot_wait_on_a_disk() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(1, dir.path()).await;
     let node = cluster.node(0);
-    let queue = node.queue::<dchan::Sender<u32>>("q").await.unwrap();
+    let queue = node.local_queue::<dchan::Sender<u32>>("q").await.unwrap();
     let error = queue.push(node.channel::<u32>().0).await.unwrap_err();
     assert!(matches!(error, dchan::PushError::Encode { .. }), "{error}");
     let small = testing::Cluster::start(1).data_dir(dir.path().join("b"));
     let cluster = small.config(|config| config.limits.message = 100).await;
-    let queue = cluster.node(0).queue::<String>("q").await.unwrap();
+    let queue = cluster.node(0).local_queue::<String>("q").await.unwrap();
     let error = queue.push("x".repeat(200)).await.unwrap_err();
     assert!(matches!(error, dchan::PushError::TooLarge { limit: 100, .. }), "{error}");
     assert_eq!(queue.counts(), JobCounts::default());
@@ -289,7 +289,7 @@ async fn start_short(nodes: usize, dir: &Path) -> Cluster {
 async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start_short(3, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("q").copies(2).await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").copies(2).await.unwrap();
     for job in 0..5 {
         WAIT.soon("copies", queue.push(job)).await.unwrap();
     }
@@ -313,7 +313,7 @@ async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
     assert!(timeout(Duration::from_secs(3), worker.recv()).await.is_err());
     // The first one comes back with its old disk, and repeats nothing.
     cluster.restart(0).await;
-    let queue = cluster.node(0).queue::<u32>("q").copies(2).await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").copies(2).await.unwrap();
     has(&queue, [0; 4]).await;
     assert!(timeout(Duration::from_secs(1), worker.recv()).await.is_err());
     WAIT.soon("copies", queue.push(7)).await.unwrap();
@@ -325,7 +325,7 @@ async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
 async fn without_a_node_for_copies_a_job_is_not_added() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start_short(1, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("q").copies(2).await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").copies(2).await.unwrap();
     let error = WAIT.soon("an error", queue.push(1)).await.unwrap_err();
     assert!(error.to_string().contains("no other node keeps queues"), "{error}");
     has(&queue, [0; 4]).await;
@@ -335,7 +335,7 @@ async fn without_a_node_for_copies_a_job_is_not_added() {
 async fn a_job_that_kills_its_workers_has_no_more_attempts_than_others() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(2, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("q").attempts(2).await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").attempts(2).await.unwrap();
     queue.push(7).await.unwrap();
     for attempt in [1, 2] {
         let mut worker = cluster.node(1).worker::<u32>("q").await.unwrap();
@@ -351,7 +351,7 @@ async fn a_job_that_kills_its_workers_has_no_more_attempts_than_others() {
 async fn the_jobs_of_the_only_worker_wait_in_the_queue_when_it_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(2, dir.path()).await;
-    let queue = cluster.node(0).queue::<u32>("q").await.unwrap();
+    let queue = cluster.node(0).local_queue::<u32>("q").await.unwrap();
     let (unwanted, _kept) = (queue.push(1).await.unwrap(), queue.push(2).await.unwrap());
     let mut worker = cluster.node(1).worker::<u32>("q").at_once(2).await.unwrap();
     let _begun = [next(&mut worker).await, next(&mut worker).await];
@@ -372,7 +372,7 @@ async fn only_the_job_that_a_worker_has_is_running() {
     let cluster = start(4, dir.path()).await;
     let mut queues = Vec::new();
     for at in 0..3 {
-        let queue = cluster.node(at).queue::<u32>("q").await.unwrap();
+        let queue = cluster.node(at).local_queue::<u32>("q").await.unwrap();
         for job in 0..3 {
             queue.push(job).await.unwrap();
         }
@@ -404,7 +404,7 @@ async fn a_job_that_workers_cannot_read_is_a_trouble_until_one_can() {
     }
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(3, dir.path()).await;
-    let queue = cluster.node(0).queue::<Mail>("q").attempts(1).await.unwrap();
+    let queue = cluster.node(0).local_queue::<Mail>("q").attempts(1).await.unwrap();
     let mut other = cluster.node(1).worker::<LocalMail>("q").await.unwrap();
     cluster.spawn(1, async move { other.recv().await.map(drop) });
     for _ in 0..5 {
@@ -439,7 +439,7 @@ async fn a_founder_that_is_down_is_an_error_of_a_change_of_the_whole_queue() {
         let added = others.last().unwrap().addr().clone();
         first.change_founders(FounderChange::add(added)).await.unwrap();
     }
-    let (queue, down) = (first.queue::<u32>("q").await.unwrap(), others.pop().unwrap());
+    let (queue, down) = (first.local_queue::<u32>("q").await.unwrap(), others.pop().unwrap());
     let id = down.id();
     down.shutdown().await.unwrap();
     WAIT.soon("it has left", first.view().clone().wait_for(|view| !view.nodes.contains_key(&id)))

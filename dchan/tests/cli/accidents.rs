@@ -113,6 +113,31 @@ fn two_subscribers_get_one_id_and_different_idempotency_keys() {
 }
 
 #[test]
+fn a_push_warns_of_a_single_disk_that_it_has_not_chosen() {
+    const WARNING: &str = "the jobs go to a single disk";
+    let (cluster, _node) = one();
+    let own_disk = format!("push shared --data {}", cluster.path("own").display());
+
+    for (args, warns) in [
+        ("push q", true),
+        ("push q --local", false),
+        ("push shared --replicated", false),
+        ("push shared", false),
+        ("push q", true),
+        (&own_disk, true),
+    ] {
+        let said = ok(&cluster, args, "a\n").err;
+        assert_eq!(said.contains(WARNING), warns, "{args}: {said}");
+        assert!(!said.contains("unless"), "{args}: {said}");
+    }
+
+    assert_eq!(run(&cluster, "push q --local --replicated", "a\n").code, 2);
+    let queues = json(&cluster, "jobs --json");
+    let local = queues.as_array().unwrap().iter().find(|row| row["queue"] == "q").unwrap();
+    assert!(local["waiting"] == 3 && local["replicated"] != true, "{queues}");
+}
+
+#[test]
 fn keys_that_make_different_jobs_duplicates_get_a_warning() {
     let (cluster, _node) = one();
     let single = ok(&cluster, "push q --replicated --unique k", "a\n");

@@ -129,7 +129,7 @@ async fn a_job_of_a_rust_program_is_shown_as_serde_json_writes_it() {
         .start()
         .await
         .unwrap();
-    let queue = node.queue("q").replicated().await.unwrap();
+    let queue = node.jobs("q").await.unwrap();
     queue.push(visit.clone()).await.unwrap();
     let listed = json(&cluster, "jobs q --json");
     assert_eq!(listed[0]["text"], serde_json::to_string(&visit).unwrap());
@@ -144,7 +144,7 @@ async fn a_job_of_a_rust_program_is_shown_as_serde_json_writes_it() {
         serde_json::from_slice(&fs::read(&out).unwrap()).unwrap()
     };
     assert_eq!(next_line(&["q", "--keep-running", "--", "cat"])["job"], json!(visit));
-    node.queue("r").replicated().await.unwrap().push(visit.clone()).await.unwrap();
+    node.jobs("r").await.unwrap().push(visit.clone()).await.unwrap();
     assert_eq!(next_line(&["r", "--text-forms", "--", "cat"]), json!(visit));
     node.shutdown().await.unwrap();
 }
@@ -180,13 +180,7 @@ async fn a_uuid_and_a_timestamp_pass_from_curl_through_rust_to_python() {
     let mut worker = node.worker::<Order>("orders").await.unwrap();
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
     assert_eq!(*job, order);
-    node.queue("checked")
-        .replicated()
-        .await
-        .unwrap()
-        .push(job.clone())
-        .await
-        .unwrap();
+    node.jobs("checked").await.unwrap().push(job.clone()).await.unwrap();
     job.done();
 
     let (out, args) =

@@ -117,7 +117,7 @@ mod small_disk {
             .start()
             .await
             .unwrap();
-        let (jobs, mut pushed) = (node.queue::<String>("jobs").await.unwrap(), 0);
+        let (jobs, mut pushed) = (node.local_queue::<String>("jobs").await.unwrap(), 0);
         for len in [200_000, 10_000, 1000] {
             let refusal = loop {
                 match jobs.push("x".repeat(len)).await {
@@ -147,7 +147,7 @@ mod small_disk {
         let _nodes = nodes.map(Process::ready);
         let node = dchan::Node::builder("127.0.0.1:0").peers(&cluster.founders).join();
         let node = node.start().await.unwrap();
-        let jobs = node.queue::<u32>("jobs").replicated().await.unwrap();
+        let jobs = node.jobs::<u32>("jobs").await.unwrap();
         jobs.push(0).await.unwrap();
         let wait = Wait::at_most(Duration::from_secs(60));
         let filler = disk.join("filler");

@@ -147,7 +147,7 @@ fn lines_are_queued_in_their_order_and_can_be_discarded_together() {
 fn push_warns_of_what_it_does_to_other_jobs_and_of_a_failed_job_with_its_key() {
     let cluster = Cluster::start();
     let _node = keeper(&cluster);
-    let said = push_saying(&cluster, &["--attempts", "3", "--unique", "key"], b"monday");
+    let said = push_saying(&cluster, &["--local", "--attempts", "3", "--unique", "key"], b"monday");
     assert!(!said.contains("WARN"), "{said}");
     let said = push_saying(&cluster, &["--attempts", "1"], b"other");
     assert!(said.contains("from 3 to 1, also for the 1 job in it"), "{said}");

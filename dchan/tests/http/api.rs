@@ -137,7 +137,7 @@ async fn a_job_is_pushed_inspected_and_cancelled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_push_that_creates_the_replicated_queue_keeps_the_pause_of_its_name() {
     let served = Served::start().await;
-    let own = served.node.queue::<u8>("q").await.unwrap();
+    let own = served.node.local_queue::<u8>("q").await.unwrap();
     served.node.change_queue(own.name(), dchan::QueueChange::Pause).await;
     assert_eq!(served.json("POST /queues/q/jobs", "1").0, 201);
     let queues = served.node.queues_at(served.node.id()).try_status().await.unwrap();
@@ -162,15 +162,7 @@ async fn an_idempotency_key_adds_one_job_to_each_queue_even_after_its_end() {
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
     let id = job.id();
     job.done();
-    served
-        .node
-        .queue::<u8>("q")
-        .replicated()
-        .await
-        .unwrap()
-        .outcome(id)
-        .await
-        .unwrap();
+    served.node.jobs::<u8>("q").await.unwrap().outcome(id).await.unwrap();
     assert_eq!(push("q"), (200, json!({"id": first["id"], "added": false})));
     assert_eq!(push("r").0, 201);
     served.node.shutdown().await.unwrap();
@@ -344,7 +336,7 @@ async fn bad_requests_are_refused_with_the_reason() {
         read_head(&mut std::io::BufReader::new(large))
     });
     assert_eq!(refused.status, 413);
-    let counts = served.node.queue::<u8>("q").replicated().await.unwrap().counts().await.unwrap();
+    let counts = served.node.jobs::<u8>("q").await.unwrap().counts().await.unwrap();
     assert_eq!(counts, dchan::JobCounts::default());
     served.node.shutdown().await.unwrap();
 }

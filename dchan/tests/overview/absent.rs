@@ -20,7 +20,7 @@ async fn keepers() -> (TempDir, Cluster) {
 }
 
 async fn push(node: &Node, queue: &str, jobs: u32) {
-    let queue = node.queue::<u32>(queue).await.unwrap();
+    let queue = node.local_queue::<u32>(queue).await.unwrap();
     for job in 0..jobs {
         queue.push(job).await.unwrap();
     }

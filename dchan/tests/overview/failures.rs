@@ -17,7 +17,7 @@ async fn queue_with(attempts: u8) -> (TempDir, Cluster, Queue<u32>) {
     let pause = Duration::from_millis(200);
     let queue = cluster
         .node(0)
-        .queue::<u32>("q")
+        .local_queue::<u32>("q")
         .attempts(attempts)
         .retry_after(pause..=pause * 50);
     let queue = queue.await.unwrap();

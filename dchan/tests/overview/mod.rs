@@ -68,7 +68,7 @@ async fn fail_jobs(node: Node, reason: &'static str, count: usize) {
 async fn a_queue_shows_what_waits_runs_and_has_failed() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3).data_dir(dir.path()).await;
-    let queue = cluster.node(0).queue::<String>("pictures").attempts(1).await.unwrap();
+    let queue = cluster.node(0).local_queue::<String>("pictures").attempts(1).await.unwrap();
     for picture in ["a <b>.png", "b.png", "c.png", "d.png", "e.png"] {
         queue.push(picture.into()).await.unwrap();
     }

@@ -101,7 +101,7 @@ async fn a_row_of_several_local_queues_changes_the_share_of_each() {
     let cluster = Cluster::start(2).data_dir(dir.path()).await;
     let mut queues = Vec::new();
     for at in 0..2 {
-        let queue = cluster.node(at).queue::<String>("q").await.unwrap();
+        let queue = cluster.node(at).local_queue::<String>("q").await.unwrap();
         for status in [401, 503] {
             queue.push(format!("order {at}: status {status}")).await.unwrap();
         }

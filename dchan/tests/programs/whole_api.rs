@@ -75,7 +75,7 @@ async fn ship(order: Job<Order>) -> std::io::Result<()> {
 }
 
 async fn local_queue(node: &Node, order: &Order) -> Done {
-    node.queue::<Order>("pack").await?.push(order.clone()).await?;
+    node.local_queue::<Order>("pack").await?.push(order.clone()).await?;
     Ok(())
 }
 

@@ -66,7 +66,7 @@ fn everything() -> Targets {
 async fn a_queued_job_belongs_to_the_trace_of_its_push() {
     let (recording, dir) = (Recording::begin(everything()).await, tempfile::tempdir().unwrap());
     let cluster = Cluster::start(2).data_dir(dir.path()).await;
-    let queue = cluster.node(0).queue::<String>("mails").await.unwrap();
+    let queue = cluster.node(0).local_queue::<String>("mails").await.unwrap();
     let push = queue.push("hello".into()).into_future();
     let id = push.instrument(info_span!("request")).await.unwrap();
     let mut worker = cluster.node(1).worker::<String>("mails").await.unwrap();

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{
-    Headers, JobId, JobState, Node, OpenQueueError, Push, PushOutcome, Queue, ReplicatedPush,
-    ReplicatedQueue,
+    Headers, JobId, JobState, Namespace, Node, OpenQueueError, Push, PushOutcome, Queue,
+    QueueError, ReplicatedPush, ReplicatedQueue, internal,
 };
 use dchan_jobs::internal::push_warnings;
 use futures::{FutureExt, future::join_all};
@@ -33,7 +33,7 @@ use crate::{
     stop::Stop,
 };
 
-/// How long to wait for the queue's present limit of attempts, which is needed only for a warning.
+/// How long to wait for the status of a queue, which is needed only for a warning.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The highest limit of attempts that a local queue supports.
 const MAX_LOCAL_ATTEMPTS: u8 = 15;
@@ -77,6 +77,9 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
         }
         if has_disk(&node) {
             warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
+        }
+        if !args.local {
+            warn_of_single_disk(&node, &args).await;
         }
     }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
@@ -142,7 +145,7 @@ async fn open_local(
     args: &PushArgs,
     attempts: Option<u8>,
 ) -> Result<Queue<Payload>, OpenQueueError> {
-    let mut opening = node.queue(args.queue.as_str());
+    let mut opening = node.local_queue(args.queue.as_str());
     if let Some(copies) = args.copies {
         opening = opening.copies(copies);
     }
@@ -167,6 +170,36 @@ fn open_failure(error: OpenQueueError) -> Failure {
 /// Whether the node stores its jobs itself.
 fn has_disk(node: &Node) -> bool {
     node.nodes_with_queues().contains(&node.id())
+}
+
+/// Warns if the jobs of a command that has chosen no kind of queue are stored only once.
+async fn warn_of_single_disk(node: &Node, args: &PushArgs) {
+    if args.copies.is_some_and(|copies| copies > 0) {
+        return;
+    }
+
+    // A keeper passes the jobs on if their name is replicated, but a node with a disk of its own does not.
+    let mut condition = "";
+    if !has_disk(node) {
+        match timeout(STATUS_TIMEOUT, is_replicated_already(node, &args.queue)).await {
+            Ok(Ok(true)) => return,
+            Ok(Ok(false)) => {}
+            Ok(Err(_)) | Err(_) => condition = "unless the queue is replicated already, ",
+        }
+    }
+
+    warn!(target: TARGET, "{condition}the jobs go to a single disk, and are lost with it: give --replicated to store them on all founders, or --local if one disk is enough");
+}
+
+/// Returns whether the cluster has a replicated queue with this name.
+async fn is_replicated_already(node: &Node, queue: &Namespace) -> Result<bool, QueueError> {
+    // A cluster that has never had replicated queues has no leader for them that could be asked.
+    if !internal::has_replicated_queues(node).await? {
+        return Ok(false);
+    }
+
+    let status = internal::queue_client(node).status(queue).await?;
+    Ok(status.is_some())
 }
 
 /// Warns if `attempts` changes the limit for jobs that are in the queue already. `stores` are where the queue may be.

@@ -233,7 +233,7 @@ async fn push_all_keeps_the_order_and_accounts_for_each_job() {
 #[tokio::test(start_paused = true)]
 async fn a_snooze_uses_no_attempt() {
     let (cluster, _) = start().await;
-    let queue = cluster.node(CLIENT).queue("q").replicated().attempts(1).await.unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").attempts(1).await.unwrap();
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     queue.push(0).await.unwrap();
     let mut job = next(&mut worker).await;

@@ -111,7 +111,7 @@ async fn the_job_of_a_killed_leader_does_not_wait_for_its_removal_from_the_view(
 #[tokio::test(start_paused = true)]
 async fn a_job_that_kills_each_leader_fails_in_the_end() {
     let (cluster, queue) = start().await;
-    cluster.node(CLIENT).queue::<u32>("q").replicated().attempts(2).await.unwrap();
+    cluster.node(CLIENT).jobs::<u32>("q").attempts(2).await.unwrap();
     let id = queue.push(1).await.unwrap().id();
     for attempt in [1, 1, 1, 2] {
         let leader = leader(&cluster, &queue).await;
@@ -174,7 +174,7 @@ async fn the_first_queue_opens_once_a_killed_node_with_a_disk_has_left_the_view(
     let cluster = Cluster::start(4).founders(3).data_dir(dir.path()).await;
     cluster.kill(3).await;
     sleep(Duration::from_millis(500)).await;
-    cluster.node(0).queue::<u32>("q").replicated().await.unwrap();
+    cluster.node(0).jobs::<u32>("q").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,9 +17,9 @@ fn name() -> Namespace {
 async fn only_the_leader_reports_a_queue_beside_its_own_of_that_name() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(4).founders(3).data_dir(dir.path()).await;
-    let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
     let (leader, client) = (cluster.node(leader(&cluster, &queue).await), cluster.node(CLIENT));
-    let own = leader.queue::<u32>("q").await.unwrap();
+    let own = leader.local_queue::<u32>("q").await.unwrap();
     let mut ids = vec![own.push(0).await.unwrap()];
     for n in 1..3 {
         ids.push(queue.push(n).await.unwrap().id());

@@ -41,7 +41,7 @@ async fn each_tick_is_one_job_whoever_declares_it_and_whoever_leads() {
     let (cluster, queue) = start().await;
     let ticks = record_ticks(&cluster);
     let declare = async |at: usize| {
-        let queue = cluster.node(at).queue("q").replicated().await.unwrap();
+        let queue = cluster.node(at).jobs("q").await.unwrap();
         queue.schedule("s", every(SECOND), 0).allow_overlap().await.unwrap();
     };
     futures::future::join_all(FOUNDERS.map(declare)).await;
@@ -113,7 +113,7 @@ async fn a_renamed_schedule_ticks_only_under_the_name_that_is_retained() {
 #[tokio::test(start_paused = true)]
 async fn equal_schedules_of_two_queues_give_their_jobs_different_ids() {
     let (cluster, first) = start().await;
-    let queues = [first, cluster.node(CLIENT).queue("other").replicated().await.unwrap()];
+    let queues = [first, cluster.node(CLIENT).jobs("other").await.unwrap()];
     for queue in &queues {
         queue.schedule("s", crate::Cron::new("@yearly").unwrap(), 0).await.unwrap();
     }
@@ -125,7 +125,7 @@ async fn equal_schedules_of_two_queues_give_their_jobs_different_ids() {
 #[tokio::test(start_paused = true)]
 async fn invalid_schedules_are_refused() {
     let (cluster, _) = start().await;
-    let queue = cluster.node(CLIENT).queue::<String>("q").replicated().await.unwrap();
+    let queue = cluster.node(CLIENT).jobs::<String>("q").await.unwrap();
     for (name, interval, len) in [("", SECOND, 1), ("s", SECOND / 11, 1), ("s", SECOND, 33 << 10)] {
         let declared = queue.schedule(name, every(interval), "x".repeat(len)).await;
         assert!(matches!(declared, Err(QueueError::Refused(_))), "{declared:?}");
@@ -163,7 +163,7 @@ async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
             .founders(3)
             .wall_clock(UNIX_EPOCH + SECOND * noon as u32)
             .await;
-        let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
+        let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
         let (ticks, cron) = (record_ticks(&cluster), crate::Cron::new("30 2 * * *").unwrap());
         // Each round has 73 days. Its last night is an outage.
         for _ in 0..5 {
@@ -193,7 +193,7 @@ async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
 #[tokio::test(start_paused = true)]
 async fn one_tick_is_made_up_after_a_long_outage() {
     let cluster = Cluster::start(5).founders(3).wall_clock(UNIX_EPOCH + 20_000 * DAY + LONG).await;
-    let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
     let ticks = record_ticks(&cluster);
     queue
         .schedule("s", crate::Cron::new("@hourly").unwrap(), 0)

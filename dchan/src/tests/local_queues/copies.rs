@@ -24,7 +24,7 @@ async fn copies(holder: &Node, home: u64) -> Vec<JobId> {
 }
 
 async fn push(node: &Node, jobs: std::ops::Range<u32>) {
-    let queue = node.queue::<u32>("q").copies(2).await.unwrap();
+    let queue = node.local_queue::<u32>("q").copies(2).await.unwrap();
     join_all(jobs.map(async |job| queue.push(job).await.unwrap())).await;
 }
 
@@ -87,7 +87,7 @@ async fn copies_of_jobs_that_were_done_while_their_holder_was_down_bring_nothing
 async fn a_job_has_its_copy_if_an_earlier_one_had_its_key_or_its_id() {
     let (_root, cluster) = Cluster::empty().await;
     let (home, holder) = (cluster.with_disk(1).await, cluster.keeper(2).await);
-    let queue = home.queue::<u32>("q").copies(1).await.unwrap();
+    let queue = home.local_queue::<u32>("q").copies(1).await.unwrap();
     let (stored, kept) =
         (home.local_queues().find(queue.name()).unwrap(), holder.local_queues().copies().unwrap());
     for (job, id) in [(1, 1), (2, 2), (3, 2)] {
@@ -103,7 +103,7 @@ async fn a_job_has_its_copy_if_an_earlier_one_had_its_key_or_its_id() {
     kill(home).await;
     cluster.remove(NodeId(1));
     WAIT.until("it is taken over", || counts(&holder, "q").waiting == 1).await;
-    let taken = holder.queue::<u32>("q").await.unwrap();
+    let taken = holder.local_queue::<u32>("q").await.unwrap();
     assert_eq!(taken.jobs(crate::JobState::Waiting, None, 9)[0].unique.as_deref(), Some("key"));
     assert_eq!(taken.read(JobId(2)), Some(3));
 }
@@ -112,7 +112,7 @@ async fn a_job_has_its_copy_if_an_earlier_one_had_its_key_or_its_id() {
 async fn a_push_is_not_acknowledged_for_a_job_that_is_withdrawn() {
     let (_root, cluster) = Cluster::empty().await;
     let home = cluster.with_disk(1).await;
-    let queue = home.queue::<u32>("q").copies(1).await.unwrap();
+    let queue = home.local_queue::<u32>("q").copies(1).await.unwrap();
     let push = |job| queue.push(job).unique("key").into_future();
     let (first, second) = (tokio::spawn(push(1)), tokio::spawn(push(2)));
     assert!(matches!(first.await.unwrap(), Err(PushError::NoKeeper { .. })));
@@ -125,7 +125,7 @@ async fn a_push_is_not_acknowledged_for_a_job_that_is_withdrawn() {
 async fn an_acknowledged_job_stays_if_a_repeat_of_its_push_finds_no_holder() {
     let (_root, cluster) = Cluster::empty().await;
     let (home, holder) = (cluster.with_disk(1).await, cluster.keeper(2).await);
-    let queue = home.queue::<u32>("q").copies(1).await.unwrap();
+    let queue = home.local_queue::<u32>("q").copies(1).await.unwrap();
     let push = || queue.push(1).id(JobId(7)).after(Duration::from_secs(3600));
     push().await.unwrap();
     holder.shutdown().await.unwrap();

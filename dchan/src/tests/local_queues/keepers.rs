@@ -19,7 +19,7 @@ async fn an_id_belongs_to_its_queue_and_a_push_tells_added_from_known() {
     let id = JobId(7);
     for (node, home) in [(&web, &keeper), (&own, &own)] {
         for queue in ["mails", "thumbs"] {
-            let queue = node.queue::<u32>(queue).await.unwrap();
+            let queue = node.local_queue::<u32>(queue).await.unwrap();
             let push = async || queue.push(1).id(id).unique("key").with_outcome().await.unwrap();
             let known = PushOutcome::Known { id, state: Some(JobState::Waiting) };
             assert_eq!([push().await, push().await], [PushOutcome::Added(id), known]);
@@ -50,7 +50,7 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
         for &stage in stages {
             let mut worker = node.worker::<u32>(STAGES[stage]).at_once(4).await.unwrap();
             let next = match STAGES.get(stage + 1) {
-                Some(next) => Some(node.queue::<u32>(next).await.unwrap()),
+                Some(next) => Some(node.local_queue::<u32>(next).await.unwrap()),
                 None => None,
             };
             let ran = ran.clone();
@@ -69,7 +69,7 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
         node
     };
     let mut nodes: Vec<Node> = stream::iter(1..=4).then(start).collect().await;
-    let uploads = cluster.without_disk(9).await.queue::<u32>(STAGES[0]).await.unwrap();
+    let uploads = cluster.without_disk(9).await.local_queue::<u32>(STAGES[0]).await.unwrap();
     for round in 0..8 {
         let pushing = async {
             for job in round * ROUND..(round + 1) * ROUND {
@@ -99,7 +99,7 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
 async fn pushes_that_are_under_way_together_keep_their_order() {
     let (_root, cluster) = Cluster::empty().await;
     let (keeper, web) = (cluster.keeper(1).await, cluster.without_disk(2).await);
-    let queue = web.queue::<u32>("q").await.unwrap();
+    let queue = web.local_queue::<u32>("q").await.unwrap();
     queue.push(0).id(JobId(0)).await.unwrap();
     let pushes = stream::iter(1..1000).map(|job| queue.push(0).id(JobId(job)).into_future());
     pushes.buffer_unordered(256).for_each(async |pushed| _ = pushed.unwrap()).await;
@@ -115,7 +115,7 @@ async fn pushes_that_are_under_way_together_keep_their_order() {
 async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
     let (_root, cluster) = Cluster::empty().await;
     let (first, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
-    let queue = web.queue::<u32>("q").await.unwrap();
+    let queue = web.local_queue::<u32>("q").await.unwrap();
     for job in 0..10 {
         queue.push(job).await.unwrap();
     }
@@ -123,7 +123,7 @@ async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
     damage(&cluster.dir(1).join("queues/q"));
     let (damaged, healthy) = (cluster.keeper(1).await, cluster.keeper(2).await);
     for job in 0..20 {
-        web.queue::<u32>("q").await.unwrap().push(job).await.unwrap();
+        web.local_queue::<u32>("q").await.unwrap().push(job).await.unwrap();
     }
     assert_eq!(counts(&healthy, "q").waiting, 20);
     assert!(
@@ -151,7 +151,7 @@ async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
 async fn a_pause_holds_for_nodes_that_get_the_queue_later() {
     let (_root, cluster) = Cluster::empty().await;
     let (first, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
-    let queue = web.queue::<u32>("q").await.unwrap();
+    let queue = web.local_queue::<u32>("q").await.unwrap();
     queue.push(0).await.unwrap();
     let without_queue = cluster.keeper(2).await;
     let change = async |change| {
@@ -161,7 +161,7 @@ async fn a_pause_holds_for_nodes_that_get_the_queue_later() {
     first.shutdown().await.unwrap();
     let (first, later, own) =
         (cluster.keeper(1).await, cluster.keeper(3).await, cluster.with_disk(4).await);
-    own.queue::<u32>("q").await.unwrap().push(1).await.unwrap();
+    own.local_queue::<u32>("q").await.unwrap().push(1).await.unwrap();
     for job in 2..40 {
         queue.push(job).id(JobId(job.into())).await.unwrap();
     }
@@ -172,8 +172,8 @@ async fn a_pause_holds_for_nodes_that_get_the_queue_later() {
     change(QueueChange::Resume).await;
     assert_eq!(work(&web, 40).await, (0..40).collect());
     // The pause of a program is for its own node.
-    own.queue::<u32>("other").await.unwrap().pause();
-    assert!(!first.queue::<u32>("other").await.unwrap().is_paused());
+    own.local_queue::<u32>("other").await.unwrap().pause();
+    assert!(!first.local_queue::<u32>("other").await.unwrap().is_paused());
 }
 
 #[tokio::test]
@@ -182,7 +182,7 @@ async fn a_node_that_is_cut_off_is_an_error_and_no_empty_answer() {
     let (own, idle, web) =
         (cluster.with_disk(1).await, cluster.with_disk(2).await, cluster.without_disk(9).await);
     let (queue, there) = (name("q"), web.queues_at(own.id()));
-    let id = own.queue::<u32>("q").await.unwrap().push(7).await.unwrap();
+    let id = own.local_queue::<u32>("q").await.unwrap().push(7).await.unwrap();
     assert_eq!(there.excerpt(&queue, id).await, Ok(Some("7".into())));
     assert_eq!(web.queues_at(idle.id()).try_status().await, Ok(Vec::new()));
     // From both, as the other one would relay.
@@ -205,7 +205,7 @@ async fn a_node_that_is_cut_off_is_an_error_and_no_empty_answer() {
 async fn jobs_are_discarded_by_state_and_a_queue_is_deleted() {
     let (_root, cluster) = Cluster::empty().await;
     let (keeper, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
-    let (queue, there) = (web.queue::<u32>("q").await.unwrap(), web.queues_at(keeper.id()));
+    let (queue, there) = (web.local_queue::<u32>("q").await.unwrap(), web.queues_at(keeper.id()));
     for job in 0..6 {
         queue.push(job).after(HOUR * (job / 4)).await.unwrap();
     }
@@ -227,7 +227,7 @@ async fn jobs_are_discarded_by_state_and_a_queue_is_deleted() {
     assert!(keeper.metrics().queues.is_empty());
     queue.push(8).await.unwrap();
     assert_eq!(work(&web, 1).await, [8].into());
-    let _used = keeper.queue::<u32>("q").await.unwrap();
+    let _used = keeper.local_queue::<u32>("q").await.unwrap();
     assert!(matches!(there.delete(queue.name()).await, Err(QueueError::Refused(_))));
 }
 
@@ -236,7 +236,7 @@ async fn the_beginning_of_a_large_job_is_shown() {
     let (_root, cluster) = Cluster::empty().await;
     let keeper = cluster.keeper(1).await;
     let (queue, there) =
-        (keeper.queue::<String>("q").await.unwrap(), keeper.queues_at(keeper.id()));
+        (keeper.local_queue::<String>("q").await.unwrap(), keeper.queues_at(keeper.id()));
     for lead in ["", "a", "ab"] {
         let text = format!("{lead}{}", "漢".repeat(100_000));
         let id = queue.push(text.clone()).await.unwrap();
@@ -249,7 +249,8 @@ async fn the_beginning_of_a_large_job_is_shown() {
 async fn a_pause_that_cannot_be_written_down_is_an_error() {
     let (_root, cluster) = Cluster::empty().await;
     let keeper = cluster.keeper(1).await;
-    let (queue, there) = (keeper.queue::<u32>("q").await.unwrap(), keeper.queues_at(keeper.id()));
+    let (queue, there) =
+        (keeper.local_queue::<u32>("q").await.unwrap(), keeper.queues_at(keeper.id()));
     let in_the_way = cluster.dir(1).join("queues/q/paused");
     std::fs::create_dir(&in_the_way).unwrap();
     let paused = there.try_change(queue.name(), QueueChange::Pause).await;
@@ -275,7 +276,10 @@ async fn a_restarted_queue_does_not_take_the_job_of_another_node_for_its_own() {
     let (_root, cluster) = Cluster::empty().await;
     let (first, second) = (cluster.with_disk(1).await, cluster.with_disk(2).await);
     let other = cluster.without_disk(3).await;
-    let queues = (first.queue::<u32>("q").await.unwrap(), second.queue::<u32>("q").await.unwrap());
+    let queues = (
+        first.local_queue::<u32>("q").await.unwrap(),
+        second.local_queue::<u32>("q").await.unwrap(),
+    );
     // Both jobs have the same id and the same sequence number, and are pushed in the same second.
     let (one, two) = (queues.0.push(1).id(JobId(7)), queues.1.push(2).id(JobId(7)));
     tokio::try_join!(one.into_future(), two.into_future()).unwrap();
@@ -288,7 +292,7 @@ async fn a_restarted_queue_does_not_take_the_job_of_another_node_for_its_own() {
     kill(first).await;
     drop((queues, jobs));
     let restarted = cluster.with_disk(1).await;
-    let _queue = restarted.queue::<u32>("q").await.unwrap();
+    let _queue = restarted.local_queue::<u32>("q").await.unwrap();
     assert_eq!(*next().await, 1);
 }
 
@@ -300,7 +304,7 @@ async fn a_restarted_queue_prefers_a_refusal_to_the_failure_of_an_earlier_attemp
         let home = cluster.with_disk(1).await;
         let failing = cluster.without_disk(failing).await;
         let refusing = cluster.without_disk(refusing).await;
-        home.queue::<u32>("q").await.unwrap().push(1).await.unwrap();
+        home.local_queue::<u32>("q").await.unwrap().push(1).await.unwrap();
 
         let mut first = failing.worker::<u32>("q").await.unwrap();
         let job = WAIT.soon("the first attempt", first.recv()).await.unwrap().unwrap();
@@ -313,7 +317,7 @@ async fn a_restarted_queue_prefers_a_refusal_to_the_failure_of_an_earlier_attemp
         job.refuse("it is invalid");
 
         let restarted = cluster.with_disk(1).await;
-        let _queue = restarted.queue::<u32>("q").await.unwrap();
+        let _queue = restarted.local_queue::<u32>("q").await.unwrap();
         WAIT.until("the job has failed", || counts(&restarted, "q").failed == 1).await;
     }
 }

@@ -172,7 +172,7 @@ async fn a_node_that_has_just_started_is_asked_for_copies_until_it_answers() {
     let (cluster, dir) = (Cluster::start(0).await, tempfile::tempdir().unwrap());
     let home = crate::Node::new(cluster.bare_keeper(1).await, Some(dir.path()), SOON, None);
     let other = cluster.bare_keeper(2).await;
-    let _queue = home.queue::<u32>("q").copies(1).await.unwrap();
+    let _queue = home.local_queue::<u32>("q").copies(1).await.unwrap();
     sleep(SOON / 10).await;
     let (asked, mut got) = mpsc::channel(10);
     let answer = move |request: Request| {

@@ -39,7 +39,7 @@ impl World {
         let cluster = starting.config(|config| config.times.lane = Duration::from_secs(10)).await;
         let client = cluster.without_disk(6).await;
         // The first replicated queue needs all nodes, some of which the tests kill.
-        client.queue::<u32>("first").replicated().await.unwrap();
+        client.jobs::<u32>("first").await.unwrap();
         Self { cluster, client, _root: root }
     }
 
@@ -61,7 +61,7 @@ impl World {
     }
 
     async fn replicated(&self) -> ReplicatedQueue<u32> {
-        self.client.queue("q").replicated().await.unwrap()
+        self.client.jobs("q").await.unwrap()
     }
 
     async fn replicate(&self) -> usize {
@@ -172,12 +172,12 @@ async fn kill_at_many_points(victims: &[usize], points: u32) {
     for round in 0..points {
         let jobs = round * 10..(round + 1) * 10;
         let node = world.cluster.node(HOME);
-        let own = node.queue::<u32>("q").await.unwrap();
+        let own = node.local_queue::<u32>("q").await.unwrap();
         // The jobs must not run from the disk, and a pause would move with them.
         let home = world.home(HOME).unwrap();
         home.store.hold(u64::MAX);
         join_all(jobs.clone().map(async |job| own.push(job).await.unwrap())).await;
-        node.queue::<u32>("q").replicated().await.unwrap();
+        node.jobs::<u32>("q").await.unwrap();
         drop((own, home, node));
         sleep(Duration::from_millis(128) * round / points).await;
         for at in victims {
@@ -307,7 +307,7 @@ async fn a_pause_moves_once_and_the_replicated_queue_keeps_its_settings() {
     }
     world.cluster.kill(OTHER).await;
     let mut worker = world.worker().await;
-    let queue = world.client.queue::<u32>("q").replicated().attempts(7).await.unwrap();
+    let queue = world.client.jobs::<u32>("q").attempts(7).await.unwrap();
     world.emptied(HOME).await;
     assert_eq!(drain(&mut worker).await, [0; 0]);
     queue.resume().await.unwrap();
@@ -367,7 +367,15 @@ async fn a_resume_also_ends_a_pause_that_the_replicated_queue_has_not_inherited_
 async fn an_inherited_pause_outlasts_a_restart_without_founders() {
     let world = World::start().await;
     world.replicated().await.pause().await.unwrap();
-    world.cluster.node(HOME).queue::<u32>("q").await.unwrap().push(0).await.unwrap();
+    world
+        .cluster
+        .node(HOME)
+        .local_queue::<u32>("q")
+        .await
+        .unwrap()
+        .push(0)
+        .await
+        .unwrap();
     for at in 0..3 {
         world.cluster.kill(at).await;
     }
@@ -388,20 +396,20 @@ async fn a_new_queue_on_a_disk_is_paused_until_the_replicated_queue_is_resumed()
         world
             .cluster
             .node(at)
-            .queue::<u32>("q")
+            .local_queue::<u32>("q")
             .await
             .unwrap()
             .push(at as u32)
             .await
             .unwrap();
     }
-    world.cluster.node(0).queue::<u32>("q").await.unwrap().pause();
+    world.cluster.node(0).local_queue::<u32>("q").await.unwrap().pause();
     world.cluster.restart(HOME).await;
     assert_eq!(drain(&mut worker).await, [0; 0]);
     world.cluster.kill(OTHER).await;
     queue.resume().await.unwrap();
     assert_eq!(drain(&mut worker).await, [3]);
-    world.cluster.restart(OTHER).await.queue::<u32>("q").replicated().await.unwrap();
+    world.cluster.restart(OTHER).await.jobs::<u32>("q").await.unwrap();
     assert_eq!(drain(&mut worker).await, [4], "only the pause of a program remains");
 }
 
@@ -415,7 +423,8 @@ async fn a_pause_reaches_a_queue_that_is_being_created() {
         sleep(Duration::from_millis(300)).await;
         world.change(QueueChange::Pause).await;
     };
-    let (own, ()) = tokio::join!(world.cluster.node(HOME).queue::<u32>("q").into_future(), pause);
+    let (own, ()) =
+        tokio::join!(world.cluster.node(HOME).local_queue::<u32>("q").into_future(), pause);
     assert!(own.unwrap().is_paused());
 }
 
@@ -423,7 +432,7 @@ async fn a_pause_reaches_a_queue_that_is_being_created() {
 async fn what_a_program_pushes_to_its_own_disk_moves_only_on_request() {
     let world = World::start().await;
     let queue = world.replicated().await;
-    let own = world.cluster.node(HOME).queue::<u32>("q").await.unwrap();
+    let own = world.cluster.node(HOME).local_queue::<u32>("q").await.unwrap();
     own.push(1).id(JobId(1)).await.unwrap();
     sleep(QUIET).await;
     assert_eq!((own.counts().waiting, world.replicate().await), (1, 1));
@@ -433,7 +442,7 @@ async fn what_a_program_pushes_to_its_own_disk_moves_only_on_request() {
     let node = world.cluster.restart(HOME).await;
     sleep(QUIET).await;
     assert_eq!(queue.counts().await.unwrap(), JobCounts::default());
-    node.queue::<u32>("q").replicated().await.unwrap();
+    node.jobs::<u32>("q").await.unwrap();
     world.emptied(HOME).await;
     assert_eq!(queue.counts().await.unwrap().waiting, 1);
 }
@@ -442,7 +451,7 @@ async fn what_a_program_pushes_to_its_own_disk_moves_only_on_request() {
 async fn a_node_that_is_no_keeper_moves_a_queue_that_is_only_on_its_disk() {
     let world = World::start().await;
     let node = world.cluster.with_disk(7).await;
-    node.queue::<u32>("q").await.unwrap().push(1).await.unwrap();
+    node.local_queue::<u32>("q").await.unwrap().push(1).await.unwrap();
     node.shutdown().await.unwrap();
     let _node = world.cluster.with_disk(7).await;
     assert_eq!(world.replicate().await, 1);
@@ -480,7 +489,7 @@ async fn without_a_majority_a_restarted_keeper_stores_runs_and_changes_nothing()
     for founder in 0..3 {
         world.cluster.kill(founder).await;
     }
-    node.queue::<u32>("q")
+    node.local_queue::<u32>("q")
         .await
         .unwrap()
         .push(1)
@@ -497,7 +506,7 @@ async fn without_a_majority_a_restarted_keeper_stores_runs_and_changes_nothing()
     let answer = world.push_at(HOME, &keyed(2, "key"), Some(Duration::ZERO)).await;
     assert!(matches!(answer, Answer::Stored(outcome) if outcome == known));
     assert!(matches!(world.push_at(HOME, &job(3), None).await, Answer::Pushed(Err(_))));
-    let pushed = world.client.queue::<u32>("q").await.unwrap().push(4).with_outcome().await;
+    let pushed = world.client.local_queue::<u32>("q").await.unwrap().push(4).with_outcome().await;
     assert!(matches!(pushed, Err(PushError::NoKeeper { .. })), "{pushed:?}");
     let at = world.client.queues_at(node.id());
     let error = at
@@ -543,7 +552,7 @@ async fn pushes_are_passed_on_in_order_and_once_across_keepers() {
     assert_eq!(drain(&mut worker).await, [0; 0]);
 
     // After ten seconds an id is free, as on a keeper's disk. Copies are not needed any more.
-    let plain = world.client.queue::<u32>("q").copies(2).attempts(4).await.unwrap();
+    let plain = world.client.local_queue::<u32>("q").copies(2).attempts(4).await.unwrap();
     assert_eq!(
         plain.push(99).id(JobId(99)).with_outcome().await.unwrap(),
         PushOutcome::Added(JobId(99))
@@ -559,10 +568,10 @@ async fn copies_of_moved_jobs_do_not_come_back_and_those_of_other_jobs_move() {
     let world = World::start().await;
     let queue = world.replicated().await;
     let node = world.cluster.node(HOME);
-    let own = node.queue::<u32>("q").copies(4).await.unwrap();
+    let own = node.local_queue::<u32>("q").copies(4).await.unwrap();
     join_all((0..10).map(async |job| own.push(job).await.unwrap())).await;
     world.cluster.delay(Duration::from_millis(10)..Duration::from_millis(11));
-    node.queue::<u32>("q").replicated().await.unwrap();
+    node.jobs::<u32>("q").await.unwrap();
     // The holders never learn that the first jobs have left.
     let home = world.home(HOME).unwrap();
     let forgets = tokio::spawn(async move {

@@ -10,9 +10,9 @@ use crate::testing::Cluster;
 async fn jobs_that_cannot_be_taken_over_are_counted_instead_of_logged() {
     let (_root, cluster) = Cluster::empty().await;
     let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
-    let queue = home.queue::<u32>("q").copies(1).await.unwrap();
+    let queue = home.local_queue::<u32>("q").copies(1).await.unwrap();
     join_all((0..100).map(async |job| queue.push(job).await.unwrap())).await;
-    let _opened = holder.queue::<u32>("q").await.unwrap();
+    let _opened = holder.local_queue::<u32>("q").await.unwrap();
     let own = holder.local_queues().find(&name("q")).unwrap();
     // A closed store refuses every job, as a full disk does.
     own.store.close().await;
@@ -28,7 +28,13 @@ async fn jobs_that_were_taken_over_are_no_longer_stranded() {
     let (_root, cluster) = Cluster::empty().await;
     let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
     for (queue, copies) in [("copied", 1), ("plain", 0)] {
-        home.queue::<u32>(queue).copies(copies).await.unwrap().push(1).await.unwrap();
+        home.local_queue::<u32>(queue)
+            .copies(copies)
+            .await
+            .unwrap()
+            .push(1)
+            .await
+            .unwrap();
     }
     home.shutdown().await.unwrap();
     let stranded = async || -> Vec<_> {
@@ -49,8 +55,8 @@ async fn jobs_that_were_taken_over_are_no_longer_stranded() {
 async fn a_takeover_leaves_the_survivor_its_own_number_of_copies() {
     let (_root, cluster) = Cluster::empty().await;
     let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
-    home.queue::<u32>("q").copies(1).await.unwrap().push(1).await.unwrap();
-    let _opened = holder.queue::<u32>("q").copies(0).await.unwrap();
+    home.local_queue::<u32>("q").copies(1).await.unwrap().push(1).await.unwrap();
+    let _opened = holder.local_queue::<u32>("q").copies(0).await.unwrap();
     let own = holder.local_queues().find(&name("q")).unwrap();
     let before = own.settings();
     kill(home).await;

@@ -147,7 +147,7 @@ pub(crate) async fn recover(world: &World, machine: &Arc<Machine>) -> Verdict {
 }
 
 async fn push(node: Node, name: String) -> Verdict {
-    let queue = node.queue::<u64>(&name).await.map_err(|error| describe(&error))?;
+    let queue = node.local_queue::<u64>(&name).await.map_err(|error| describe(&error))?;
     for job in 0..JOBS {
         queue.push(job).await.map_err(|error| error.to_string())?;
     }
@@ -163,7 +163,7 @@ async fn push_replicated(node: Node, name: String) -> Verdict {
 }
 
 async fn count(node: Node, name: String) -> Verdict {
-    let _queue = node.queue::<u64>(&name).await.map_err(|error| describe(&error))?;
+    let _queue = node.local_queue::<u64>(&name).await.map_err(|error| describe(&error))?;
     take(node, name).await
 }
 

@@ -60,7 +60,7 @@ pub(super) fn conclude(channel: &Channel) {
 
 /// Opens a queue with the settings of the plan. A refusal because of its files is recorded.
 pub(super) async fn open<T: Message>(channel: &Channel) -> Option<Queue<T>> {
-    let open = channel.node.queue::<T>(channel.name()).retry_after(BACKOFF.0..=BACKOFF.1);
+    let open = channel.node.local_queue::<T>(channel.name()).retry_after(BACKOFF.0..=BACKOFF.1);
     match open.attempts(channel.own().max_attempts() as u8).await {
         Err(error @ OpenQueueError::Store(..)) => {
             channel.record(Event::QueueRefused(channel.name(), describe(&error)));

@@ -151,7 +151,7 @@ async fn never_read(app: &App, other: &App) -> Option<Infallible> {
 
 async fn push_unreadable(app: &App, other: &App) -> Option<Infallible> {
     let mut worker = other.expect("opening", other.node.worker::<Old>("undecodable").await)?;
-    let queue = app.expect("opening", app.node.queue::<New>("undecodable").await)?;
+    let queue = app.expect("opening", app.node.local_queue::<New>("undecodable").await)?;
     let job = New::new(Content { kind: Kind::Refunded, len: 0, ..app.draw_content() });
     // The failed jobs of the run may have filled the disk.
     queue.push(job).await.ok()?;

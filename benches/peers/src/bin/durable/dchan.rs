@@ -31,7 +31,7 @@ impl Home {
 #[async_trait]
 impl system::System for Home {
     async fn queue(&self, name: &str, _: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
-        let queue = self.pushing.queue(name).await?;
+        let queue = self.pushing.local_queue(name).await?;
         Ok(Arc::new(Mails { name: name.into(), queue, working: self.working.clone() }))
     }
 

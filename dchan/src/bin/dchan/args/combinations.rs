@@ -35,6 +35,11 @@ pub(super) fn check(
         Command::Push(args) if args.revive && !args.import => {
             return Err("--revive needs --import".into());
         }
+        Command::Push(args) if args.local && args.is_replicated() => {
+            return Err(
+                "--local cannot be used with --replicated, or an option that implies it".into()
+            );
+        }
         Command::Restore(args) if args.check => given.warn_of_node_options("with --check"),
         Command::Outbox(args) if args.schema => {
             let case = "with --schema, which only prints the SQL";

@@ -68,7 +68,7 @@ const FORMS: &[(&str, &str)] = &[
         "jobs q",
         "--at-once=1 --at-once-per-group=1 --rate=1/s --rate-per-group=1/s --at-most=1 --clear-limits NODE",
     ),
-    ("push q", "--after=1s --unique=k --id=ID --copies=1 PUSH"),
+    ("push q", "--local --after=1s --unique=k --id=ID --copies=1 PUSH"),
     ("push q --replicated", REPLICATED_PUSH),
     ("push q --replicated --unique=k --replace", REPLICATED_PUSH),
     ("push q --batch=ID", REPLICATED_PUSH),

@@ -142,7 +142,7 @@ Examples:
   dchan push pictures --import < pictures.jsonl
 
 Use --replicated unless you have a reason not to. It gives the cluster one queue, which loses nothing when one of three
-founders is lost. Without it, the jobs go into a local queue, on the disk of one node. That is better only if the jobs
+founders is lost. With --local, the jobs go into a local queue, on the disk of one node. That is better only if the jobs
 are too many or too large to store on every founder. Either way, this command needs a majority of the founders to start.
 
 If a push fails, stderr lists the input lines that were not enqueued, and the lines whose outcome is unknown.

@@ -36,6 +36,12 @@ pub(crate) struct PushArgs {
     /// and pauses hold for the whole cluster. From then on, keepers move their jobs of this name into that queue.
     #[arg(long, conflicts_with = "copies", group = "replicating")]
     pub(crate) replicated: bool,
+    /// Use a local queue, whose jobs are on one disk and are lost with it
+    ///
+    /// That is the disk of a keeper, or --data. A keeper passes the jobs on if the name is replicated already. With
+    /// neither --local nor --replicated, the command does the same, and warns if the jobs go to a single disk.
+    #[arg(long)]
+    pub(crate) local: bool,
     /// Delay the jobs by this time, such as 0, 30s, 5m or 1h30m
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,

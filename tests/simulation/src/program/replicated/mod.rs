@@ -82,12 +82,12 @@ async fn open_last<T: Message>(channel: &Channel) -> Option<ReplicatedQueue<T>> 
 }
 
 async fn try_open<T: Message>(channel: &Channel) -> Result<ReplicatedQueue<T>, OpenQueueError> {
-    let open = channel.node.queue::<T>(channel.name()).replicated();
+    let open = channel.node.jobs::<T>(channel.name());
     let mut open = open.retry_after(BACKOFF.0..=BACKOFF.1);
     let since = channel.world.history.now();
     let lowers = channel.own().attempts_from.map(|from| since >= from);
     if lowers != Some(false) {
-        open = open.attempts(channel.own().max_attempts() as u8);
+        open = open.attempts(channel.own().max_attempts() as u32);
     }
 
     let failed = |error: &OpenQueueError| {
