@@ -226,6 +226,8 @@ mod pages {
     #[cfg(feature = "http")]
     #[doc = include_str!("../../docs/monitoring.md")]
     struct Monitoring;
+    #[doc = include_str!("../../docs/moving.md")]
+    struct Moving;
     #[cfg(feature = "postgres")]
     #[doc = include_str!("../../docs/outbox.md")]
     struct Outbox;
