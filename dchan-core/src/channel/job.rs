@@ -512,10 +512,17 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
     #[doc(alias = "into_inner")]
     #[doc(alias = "take")]
     pub fn into_parts(mut job: Self) -> (T, Job<()>) {
-        let value = match job.copy_local_message() {
-            Some(copy) => copy,
-            None => job.value.take().expect("a job has its message until it is settled"),
-        };
+        if let Some(copy) = job.copy_local_message() {
+            return (copy, job.move_out());
+        }
+
+        // The application gets the original, so a sender in this process that has kept nothing cannot have it back.
+        let return_parts = job.guard.return_parts.get_mut();
+        if matches!(return_parts, ReturnParts::Value { .. }) {
+            *return_parts = ReturnParts::Nothing;
+        }
+
+        let value = job.value.take().expect("a job has its message until it is settled");
         (value, job.move_out())
     }
 
