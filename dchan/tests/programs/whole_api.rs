@@ -54,6 +54,7 @@ async fn jobs(node: &Node, order: &Order) -> Done {
     let id = queue.push(order.clone()).unique("first").await?.id();
     queue.push_all([order.clone()]).await?;
     queue.schedule("hourly", every(HOUR), order.clone()).await?;
+    queue.retain_schedules(["hourly"]).await?;
     println!("{:?} {:?}", queue.counts().await?, queue.jobs(JobState::Failed, None, 10).await?);
     println!("{:?} {:?}", queue.read(id).await?, queue.schedules().await?);
     println!("{:?} {:?}", queue.cancel(id).await?, queue.outcome(id).await?);
@@ -74,7 +75,7 @@ async fn ship(order: Job<Order>) -> std::io::Result<()> {
 }
 
 async fn local_queue(node: &Node, order: &Order) -> Done {
-    node.queue::<Order>("pack").await?.push(order.clone()).await?;
+    node.local_queue::<Order>("pack").await?.push(order.clone()).await?;
     Ok(())
 }
 

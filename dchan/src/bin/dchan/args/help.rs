@@ -144,7 +144,7 @@ Examples:
   dchan push pictures --import < pictures.jsonl
 
 Use --replicated unless you have a reason not to. It gives the cluster one queue, which loses nothing when one of three
-founders is lost. Without it, the jobs go into a local queue, on the disk of one node. That is better only if the jobs
+founders is lost. With --local, the jobs go into a local queue, on the disk of one node. That is better only if the jobs
 are too many or too large to store on every founder. Either way, this command needs a majority of the founders to start.
 
 If a push fails, stderr lists the input lines that were not enqueued, and the lines whose outcome is unknown.
@@ -206,6 +206,8 @@ Examples:
   dchan schedule
       lists all schedules, with their next times in UTC
   dchan schedule reports nightly --remove
+  dchan schedule reports --retain nightly --retain weekly
+      removes all other schedules of that queue
 
 A tick is skipped while the job of the previous one is waiting or running, unless --allow-overlap is given. Declaring a
 name again replaces its timing, job and options.
