@@ -404,7 +404,7 @@ pub(crate) fn printable(text: &str) -> Cow<'_, str> {
 
 /// Returns whether this is a control character, a separator of lines or paragraphs, or a character that marks, embeds,
 /// overrides or isolates the direction of text.
-pub(crate) fn is_unprintable(char: char) -> bool {
+pub fn is_unprintable(char: char) -> bool {
     let is_mark = matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}');
     is_mark
         || char.is_control()

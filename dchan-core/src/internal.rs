@@ -7,6 +7,7 @@ pub use crate::{
         ADDRESS_CLAIM, DNS_LOOKUP, Deadline, Erased, OTHER_CLUSTER, WITH_TEXT_FORMS, environment,
         files, fs, retry, secrets,
     },
+    id::is_unprintable,
     inline_polled::{InlinePolled, Schedule},
     log::clamp_setting,
 };

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use dchan::core::internal::is_unprintable;
 use serde::Serialize;
 
 /// Shows a text in quotes, on one line and without control characters.
@@ -41,7 +42,7 @@ impl fmt::Display for Lines<'_> {
         for char in self.0.chars() {
             match char {
                 '\n' | '\t' => write!(f, "{char}")?,
-                _ if is_disruptive(char) => write!(f, "{}", char.escape_debug())?,
+                _ if is_unprintable(char) => write!(f, "{}", char.escape_debug())?,
                 _ => write!(f, "{char}")?,
             }
         }
@@ -94,7 +95,7 @@ pub(crate) fn to_json(value: &impl Serialize) -> String {
     escape_json(serde_json::to_string_pretty(value).unwrap_or_default()) + "\n"
 }
 
-/// Escapes the disruptive characters that JSON allows in its strings. The value stays the same.
+/// Escapes the unprintable characters that JSON allows in its strings. The value stays the same.
 pub(crate) fn escape_json(json: String) -> String {
     if json.is_ascii() && memchr::memchr(0x7f, json.as_bytes()).is_none() {
         return json;
@@ -102,19 +103,13 @@ pub(crate) fn escape_json(json: String) -> String {
 
     let mut escaped = String::with_capacity(json.len());
     for char in json.chars() {
-        if is_disruptive(char) && !char.is_ascii_whitespace() {
+        if is_unprintable(char) && !char.is_ascii_whitespace() {
             escaped += &format!("\\u{:04x}", u32::from(char));
         } else {
             escaped.push(char);
         }
     }
     escaped
-}
-
-/// Returns whether a character commands a terminal, breaks a line, or sets the direction of a text (`Bidi_Control`).
-fn is_disruptive(char: char) -> bool {
-    char.is_control()
-        || matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]
