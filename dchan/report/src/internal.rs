@@ -9,10 +9,10 @@ pub use crate::{
     reason_counter::ReasonCounter,
     reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_matches},
     report::{
-        CopyReport, CrashLoopReport, FailedJob, FailedReport, FailureReport, LeaderReport,
-        LinkReport, LossReport, MISSING_JOB, PositionalReport, QueueReport, ReceiverReport,
-        ReplicaReport, Report, STUCK_MOVE, SeenQueue, SendersReport, ServerReport, ShortageReport,
-        StallReport, WorkerReport, wall_clock,
+        CopyReport, CrashLoopReport, FailedJob, FailedReport, FailureReport, LOST_AGAIN,
+        LeaderReport, LinkReport, LossReport, MISSING_JOB, PositionalReport, QueueReport,
+        ReceiverReport, ReplicaReport, Report, STUCK_MOVE, SeenQueue, SendersReport, ServerReport,
+        ShortageReport, StallReport, WorkerReport, is_loss, wall_clock,
     },
     tags::NAME_TAG,
 };

@@ -2,7 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
-use dchan_core::{JobCounts, JobId, NodeId, OutboxMetrics, internal::environment};
+use dchan_core::{
+    JobCounts, JobId, NodeId, OutboxMetrics,
+    internal::{environment, retry::Failure},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{copies::CopyRow, dispatch::Dispatch};
@@ -13,6 +16,15 @@ pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
 /// The reason of a job whose attempt has ended because no worker had it after a failover.
 pub const MISSING_JOB: &str =
     "it was handed out when the leader changed, and no worker has it: it may never have begun";
+
+/// Follows the reason of a [loss](is_loss) that is not the first in a row.
+pub const LOST_AGAIN: &str = " (again)";
+
+/// Returns whether an attempt with this reason has ended because its worker was lost, or its job was missing.
+pub fn is_loss(reason: &str) -> bool {
+    let reason = reason.strip_suffix(LOST_AGAIN).unwrap_or(reason);
+    reason == Failure::Lost.reason() || reason == MISSING_JOB
+}
 
 /// The status of one node. Nodes of all versions ask each other, so fields may be added, but never renamed or removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -49,6 +61,10 @@ pub struct Report {
     pub outboxes: Vec<OutboxMetrics>,
     /// The copies of the replicated queues that the node has set aside: the path, and the bytes if they are known.
     pub set_aside: Vec<(String, Option<u64>)>,
+    /// The disk was too slow to list them, so `set_aside` is empty.
+    pub is_set_aside_unknown: bool,
+    /// The founders that are not in the view, each with the seconds since this node has noticed that.
+    pub founders_down: Vec<(NodeId, f64)>,
 }
 
 /// A node's part in the replicated queues.

@@ -3,6 +3,7 @@
 //! Each node measures its own rates and keeps an hour of history. An [`Overview`] queries all nodes (scatter-gather),
 //! merges their reports into a [`Snapshot`], and detects problems, which the API calls [`Trouble`]s.
 
+mod absences;
 mod act;
 mod channels;
 mod gather;

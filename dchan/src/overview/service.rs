@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
+    absences::Absences,
     losses::Losses,
     recorder::{Recorder, Seen},
 };
@@ -45,6 +46,7 @@ struct Reporter {
     /// Locked before the counters are read. If samples overtook each other, a counter would seem to have restarted.
     recorder: Arc<Mutex<Recorder>>,
     losses: Losses,
+    absences: Absences,
     /// Held while excerpts are read, so that a disk that hangs takes only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
     /// The same for the search for copies that were set aside.
@@ -60,6 +62,7 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
         node: node.that_lets_stop(),
         recorder: Arc::new(Mutex::new(Recorder::new(Instant::now()))),
         losses: Losses::default(),
+        absences: Absences::default(),
         reading: Arc::default(),
         #[cfg(feature = "queue")]
         listing: Arc::default(),
@@ -90,6 +93,7 @@ impl Reporter {
         let (queues, set_aside) = join(self.detailed_queues(), self.set_aside()).await;
         #[cfg(not(feature = "queue"))]
         let queues = self.detailed_queues().await;
+        let founders_down = self.absences.review(&self.node).await;
 
         let mut recorder = self.recorder.lock();
         let report = recorder.report(Instant::now(), self.see(queues));
@@ -106,7 +110,10 @@ impl Reporter {
             #[cfg(feature = "queue")]
             replica: self.queues.replicated.report(),
             #[cfg(feature = "queue")]
-            set_aside,
+            is_set_aside_unknown: set_aside.is_none(),
+            #[cfg(feature = "queue")]
+            set_aside: set_aside.unwrap_or_default(),
+            founders_down,
             losses,
             wall_clock,
             ..report
@@ -188,6 +195,8 @@ impl Reporter {
         let begin = Instant::now();
         for step in 1.. {
             sleep_until(begin + SAMPLE_INTERVAL * step).await;
+            self.absences.review(&self.node).await;
+
             let mut recorder = self.recorder.lock();
             let seen = self.see(self.queues(false));
             let now = Instant::now();
@@ -212,17 +221,15 @@ impl Reporter {
         read_in_time(&self.reading, move || this.queues(true)).await.unwrap_or(counted)
     }
 
-    /// Reports the copies of the replicated queues that were set aside, unless the disk is slow.
+    /// Reports the copies of the replicated queues that were set aside, or `None` if the disk is slow.
     #[cfg(feature = "queue")]
-    async fn set_aside(&self) -> Vec<(String, Option<u64>)> {
+    async fn set_aside(&self) -> Option<Vec<(String, Option<u64>)>> {
         let Some(dir) = self.queues.replicated.dir() else {
-            return Vec::new();
+            return Some(Vec::new());
         };
 
         let dir = dir.to_owned();
-        read_in_time(&self.listing, move || super::set_aside::find(&dir))
-            .await
-            .unwrap_or_default()
+        read_in_time(&self.listing, move || super::set_aside::find(&dir)).await
     }
 
     /// Reads the node's present counters.

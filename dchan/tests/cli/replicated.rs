@@ -349,6 +349,35 @@ fn the_damaged_copy_of_a_sole_founder_is_reported_and_salvaged() {
 }
 
 #[test]
+fn a_recovery_ends_the_outage_of_founders_that_have_lost_their_replicas() {
+    let (cluster, nodes) = three();
+    ok(&cluster, "push mails --replicated --after 1h", "kept\n");
+    until("all replicas have it", || {
+        each(&json(&cluster, "top --json")["copies"], "state")
+            == json!(["in-step", "in-step", "in-step"])
+    });
+    drop(nodes);
+    for at in [1, 2] {
+        fs::remove_dir_all(cluster.data(at).join("replicated")).unwrap();
+    }
+
+    let [survivor, _others @ ..] = [0, 1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    until("top advises a recovery", || {
+        run(&cluster, "top --once", "")
+            .out
+            .contains("run `dchan recover` on a founder with its data")
+    });
+
+    drop(survivor);
+    let mut recover = cluster.program();
+    recover.args(["recover", "--yes", "--data"]).arg(cluster.data(0));
+    cluster.spawn_with(&mut recover, Stdio::null(), Stdio::null()).ends_with(0);
+    let _survivor = cluster.node(0).ready();
+    until("nothing is critical", || run(&cluster, "top --once", "").code == 0);
+    assert_eq!(each(&json(&cluster, "jobs mails --json"), "text"), json!(["kept"]));
+}
+
+#[test]
 fn a_change_of_founders_that_the_queues_cannot_follow_is_not_reported_as_done() {
     let (cluster, mut nodes) = three();
     ok(&cluster, "push mails --replicated", "a\n");

@@ -78,9 +78,9 @@ fn a_founder_that_has_stopped_before_the_look_is_missed() {
     until("it is missed", || {
         let shown = File::create(&to).unwrap().into();
         let status = cluster.run(&["top", "--once"], Stdio::null(), shown).wait();
-        // If its name is still known, the address is in parentheses.
+        // It may only be restarting, so this is a warning. If its name is still known, the address is in parentheses.
         let text = fs::read_to_string(&to).unwrap().replace(')', "");
-        status.code() == Some(1) && text.contains(&expected)
+        status.code() == Some(0) && text.contains(&expected)
     });
 }
 

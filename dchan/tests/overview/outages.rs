@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use dchan::{JobStatus, Node, ReplicatedQueue, testing::Cluster};
+use dchan::{JobStatus, Node, ReplicatedQueue, overview::CopyState, testing::Cluster};
 use tokio::time::sleep;
 
-use super::{channel, trouble, until};
+use super::{channel, kinds, trouble, until};
 
 const WORKER: usize = 4;
 /// After this time, all that follows from an outage is detected.
@@ -55,6 +55,42 @@ async fn an_outage_is_one_problem_until_the_founders_are_started() {
         cluster.restart(at).await;
     }
     until(&mut overview, |seen| seen.troubles.is_empty().then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_has_shut_down_is_critical_once_it_is_no_restart_and_a_crash_at_once() {
+    let (cluster, node, _queue) = start().await;
+    let level = async || trouble(&mut node.overview(), "copy-missing").await.level;
+
+    cluster.node(0).shutdown().await.unwrap();
+    sleep(Duration::from_secs(270)).await;
+    assert_eq!(level().await, 1);
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(level().await, 2);
+
+    cluster.restart(0).await;
+    sleep(SETTLING_TIME).await;
+    assert_eq!(kinds(&node).await, [""; 0]);
+
+    cluster.kill(0).await;
+    sleep(SETTLING_TIME).await;
+    assert_eq!(level().await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_starts_without_its_lost_replica_gets_another() {
+    let (cluster, node, _queue) = start().await;
+    cluster.kill(0).await;
+    let missing = trouble(&mut node.overview(), "copy-missing").await;
+    assert!(missing.todo.starts_with("Start that node"), "{missing:?}");
+
+    cluster.replace_disk(0).await;
+    until(&mut node.overview(), |seen| {
+        let voters =
+            seen.copies.iter().filter(|copy| copy.votes && copy.state == CopyState::InStep);
+        (voters.count() == 3 && seen.troubles.is_empty()).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

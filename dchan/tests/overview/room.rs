@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use dchan::{JobState, Node, QueueChange, ReplicatedQueue, every, testing::Cluster};
+use dchan::{JobState, Node, PushError, QueueChange, ReplicatedQueue, every, testing::Cluster};
+use dchan_jobs::internal::MEMORY_TAG;
 
 use super::{kinds, trouble, until, until_gone};
 
@@ -69,6 +70,52 @@ async fn a_full_queue_gets_the_advice_that_empties_it() {
     until_advised(&node, "queue-full", "Raise the limit `rate`").await;
     node.jobs::<u32>("q").rate(3600, HOUR).await.unwrap();
     until_gone(&node, "queue-full").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shortage_of_memory_gets_the_advice_that_ends_it() {
+    let (cluster, node, queue) = start().await;
+    node.jobs::<u32>("q").at_most(None).await.unwrap();
+    let limit_memory = |bytes: u64| node.set_reserved_tag(MEMORY_TAG, Some(bytes.to_string()));
+    limit_memory(8_000_000);
+    let until_relieved = async || {
+        until_gone(&node, "memory-full").await;
+        until_gone(&node, "memory-low").await;
+    };
+
+    fill_memory(&queue, Duration::ZERO).await;
+    until_advised(&node, "memory-full", "Run workers for the largest queue").await;
+    work(&cluster).await;
+    until_relieved().await;
+
+    queue.pause().await.unwrap();
+    fill_memory(&queue, Duration::ZERO).await;
+    until_advised(&node, "memory-full", "Resume the queue").await;
+    queue.resume().await.unwrap();
+    until_relieved().await;
+
+    fill_memory(&queue, HOUR).await;
+    until_advised(&node, "memory-full", "Run its delayed jobs early or cancel them").await;
+    queue.select().run_now().await.unwrap();
+    until_relieved().await;
+
+    fill_memory(&queue, HOUR).await;
+    let full = trouble(&mut node.overview(), "memory-full").await;
+    assert!(full.todo.ends_with("more memory (--max-memory)."), "{full:?}");
+    limit_memory(500_000_000);
+    until_relieved().await;
+}
+
+/// Pushes jobs with long keys, which stay in memory, until the founders refuse one.
+async fn fill_memory(queue: &ReplicatedQueue<u32>, delay: Duration) {
+    for job in 0..1000 {
+        match queue.push(0).unique(format!("{job:04000}")).after(delay).await {
+            Ok(_) => {}
+            Err(PushError::Disk { .. }) => return,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    panic!("no push was refused");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! Workers that hang, die or refuse, and healthy ones that look alike.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
-use dchan::{Job, JobEnd, JobId, Node, ReplicatedQueue, Worker, testing::Cluster};
+use dchan::{Job, JobEnd, JobId, JobStatus, Node, ReplicatedQueue, Worker, testing::Cluster};
 use tokio::time::{sleep, timeout};
 
 use super::{channel, kinds, trouble, until, until_gone};
@@ -77,6 +77,34 @@ async fn hung_slots_name_their_oldest_job_and_its_worker() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_job_that_hangs_again_after_a_restart_is_cancelled_as_advised() {
+    let (cluster, node, queue) = start().await;
+    queue.push(POISON).id(POISON_ID).await.unwrap();
+    queue.push_all(0..3).await.unwrap();
+
+    for _ in 0..2 {
+        let worker = cluster.restart(WORKER).await.worker::<u32>("q").at_once(1);
+        cluster.spawn(WORKER, worker.run(hang_at_poison));
+        until(&mut node.overview(), |seen| channel(seen, "q").filter(|row| row.running == Some(1)))
+            .await;
+        queue.push(0).await.unwrap();
+        sleep(MINUTE).await;
+        until_cancel_is_advised(&node).await;
+    }
+
+    assert_eq!(queue.cancel(POISON_ID).await.unwrap(), JobStatus::Running);
+    cluster.drain().await.unwrap();
+    until_gone(&node, "hung").await;
+}
+
+async fn hang_at_poison(job: Job<u32>) -> Result<(), std::io::Error> {
+    if *job == POISON {
+        pending::<()>().await;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_job_is_stuck_although_no_other_completes() {
     let (cluster, node, queue) = start().await;
     queue.push_all(0..2).await.unwrap();
@@ -100,6 +128,12 @@ async fn a_job_that_kills_its_workers_is_named_and_its_neighbour_is_not() {
     let tied = trouble(&mut node.overview(), "workers-die").await;
     assert!(!tied.todo.contains("--cancel"), "{tied:?}");
 
+    // A further worker would not help.
+    until(&mut node.overview(), |seen| channel(seen, "q").filter(|row| row.waiting == 2)).await;
+    assert_eq!(kinds(&node).await, ["workers-die"]);
+    let dying = trouble(&mut node.overview(), "workers-die").await;
+    assert_eq!((dying.level, dying.includes), (2, vec!["no-workers".to_owned()]));
+
     // The neighbour is absent from the fourth crash.
     let mut dying = worker(&cluster.node(WORKER), 2).await;
     let mut jobs = [next(&mut dying).await, next(&mut dying).await];
@@ -116,9 +150,12 @@ async fn a_job_that_kills_its_workers_is_named_and_its_neighbour_is_not() {
 }
 
 async fn until_cancel_is_advised(node: &Node) {
-    let command = format!("`dchan jobs q --cancel {POISON_ID}`");
+    until_advised(node, &format!("`dchan jobs q --cancel {POISON_ID}`")).await;
+}
+
+async fn until_advised(node: &Node, advice: &str) {
     until(&mut node.overview(), |seen| {
-        seen.troubles.iter().any(|one| one.todo.contains(&command)).then_some(())
+        seen.troubles.iter().any(|one| one.todo.contains(advice)).then_some(())
     })
     .await;
 }
@@ -138,7 +175,7 @@ async fn a_job_that_kills_the_only_founder_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_that_dies_with_any_job_blames_none_and_no_retry_is_advised() {
+async fn a_worker_that_dies_with_any_job_blames_none_and_no_discard_is_advised() {
     let (cluster, node, queue) = start().await;
     for job in 0..5 {
         let id = queue.push(job).attempts(1).await.unwrap().id();
@@ -146,7 +183,8 @@ async fn a_worker_that_dies_with_any_job_blames_none_and_no_retry_is_advised() {
         assert!(matches!(queue.outcome(id).await, Ok(JobEnd::Failed(_))));
 
         let failed = trouble(&mut node.overview(), "failed").await;
-        assert!(failed.todo.ends_with(&format!("`dchan jobs q --discard {id}`.")), "{failed:?}");
+        assert!(failed.todo.starts_with("Find out why its worker has died"), "{failed:?}");
+        assert!(!failed.todo.contains("--discard"), "{failed:?}");
         assert!(queue.discard(id).await.unwrap());
         until_gone(&node, "failed").await;
     }
@@ -155,6 +193,30 @@ async fn a_worker_that_dies_with_any_job_blames_none_and_no_retry_is_advised() {
     assert!(dying.why.contains("5 times. No single job"), "{dying:?}");
     sleep(MINUTE * 2).await;
     until_gone(&node, "workers-die").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_were_lost_together_are_retried_one_at_a_time_and_none_is_given_up() {
+    let (cluster, node, queue) = start().await;
+    let neighbour = queue.push(0).attempts(1).await.unwrap().id();
+    queue.push(POISON).id(POISON_ID).attempts(1).await.unwrap();
+    crash_with(&cluster, WORKER, 2).await;
+    until(&mut node.overview(), |seen| channel(seen, "q").filter(|row| row.failed == 2)).await;
+    until_advised(&node, "retry them one at a time").await;
+
+    // The poison kills its worker again, but alone.
+    assert!(queue.retry(POISON_ID).await.unwrap());
+    crash_with(&cluster, WORKER, 1).await;
+    assert!(queue.retry(neighbour).await.unwrap());
+    let mut mended = worker(&cluster.node(WORKER), 1).await;
+    next(&mut mended).await.done();
+    assert_eq!(queue.outcome(neighbour).await, Ok(JobEnd::Done));
+
+    until_advised(&node, &format!("fix that first. Then run `dchan jobs q --retry {POISON_ID}`"))
+        .await;
+    assert!(queue.retry(POISON_ID).await.unwrap());
+    next(&mut mended).await.done();
+    until_gone(&node, "failed").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,6 +268,10 @@ async fn long_jobs_and_a_rolling_deploy_are_nothing_critical() {
         for at in 0..3 {
             // The job outlasts the shutdown, which may report that.
             let _unfinished = cluster.node(at).shutdown().await;
+            // A slow deploy has to fetch its image first.
+            sleep(MINUTE).await;
+            assert_eq!(trouble(&mut node.overview(), "copy-missing").await.level, 1);
+
             cluster.restart(at).await;
             work_slowly(&cluster, at).await;
             sleep(MINUTE / 2).await;

@@ -9,7 +9,8 @@ use dchan_core::internal::{
     environment,
     retry::{Failure, RetryPolicy},
 };
-use dchan_report::internal::MISSING_JOB;
+pub(super) use dchan_report::internal::is_loss;
+use dchan_report::internal::{LOST_AGAIN, MISSING_JOB};
 
 use crate::{
     entry::{JobNumber, Millis, Return, millis},
@@ -18,9 +19,6 @@ use crate::{
 
 /// The longest wait after a loss.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-
-/// Follows the reason of a loss that is not the first in a row.
-const AGAIN: &str = " (again)";
 
 /// Jobs begin together if they are lent within so many milliseconds.
 const TOGETHER: Millis = 1000;
@@ -62,12 +60,6 @@ pub(super) fn missing() -> Failure {
     Failure::Failed(MISSING_JOB.into(), Some(Duration::ZERO))
 }
 
-/// Returns whether this is the reason of a loss.
-pub(super) fn is_loss(reason: &str) -> bool {
-    let reason = reason.strip_suffix(AGAIN).unwrap_or(reason);
-    reason == Failure::Lost.reason() || reason == MISSING_JOB
-}
-
 /// Returns whether the last attempt of a job was a loss.
 pub(super) fn was_lost(job: &Job) -> bool {
     job.reason().is_some_and(is_loss)
@@ -75,12 +67,14 @@ pub(super) fn was_lost(job: &Job) -> bool {
 
 /// Returns whether the last two attempts of a job were losses, and it gets another.
 pub(super) fn was_lost_again(job: &Job) -> bool {
-    job.reason().and_then(|reason| reason.strip_suffix(AGAIN)).is_some_and(is_loss)
+    job.reason()
+        .and_then(|reason| reason.strip_suffix(LOST_AGAIN))
+        .is_some_and(is_loss)
 }
 
 /// Returns the retry of a job after two or more losses in a row. `attempts` includes the last of them.
 pub(super) fn retry_later(policy: &RetryPolicy, attempts: u32, reason: &str) -> Return {
-    Return::Retry { delay: wait(policy, attempts), reason: [reason, AGAIN].concat().into() }
+    Return::Retry { delay: wait(policy, attempts), reason: [reason, LOST_AGAIN].concat().into() }
 }
 
 /// All jobs of a process are lost together. Each waits for a random share of its backoff (full jitter), so that the

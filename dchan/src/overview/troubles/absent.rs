@@ -42,16 +42,11 @@ pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
 
 #[cfg(feature = "queue")]
 mod stranded {
-    use std::time::Duration;
-
     use dchan_jobs::QueueError;
     use dchan_local_queue::StrandedJobs;
 
     use super::*;
-    use crate::overview::troubles::{CRITICAL, count, quoted};
-
-    /// Jobs are only a warning for this long after a graceful shutdown, because their node may be restarting.
-    const RESTART_TIME: Duration = Duration::from_secs(300);
+    use crate::overview::troubles::{CRITICAL, RESTART_TIME, count, quoted};
 
     /// Adds one problem for each address at which a node has left jobs behind.
     pub(in crate::overview) fn with_stranded(

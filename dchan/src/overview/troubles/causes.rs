@@ -11,7 +11,7 @@ pub(in crate::overview) fn merge_effects(
     nodes: &[NodeRow],
 ) -> Vec<Trouble> {
     // The widest causes come first.
-    for kind in ["no-leader", QUEUES_NO_LEADER, "copy-missing", "queue-full"] {
+    for kind in ["no-leader", QUEUES_NO_LEADER, "copy-missing", "workers-die", "queue-full"] {
         let (mut causes, others): (Vec<_>, Vec<_>) =
             troubles.into_iter().partition(|trouble| trouble.kind == kind);
 
@@ -39,6 +39,8 @@ fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow]) -> bool {
         ("no-leader" | QUEUES_NO_LEADER, "silent") => is_dead_founder(effect, nodes),
         ("copy-missing", "silent") => shares_row && is_dead_founder(effect, nodes),
         ("copy-missing", "founder-down") => shares_row,
+        // Further workers would die too.
+        ("workers-die", "no-workers" | "behind") => shares_row,
         ("queue-full", "no-workers" | "behind") => shares_row && cause.level == CRITICAL,
         _ => false,
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_report::internal::STUCK_MOVE;
 
-use super::{CRITICAL, Trouble, WARNING, count, list};
+use super::{CRITICAL, RESTART_TIME, Trouble, WARNING, count, list};
 use crate::overview::{
     LinkRow, NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
@@ -117,15 +117,15 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         .filter(|node| node.votes && node.silent < SILENT_SECONDS)
         .count();
     let quorum = all / 2 + 1;
-    let spare_votes = running.saturating_sub(quorum);
-    let (level, risk) = match spare_votes {
-        0 => (
-            CRITICAL,
-            " If another one fails, the quorum is lost and no receiver or worker can be opened.",
-        ),
-        _ => (WARNING, ""),
-    };
+    let has_spare_vote = running > quorum;
+    let is_deploy = running >= quorum && down.iter().all(|addr| may_be_restarting(addr, parts));
+    let level = if has_spare_vote || is_deploy { WARNING } else { CRITICAL };
 
+    let risk = if has_spare_vote {
+        ""
+    } else {
+        " If another one fails, the quorum is lost and no receiver or worker can be opened."
+    };
     let why = format!("{running} of {all} founders are running.{risk}");
     Some(
         Trouble::new(level, "founder-down", what)
@@ -133,6 +133,25 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
             .why(why)
             .todo(todo),
     )
+}
+
+/// Returns whether the founder at `addr` has shut down less than [`RESTART_TIME`] ago, as in a rolling deploy.
+pub(super) fn may_be_restarting(addr: &str, parts: &Parts<'_>) -> bool {
+    let Some(founder) = parts.founders.iter().find(|founder| founder.addr.as_str() == addr) else {
+        return false;
+    };
+
+    // The node that has missed it the longest is right, as the others may have started later. Release 0.6 does not tell.
+    let mut seconds = None;
+    for (_, report) in &parts.nodes {
+        if report.losses.iter().any(|loss| loss.node == founder.id) {
+            return false;
+        }
+        if let Some((_, down)) = report.founders_down.iter().find(|(id, _)| *id == founder.id) {
+            seconds = Some(down.max(seconds.unwrap_or(0.0)));
+        }
+    }
+    seconds.is_some_and(|seconds| seconds < RESTART_TIME.as_secs_f64())
 }
 
 /// The addresses of the founders that have left the view, and are not shown as silent nodes.

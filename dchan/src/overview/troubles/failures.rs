@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_core::{JobId, internal::retry::Failure};
+use dchan_core::JobId;
 use dchan_report::internal::{
-    FailureReport, MISSING_JOB, are_reasons_alike, group_reasons, reason_matches,
+    FailureReport, MISSING_JOB, are_reasons_alike, group_reasons, is_loss, reason_matches,
 };
 
 use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted};
@@ -325,9 +325,10 @@ fn advice_for_failed(row: &ChannelRow) -> String {
         );
     };
 
-    let command = jobs_command(name, &["--discard", &job.id]);
+    // Nothing here tells a job that has killed its worker from one that was running during a deploy or a power cut.
+    let command = jobs_command(name, &["--retry", &job.id]);
     format!(
-        "A job whose worker has died may kill the next one too. Fix that first, or run `{command}`."
+        "Find out why its worker has died. If this job was the cause, fix that first. Then run `{command}`."
     )
 }
 
@@ -335,7 +336,7 @@ fn advice_for_failed(row: &ChannelRow) -> String {
 /// missing, but so can one ordinary failover.
 fn may_kill_workers(row: &ReasonRow) -> bool {
     let was_retried = row.jobs.iter().any(|job| job.attempts > 1);
-    row.reason.contains(Failure::Lost.reason()) || (row.reason.contains(MISSING_JOB) && was_retried)
+    is_loss(&row.reason) && (row.reason != MISSING_JOB || was_retried)
 }
 
 /// Reports the most frequent reason for which jobs wait for a retry, if many do.
@@ -349,9 +350,7 @@ fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
 
     // The neighbours of a job that kills its workers are part of the problem `workers-die`.
     let has_crash_loop = parts?.replicated().is_some_and(|queue| queue.crash_loop.is_some());
-    let is_loss = largest.reason.starts_with(Failure::Lost.reason())
-        || largest.reason.starts_with(MISSING_JOB);
-    if has_crash_loop && is_loss {
+    if has_crash_loop && is_loss(&largest.reason) {
         return None;
     }
 

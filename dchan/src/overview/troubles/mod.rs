@@ -22,6 +22,8 @@ mod tests;
 mod topics;
 mod workers;
 
+use std::time::Duration;
+
 #[cfg(feature = "queue")]
 pub(super) use self::absent::{stranded_unknown, with_stranded};
 pub(super) use self::{
@@ -89,6 +91,9 @@ const WARNING: u8 = 1;
 
 /// The level of advice that is no problem.
 const HINT: u8 = 0;
+
+/// For so long after a graceful shutdown, a node may only be restarting, so what it is missed for is only a warning.
+const RESTART_TIME: Duration = Duration::from_secs(300);
 
 /// Returns all problems in the snapshot, the most severe first.
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {

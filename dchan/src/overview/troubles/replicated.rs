@@ -11,7 +11,7 @@ use dchan_report::internal::{LeaderReport, Report, ShortageReport};
 
 use super::{
     CRITICAL, HINT, Trouble, WARNING,
-    cluster::{RECOVER, SILENT_SECONDS, leaves_no_majority},
+    cluster::{RECOVER, SILENT_SECONDS, leaves_no_majority, may_be_restarting},
     list, room,
 };
 use crate::overview::{
@@ -75,7 +75,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         if needs_recovery(copy, &leader.copies)
             && !is_explained(copy, is_stalled, report, &snapshot.nodes)
         {
-            troubles.push(missing(copy, &leader.copies));
+            troubles.push(missing(copy, &leader.copies, parts));
         }
     }
     troubles
@@ -369,12 +369,14 @@ fn needs_recovery(copy: &CopyRow, all: &[CopyRow]) -> bool {
     copy.state == CopyState::Missing && (copy.founder || is_needed)
 }
 
-fn missing(copy: &CopyRow, all: &[CopyRow]) -> Trouble {
+fn missing(copy: &CopyRow, all: &[CopyRow], parts: &Parts<'_>) -> Trouble {
     const REPLACE: &str = "If it is lost, run `dchan founders replace`.";
     const KEEP: &str = "Keep its files: the queues cannot move to another founder now.";
+    const LAST: &str = " If another copy fails, the queues stop.";
     let (level, risk, otherwise) = match spare_votes(all) {
         None => (CRITICAL, " Too few copies are left, so the queues have stopped.", KEEP),
-        Some(0) => (CRITICAL, " If another copy fails, the queues stop.", REPLACE),
+        Some(0) if may_be_restarting(&copy.node, parts) => (WARNING, LAST, REPLACE),
+        Some(0) => (CRITICAL, LAST, REPLACE),
         _ => (WARNING, "", REPLACE),
     };
 
@@ -413,7 +415,7 @@ mod tests {
             let mut new = voter("new", CopyState::InStep, true);
             new.votes = false;
             all.push(new);
-            let trouble = missing(&all[0], &all);
+            let trouble = missing(&all[0], &all, &Parts::default());
             assert!(trouble.level == level && trouble.why.ends_with(ending), "{trouble:?}");
             assert_eq!(trouble.todo.contains("founders replace"), working > lost);
             assert_eq!(full("", &all).todo.contains("workers"), working > lost);

@@ -45,7 +45,11 @@ pub(super) fn advice_at_bound(row: &ChannelRow, queue: &QueueReport) -> String {
         return advice;
     }
 
-    let remedy = remedy_besides_workers(row).unwrap_or_else(|| "Run more workers".into());
+    let for_workers = match queue.crash_loop {
+        Some(_) => "Stop its workers from dying",
+        None => "Run more workers",
+    };
+    let remedy = remedy_besides_workers(row).unwrap_or_else(|| for_workers.into());
     let command = jobs_command(&row.name, &["--at-most", "N"]);
     format!("{remedy}, or raise the bound with `{command}`.")
 }
@@ -109,17 +113,27 @@ pub(super) fn set_aside(parts: &Parts<'_>) -> Option<Trouble> {
     Some(hint)
 }
 
-/// Adds those copies to each problem about disk space.
+/// Adds those copies to each problem about disk space, and names the nodes that could not list theirs.
 pub(super) fn name_set_aside(troubles: &mut [Trouble], parts: &Parts<'_>) {
-    let Some(hint) = set_aside(parts) else {
-        return;
-    };
+    let hint = set_aside(parts);
+    let slow = parts.nodes.iter().filter(|(_, report)| report.is_set_aside_unknown);
+    let slow: Vec<&str> = slow.map(|(node, _)| *node).collect();
 
     for trouble in troubles {
-        if matches!(&*trouble.kind, "disk-full" | "disk-low") {
+        if !matches!(&*trouble.kind, "disk-full" | "disk-low") {
+            continue;
+        }
+
+        if let Some(hint) = &hint {
             trouble.why = format!("{} {}", trouble.why, hint.why);
             let otherwise = trouble.todo.replace("delete queue files", "delete other queue files");
             trouble.todo = format!("{} {otherwise}", hint.todo);
+        }
+        if !slow.is_empty() {
+            trouble.why += &format!(
+                " Replicas that were set aside may take space on {}, where listing them has timed out.",
+                list(&slow)
+            );
         }
     }
 }

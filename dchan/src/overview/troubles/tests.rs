@@ -334,3 +334,15 @@ fn a_full_disk_names_what_was_set_aside_and_what_keeps_the_jobs() {
     assert!(low.why.contains("damaged-1 on a"), "{low:?}");
     assert!(low.todo.ends_with("delete it. Resume the queue, or free disk space."), "{low:?}");
 }
+
+#[test]
+fn a_listing_that_has_timed_out_is_not_taken_for_an_empty_one() {
+    let leader = LeaderReport { disk: Some(ShortageReport::default()), ..LeaderReport::default() };
+    let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
+    let report = Report { is_set_aside_unknown: true, has_leader: true, ..Report::default() };
+    let parts =
+        Parts { nodes: vec![("a", &report)], replicated: Some(&replicated), ..Parts::default() };
+
+    let low = &find(&Snapshot::default(), &parts)[0];
+    assert!(low.why.contains("on a, where listing them has timed out"), "{low:?}");
+}

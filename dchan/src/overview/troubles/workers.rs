@@ -33,7 +33,7 @@ pub(super) fn crash_loop(queue: &QueueReport) -> Option<Trouble> {
         ),
         _ => (
             format!("Several jobs were there each time, such as {}.", list(&ids)),
-            "Check the workers' logs. If one job is to blame, further attempts show it.".into(),
+            "Check the workers' logs, and keep restarting them. If one job is to blame, further attempts show it.".into(),
         ),
     };
 
@@ -68,7 +68,9 @@ pub(super) fn hung(row: &ChannelRow, parts: &ChannelParts<'_>) -> Option<Trouble
 
     let todo = if row.replicated {
         let command = jobs_command(&row.name, &["--cancel", &id.to_string()]);
-        format!("If it hangs, restart that worker. If it hangs again, run `{command}`.")
+        format!(
+            "If it hangs, restart that worker. If it hangs again, run `{command}`, and restart the worker unless that stops the job."
+        )
     } else {
         advice_for_stuck(row).into()
     };
