@@ -155,6 +155,8 @@ fn a_selection_that_cannot_be_honoured_changes_nothing() {
         ("--contains= --discard all", 2, "is empty"),
         ("--older-than= --discard all", 2, "expected a time"),
         ("--older-than 30 --discard all", 2, "needs a unit"),
+        ("--older-than 2h --newer-than 1h --discard all", 2, "no job can be both"),
+        ("--cancel 4f2a9c", 2, "a short id with at least 10"),
         ("--state waiting --retry failed", 2, "no job can be in such a state"),
         ("--contains a --export --from d", 2, "only by --state"),
         (&format!("--discard {ID} --dry-run"), 2, "would not limit"),
@@ -200,6 +202,35 @@ fn a_running_job_has_its_worker_and_a_cancelled_batch_names_its_follow_up() {
 
     assert_eq!(jobs(&cluster, "--state running --cancel all").out, "2 jobs cancelled\n");
     until("both are stopped", || worker.stderr().matches("is stopped").count() == 2);
+}
+
+#[test]
+fn a_change_without_a_selection_names_the_follow_up_that_it_releases() {
+    let (cluster, _node) = one();
+    for (batch, action, said, fate) in [
+        (JobId(1), "--discard all", "2 jobs discarded\n", "is released"),
+        (JobId(2), "--group g --cancel all", "2 jobs cancelled\n", "released"),
+    ] {
+        ok(&cluster, &format!("push q --batch {batch} --group g"), "1\n2\n");
+        ok(&cluster, &format!("push report --after-batch {batch}"), "end\n");
+
+        let ended = jobs(&cluster, action);
+        assert_eq!(ended.out, said);
+        assert_said(&ended, 0, &format!("in 'report' of the batch {batch}"));
+        assert_said(&ended, 0, fate);
+    }
+}
+
+#[test]
+fn a_short_id_from_a_list_names_the_job_to_change() {
+    let (cluster, _node) = one();
+    ok(&cluster, &format!("push q --replicated --after 1h --id {ID}"), "meant\n");
+    ok(&cluster, &format!("push q --replicated --id {}", JobId(ID.0 + 1)), "other\n");
+
+    assert_said(&run(&cluster, "jobs q --cancel 4f2a9c0000", ""), 1, "several jobs");
+    assert_eq!(jobs(&cluster, "--run-now 4f2a9c…07e1").out, "1 job made ready\n");
+    assert_eq!(jobs(&cluster, "--cancel 4f2a9c…07e1").out, "cancelled\n");
+    assert_eq!(texts(&cluster, "--state waiting"), json!(["other"]));
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! The dashboard's search, and its changes of many jobs.
 
+use std::time::Duration;
+
 use axum::extract::Request;
-use dchan::{Dashboard, JobId, JobStatus, Node, ReplicatedQueue};
-use dchan_test_support::soon;
+use dchan::{Dashboard, Job, JobId, JobStatus, Node, ReplicatedQueue, Worker};
+use dchan_test_support::{Wait, soon};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use crate::http::{
     browser::{Browser, ENTER},
@@ -58,14 +61,68 @@ async fn each_condition_limits_a_search() {
 #[tokio::test(start_paused = true)]
 async fn a_change_takes_no_more_jobs_than_were_counted() {
     let (cluster, queue, dashboard) = start().await;
-    queue.push("counted".into()).await.unwrap();
-    queue.push("due afterwards".into()).after(DAY).await.unwrap();
-    let params = count(&dashboard, "state=waiting", "discard").await;
+    let mut worker = cluster.node(1).worker::<String>("q").await.unwrap();
+    let id = queue.push("delayed afterwards".into()).await.unwrap().id();
+    let running = next(&mut worker).await;
+    queue.push("counted".into()).after(DAY).await.unwrap();
+    let params = count(&dashboard, "state=delayed", "cancel").await;
 
-    cluster.skip(2 * DAY).await;
-    assert_eq!(queue.counts().await.unwrap().waiting, 2);
+    running.snooze(DAY);
+    let is_delayed = async || match queue.state(id).await.unwrap() {
+        JobStatus::Delayed => Ok(()),
+        state => Err(state.to_string()),
+    };
+    Wait::at_most(DAY).until_async("it has snoozed", is_delayed).await;
     assert_eq!(change(&dashboard.with_actions(), &params, JSON).await.1["changed"], 1);
-    assert_eq!(queue.counts().await.unwrap().waiting, 1);
+    assert_eq!(queue.counts().await.unwrap().delayed, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_is_pushed_or_due_later_does_not_take_the_place_of_a_counted_one() {
+    let (cluster, queue, dashboard) = start().await;
+    let dashboard = dashboard.with_actions();
+    let counted = queue.push("counted".into()).await.unwrap().id();
+    queue.push("due afterwards".into()).after(DAY).await.unwrap();
+    let waiting = count(&dashboard, "state=waiting", "discard").await;
+    let delayed = count(&dashboard, "state=delayed", "discard").await;
+
+    queue.cancel(counted).await.unwrap();
+    cluster.skip(2 * DAY).await;
+    queue.push("pushed afterwards".into()).after(DAY).await.unwrap();
+    for params in [waiting, delayed] {
+        assert_eq!(change(&dashboard, &params, JSON).await.1["changed"], 0, "{params}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_begins_or_fails_later_does_not_take_the_place_of_a_counted_one() {
+    let (cluster, queue, dashboard) = start().await;
+    let dashboard = dashboard.with_actions();
+    let mut worker = cluster.node(1).worker::<String>("q").await.unwrap();
+    let first = queue.push("first".into()).await.unwrap().id();
+    let second = queue.push("second".into()).await.unwrap().id();
+
+    let counted = next(&mut worker).await;
+    let running = count(&dashboard, "state=running", "cancel").await;
+    // The leader's clock counts milliseconds.
+    sleep(Duration::from_secs(1)).await;
+    counted.done();
+    queue.outcome(first).await.unwrap();
+    let job = next(&mut worker).await;
+    assert_eq!(change(&dashboard, &running, JSON).await.1["changed"], 0);
+
+    let third = queue.push("third".into()).after(DAY).await.unwrap().id();
+    let idle = count(&dashboard, "newer-than=1h", "discard").await;
+    sleep(Duration::from_secs(1)).await;
+    job.refuse("bad");
+    queue.outcome(second).await.unwrap();
+    assert_eq!(change(&dashboard, &idle, JSON).await.1["changed"], 1);
+    assert_eq!(queue.state(second).await.unwrap(), JobStatus::Failed);
+    assert_eq!(queue.state(third).await.unwrap(), JobStatus::Cancelled);
+}
+
+async fn next(worker: &mut Worker<String>) -> Job<String> {
+    soon("a job comes", worker.recv()).await.unwrap().unwrap()
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,7 +25,7 @@ pub struct Selection {
 /// What must hold for a job to be selected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// It is in this state. A failed or waiting job must have been so since the scan began.
+    /// It is in this state. Unless it is delayed, it must have been so since the scan began.
     State(JobState),
     /// It is in this group.
     Group(String),
@@ -178,12 +178,32 @@ impl Selection {
             condition.check()?;
         }
 
+        self.check_ages()?;
         if self.states().is_empty() {
             return Err(format!(
                 "no job can be in such a state: {self}. Retries are for failed jobs, and only a cancellation stops running ones"
             ));
         }
         Ok(())
+    }
+
+    fn check_ages(&self) -> Result<(), String> {
+        let mut least = Duration::ZERO;
+        let mut limit = None;
+        for condition in &self.conditions {
+            match *condition {
+                Condition::OlderThan(age) => least = least.max(age),
+                Condition::NewerThan(age) => limit = Some(limit.unwrap_or(age).min(age)),
+                _ => {}
+            }
+        }
+
+        match limit {
+            Some(limit) if limit <= least => {
+                Err(format!("no job can be both older than {least:?} and newer than {limit:?}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Says that the queue does not exist.
@@ -201,7 +221,7 @@ impl Selection {
     }
 
     /// Returns whether it matters if a lent job is waiting or running, which a new leader must first find out.
-    pub(crate) fn needs_running_jobs_known(&self) -> bool {
+    pub fn needs_running_jobs_known(&self) -> bool {
         let states = self.states();
         states.contains(&JobState::Waiting) != states.contains(&JobState::Running)
     }
@@ -276,6 +296,11 @@ impl Bookmark {
     /// Returns the beginning of the same scan. A change from there spares the jobs that were pushed or have failed since.
     pub fn rewound(self) -> Self {
         Self { next: 0, ..self }
+    }
+
+    /// Lets a scan also match the jobs that have got into a state since it began. Later pushes stay out.
+    pub fn with_later_states(self) -> Self {
+        Self { start: Start { raft_time: Millis::MAX, ..self.start }, ..self }
     }
 
     pub(crate) fn is_at_end(&self) -> bool {

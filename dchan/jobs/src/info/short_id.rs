@@ -27,6 +27,11 @@ impl ShortId {
         Ok(())
     }
 
+    /// Returns how many digits it has.
+    pub fn digits(&self) -> usize {
+        self.first.len() + self.last.len()
+    }
+
     pub(crate) fn matches(&self, id: JobId) -> bool {
         let digits = id.to_string();
         digits.starts_with(&self.first) && digits.ends_with(&self.last)

@@ -9,7 +9,7 @@ use crate::{
     JobState,
     entry::{JobNumber, Role, Step},
     info::selection::{Change, Condition, Selection, Start},
-    state::{Job, QueueNumber, State},
+    state::{Job, Phase, QueueNumber, State, raft_time},
 };
 
 /// A selection, applied to its queue at one moment.
@@ -107,9 +107,18 @@ impl<'a> Filter<'a> {
         let age = Duration::from_secs(self.start.wall.saturating_sub(job.pushed_at.into()));
 
         match condition {
-            // A job that fails or becomes ready later must not take the place of one that a person has counted.
+            // A job that fails, becomes ready or begins later must not take the place of one that a person has counted. The
+            // state does not tell since when a job is delayed.
             Condition::State(JobState::Failed | JobState::Waiting)
             | Condition::Allows(Change::Retry) => job.time <= self.start.raft_time,
+            Condition::State(JobState::Running) => {
+                // The beginning is unknown if an earlier leader has handed the job out.
+                let began = self.lending.loans.running_since(number).map_or(job.time, raft_time);
+                began <= self.start.raft_time
+            }
+            Condition::Allows(Change::Discard) if job.phase == Phase::Failed => {
+                job.time <= self.start.raft_time
+            }
             Condition::Counted { reason: pattern, until } => {
                 job.time <= *until && reason_matches(pattern, reason)
             }

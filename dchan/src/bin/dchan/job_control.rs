@@ -1,8 +1,7 @@
-//! The options of `dchan jobs` that only a replicated queue has: changing a group, showing, cancelling or waiting for a job,
-//! limits and subscriptions.
+//! The options of `dchan jobs` that only a replicated queue has: showing, cancelling or waiting for a job, limits and
+//! subscriptions.
 //!
-//! A *group* is the jobs that were pushed with one `--group`, such as those of a tenant. The functions reach the queue
-//! through `internal::unopened`, a handle that does not create it as opening would.
+//! The functions reach the queue through `internal::unopened`, a handle that does not create it as opening would.
 
 use anyhow::anyhow;
 use dchan::{
@@ -15,7 +14,7 @@ use crate::{
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
     job_view,
-    jobs::{complete_id, count_jobs},
+    jobs::complete_id,
     queue_store::QueueStore,
     schedule::change_failure,
     subscriptions,
@@ -53,13 +52,13 @@ pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, F
     if let Some(job) = &args.job {
         return Some(show(node, queue, job, args.json).await);
     }
-    if let Some(group) = &args.group {
-        return change_group(node, queue, group, args).await;
+    if args.group.is_some() {
+        return None;
     }
-    if let Some(AllOrOne::One(job)) = args.cancel {
+    if let Some(AllOrOne::One(job)) = &args.cancel {
         return Some(cancel(node, queue, job).await);
     }
-    if let Some(AllOrOne::One(job)) = args.run_now {
+    if let Some(AllOrOne::One(job)) = &args.run_now {
         return Some(run_now(node, queue, job).await);
     }
     if let Some(job) = args.wait {
@@ -72,7 +71,7 @@ pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, F
 }
 
 /// Returns the status of a replicated queue. Fails if there is no such queue.
-async fn status_of(node: &Node, queue: &Namespace) -> Result<QueueStatus, Failure> {
+pub(crate) async fn status_of(node: &Node, queue: &Namespace) -> Result<QueueStatus, Failure> {
     let statuses = replicated_statuses(node).await?;
     if let Some(status) = statuses.into_iter().find(|status| status.name == *queue) {
         return Ok(status);
@@ -98,36 +97,20 @@ async fn show(
     job: &GivenId,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let job = match job {
-        GivenId::Whole(id) => *id,
-        GivenId::Short(digits) => complete_id(node, queue, digits).await?,
-    };
-
+    let job = whole_id(node, queue, job).await?;
     let text = job_view::show(node, queue, job, as_json).await.map_err(queue_failure)?;
     text.ok_or_else(|| refusal(UNKNOWN_JOB))
 }
 
-/// Cancels the jobs of a group, or retries its failed ones. Returns `None` if the arguments ask for neither.
-async fn change_group(
-    node: &Node,
-    queue: &Namespace,
-    name: &str,
-    args: &JobsArgs,
-) -> Option<Result<String, Failure>> {
-    let group = internal::unopened(node, queue).group(name);
-    let (changed, done) = if args.cancel.is_some() {
-        (group.cancel().await, "cancelled")
-    } else if args.retry.is_some() {
-        (group.retry_failed().await, "requeued")
-    } else {
-        return None;
-    };
-
-    let text = changed.map(|jobs| format!("{} {done}\n", count_jobs(jobs)));
-    Some(text.map_err(queue_failure))
+async fn whole_id(node: &Node, queue: &Namespace, job: &GivenId) -> Result<JobId, Failure> {
+    match job {
+        GivenId::Whole(id) => Ok(*id),
+        GivenId::Short(digits) => complete_id(node, queue, digits).await,
+    }
 }
 
-async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
+async fn cancel(node: &Node, queue: &Namespace, job: &GivenId) -> Result<String, Failure> {
+    let job = whole_id(node, queue, job).await?;
     match internal::unopened(node, queue).cancel(job).await.map_err(queue_failure)? {
         JobStatus::Cancelled => Ok("cancelled\n".into()),
         JobStatus::Running => Ok("cancelled while running: its worker is told to stop it\n".into()),
@@ -137,7 +120,8 @@ async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Fa
     }
 }
 
-async fn run_now(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
+async fn run_now(node: &Node, queue: &Namespace, job: &GivenId) -> Result<String, Failure> {
+    let job = whole_id(node, queue, job).await?;
     let was_delayed =
         internal::queue_client(node).run_now(queue, job).await.map_err(client_failure)?;
     if !was_delayed {

@@ -17,6 +17,7 @@ mod change;
 mod errors;
 mod job_rows;
 mod list;
+mod plain;
 mod queue_rows;
 mod queues;
 mod search;
@@ -29,7 +30,7 @@ use dchan_jobs::internal::{Change, Selection};
 use dchan_report::internal::{Style, Text};
 use tracing::warn;
 
-use self::{change::Changer, errors::Errors, queues::Queues, search::Search};
+use self::{change::Changer, errors::Errors, plain::PlainChange, queues::Queues, search::Search};
 pub(crate) use self::{job_rows::name_of_worker, search::complete_id};
 use crate::{
     args::JobsArgs,
@@ -44,6 +45,9 @@ use crate::{
     wait_report::report_while_waiting,
 };
 
+const STOPPED_EARLY: &str = "stopped before it was done";
+const STOPPED_UNCHANGED: &str = "stopped before it has changed a job";
+
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     // Where a payload is shown as JSON, its uuids and addresses are strings. This holds for the whole process.
@@ -51,7 +55,7 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     let if_stopped = if args.export {
         "stopped: the export is incomplete"
     } else {
-        "stopped before it was done"
+        STOPPED_EARLY
     };
 
     // An export from files needs no cluster.
@@ -67,15 +71,19 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
 
     let mut errors = Errors::new(&node);
     let finished = match (args.selection(), args.change_of_many()) {
+        // These two are not dropped at a signal, because they have to say how far they have come.
+        (Some(selection), Some(change)) if !args.needs_scan() => {
+            let plain = PlainChange { node: &node, selection, change, stop: &stop };
+            plain.run(&args, &mut errors).await
+        }
         (Some(selection), Some(change)) if !args.scan.dry_run => {
-            // An action is not dropped at a signal, because it has to say how far it has come.
             act(&node, &args, selection, change, &mut errors, &stop).await
         }
-        (Some(selection), _) => {
+        (Some(selection), _) if args.needs_scan() => {
             stop.interrupt(read_selected(&node, &args, selection, &mut errors, &stop), if_stopped)
                 .await
         }
-        (None, _) => stop.interrupt(dispatch(&node, &args, &mut errors, &stop), if_stopped).await,
+        _ => stop.interrupt(dispatch(&node, &args, &mut errors, &stop), if_stopped).await,
     };
     let incomplete = errors.into_failure();
     shut_down(node).await;
@@ -101,9 +109,7 @@ async fn act(
     errors: &mut Errors,
     stop: &Stop,
 ) -> Result<Result<String, Failure>, Failure> {
-    let queues = stop
-        .interrupt(Queues::find(node, args, errors), "stopped before it has changed a job")
-        .await?;
+    let queues = stop.interrupt(Queues::find(node, args, errors), STOPPED_UNCHANGED).await?;
     if let Err(refusal) = queues.only_replicated(&selection.queue) {
         return Ok(Err(refusal));
     }
@@ -136,7 +142,7 @@ async fn read_selected(
     finish_export(&queues, exporter, errors).await
 }
 
-/// Does what arguments without a selection ask for, and returns the text to print.
+/// Does what the remaining arguments ask for, and returns the text to print.
 async fn dispatch(
     node: &Node,
     args: &JobsArgs,

@@ -25,7 +25,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, the queue or the batch is unknown, the
+/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is unknown, the
 /// change is not for jobs in the selected state, or the leader runs dchan 0.6 or earlier. A change that fails partway
 /// returns [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
 ///

@@ -87,7 +87,9 @@ fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
         }
     }
 
-    if let Some(mut selection) = args.selection() {
+    if args.needs_scan()
+        && let Some(mut selection) = args.selection()
+    {
         if args.from.is_some() {
             return Err(
                 "an export with --from can select only by --state, and has no --dry-run".into()

@@ -269,6 +269,6 @@ fn what_local_queues_and_older_leaders_can_do_needs_no_selection() {
         let line = words(&format!("dchan jobs q {options}"));
         let given: Vec<_> = line.iter().map(OsString::from).collect();
         let command = Args::try_read(&mut program, &given).unwrap().command;
-        assert!(matches!(command, Command::Jobs(args) if args.selection().is_none()), "{options}");
+        assert!(matches!(command, Command::Jobs(args) if !args.needs_scan()), "{options}");
     }
 }

@@ -20,7 +20,7 @@ use super::{
     header,
     limit::Limit,
     path::path,
-    selection::{GivenId, ScanArgs, WITHOUT_SELECTION},
+    selection::{GivenId, MIN_DIGITS_FOR_CHANGE, ScanArgs, WITHOUT_SELECTION},
     timeout::TimeoutArgs,
 };
 
@@ -354,22 +354,21 @@ impl WhichJobs {
 }
 
 /// The jobs that `--cancel` or `--run-now` is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AllOrOne {
     /// All jobs that are selected.
     All,
-    One(JobId),
+    One(GivenId),
 }
 
 impl AllOrOne {
-    fn parse(text: &str) -> Result<Self, &'static str> {
+    fn parse(text: &str) -> Result<Self, String> {
         if text == "all" {
-            Ok(Self::All)
-        } else {
-            job_id(text)
-                .map(Self::One)
-                .map_err(|_| "expected 32 hexadecimal digits, or `all`")
+            return Ok(Self::All);
         }
+        GivenId::parse_for_change(text).map(Self::One).ok_or_else(|| {
+            format!("expected 32 hexadecimal digits, a short id with at least {MIN_DIGITS_FOR_CHANGE}, or `all`")
+        })
     }
 }
 

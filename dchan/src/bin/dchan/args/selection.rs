@@ -10,6 +10,9 @@ use dchan_jobs::internal::{Change, Condition, Selection, ShortId};
 
 use super::{AllOrOne, Discarded, JobsArgs, WhichJobs};
 
+/// As many as a narrow list shows.
+pub(super) const MIN_DIGITS_FOR_CHANGE: usize = 10;
+
 /// The options that are for a whole queue, or wait for one job.
 pub(super) const WITHOUT_SELECTION: [&str; 8] =
     ["wait", "subscribe", "unsubscribe", "delete", "pause", "resume", "replicate", "forget"];
@@ -42,12 +45,8 @@ pub(crate) struct ScanArgs {
 }
 
 impl JobsArgs {
-    /// Returns the selection, unless the command can do with the requests that local queues and older leaders know too.
+    /// Returns the jobs that the options select, or `None` without the name of a queue.
     pub(crate) fn selection(&self) -> Option<Selection> {
-        if !self.needs_scan() {
-            return None;
-        }
-
         let mut conditions = self.conditions();
         if let Some(state) = self.changed_state().map(Condition::State)
             && !conditions.contains(&state)
@@ -89,7 +88,8 @@ impl JobsArgs {
         conditions.into_iter().flatten().collect()
     }
 
-    fn needs_scan(&self) -> bool {
+    /// Returns `false` if the command can do with the requests that local queues and older leaders know too.
+    pub(crate) fn needs_scan(&self) -> bool {
         if self.scan != ScanArgs::default() {
             return true;
         }
@@ -117,7 +117,7 @@ impl JobsArgs {
     }
 }
 
-/// The id of the job to show.
+/// The id of a job, as a person has typed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GivenId {
     Whole(JobId),
@@ -130,6 +130,14 @@ impl GivenId {
             return Ok(Self::Whole(id));
         }
         text.parse().map(Self::Short)
+    }
+
+    /// Parses the id of a job to change. If that job is over, a few digits could well be those of another one.
+    pub(super) fn parse_for_change(text: &str) -> Option<Self> {
+        match Self::parse(text).ok()? {
+            Self::Short(id) if id.digits() < MIN_DIGITS_FOR_CHANGE => None,
+            id => Some(id),
+        }
     }
 }
 

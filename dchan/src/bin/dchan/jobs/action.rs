@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use dchan::{JobState, JobStatus};
+use dchan::{JobState, JobStatus, Namespace};
 use dchan_jobs::internal::{
-    Change, Client, ClientError, Condition, MAX_FOLLOW_UPS, Scan, Selection, WaitingFollowUp,
+    Change, Client, ClientError, Condition, MAX_FOLLOW_UPS, Scan, ScanProgress, Selection,
+    WaitingFollowUp,
 };
 use futures::{FutureExt, future::join_all};
 use tokio::time::sleep;
@@ -15,7 +16,7 @@ use super::count_jobs;
 use crate::{
     escape::Quoted,
     exit::{Exit, Failure},
-    job_control::client_failure,
+    job_control::{client_failure, queue_failure},
     log::TARGET,
     output::write_to_stdout,
     plural,
@@ -34,6 +35,17 @@ enum EarlyEnd {
     Failed(ClientError),
 }
 
+/// How far an action has come.
+struct Tally {
+    change: Change,
+    changed: usize,
+    /// The follow-ups that were waiting for the selected jobs.
+    follow_ups: Vec<WaitingFollowUp>,
+    /// The founders remove the jobs only over time, and a batch counts them as unfinished until then.
+    is_removal_lazy: bool,
+    ended: Result<(), EarlyEnd>,
+}
+
 /// Makes the change, and prints the number of changed jobs, also if it then fails. It obeys `stop` by itself.
 pub(super) async fn run(
     client: &Client,
@@ -43,36 +55,136 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut scan = Scan::new(client, selection.clone());
     let ended = change_pages(&mut scan, change, stop).await;
-
-    let changed = scan.progress().changed;
-    let may_be_more =
-        matches!(ended, Err(EarlyEnd::Unanswered | EarlyEnd::Failed(ClientError::Unconfirmed(_))));
-    let bound = if may_be_more { "at least " } else { "" };
-    let summary = format!("{bound}{} {}", count_jobs(changed), past_participle(change));
-    let printed = write_to_stdout(format!("{summary}\n"), stop).await;
-
-    if removes_jobs(change) && (changed > 0 || may_be_more) {
-        let follow_ups = &scan.progress().follow_ups;
-        match ended {
-            Ok(()) | Err(EarlyEnd::Stopped) => report_follow_ups(client, follow_ups, stop).await,
-            Err(_) => warn_of_follow_ups(follow_ups),
-        }
-    }
     if change == Change::Discard && ended.is_ok() {
         with_grace(warn_of_running(client, selection, &scan), stop).await;
     }
 
-    // The error has the number too, because Ctrl-C also ends a program that reads stdout.
-    let partway = format!("stopped with {summary}, and safe to repeat");
-    match ended {
-        Ok(()) => printed,
-        Err(EarlyEnd::Stopped | EarlyEnd::Unanswered) => {
-            Err(Failure::new(Exit::Interrupted, anyhow!(partway)))
+    let ScanProgress { changed, follow_ups, .. } = scan.progress().clone();
+    let tally = Tally { change, changed, follow_ups, is_removal_lazy: false, ended };
+    tally.report(client, stop).await
+}
+
+/// Like [`run`], but cancels a whole group in one step, because its later jobs would begin between two pages. `scan` goes
+/// through the group beforehand, to find its follow-ups.
+pub(super) async fn cancel_group(
+    client: &Client,
+    queue: &Namespace,
+    group: &str,
+    scan: Option<Scan<'_>>,
+    stop: &Stop,
+) -> Result<(), Failure> {
+    let mut tally = Tally {
+        change: Change::Cancel,
+        changed: 0,
+        follow_ups: Vec::new(),
+        is_removal_lazy: true,
+        ended: Err(EarlyEnd::Stopped),
+    };
+
+    if let Some(scan) = scan {
+        tokio::select! {
+            biased;
+            () = stop.requested() => return tally.report(client, stop).await,
+            found = find_follow_ups(scan) => {
+                tally.follow_ups = found.map_err(|error| queue_failure(error.into()))?;
+            }
         }
-        Err(EarlyEnd::Failed(error)) if changed == 0 => Err(client_failure(error)),
-        Err(EarlyEnd::Failed(error)) => {
-            Err(Failure::new(Exit::Broken, client_failure(error).error.context(partway)))
+    }
+
+    match with_grace(client.cancel_group(queue, group), stop).await {
+        Some(Ok(jobs)) => {
+            tally.changed = jobs;
+            tally.ended = Ok(());
         }
+        Some(Err(error @ ClientError::Unconfirmed(_))) => {
+            tally.ended = Err(EarlyEnd::Failed(error));
+        }
+        Some(Err(error)) => return Err(queue_failure(error.into())),
+        None => tally.ended = Err(EarlyEnd::Unanswered),
+    }
+    tally.report(client, stop).await
+}
+
+async fn find_follow_ups(mut scan: Scan<'_>) -> Result<Vec<WaitingFollowUp>, ClientError> {
+    let progress = Progress::of_scan(&scan);
+    while !scan.is_over() {
+        scan.count_next().await?;
+        progress.follow(&scan);
+    }
+    Ok(scan.progress().follow_ups.clone())
+}
+
+impl Tally {
+    /// Prints the number of changed jobs, and names the follow-ups. Fails if the action has ended early.
+    async fn report(self, client: &Client, stop: &Stop) -> Result<(), Failure> {
+        let may_be_more = matches!(
+            self.ended,
+            Err(EarlyEnd::Unanswered | EarlyEnd::Failed(ClientError::Unconfirmed(_)))
+        );
+        let bound = if may_be_more { "at least " } else { "" };
+        let summary =
+            format!("{bound}{} {}", count_jobs(self.changed), past_participle(self.change));
+        let printed = write_to_stdout(format!("{summary}\n"), stop).await;
+
+        if removes_jobs(self.change) && (self.changed > 0 || may_be_more) {
+            match self.ended {
+                Ok(()) | Err(EarlyEnd::Stopped) => self.report_follow_ups(client, stop).await,
+                Err(_) => warn_of_follow_ups(&self.follow_ups),
+            }
+        }
+
+        // The error has the number too, because Ctrl-C also ends a program that reads stdout.
+        let partway = format!("stopped with {summary}, and safe to repeat");
+        match self.ended {
+            Ok(()) => printed,
+            Err(EarlyEnd::Stopped | EarlyEnd::Unanswered) => {
+                Err(Failure::new(Exit::Interrupted, anyhow!(partway)))
+            }
+            Err(EarlyEnd::Failed(error)) if self.changed == 0 => Err(client_failure(error)),
+            Err(EarlyEnd::Failed(error)) => {
+                Err(Failure::new(Exit::Broken, client_failure(error).error.context(partway)))
+            }
+        }
+    }
+
+    /// Says what has become of the follow-ups that were waiting for removed jobs.
+    async fn report_follow_ups(&self, client: &Client, stop: &Stop) {
+        let follow_ups = &self.follow_ups;
+        let asking = follow_ups.iter().map(|job| with_grace(self.describe_fate(client, job), stop));
+        for (job, fate) in follow_ups.iter().zip(join_all(asking).await) {
+            let fate = match fate {
+                Some(Ok(fate)) => fate,
+                Some(Err(error)) => format!("may be released: {error}"),
+                None => "may be released".into(),
+            };
+            warn!(target: TARGET, "{} {fate}", name_of(job));
+        }
+        warn_if_more(follow_ups);
+    }
+
+    async fn describe_fate(
+        &self,
+        client: &Client,
+        job: &WaitingFollowUp,
+    ) -> Result<String, ClientError> {
+        // The selection may have included the follow-up itself.
+        if client.job_status(&job.queue, job.id).await? == JobStatus::Cancelled {
+            return Ok("is removed too".into());
+        }
+
+        let unended = client.batch_counts(job.batch).await?.filter(|counts| !counts.has_ended);
+        Ok(match unended {
+            None => "is released, because the batch has ended".into(),
+            Some(_) if self.is_removal_lazy => {
+                "is about to be released, unless its batch has other unfinished jobs".into()
+            }
+            Some(counts) => {
+                format!(
+                    "begins after the end of {}",
+                    plural::count(counts.unfinished(), "more job")
+                )
+            }
+        })
     }
 }
 
@@ -98,35 +210,6 @@ async fn with_grace<T>(work: impl Future<Output = T>, stop: &Stop) -> Option<T> 
         biased;
         done = work => Some(done),
         () = stop.requested().then(|()| sleep(STOP_TIMEOUT)) => None,
-    }
-}
-
-/// Says what has become of the follow-ups that were waiting for removed jobs.
-async fn report_follow_ups(client: &Client, follow_ups: &[WaitingFollowUp], stop: &Stop) {
-    let asking = follow_ups.iter().map(|job| with_grace(describe_fate(client, job), stop));
-    for (job, fate) in follow_ups.iter().zip(join_all(asking).await) {
-        let fate = match fate {
-            Some(Ok(fate)) => fate,
-            Some(Err(error)) => format!("may be released: {error}"),
-            None => "may be released".into(),
-        };
-        warn!(target: TARGET, "{} {fate}", name_of(job));
-    }
-    warn_if_more(follow_ups);
-}
-
-async fn describe_fate(client: &Client, job: &WaitingFollowUp) -> Result<String, ClientError> {
-    // The selection may have included the follow-up itself.
-    if client.job_status(&job.queue, job.id).await? == JobStatus::Cancelled {
-        return Ok("is removed too".into());
-    }
-
-    match client.batch_counts(job.batch).await? {
-        Some(counts) if !counts.has_ended => Ok(format!(
-            "begins after the end of {}",
-            plural::count(counts.unfinished(), "more job")
-        )),
-        _ => Ok("is released, because the batch has ended".into()),
     }
 }
 
@@ -159,9 +242,17 @@ pub(super) async fn warn_of_running(client: &Client, selection: Selection, disca
         return;
     }
 
+    // `--cancel all` needs a selection.
+    let remedy = if selection.conditions.is_empty() {
+        "`--state running --cancel all` stops all running jobs"
+    } else {
+        "`--cancel all` also stops those that are selected"
+    };
+
     let mut scan = Scan::new(client, selection.and(Condition::State(JobState::Running)));
     if let Some(bookmark) = discard.bookmark() {
-        scan = scan.resume_at(bookmark.rewound());
+        // The discard has also spared the jobs that have begun meanwhile.
+        scan = scan.resume_at(bookmark.rewound().with_later_states());
     }
     while !scan.is_over() {
         if let Err(error) = scan.count_next().await {
@@ -172,7 +263,7 @@ pub(super) async fn warn_of_running(client: &Client, selection: Selection, disca
 
     let running = scan.progress().matched as u64;
     if running > 0 {
-        warn!(target: TARGET, "the discard spares {}: `--cancel all` also stops those that are selected", plural::count(running, "running job"));
+        warn!(target: TARGET, "the discard spares {}: {remedy}", plural::count(running, "running job"));
     }
 }
 
