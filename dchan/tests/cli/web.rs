@@ -7,13 +7,26 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::process::{Cluster, PATIENCE, free_addresses, until};
+use serde_json::Value;
+
+use crate::cli::{
+    process::{Cluster, PATIENCE, free_addresses, until},
+    replicated::{ok, work},
+};
+
+const TOKEN: &str = "only-for-these-tests-0123";
 
 /// The lines of an answer, from its first one on.
 fn get(at: &str, path: &str) -> impl Iterator<Item = String> + use<> {
+    get_with(at, path, "")
+}
+
+/// Like [`get`]. Each of the `headers` ends with a line break.
+fn get_with(at: &str, path: &str, headers: &str) -> impl Iterator<Item = String> + use<> {
     let mut socket = TcpStream::connect(at).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n\r\n");
+    let request =
+        format!("GET {path} HTTP/1.1\r\nhost: {at}\r\n{headers}connection: close\r\n\r\n");
     socket.write_all(request.as_bytes()).unwrap();
     BufReader::new(socket).lines().map(Result::unwrap)
 }
@@ -123,4 +136,38 @@ fn http_only_restricts_a_server_and_warns_without_one() {
     let address = fs::read_to_string(&to).unwrap();
     let at = address.strip_prefix("http://").unwrap().trim_end_matches("/\n");
     assert!(get(at, "/").any(|line| line.contains(r#"class="read-only""#)));
+}
+
+#[cfg(unix)]
+#[test]
+fn sought_jobs_are_counted_apart_and_hold_up_no_plain_discard() {
+    let cluster = Cluster::of::<1>();
+    let at = free_addresses::<1>().remove(0);
+    let start = || {
+        let mut node = cluster.program();
+        node.args(cluster.args(0, &["node", "--http", &at]))
+            .env("DCHAN_HTTP_TOKEN", TOKEN);
+        cluster.spawn_with(&mut node, Stdio::null(), Stdio::null()).ready()
+    };
+    let counts = || -> Value {
+        let answer = get_with(&at, "/queues/q", &format!("authorization: Bearer {TOKEN}\r\n"));
+        answer.last().unwrap().parse().unwrap()
+    };
+
+    let founder = start();
+    ok(&cluster, "push q --replicated", "runs\n");
+    ok(&cluster, "push q --replicated --after 1h", "later\n");
+    let worker = work(&cluster, &["q", "--", "sleep", "600"], Stdio::null());
+    until("it runs", || counts()["running"] == 1);
+    assert_eq!(counts()["sought"], 0);
+
+    // The next leader cannot learn which jobs a frozen worker has.
+    worker.signal("-STOP");
+    drop(founder);
+    let _founder = start();
+    until("it is sought", || counts()["sought"] == 1);
+
+    ok(&cluster, "jobs q --discard all", "");
+    assert_eq!(counts()["delayed"], 0);
+    worker.signal("-CONT");
 }

@@ -647,7 +647,8 @@ async fn a_queue_is_counted_and_an_unknown_one_is_not_empty() {
     queue.pause().await.unwrap();
 
     let counts = json!({
-        "name": "q", "waiting": 3, "delayed": 1, "running": 0, "failed": 0, "due": 3, "paused": true, "at_most": 10,
+        "name": "q", "waiting": 3, "delayed": 1, "running": 0, "sought": 0, "failed": 0, "due": 3,
+        "paused": true, "at_most": 10,
     });
     assert_eq!(served.json("GET /queues/q", ""), (200, counts));
     assert_eq!(served.json("GET /queues/other", "").0, 404);

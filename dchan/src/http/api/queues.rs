@@ -119,6 +119,7 @@ pub(super) async fn counts(
         "waiting": jobs.waiting,
         "delayed": jobs.delayed,
         "running": jobs.running,
+        "sought": status.sought,
         "failed": jobs.failed,
         "due": jobs.waiting.saturating_add(jobs.running),
         "paused": status.is_paused,
