@@ -233,6 +233,7 @@ mod pages {
     struct PublishSubscribe;
     #[doc = include_str!("../../docs/schedules.md")]
     struct Schedules;
+    #[cfg(feature = "postgres")]
     #[doc = include_str!("../../docs/testing.md")]
     struct Testing;
     #[doc = include_str!("../../docs/topics-and-batches.md")]

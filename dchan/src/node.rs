@@ -67,6 +67,9 @@ pub struct Node {
     /// gone.
     #[cfg(feature = "queue")]
     announcer: Arc<Announcer>,
+    /// The relays of outboxes, for which a test cluster waits.
+    #[cfg(feature = "postgres")]
+    relays: Arc<dchan_outbox::Relays>,
     #[cfg(feature = "http")]
     http: Option<crate::http::Server>,
 }
@@ -111,6 +114,8 @@ impl Node {
             replicated,
             #[cfg(feature = "queue")]
             local_queues,
+            #[cfg(feature = "postgres")]
+            relays: Arc::default(),
             #[cfg(feature = "http")]
             http: None,
             core,
@@ -147,6 +152,11 @@ impl Node {
     #[cfg(feature = "queue")]
     pub(crate) fn replicated(&self) -> &Arc<Replicated> {
         &self.replicated
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) fn relays(&self) -> &dchan_outbox::Relays {
+        &self.relays
     }
 
     #[cfg(feature = "queue")]
@@ -227,7 +237,12 @@ impl Node {
     #[cfg(feature = "postgres")]
     #[doc(alias = "transaction")]
     pub fn outbox(&self, url: impl AsRef<str>) -> dchan_outbox::Outbox {
-        dchan_outbox::Outbox::new(&self.core, self.replicated.clone(), url.as_ref())
+        dchan_outbox::Outbox::new(
+            &self.core,
+            self.replicated.clone(),
+            self.relays.clone(),
+            url.as_ref(),
+        )
     }
 
     /// Returns a task that runs on one node of the cluster at a time. Each node that can do it calls

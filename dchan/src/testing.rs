@@ -49,6 +49,8 @@ mod cluster;
 #[cfg(feature = "queue")]
 mod drain;
 mod membership;
+#[cfg(feature = "postgres")]
+mod outboxes;
 mod process;
 #[cfg(feature = "queue")]
 mod replicas;

@@ -24,6 +24,8 @@ struct Hold {
     pause: Duration,
     /// The number of rows that the destination has taken since.
     taken: i64,
+    /// The log has this reason.
+    is_announced: bool,
 }
 
 impl Holds {
@@ -48,15 +50,33 @@ impl Holds {
         }
     }
 
-    /// Holds a destination. Returns whether it was not held so far.
-    pub(crate) fn on_refused(&mut self, destination: String, reason: String) -> bool {
-        let pause = match self.0.get(&destination) {
-            Some(hold) if hold.taken == 0 => LONGEST_PAUSE.min(2 * hold.pause),
+    pub(crate) fn on_refused(&mut self, destination: String, reason: String) {
+        let earlier = self.0.get(&destination);
+        let pause = match earlier {
+            Some(hold) if hold.taken == 0 => (2 * hold.pause).clamp(FIRST_PAUSE, LONGEST_PAUSE),
             _ => FIRST_PAUSE,
         };
+        let is_announced = earlier.is_some_and(|hold| hold.is_announced && hold.reason == reason);
 
-        let hold = Hold { reason, refused_at: Instant::now(), pause, taken: 0 };
-        self.0.insert(destination, hold).is_none()
+        let hold = Hold { reason, refused_at: Instant::now(), pause, taken: 0, is_announced };
+        self.0.insert(destination, hold);
+    }
+
+    /// Lets the next pass offer a row to each destination.
+    pub(crate) fn end_pauses(&mut self) {
+        for hold in self.0.values_mut() {
+            hold.pause = Duration::ZERO;
+        }
+    }
+
+    /// Passes each destination with a new reason to `log`, until that returns `false`.
+    pub(crate) fn announce(&mut self, mut log: impl FnMut(&str, &str) -> bool) {
+        for (destination, hold) in &mut self.0 {
+            if !hold.is_announced && !log(destination, &hold.reason) {
+                return;
+            }
+            hold.is_announced = true;
+        }
     }
 
     pub(crate) fn expire(&mut self, poll: Duration) {

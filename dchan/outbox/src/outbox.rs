@@ -5,7 +5,12 @@ use std::{fmt, sync::Arc, time::Duration};
 use dchan_core::{Node, internal::Erased};
 use dchan_jobs::internal::Replicated;
 
-use crate::{relay::Relay, table::Table, url::Url};
+use crate::{
+    connection::{Environment, Settings},
+    relay::{Relay, Source},
+    relays::Relays,
+    table::Table,
+};
 
 const DEFAULT_POLL: Duration = Duration::from_millis(100);
 const MIN_POLL: Duration = Duration::from_millis(1);
@@ -19,6 +24,7 @@ const MAX_POLL: Duration = Duration::from_secs(3600);
 pub struct Outbox {
     node: Node,
     replicated: Arc<Replicated>,
+    relays: Arc<Relays>,
     url: String,
     table: String,
     poll: Duration,
@@ -28,8 +34,8 @@ pub struct Outbox {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OutboxError {
-    /// The URL is invalid, for this reason.
-    #[error("the URL of the outbox is invalid: {0}")]
+    /// The URL or one of libpq's variables is invalid, or asks for something that the relay cannot do, for this reason.
+    #[error("the URL of the outbox or a variable of libpq is invalid: {0}")]
     Url(String),
     /// The name of the table is invalid.
     #[error(
@@ -46,17 +52,19 @@ impl Outbox {
     pub const TABLE: &str = "dchan_outbox";
 
     #[doc(hidden)]
-    pub fn new(node: &Node, replicated: Arc<Replicated>, url: &str) -> Self {
+    pub fn new(node: &Node, replicated: Arc<Replicated>, relays: Arc<Relays>, url: &str) -> Self {
         Self {
             node: node.clone(),
             replicated,
+            relays,
             url: url.into(),
             table: Self::TABLE.into(),
             poll: DEFAULT_POLL,
         }
     }
 
-    /// Returns the SQL that creates a [table](Self::table) of this name, for your migrations. It needs PostgreSQL 13.
+    /// Returns the SQL that creates a [table](Self::table) of this name, for your migrations. It needs PostgreSQL 13, and
+    /// does nothing if the table exists.
     ///
     /// # Errors
     ///
@@ -101,29 +109,27 @@ impl Outbox {
 
     fn run_erased(self) -> Erased<'static, Result<(), OutboxError>> {
         Erased::new(async move {
-            let (url, table) = parse(&self.url, &self.table, self.poll)
+            let source = parse(&self.url, &self.table, self.poll)
                 .inspect_err(|error| tracing::error!(target: crate::TARGET, "{error}"))?;
 
-            let name = format!("{}/{}", url.database(), table.name);
-            let relay = Relay::new(&self.node, &self.replicated, name, self.poll);
+            let relay = Relay::new(&self.node, &self.replicated, &self.relays, &source);
             tokio::select! {
                 biased;
                 () = self.node.closing() => {}
-                () = relay.run(&url, &table) => {}
+                () = relay.run() => {}
             }
             Ok(())
         })
     }
 }
 
-fn parse(url: &str, table: &str, poll: Duration) -> Result<(Url, Table), OutboxError> {
+fn parse(url: &str, table: &str, poll: Duration) -> Result<Source, OutboxError> {
     if !(MIN_POLL..=MAX_POLL).contains(&poll) {
         return Err(OutboxError::Poll(poll));
     }
 
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let url = Url::parse(url, variable).map_err(OutboxError::Url)?;
-    Ok((url, parse_table(table)?))
+    let settings = Settings::parse(url, &Environment::of_process()).map_err(OutboxError::Url)?;
+    Ok(Source { settings, table: parse_table(table)?, poll })
 }
 
 fn parse_table(name: &str) -> Result<Table, OutboxError> {

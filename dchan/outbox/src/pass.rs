@@ -8,15 +8,19 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem::take,
+    time::Duration,
 };
 
 use dchan_core::{JobId, internal::environment};
 use dchan_jobs::internal::{Destination, Fate, OrderedPusher};
 use futures::join;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, Interval, MissedTickBehavior, interval_at},
+};
 
 use crate::{
-    database::{BLANK_QUEUE, Database, Head, LOCK_TIMEOUT, Quota, Selection, Turn},
+    database::{BLANK_QUEUE, Database, Head, Quota, Selection, Turn},
     fault::Fault,
     holds::Holds,
     numbers::Precision,
@@ -28,6 +32,10 @@ const MAX_ROWS: i64 = 8000;
 const MAX_BYTES: i64 = 4 << 20;
 /// A rehearsal runs the triggers of all rows in one statement, which must end within its timeout.
 const MAX_REHEARSED_ROWS: i64 = 1000;
+/// A pass begins no push after this time. It exceeds the 40 s that one push may take.
+const MAX_PASS_TIME: Duration = Duration::from_secs(50);
+/// How often a pass that pushes asks whether another transaction waits for it. That also keeps its own from timing out.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pass<'a, 'b> {
     database: &'a Database<'a>,
@@ -54,12 +62,12 @@ pub(crate) struct Summary {
     pub(crate) rounded: Vec<JobId>,
     /// The rows that have got an error, by their numbers.
     pub(crate) errors: Vec<(i64, String)>,
-    /// The destinations that have begun to refuse rows, each with the reason.
-    pub(crate) newly_held: Vec<(String, String)>,
-    /// The reason of one of them whose row cannot be deleted.
+    /// The reason of a destination that is held from now on, as its row cannot be deleted.
     pub(crate) newly_undeletable: Option<String>,
     /// Some destination has more rows than were read.
     pub(crate) is_truncated: bool,
+    /// Another relay had the lock, so the rows were left to it.
+    pub(crate) lacked_lock: bool,
     /// Why the pass has ended early. What it has done until then must still be committed.
     pub(crate) fault: Option<Fault>,
 }
@@ -105,13 +113,15 @@ impl<'a, 'b> Pass<'a, 'b> {
             self.hold_undeletable().await?;
         }
 
+        let mut checks = interval_at(Instant::now() + CHECK_PERIOD, CHECK_PERIOD);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.pending.is_empty() && self.summary.fault.is_none() && !*stopping.borrow() {
             // After a long freeze, another relay has pushed these rows, and the queues may have forgotten their ids.
             let elapsed = environment::wall_clock().duration_since(began).unwrap_or_default();
-            if elapsed > LOCK_TIMEOUT {
+            if elapsed > MAX_PASS_TIME {
                 self.summary.fault = Some(Fault::Overtaken);
             } else {
-                self.push_some().await?;
+                self.push_some(&mut checks).await?;
             }
         }
 
@@ -188,7 +198,7 @@ impl<'a, 'b> Pass<'a, 'b> {
                 let reason = format!(
                     "a lock or a trigger keeps the row with the number {first} from getting an id"
                 );
-                self.hold(selection.destination.clone(), reason);
+                self.holds.on_refused(selection.destination.clone(), reason);
             }
         }
         Ok(selections)
@@ -203,6 +213,7 @@ impl<'a, 'b> Pass<'a, 'b> {
 
         if let Some(turn) = self.database.flush(&firsts).await? {
             // Another relay can take the lock between the two transactions.
+            self.summary.lacked_lock = !turn.has_lock;
             return Ok(turn.has_lock.then_some(turn));
         }
 
@@ -288,23 +299,33 @@ impl<'a, 'b> Pass<'a, 'b> {
             if !self.holds.has_reason(&reason) {
                 self.summary.newly_undeletable = Some(reason.clone());
             }
-            self.hold(destination.clone(), reason);
+            self.holds.on_refused(destination.clone(), reason);
             held.insert(destination);
         }
         Ok(())
     }
 
     /// Pushes the next rows, while the database deletes the previous ones.
-    async fn push_some(&mut self) -> Result<(), Fault> {
+    ///
+    /// A migration that waits for this transaction holds up all inserts. So the push is then given up, as after a timeout.
+    async fn push_some(&mut self, checks: &mut Interval) -> Result<(), Fault> {
         let confirmed = take(&mut self.confirmed);
         let pushing = self.pusher.push(self.pending.iter().map(|row| &row.item));
-        let (deleted, pushed) = join!(delete(self.database, &confirmed), pushing);
+        let pushing = async {
+            tokio::select! {
+                biased;
+                pushed = pushing => Ok(pushed.map_err(Fault::from)),
+                awaited = until_awaited(self.database, checks) => awaited.map(|()| Err(Fault::GaveWay)),
+            }
+        };
 
-        match pushed {
+        let (deleted, pushed) = join!(delete(self.database, &confirmed), pushing);
+        deleted?;
+        match pushed? {
             Ok(fates) => self.settle(fates),
-            Err(error) => self.summary.fault = Some(error.into()),
+            Err(fault) => self.summary.fault = Some(fault),
         }
-        deleted
+        Ok(())
     }
 
     /// Follows the fates of the first pending rows.
@@ -322,7 +343,7 @@ impl<'a, 'b> Pass<'a, 'b> {
                     self.confirmed.push(row.number);
                 }
                 Fate::Refused(reason) => {
-                    self.hold(row.item.destination().to_string(), reason);
+                    self.holds.on_refused(row.item.destination().to_string(), reason);
                     refusing.push(row.item.destination().clone());
                 }
                 Fate::Invalid(error) => self.summary.errors.push((row.number, error)),
@@ -343,22 +364,18 @@ impl<'a, 'b> Pass<'a, 'b> {
     fn hold_busy(&mut self, destination: &str, number: i64) {
         let reason =
             format!("another transaction has locked or changed the row with the number {number}");
-        self.hold(destination.into(), reason);
-    }
-
-    fn hold(&mut self, destination: String, reason: String) {
-        let is_new = self.holds.on_refused(destination.clone(), reason.clone());
-        if is_new {
-            self.summary.newly_held.push((destination, reason));
-        }
+        self.holds.on_refused(destination.into(), reason);
     }
 }
 
 impl Summary {
     /// Returns whether another pass should follow at once.
     pub(crate) fn has_backlog(&self) -> bool {
-        let has_progressed = self.has_deleted() || !self.errors.is_empty();
-        self.is_truncated && has_progressed
+        self.is_truncated && self.has_progressed()
+    }
+
+    pub(crate) fn has_progressed(&self) -> bool {
+        self.has_deleted() || !self.errors.is_empty()
     }
 
     pub(crate) fn has_deleted(&self) -> bool {
@@ -386,6 +403,16 @@ impl Summary {
 
 fn first_number(selection: &Selection) -> Option<i64> {
     selection.versions.keys().next().copied()
+}
+
+/// Returns when another transaction waits for a lock of this one.
+async fn until_awaited(database: &Database<'_>, checks: &mut Interval) -> Result<(), Fault> {
+    loop {
+        checks.tick().await;
+        if database.is_awaited().await? {
+            return Ok(());
+        }
+    }
 }
 
 async fn delete(database: &Database<'_>, numbers: &[i64]) -> Result<(), Fault> {

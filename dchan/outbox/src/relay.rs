@@ -2,25 +2,23 @@
 //!
 //! A *round* gives each destination that has rows a turn. That is one pass, unless they are many or their rows are large.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use dchan_core::{LogLimit, Node, OutboxMetrics, internal::QueueHost};
+use dchan_core::Node;
 use dchan_jobs::internal::{OrderedPusher, Replicated};
-use parking_lot::Mutex;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep_until},
-};
-use tracing::{info, warn};
+use tokio::{sync::watch, time::Instant};
+use tracing::warn;
 
 use crate::{
     TARGET,
+    connection::{Connection, Server, Settings},
     database::{Database, Head, Turn},
     fault::Fault,
     holds::Holds,
     pass::{Pass, Summary},
+    relays::{Relays, Responder},
+    status::Status,
     table::Table,
-    url::Url,
 };
 
 /// The most destinations in one pass.
@@ -34,78 +32,170 @@ const COUNT_PERIOD: Duration = Duration::from_secs(2);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
+/// Where a relay reads, and how often.
+pub(crate) struct Source {
+    pub(crate) settings: Settings,
+    pub(crate) table: Table,
+    pub(crate) poll: Duration,
+}
+
 pub(crate) struct Relay<'a> {
-    /// What logs and metrics call the outbox.
-    name: String,
-    poll: Duration,
+    source: &'a Source,
     pusher: OrderedPusher<'a>,
     holds: Holds,
     /// A graceful shutdown waits for this receiver, so that the rows which are pushed are also deleted.
     stopping: watch::Receiver<bool>,
-    metrics: Arc<Mutex<OutboxMetrics>>,
-    log: LogLimit,
+    status: Status<'a>,
+    responder: Responder<'a>,
     next_count: Instant,
-    pause_after_fault: Duration,
+    recovery: Recovery,
+}
+
+/// What a relay remembers of its faults.
+struct Recovery {
+    pause: Duration,
+    last_server: Option<Server>,
+    /// The server that last left a statement unanswered.
+    suspect: Option<Server>,
     /// The last push has failed. A pass that leaves its rows to another relay does not show that this is over.
     cannot_push: bool,
+    /// No search finds some rows, as they have no destination. The others are relayed all the same.
+    has_stray_rows: bool,
+}
+
+/// What a round has found.
+struct Round {
+    /// Another round should follow at once.
+    has_backlog: bool,
+    /// No pass was left to another relay.
+    had_lock: bool,
+}
+
+impl Source {
+    /// Returns what logs and metrics call the outbox. Two roles can mean different tables by one name, so it includes the
+    /// schema once that is known.
+    fn name(&self, schema: Option<&str>) -> String {
+        let database = self.settings.database();
+        let table = &self.table.name;
+        match schema {
+            Some(schema) if schema != "public" && !self.table.has_schema() => {
+                format!("{database}/{schema}.{table}")
+            }
+            _ => format!("{database}/{table}"),
+        }
+    }
+
+    /// A variable that is not followed may be why the relay finds no server, role or table.
+    fn with_warning(&self, fault: Fault) -> Fault {
+        match (fault, self.settings.warning()) {
+            (Fault::Database(text), Some(warning)) => Fault::Database(format!("{text}; {warning}")),
+            (fault, _) => fault,
+        }
+    }
 }
 
 impl<'a> Relay<'a> {
     pub(crate) fn new(
-        node: &Node,
+        node: &'a Node,
         replicated: &'a Replicated,
-        name: String,
-        poll: Duration,
+        relays: &'a Relays,
+        source: &'a Source,
     ) -> Self {
         Self {
-            metrics: QueueHost(node).outbox_metrics(&name),
-            name,
-            poll,
+            source,
             pusher: OrderedPusher::new(replicated.client()),
             holds: Holds::default(),
             stopping: replicated.stopping(),
-            log: LogLimit::default(),
+            status: Status::new(node, source.name(None)),
+            responder: relays.join(),
             next_count: Instant::now(),
-            pause_after_fault: FIRST_PAUSE,
-            cannot_push: false,
+            recovery: Recovery {
+                pause: FIRST_PAUSE,
+                last_server: None,
+                suspect: None,
+                cannot_push: false,
+                has_stray_rows: false,
+            },
         }
     }
 
     /// Returns when the node begins to shut down.
-    pub(crate) async fn run(mut self, url: &Url, table: &Table) {
-        while let Err(fault) = self.run_connected(url, table).await {
-            self.on_fault(fault.to_string());
+    pub(crate) async fn run(mut self) {
+        if let Some(warning) = self.source.settings.warning() {
+            warn!(target: TARGET, outbox = self.status.name(), "{warning}");
+        }
 
-            let pause = self.pause_after_fault;
-            self.pause_after_fault = LONGEST_PAUSE.min(2 * pause);
-            self.unless_stopping(sleep_until(Instant::now() + pause)).await;
+        while let Err(fault) = self.run_connected().await {
+            self.status.set_fault(fault.to_string());
+            self.status.log_fault();
+            self.responder.set_working_on(None);
+            self.responder.answer();
+
+            if matches!(fault, Fault::Silent(_)) {
+                self.recovery.suspect = self.recovery.last_server.take();
+            }
+
+            let pause = self.recovery.pause;
+            self.recovery.pause = LONGEST_PAUSE.min(2 * pause);
+            self.pause_until(Instant::now() + pause).await;
         }
     }
 
     /// Relays through one connection, until a fault or the shutdown.
-    async fn run_connected(&mut self, url: &Url, table: &Table) -> Result<(), Fault> {
-        let Some(connected) = self.unless_stopping(Database::connect(url, table)).await else {
+    async fn run_connected(&mut self) -> Result<(), Fault> {
+        self.responder.begin();
+        let Some(connected) = unless_stopping(self.stopping.clone(), self.connect()).await else {
             return Ok(());
         };
-        let database = connected?;
+        let database = connected.map_err(|fault| self.source.with_warning(fault))?;
+        self.report_work();
 
+        match self.poll(&database).await {
+            Err(Fault::Closed) => Err(database.into_connection().cause_of_end().await),
+            ended => ended,
+        }
+    }
+
+    async fn connect(&mut self) -> Result<Database<'a>, Fault> {
+        let source = self.source;
+        let suspect = self.recovery.suspect.as_ref();
+        let connection = Connection::to_primary(&source.settings, suspect).await?;
+        self.recovery.last_server = Some(connection.server.clone());
+
+        let database = Database::new(connection, &source.table).await?;
+        self.status.rename(source.name(database.schema()));
+        database.try_statements().await?;
+        Ok(database)
+    }
+
+    async fn poll(&mut self, database: &Database<'_>) -> Result<(), Fault> {
         while !*self.stopping.borrow() {
-            let next_poll = Instant::now() + self.poll;
-            let has_backlog = self.round(&database).await?;
-            self.on_round();
+            let next_poll = Instant::now() + self.source.poll;
+            if self.responder.begin() {
+                self.holds.end_pauses();
+                self.next_count = Instant::now();
+            }
 
-            if !has_backlog {
-                self.unless_stopping(sleep_until(next_poll)).await;
+            let round = match self.round(database).await {
+                Err(Fault::Encoding(error)) => {
+                    self.park_unreadable(database, error).await?;
+                    continue;
+                }
+                round => round?,
+            };
+            self.on_round(&round);
+
+            if !round.has_backlog {
+                self.pause_until(next_poll).await;
             }
         }
         Ok(())
     }
 
-    /// Returns whether another round should follow at once.
-    async fn round(&mut self, database: &Database<'_>) -> Result<bool, Fault> {
+    async fn round(&mut self, database: &Database<'_>) -> Result<Round, Fault> {
         let mut after = String::new();
         let mut oldest = Duration::ZERO;
-        let mut has_backlog = false;
+        let mut round = Round { has_backlog: false, had_lock: true };
         loop {
             let turn = database.begin().await?;
             if Instant::now() >= self.next_count {
@@ -115,15 +205,16 @@ impl<'a> Relay<'a> {
             // A relay without the lock looks at the table too, so that it reports the rows which a frozen one holds up.
             let heads = database.heads(&after, MAX_DESTINATIONS).await?;
             oldest = heads.iter().map(|head| head.age).fold(oldest, Duration::max);
-            self.raise_oldest(oldest);
+            self.status.raise_oldest(oldest);
 
             let summary = self.finish_pass(database, &heads, turn).await?;
-            has_backlog |= summary.has_backlog();
+            round.has_backlog |= summary.has_backlog();
+            round.had_lock &= !summary.lacked_lock;
 
             let is_complete = summary.heads == heads.len() && heads.len() < MAX_DESTINATIONS;
             if is_complete || *self.stopping.borrow() {
-                self.metrics.lock().oldest = oldest;
-                return Ok(has_backlog);
+                self.status.set_oldest(oldest);
+                return Ok(round);
             }
             after.clone_from(&heads[summary.heads - 1].destination);
         }
@@ -149,9 +240,20 @@ impl<'a> Relay<'a> {
             self.next_count = Instant::now() + COUNT_PERIOD;
         }
 
-        let mut metrics = self.metrics.lock();
-        metrics.failed = parked.failed;
-        metrics.failure = parked.failure;
+        self.recovery.has_stray_rows = parked.has_stray_rows;
+        self.status.set_parked(parked);
+        Ok(())
+    }
+
+    /// Gives an error to each row with a text that the database cannot send, and that would fail every pass.
+    async fn park_unreadable(&self, database: &Database<'_>, error: String) -> Result<(), Fault> {
+        let rows = database.park_unreadable().await?;
+        if rows == 0 {
+            return Err(Fault::Encoding(error));
+        }
+
+        self.status.on_unreadable(rows, &error);
+        self.responder.on_move();
         Ok(())
     }
 
@@ -167,10 +269,10 @@ impl<'a> Relay<'a> {
                 .run(turn, heads, &self.stopping)
                 .await?
         } else {
-            Summary { heads: heads.len(), ..Summary::default() }
+            Summary { heads: heads.len(), lacked_lock: true, ..Summary::default() }
         };
         if turn.has_lock || heads.is_empty() {
-            self.cannot_push = summary.fault.is_some();
+            self.recovery.cannot_push = summary.fault.is_some();
         }
 
         database.commit().await?;
@@ -181,96 +283,59 @@ impl<'a> Relay<'a> {
         }
     }
 
-    async fn unless_stopping<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            _ = self.stopping.wait_for(|is_stopping| *is_stopping) => None,
-            result = work => Some(result),
+    fn on_pass(&mut self, summary: &Summary) {
+        self.status.on_pass(summary);
+        if summary.has_progressed() {
+            self.responder.on_move();
         }
-    }
-
-    /// Reports an age before its round is over, which may take long or fail.
-    fn raise_oldest(&self, age: Duration) {
-        let mut metrics = self.metrics.lock();
-        metrics.oldest = metrics.oldest.max(age);
-    }
-
-    fn on_pass(&self, summary: &Summary) {
-        self.log_pass(summary);
 
         // A row that cannot be deleted is a fault, until another row shows that the cause does not stop them all.
         if summary.has_deleted() {
-            if summary.fault.is_none() {
-                self.end_fault();
+            if summary.fault.is_none() && !self.recovery.has_stray_rows {
+                self.status.end_fault();
             }
         } else if let Some(reason) = &summary.newly_undeletable {
-            self.on_fault(reason.clone());
-        }
-
-        let mut metrics = self.metrics.lock();
-        metrics.relayed += summary.relayed;
-        metrics.duplicates += summary.duplicates();
-    }
-
-    fn log_pass(&self, summary: &Summary) {
-        let outbox = &self.name;
-        if let Some((number, error)) = summary.errors.first()
-            && self.log.pass("error").is_some()
-        {
-            let rows = summary.errors.len();
-            warn!(target: TARGET, outbox, rows, number, error, "rows cannot be pushed, and stay until their `error` is cleared");
-        }
-        for (destination, reason) in &summary.newly_held {
-            if self.log.pass("held").is_some() {
-                warn!(target: TARGET, outbox, destination, reason, "rows must wait");
-            }
-        }
-
-        if let Some(id) = summary.rounded.first()
-            && self.log.pass("rounded").is_some()
-        {
-            let rows = summary.rounded.len();
-            warn!(target: TARGET, outbox, rows, %id, "numbers in `job` were rounded to floats of 64 bits: write them as strings to keep all digits");
-        }
-
-        // The founders keep no content for a remembered id, so a repeat cannot be told from another job with that id.
-        if let Some(id) = summary.taken_ids.first()
-            && self.log.pass("taken id").is_some()
-        {
-            let rows = summary.taken_ids.len();
-            warn!(target: TARGET, outbox, rows, %id, "rows have added no job, as their `id` was taken: unless they are repeats, give each row its own");
-        }
-        if let Some(id) = summary.taken_keys.first()
-            && self.log.pass("taken key").is_some()
-        {
-            let rows = summary.taken_keys.len();
-            info!(target: TARGET, outbox, rows, %id, "rows have added no job, as their `unique_key` or `id` was taken");
+            self.status.set_fault(reason.clone());
         }
     }
 
-    fn on_round(&mut self) {
-        self.pause_after_fault = FIRST_PAUSE;
-        self.holds.expire(self.poll);
-
-        self.metrics.lock().held = self.holds.report();
+    fn on_round(&mut self, round: &Round) {
+        self.recovery.pause = FIRST_PAUSE;
+        self.holds.expire(self.source.poll);
+        self.status.set_holds(&mut self.holds);
 
         // The fault of a row that cannot be deleted lasts as long as its hold.
-        let fault = self.metrics.lock().fault.clone();
-        if !self.cannot_push && fault.is_some_and(|fault| !self.holds.has_reason(&fault)) {
-            self.end_fault();
+        let is_held = self.status.fault().is_some_and(|fault| self.holds.has_reason(fault));
+        if self.recovery.has_stray_rows {
+            self.status.set_fault(Fault::NoDestination.to_string());
+        } else if !self.recovery.cannot_push && !is_held {
+            self.status.end_fault();
+        }
+        self.status.log_fault();
+
+        self.report_work();
+        if round.had_lock {
+            self.responder.answer();
         }
     }
 
-    fn end_fault(&self) {
-        if self.metrics.lock().fault.take().is_some() {
-            info!(target: TARGET, outbox = self.name, "the relay goes on");
-        }
+    fn report_work(&self) {
+        let is_working = self.status.fault().is_none();
+        self.responder.set_working_on(is_working.then(|| self.status.name()));
     }
 
-    fn on_fault(&self, fault: String) {
-        let earlier = self.metrics.lock().fault.replace(fault.clone());
-        if earlier.as_ref() != Some(&fault) && self.log.pass("fault").is_some() {
-            warn!(target: TARGET, outbox = self.name, fault, "no row is relayed, and the relay keeps trying");
-        }
+    async fn pause_until(&self, end: Instant) {
+        unless_stopping(self.stopping.clone(), self.responder.pause_until(end)).await;
+    }
+}
+
+async fn unless_stopping<T>(
+    mut stopping: watch::Receiver<bool>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|is_stopping| *is_stopping) => None,
+        result = work => Some(result),
     }
 }

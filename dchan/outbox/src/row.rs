@@ -1,6 +1,6 @@
 //! Turns a row of the table into a job or an event.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use dchan_core::{Headers, JobId, Namespace, StoredMessage};
 use dchan_jobs::{
@@ -123,13 +123,16 @@ impl<'a> Row<'a> {
     }
 
     fn headers(&self) -> Result<Headers, &'static str> {
-        // Some drivers write a missing value as JSON's null.
-        let Some(text) = self.headers.filter(|text| *text != "null") else {
+        // Some drivers write a missing value as JSON's null, and PHP writes an empty map as a list.
+        let Some(text) = self.headers.filter(|text| !matches!(*text, "null" | "[]")) else {
             return Ok(Headers::default());
         };
 
-        let headers: BTreeMap<String, String> = serde_json::from_str(text)
-            .map_err(|_| "expected `headers` to be an object of strings")?;
+        // A tracing library has null for a header that it does not set.
+        let headers: BTreeMap<String, Option<String>> = serde_json::from_str(text)
+            .map_err(|_| "expected `headers` to be an object whose values are strings or null")?;
+        let headers: Vec<_> =
+            headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
 
         // Collecting takes quadratic time, so a row with very many headers would hold up all others.
         if headers.len() > Headers::MAX / 2 {
@@ -149,8 +152,17 @@ impl Serialize for Json {
 }
 
 fn message(job: &str) -> Result<StoredMessage, String> {
-    StoredMessage::with_names(&Json(job.into()))
-        .map_err(|why| format!("`job` cannot be read: {why}"))
+    StoredMessage::with_names(&Json(job.into())).map_err(|error| {
+        // The encoder drops the parser's reason, which an encoder of JSON keeps.
+        let why = match serde_json::to_writer(io::sink(), &Json(job.into())) {
+            Ok(()) => error.to_string(),
+            Err(reason) => reason.to_string(),
+        };
+        format!(
+            "`job` cannot be read: {}",
+            why.replace("recursion limit exceeded", "it is nested too deeply")
+        )
+    })
 }
 
 fn unless_empty(text: Option<&str>) -> Option<&str> {

@@ -1,4 +1,4 @@
-CREATE TABLE {table} (
+CREATE TABLE IF NOT EXISTS {table} (
     -- Set the job, and either a queue or a topic.
     queue       text,
     topic       text,
@@ -26,7 +26,10 @@ CREATE TABLE {table} (
         octet_length(job::text) + coalesce(octet_length(headers::text), 0)
         + coalesce(octet_length(queue), 0) + coalesce(octet_length(topic), 0) + coalesce(octet_length(priority), 0)
         + coalesce(octet_length(group_name), 0) + coalesce(octet_length(unique_key), 0)
-    ) STORED
+    ) STORED,
+
+    -- The relay searches by this index. As a part of the table, it is created only once.
+    UNIQUE (destination, number)
 ) WITH (
     -- Every row is soon deleted, and slows the relay down until it is vacuumed. A truncation would hold up inserts.
     autovacuum_vacuum_scale_factor = 0,
@@ -34,5 +37,3 @@ CREATE TABLE {table} (
     autovacuum_vacuum_cost_delay = 0,
     vacuum_truncate = false
 );
-
-CREATE INDEX ON {table} (destination, number);

@@ -22,13 +22,21 @@ impl Table {
 
     /// Returns an expression for the table's oid, for requests with several statements, which can have no parameters.
     pub(crate) fn oid(&self) -> String {
-        let escaped = self.quoted.replace('\\', "\\\\").replace('\'', "''");
-        format!("E'{escaped}'::regclass::oid")
+        format!("{}::regclass::oid", literal(&self.quoted))
+    }
+
+    pub(crate) fn has_schema(&self) -> bool {
+        self.name.contains('.')
     }
 
     pub(crate) fn schema(&self) -> String {
         include_str!("schema.sql").replace("{table}", &self.quoted)
     }
+}
+
+/// Returns a text as a constant of SQL.
+pub(crate) fn literal(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 fn quote(name: &str) -> Option<String> {

@@ -376,6 +376,9 @@ impl Cluster {
     /// It waits for retries and for batches, but not for schedules or for other jobs that were pushed for later. While no
     /// job runs, the founders' clocks [jump](Self::skip) over backoffs and rate limits, and what becomes due on the way runs too.
     ///
+    /// It also waits for the relays of outboxes, until each has looked at its table once more and found nothing to move. Rows
+    /// that must wait, and relays with a fault, do not make it fail.
+    ///
     /// # Errors
     ///
     /// Fails after a minute of tokio's time, or once a job that never gives up has failed 100 times. The error says what
@@ -384,7 +387,7 @@ impl Cluster {
     pub async fn drain(
         &self,
     ) -> Result<Vec<(dchan_core::Namespace, dchan_jobs::QueueJob)>, super::DrainError> {
-        self.drain_within(Duration::from_secs(60)).await
+        self.drain_within(super::drain::DEFAULT_LIMIT).await
     }
 
     /// Like [`drain`](Self::drain) with another time limit, for handlers that take longer.
@@ -393,8 +396,29 @@ impl Cluster {
         &self,
         limit: Duration,
     ) -> Result<Vec<(dchan_core::Namespace, dchan_jobs::QueueJob)>, super::DrainError> {
-        // The nodes are looked up in each round, because the test may restart some in the meantime.
-        super::drain::drain(&|| self.numbers().map(|at| self.node(at)).collect(), limit).await
+        super::drain::drain(self, super::drain::Goal::Empty, limit).await
+    }
+
+    /// Waits until the jobs that are due have run, and moves no clock. Returns the failed jobs, and then those that wait for a
+    /// retry, whose state is [`Delayed`](crate::JobState::Delayed).
+    ///
+    /// Like [`drain`](Self::drain), it includes the rows of outboxes and the jobs that handlers push. It waits for no backoff
+    /// and no open batch, so a job that fails runs once, unless its backoff ends while other jobs still run.
+    ///
+    /// # Errors
+    ///
+    /// Fails after a minute of tokio's time. The error says what is stuck, such as a queue without a worker.
+    #[cfg(feature = "queue")]
+    pub async fn drain_ready(
+        &self,
+    ) -> Result<Vec<(dchan_core::Namespace, dchan_jobs::QueueJob)>, super::DrainError> {
+        super::drain::drain(self, super::drain::Goal::NothingDue, super::drain::DEFAULT_LIMIT).await
+    }
+
+    /// Returns the current nodes. A test may restart some at any time.
+    #[cfg(feature = "queue")]
+    pub(super) fn nodes(&self) -> Vec<Node> {
+        self.numbers().map(|at| self.node(at)).collect()
     }
 
     /// Returns the time on the founders' wall clocks.

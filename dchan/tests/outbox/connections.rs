@@ -1,26 +1,11 @@
 //! TLS, PgBouncer, and what a relay says when it cannot work.
 
-use dchan::{Node, Outbox, tls::Authority};
+use dchan::{Outbox, tls::Authority};
 
 use super::{
-    WAIT, count, ids, insert, metrics,
-    servers::{PASSWORD, Postgres},
-    start_node, trouble, until_left,
+    WAIT, assert_fault, count, ids, insert, metrics, servers::Postgres, start_node, until_left,
+    with_relay,
 };
-
-/// Runs a relay until a future has completed.
-async fn with_relay<T>(outbox: Outbox, until: impl Future<Output = T>) -> T {
-    tokio::select! {
-        ended = outbox.run() => panic!("the relay has ended with {ended:?}"),
-        result = until => result,
-    }
-}
-
-async fn assert_fault(node: &Node, outbox: Outbox, expected: &str) {
-    let fault = with_relay(outbox, trouble(node, "outbox-fault")).await;
-    assert!(fault.why.contains(expected), "{fault:?}");
-    assert!(!format!("{fault:?}").contains(PASSWORD), "{fault:?}");
-}
 
 #[tokio::test]
 async fn each_mode_of_tls_verifies_what_it_promises() {
@@ -73,7 +58,7 @@ async fn a_relay_that_cannot_work_names_the_cause_and_touches_no_row() {
         (
             "ALTER TABLE % ENABLE ROW LEVEL SECURITY",
             "ALTER TABLE % DISABLE ROW LEVEL SECURITY",
-            "row-level",
+            "BYPASSRLS",
         ),
     ] {
         database.batch_execute(&damage.replace('%', Outbox::TABLE)).await.unwrap();

@@ -105,6 +105,7 @@ async fn rows_that_share_a_number_are_not_deleted_together() {
     let (_cluster, node) = start_node().await;
     let unnumbered =
         "ALTER TABLE dchan_outbox DROP CONSTRAINT dchan_outbox_pkey, ALTER number DROP IDENTITY;
+         ALTER TABLE dchan_outbox DROP CONSTRAINT dchan_outbox_destination_number_key;
          ALTER TABLE dchan_outbox ALTER number SET DEFAULT 0";
     database.batch_execute(unnumbered).await.unwrap();
     insert(&database, "queue", "q", 1, 3).await;

@@ -1,17 +1,25 @@
 //! The outbox, against a real PostgreSQL.
 
+mod commands;
 mod connections;
 mod deletions;
+mod drain;
 mod durability;
+mod failover;
+mod libpq;
+mod migrations;
+mod reports;
 mod rows;
 pub(crate) mod servers;
 mod values;
 
 use std::time::Duration;
 
-use dchan::{JobState, Node, core::OutboxMetrics, overview::Trouble, testing::Cluster};
+use dchan::{JobState, Node, Outbox, core::OutboxMetrics, overview::Trouble, testing::Cluster};
 use dchan_test_support::{PATIENCE, Wait};
 use tokio_postgres::Client;
+
+use self::servers::PASSWORD;
 
 const WAIT: Wait = Wait::at_most(PATIENCE).every(Duration::from_millis(50));
 
@@ -41,6 +49,13 @@ pub(crate) async fn until_left(database: &Client, rows: i64) {
         .await;
 }
 
+/// Waits until an expression of SQL is true.
+async fn until_true(database: &Client, condition: &str) {
+    let query = format!("SELECT {condition}");
+    let is_true = async || database.query_one(&query, &[]).await.unwrap().get::<_, bool>(0);
+    WAIT.until_async(condition, is_true).await;
+}
+
 /// Returns the ids of the waiting jobs, in their order.
 async fn ids(node: &Node, queue: &str) -> Vec<u128> {
     let queue = node.jobs::<()>(queue).await.unwrap();
@@ -62,4 +77,18 @@ async fn trouble(node: &Node, kind: &str) -> Trouble {
             .find(|trouble| trouble.kind == kind)
     };
     WAIT.until_async(kind, finding).await
+}
+
+/// Runs a relay until a future has completed.
+async fn with_relay<T>(outbox: Outbox, until: impl Future<Output = T>) -> T {
+    tokio::select! {
+        ended = outbox.run() => panic!("the relay has ended with {ended:?}"),
+        result = until => result,
+    }
+}
+
+async fn assert_fault(node: &Node, outbox: Outbox, expected: &str) {
+    let fault = with_relay(outbox, trouble(node, "outbox-fault")).await;
+    assert!(fault.why.contains(expected), "{fault:?}");
+    assert!(!format!("{fault:?}").contains(PASSWORD), "{fault:?}");
 }

@@ -62,7 +62,7 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
     let statement = format!(
         "INSERT INTO \"{}\" (queue, job, run_at, priority, group_name, unique_key, attempts, headers)
          SELECT $1, jsonb_build_object('to', $1::text, 'cc', null, 'parts', '[[7, 1, \"Low\"]]'::jsonb),
-                now() + '1 hour', 'high', $1, $1, 1, jsonb_build_object($1, $1)
+                now() + '1 hour', 'high', $1, $1, 1, jsonb_build_object($1, $1, 'unset', null)
          FROM generate_series(1, 2)",
         TEXT.replace('"', "\"\"")
     );
@@ -86,6 +86,7 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
     assert_eq!(job.cc, None);
     assert_eq!(job.parts, [(7, 1.0, Priority::Low)]);
     assert_eq!(job.headers().get(TEXT), Some(TEXT));
+    assert_eq!(job.headers().get("unset"), None);
 
     job.fail("its only attempt");
     WAIT.until_async("the job has failed", async || queue.counts().await.unwrap().failed == 1)
@@ -94,7 +95,7 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
 
 #[tokio::test]
 async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
-    const BAD: [(&str, &str, &str); 12] = [
+    const BAD: [(&str, &str, &str); 13] = [
         ("job", "'1'", "exactly one"),
         ("queue, topic, job", "'q', 't', '1'", "exactly one"),
         ("queue, job", "repeat('q', 9000), '1'", "`queue`"),
@@ -104,6 +105,7 @@ async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
         ("queue, job", "'q', '1e999'", "integer of 1000 digits"),
         ("queue, job, attempts", "'q', '1', -1", "`attempts`"),
         ("queue, job", "'q', '[[25000000000000000001]]'", "integer of 20 digits"),
+        ("queue, job", "'q', (repeat('[', 200) || repeat(']', 200))::jsonb", "nested too deeply"),
         ("queue, job, run_at", "'q', '1', 'infinity'", "`run_at`"),
         ("queue, job, headers", "'q', '1', '{\"dchan.topic\": \"t\"}'", "reserved"),
         ("queue, job, priority", "'q', '1', 'urgent'", "`priority`"),

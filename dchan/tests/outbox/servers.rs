@@ -75,14 +75,18 @@ impl Postgres {
     pub(crate) async fn resume(&mut self) -> Client {
         let mut command = self.command(&self.programs.join("postgres"));
         command.args(["-D", "data", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
-        command.args([
-            "--unix_socket_directories=",
-            "--fsync=off",
-            "--ssl=on",
-            "--shared_buffers=16MB",
-        ]);
+        command.arg("-k").arg(self.dir.path());
+        command.args(["--fsync=off", "--ssl=on", "--shared_buffers=16MB"]);
         self.process = Some(Process::start(&mut command, self.path("postgres.log")));
         self.connect().await
+    }
+
+    /// Stops the server cleanly, and starts it with the files that it has now.
+    pub(crate) async fn restart(&mut self) -> Client {
+        let mut process = self.process.take().unwrap();
+        process.signal("-INT");
+        process.wait();
+        self.resume().await
     }
 
     /// Stops the server without a checkpoint. A kill would leave its shared memory behind.
@@ -94,12 +98,13 @@ impl Postgres {
     }
 
     pub(crate) async fn connect(&self) -> Client {
-        let url = self.admin_url();
-        let connecting = async || tokio_postgres::connect(&url, NoTls).await.ok();
-        let wait = Wait::at_most(PATIENCE).every(Duration::from_millis(50));
-        let (client, connection) = wait.until_async("PostgreSQL listens", connecting).await;
-        tokio::spawn(connection);
-        client
+        connect(&self.admin_url()).await
+    }
+
+    /// Ends the connections of a user.
+    pub(crate) async fn disconnect(&self, user: &str) {
+        let query = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
+        self.connect().await.execute(query, &[&user]).await.unwrap();
     }
 
     pub(crate) fn url(&self) -> String {
@@ -155,6 +160,14 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         self.crash();
     }
+}
+
+pub(crate) async fn connect(url: &str) -> Client {
+    let connecting = async || tokio_postgres::connect(url, NoTls).await.ok();
+    let wait = Wait::at_most(PATIENCE).every(Duration::from_millis(50));
+    let (client, connection) = wait.until_async("PostgreSQL listens", connecting).await;
+    tokio::spawn(connection);
+    client
 }
 
 fn url_at(port: u16) -> String {

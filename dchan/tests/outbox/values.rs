@@ -1,13 +1,17 @@
 //! Columns that an application leaves unset, and values that do not reach a job.
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
 
 use dchan::JobState;
-use dchan_test_support::{Process, soon};
+use dchan_test_support::soon;
 use tokio_postgres::Client;
 
-use super::{WAIT, ids, insert, metrics, servers::Postgres, start_node, trouble, until_left};
-use crate::ports::free_addresses;
+use super::{
+    commands::{Commands, until_logged},
+    ids, insert, metrics,
+    servers::Postgres,
+    start_node, trouble, until_left,
+};
 
 /// Inserts the numbers up to 20 as a Go program does that sets only the job and where it goes.
 async fn insert_with_zeros(database: &Client, queue: &str, topic: &str, error: Option<&str>) {
@@ -90,21 +94,11 @@ async fn the_log_tells_of_rounded_numbers_and_of_rows_that_add_no_job() {
          ('q', '3', DEFAULT, 'key')";
     database.batch_execute(rows).await.unwrap();
 
-    let address = free_addresses::<1>().remove(0);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dchan"));
-    command.env_clear().args(["node", "--listen", &address, "--peers", &address]);
-    command.arg("--data").arg(server.path("founder"));
-    let _founder = Process::start(&mut command, server.path("founder.log"));
-
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dchan"));
-    command
-        .env_clear()
-        .args(["outbox", "--listen", "127.0.0.1:0", "--peers", &address]);
-    command.arg("--url").arg(server.url());
-    let relay = Process::start(&mut command, server.path("relay.log"));
+    let mut commands = Commands::start();
+    let relay = commands.relay(&server.url(), &[]);
 
     for expected in ["were rounded", "their `id` was taken", "their `unique_key` or `id` was taken"]
     {
-        WAIT.until(expected, || relay.stderr().contains(expected)).await;
+        until_logged(&relay, expected).await;
     }
 }

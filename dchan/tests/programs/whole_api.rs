@@ -101,5 +101,6 @@ async fn test_cluster() -> Done {
     cluster.replace_disk(1).await;
     cluster.skip(HOUR).await;
     cluster.drain().await?;
+    cluster.drain_ready().await?;
     Ok(())
 }

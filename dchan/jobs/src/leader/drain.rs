@@ -22,6 +22,8 @@ pub struct WorkLeft {
     pub idle_for: Option<Duration>,
     /// A job keeps failing, and never gives up.
     pub is_endless: bool,
+    /// A job waits or runs, or its delay is over.
+    pub has_due_jobs: bool,
 }
 
 impl Leader {
@@ -37,6 +39,7 @@ impl Leader {
             // The Raft times at which a retry or a rate lets a job begin.
             let mut due_times = Vec::new();
             let mut is_endless = false;
+            let mut has_due_jobs = false;
 
             for (&number, lending) in &agenda.queues {
                 let Some(queue) = state.queue(number) else {
@@ -46,12 +49,18 @@ impl Leader {
                 let mut counts = lending.counts(state, number);
                 // This includes the cancelled jobs, whose handlers a test must be able to wait for.
                 counts.running = lending.loans.running_count();
-                let delayed = jobs
+                let delayed: Vec<_> = jobs
                     .in_phase(number, Phase::Delayed, 0)
                     .filter_map(|job| jobs.get(job))
-                    .filter(|job| job.awaited_batch().is_none());
-                let pending: Vec<_> =
-                    delayed.filter(|job| job.was_lent() || is_awaited(state, job)).collect();
+                    .filter(|job| job.awaited_batch().is_none())
+                    .collect();
+                has_due_jobs |= counts.waiting + counts.running > 0
+                    || delayed.iter().any(|job| job.time <= raft_time(now));
+
+                let pending: Vec<_> = delayed
+                    .into_iter()
+                    .filter(|job| job.was_lent() || is_awaited(state, job))
+                    .collect();
                 if counts.waiting + counts.running + pending.len() == 0 {
                     continue;
                 }
@@ -99,26 +108,41 @@ impl Leader {
                 Some(due) if is_idle => Some(due.saturating_sub(now)),
                 _ => None,
             };
-            WorkLeft { queues, is_endless, idle_for }
+            WorkLeft { queues, is_endless, idle_for, has_due_jobs }
         })
     }
 
     /// Lists the failed jobs of all queues.
     pub fn failed_jobs(&self) -> Vec<(Namespace, QueueJob)> {
+        self.list_all(Phase::Failed, JobState::Failed, |_| true)
+    }
+
+    /// Lists the jobs of all queues that wait for another attempt.
+    pub fn jobs_to_retry(&self) -> Vec<(Namespace, QueueJob)> {
+        self.list_all(Phase::Delayed, JobState::Delayed, Job::was_lent)
+    }
+
+    fn list_all(
+        &self,
+        phase: Phase,
+        shown: JobState,
+        is_wanted: fn(&Job) -> bool,
+    ) -> Vec<(Namespace, QueueJob)> {
         let now = raft_time(self.raft.now());
         self.raft.read(|state| {
-            let mut failed = Vec::new();
+            let mut listed = Vec::new();
             for queue in state.queues_after(None) {
-                for number in state.jobs().in_phase(queue, Phase::Failed, 0) {
+                for number in state.jobs().in_phase(queue, phase, 0) {
                     if let Some(job) = state.jobs().get(number)
                         && let Some(stored) = state.queue(queue)
+                        && is_wanted(job)
                     {
-                        let described = describe(state, number, job, JobState::Failed, now);
-                        failed.push((stored.name.clone(), described));
+                        let described = describe(state, number, job, shown, now);
+                        listed.push((stored.name.clone(), described));
                     }
                 }
             }
-            failed
+            listed
         })
     }
 }
