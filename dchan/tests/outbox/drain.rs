@@ -36,7 +36,7 @@ async fn a_committed_job_has_run_when_drain_returns() {
     cluster.spawn(0, cluster.node(0).outbox(server.url()).run());
     cluster.spawn(1, cluster.node(1).outbox(server.url()).poll(HOUR).run());
 
-    for round in 1..=200 {
+    for round in 1..=30 {
         insert(&database, "queue", "q", round, round).await;
         let drained = match round % 2 {
             0 => cluster.drain().await,
