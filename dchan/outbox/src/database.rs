@@ -62,6 +62,8 @@ pub(crate) struct Turn {
     pub(crate) may_keep_rows: bool,
     /// The outbox is no view or foreign table.
     is_table: bool,
+    /// The table of release 0.6 lacks this column. A migration can add it at any time, but not during a transaction.
+    has_until_begun: bool,
 }
 
 /// The first row of a destination.
@@ -266,9 +268,10 @@ impl<'a> Database<'a> {
         mut take: impl FnMut(&Row) -> Result<(), tokio_postgres::Error>,
     ) -> Result<(), Fault> {
         let query = format!(
-            "SELECT {version}, {columns} FROM {table} WHERE number = ANY($1) FOR UPDATE SKIP LOCKED",
+            "SELECT {version}, {columns}, {until_begun}::boolean FROM {table} WHERE number = ANY($1) FOR UPDATE SKIP LOCKED",
             version = turn.row_version(),
             columns = row::COLUMNS,
+            until_begun = if turn.has_until_begun { "until_begun" } else { "NULL" },
             table = self.table,
         );
         let parameters: [(&(dyn ToSql + Sync), Type); 1] = [(&numbers, Type::INT8_ARRAY)];
@@ -512,7 +515,8 @@ impl<'a> Database<'a> {
             "SELECT relkind IN ('r', 'p') AS is_table,
                     relkind <> 'r' OR relhasrules OR relhassubclass OR EXISTS (
                         SELECT FROM pg_trigger WHERE tgrelid = {oid} AND (tgtype & 8 <> 0 OR tginitdeferred)
-                    ) AS may_keep_rows
+                    ) AS may_keep_rows,
+                    EXISTS (SELECT FROM pg_attribute WHERE attrelid = {oid} AND attname = 'until_begun') AS has_until_begun
              FROM pg_class WHERE oid = {oid}",
             oid = self.oid,
         )
@@ -525,6 +529,7 @@ impl Turn {
             has_lock: is_true(answers, "has_lock"),
             may_keep_rows: is_true(answers, "may_keep_rows"),
             is_table: is_true(answers, "is_table"),
+            has_until_begun: is_true(answers, "has_until_begun"),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::numbers::{self, Precision};
 /// second, a day would be more than 10 GB.
 const REMEMBER: Duration = Duration::from_secs(600);
 
-/// The expressions for the fields of [`Row`] after its version, in their order.
+/// The expressions for the fields of [`Row`] after its version, in their order. The optional column `until_begun` follows them.
 pub(crate) const COLUMNS: &str = "number::int8, uuid_send(id), \
     queue::text, topic::text, job::text, date_part('epoch', run_at) - date_part('epoch', statement_timestamp()), \
     priority::text, group_name::text, unique_key::text, attempts::int8, headers::text";
@@ -35,6 +35,7 @@ pub(crate) struct Row<'a> {
     unique_key: Option<&'a str>,
     attempts: Option<i64>,
     headers: Option<&'a str>,
+    until_begun: Option<bool>,
 }
 
 /// A row that is ready to be pushed.
@@ -61,6 +62,7 @@ impl<'a> Row<'a> {
             unique_key: unless_empty(row.try_get(9)?),
             attempts: row.try_get(10)?,
             headers: row.try_get(11)?,
+            until_begun: row.try_get(12)?,
         })
     }
 
@@ -70,12 +72,13 @@ impl<'a> Row<'a> {
         let id = JobId(u128::from_be_bytes(id));
 
         let options = ItemOptions {
-            until_begun: false,
             delay: self.delay()?,
             remember: REMEMBER,
             priority: self.priority()?,
             group: self.group.map(Box::from),
             unique: self.unique_key.map(Box::from),
+            // Each row without a key gets a run of its own anyway, so a table may have this as its default.
+            until_begun: self.until_begun == Some(true) && self.unique_key.is_some(),
             attempts: self.attempts()?,
             headers: self.headers()?,
         };

@@ -10,6 +10,7 @@ CREATE TABLE IF NOT EXISTS {table} (
     priority    text, -- high, normal or low
     group_name  text,
     unique_key  text,
+    until_begun boolean, -- the key holds only until its job begins
     attempts    integer,
     headers     jsonb, -- an object of strings
 

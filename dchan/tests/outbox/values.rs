@@ -102,3 +102,43 @@ async fn the_log_tells_of_rounded_numbers_and_of_rows_that_add_no_job() {
         until_logged(&relay, expected).await;
     }
 }
+
+#[tokio::test]
+async fn until_begun_holds_as_soon_as_the_table_has_its_column() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (_cluster, node) = start_node().await;
+    let alter = async |change: &str| {
+        database
+            .batch_execute(&format!("ALTER TABLE dchan_outbox {change}"))
+            .await
+            .unwrap();
+    };
+    let relay = async |jobs: &str| {
+        let statement = format!(
+            "INSERT INTO dchan_outbox (queue, unique_key, job) SELECT 'q', 'k', to_jsonb(unnest(ARRAY[{jobs}]))"
+        );
+        database.batch_execute(&statement).await.unwrap();
+        until_left(&database, 0).await;
+    };
+
+    alter("DROP COLUMN until_begun").await;
+    tokio::spawn(node.outbox(server.url()).run());
+    let mut worker = node.worker::<u32>("q").await.unwrap();
+    relay("1").await;
+    let running = soon("the first job", worker.recv()).await.unwrap().unwrap();
+    relay("2").await;
+
+    alter("ADD COLUMN until_begun boolean DEFAULT true").await;
+    relay("3, 4").await;
+    relay("5").await;
+    insert(&database, "queue", "q", 6, 6).await;
+
+    running.done();
+    for expected in [3, 6] {
+        let job = soon("a later job", worker.recv()).await.unwrap().unwrap();
+        assert_eq!(*job, expected);
+        job.done();
+    }
+}
