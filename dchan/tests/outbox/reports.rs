@@ -1,10 +1,12 @@
 //! Whatever stops rows is shown, with its real cause.
 
+use std::fs;
+
 use dchan::Outbox;
 
 use super::{
     WAIT, assert_fault,
-    commands::{Commands, until_logged},
+    commands::Commands,
     ids, insert, metrics,
     servers::{PASSWORD, Postgres},
     start_node, trouble, until_left, until_true,
@@ -134,8 +136,13 @@ async fn the_log_never_ends_with_good_news_while_the_relay_is_stopped() {
         server.disconnect("shop").await;
     }
 
-    until_logged(&relay, "terminating connection due to administrator command").await;
-    until_logged(&relay, "is not permitted to log in").await;
+    // By its second login, the relay has had its chance to log the first.
+    let refusal = "is not permitted to log in";
+    let server_log = || fs::read_to_string(server.path("postgres.log")).unwrap();
+    WAIT.until("two logins have failed", || server_log().matches(refusal).count() >= 2)
+        .await;
+
     let log = relay.stderr();
-    assert!(log.rfind("the relay goes on") < log.rfind("no row is relayed"), "{log}");
+    assert!(log.contains("terminating connection due to administrator command"), "{log}");
+    assert!(log.rfind("the relay goes on") < log.rfind(refusal), "{log}");
 }
