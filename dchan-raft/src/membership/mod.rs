@@ -73,8 +73,9 @@ pub struct RaftMembership {
     config: RaftConfig,
     view: SharedView,
     tasks: TaskTracker,
+    stop: CancellationToken,
     // Ends all tasks when the membership is dropped, without waiting for them.
-    stop: DropGuard,
+    _stop_on_drop: DropGuard,
     /// Taken when the membership starts or leaves, so that the data directory is released after that.
     store: Mutex<Option<Store>>,
     /// Set from `start` until `leave`. It is cleared then because channels can keep the membership alive, and must not
@@ -142,11 +143,13 @@ impl RaftMembership {
     /// Makes a membership that is not started yet. The settings must be [validated](RaftConfig::validated).
     fn with_store(store: Store, config: RaftConfig) -> Self {
         let view = store.cluster().id.map_or_else(View::default, View::of_cluster);
+        let stop = CancellationToken::new();
         Self {
             config,
             view: Arc::new(watch::Sender::new(Arc::new(view))),
             tasks: TaskTracker::new(),
-            stop: CancellationToken::new().drop_guard(),
+            _stop_on_drop: stop.clone().drop_guard(),
+            stop,
             store: Mutex::new(Some(store)),
             shared: watch::Sender::default(),
             telemetry: Arc::default(),
@@ -196,7 +199,7 @@ impl RaftMembership {
             store,
             raft,
             proposals,
-            tasks: Tasks::new(self.stop.token().clone(), self.tasks.clone()),
+            tasks: Tasks::new(self.stop.clone(), self.tasks.clone()),
             state,
             start_status: self.start_status.clone(),
         });
@@ -274,7 +277,7 @@ impl Membership for RaftMembership {
         tokio::select! {
             biased;
             _ = started.wait_for(Option::is_some) => {}
-            () = self.stop.token().cancelled() => {}
+            () = self.stop.cancelled() => {}
         }
 
         let shared = self.shared().ok_or(MembershipError::Stopped)?;
@@ -289,7 +292,7 @@ impl Membership for RaftMembership {
 
     async fn refresh_view(&self) -> Option<Version> {
         let shared = self.shared()?;
-        self.stop.token().run_until_cancelled(views::refresh(&shared)).await?
+        self.stop.run_until_cancelled(views::refresh(&shared)).await?
     }
 
     /// Reports a quorum if a leader with a quorum has recently renewed this node's lease.
@@ -305,7 +308,7 @@ impl Membership for RaftMembership {
         let mut status = MembershipStatus::default();
         status.quorum = self.telemetry.leader_responded_within(max_silence);
         status.leader_changes = self.telemetry.leader_changes();
-        status.stopped = self.stop.token().is_cancelled();
+        status.stopped = self.stop.is_cancelled();
         status.samples = self.telemetry.samples();
 
         let mut gauges = Gauges::default();
@@ -371,14 +374,14 @@ impl Membership for RaftMembership {
 
         let mut left = Ok(());
         if let Some(shared) = self.shared()
-            && !self.stop.token().is_cancelled()
+            && !self.stop.is_cancelled()
         {
             shared.tasks.leaving.cancel();
             // The last tenth of the time is for the tasks, which may be waiting for the disk.
             left = shared.scope(leave::leave_cluster(&shared, within - within / 10)).await;
         }
 
-        self.stop.token().cancel();
+        self.stop.cancel();
         self.tasks.close();
         let deadline = deadline.max(Instant::now() + MIN_TASK_STOP_TIMEOUT);
         if timeout_at(deadline, self.tasks.wait()).await.is_err() {
