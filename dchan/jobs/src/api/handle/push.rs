@@ -120,7 +120,9 @@ impl<T> ReplicatedPush<T> {
     /// Deduplicates the job by its [`unique`](Self::unique) key only until the job with that key begins, so that a run begins
     /// after every push.
     ///
-    /// If that job is waiting or delayed, it keeps its place and its content, and the push is [`Known`](PushOutcome::Known).
+    /// If that job is waiting or delayed, it keeps its place, its content and its options, and the push is
+    /// [`Known`](PushOutcome::Known).
+    ///
     /// If it may have begun, or can [expire](Self::expires_after), this job [replaces](Self::replace) it. Two runs can then
     /// overlap, unless their [group](Self::group) has a limit of 1.
     ///
