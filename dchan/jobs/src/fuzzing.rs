@@ -4,14 +4,15 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{decode, internal::fuzzing::Input};
+use dchan_core::{JobId, Namespace, decode, internal::fuzzing::Input};
 use dchan_raft::internal::{Blobs, MAX_ENTRY, StateMachine};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     base::content,
+    entry::{BundleId, NewJob, PushOptions},
     leader::fuzzing::propose,
-    protocol::{Answer, Request},
+    protocol::{Action, Answer, Attempt, Command, PushExtras, Request, RoomRequest},
     state::{Phase, State},
 };
 
@@ -69,6 +70,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let requests = framed::<Request>(include_str!("recorded-0.4.0/requests.txt"));
     let answers = framed::<Answer>(include_str!("recorded-0.4.0/answers.txt"));
     let messages = [requests.concat(), answers.concat()].into_iter().chain(requests);
+    let messages = messages.chain(unrecorded_requests().map(|request| frame(&request)));
     let entries = [
         (0, ENTRY),
         (1, CHECKPOINT),
@@ -81,15 +83,37 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     messages.map(|seed| ("queue_requests", seed)).chain(entries).collect()
 }
 
+/// Returns the requests of pushes that wait for room or have `until_begun`, which no release has recorded.
+fn unrecorded_requests() -> [Request; 2] {
+    let name = Namespace::new("q").expect("a valid name");
+    let push = |id| {
+        let action = Action::Push {
+            job: NewJob { unique: Some("key".into()), ..NewJob::new(JobId(id)) },
+            size: 1,
+            content: Bytes::from_static(b"x"),
+            options: PushOptions::default(),
+            extras: Some(Box::new(PushExtras { until_begun: true, ..PushExtras::default() })),
+        };
+        Command { attempt: Some(Attempt::First), ..Command::new(name.clone(), action) }
+    };
+
+    let id = BundleId { session: 1, sequence: 1, seen: u64::MAX };
+    let bundle = Request::bundle(id, vec![push(1), push(2)]);
+    [bundle, Request::Room(RoomRequest { name, is_topic: false, jobs: 1, size: 1, waited: 1 })]
+}
+
 /// Encodes recorded messages for [`queue_requests`].
 fn framed<T: Serialize + DeserializeOwned>(recorded: &str) -> Vec<Vec<u8>> {
-    let frame = |line: &str| {
+    let read = |line: &str| {
         let (_, json) = line.split_once(' ').expect("bytes and their value");
-        let message: T = serde_json::from_str(json).expect("a recorded message");
-        let bytes = postcard::to_stdvec(&message).expect("a recorded message");
-        [&[1][..], &(bytes.len() as u16).to_le_bytes(), &bytes].concat()
+        frame::<T>(&serde_json::from_str(json).expect("a recorded message"))
     };
-    recorded.lines().map(frame).collect()
+    recorded.lines().map(read).collect()
+}
+
+fn frame<T: Serialize>(message: &T) -> Vec<u8> {
+    let bytes = postcard::to_stdvec(message).expect("a valid message");
+    [&[1][..], &(bytes.len() as u16).to_le_bytes(), &bytes].concat()
 }
 
 /// A member without files.

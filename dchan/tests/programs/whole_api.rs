@@ -52,7 +52,7 @@ async fn calls(node: &Node, order: &Order) -> Done {
 async fn jobs(node: &Node, order: &Order) -> Done {
     let queue = node.jobs::<Order>("ship").attempts(3).await?;
     let id = queue.push(order.clone()).unique("first").await?.id();
-    queue.push_all([order.clone()]).await?;
+    queue.push_all([order.clone()]).wait_for_room().await?;
     queue.schedule("hourly", every(HOUR), order.clone()).await?;
     queue.retain_schedules(["hourly"]).await?;
     println!("{:?} {:?}", queue.counts().await?, queue.jobs(JobState::Failed, None, 10).await?);

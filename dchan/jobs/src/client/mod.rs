@@ -478,7 +478,7 @@ impl Client {
         let deleted = self.submit(queue, Action::Delete).await;
         match deleted.map_err(|error| error.after_discarding(jobs))? {
             Outcome::HasJobs => Err(ClientError::Refused(format!(
-                "{jobs} jobs are discarded, but the queue stays, as it is still in use"
+                "{jobs} jobs are discarded, but the queue stays, as it is still in use: stop its producers first"
             ))),
             _ => Ok(jobs),
         }

@@ -580,6 +580,10 @@ impl Builder<'_> {
             (Action::ResumeRestored, _) => Step::ResumeRestored(name),
             (Action::SetBound(bound), _) => Step::SetBound(name, bound),
             (Action::RunNow(id), _) => Step::RunNow(name, id),
+            // They would create the queue again, without its bound and its pause.
+            (Action::Delete, Some(queue)) if self.agenda.room.expects_pushes(&name, queue) => {
+                Step::Answer(Outcome::HasJobs)
+            }
             (Action::Delete, _) => Step::Delete(name),
             (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
             (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),

@@ -52,12 +52,19 @@ struct Waiter {
 struct Promise {
     jobs: u64,
     until: Instant,
+    /// Some of the room is for pushes, and not for events.
+    has_pushes: bool,
 }
 
 /// Holds a request until there is room for it, or for a moment. Returns `None` unless a majority follows this leader.
 pub(super) async fn answer(leader: &Leader, request: RoomRequest) -> Option<Answer> {
     if !leader.term.has_lease() {
         return None;
+    }
+
+    // The push would create the queue again, without its bound.
+    if !request.is_topic && leader.raft.read(|state| state.number_of(&request.name)).is_none() {
+        return Some(Answer::Refused("the queue was deleted during the wait for room".into()));
     }
 
     let (grant, granted) = oneshot::channel();
@@ -106,6 +113,13 @@ impl Room {
 
     pub(super) fn is_awaited(&self, queue: QueueNumber) -> bool {
         self.awaited.contains(&queue)
+    }
+
+    /// Returns whether pushes wait for room in a queue, or are on their way to it.
+    pub(super) fn expects_pushes(&self, name: &Namespace, queue: QueueNumber) -> bool {
+        let is_promised = self.promises.get(&queue).is_some_and(|promise| promise.has_pushes);
+        let mut requests = self.waiters.iter().map(|waiter| &waiter.request);
+        is_promised || requests.any(|request| !request.is_topic && request.name == *name)
     }
 
     /// Notes that an entry has added so many jobs to a queue.
@@ -174,7 +188,7 @@ impl Room {
             let jobs = room.unwrap_or(u64::MAX).min(request.jobs as u64);
 
             if jobs > 0 && founders_have_room(state, admission, request) {
-                self.promise(state, &queues, jobs, request.size);
+                self.promise(state, &queues, jobs, request);
                 let _has_stopped_waiting = waiter.grant.send(jobs as usize);
             } else {
                 self.awaited.extend(queues);
@@ -196,15 +210,20 @@ impl Room {
         self.promises.get(&queue).map_or(0, |promise| promise.jobs)
     }
 
-    fn promise(&mut self, state: &State, queues: &[QueueNumber], jobs: u64, size: u64) {
-        let upload_time = Duration::from_millis(size / UPLOAD_RATE).min(MAX_UPLOAD_TIME);
+    fn promise(&mut self, state: &State, queues: &[QueueNumber], jobs: u64, request: &RoomRequest) {
+        let upload_time = Duration::from_millis(request.size / UPLOAD_RATE).min(MAX_UPLOAD_TIME);
         let until = Instant::now() + PROMISE_TIME + upload_time;
 
         for &queue in queues {
             if state.bound(queue).is_some() {
-                let promise = self.promises.entry(queue).or_insert(Promise { jobs: 0, until });
+                let promise = self.promises.entry(queue).or_insert(Promise {
+                    jobs: 0,
+                    until,
+                    has_pushes: false,
+                });
                 promise.jobs = promise.jobs.saturating_add(jobs);
                 promise.until = promise.until.max(until);
+                promise.has_pushes |= !request.is_topic;
             }
         }
     }

@@ -167,7 +167,7 @@ Examples:
 If a publish fails, stderr lists the input lines that were not published, and the lines whose outcome is unknown.
 
 ",
-    1: "some events were invalid or too large",
+    1: "some events were invalid or too large, or a signal has ended their wait for room",
     4: "an event was refused, for example because a subscriber is full",
     higher: [7: "some events are not confirmed and may be published, or the --timeout has passed"]
 );

@@ -57,12 +57,14 @@ pub(crate) struct PushArgs {
     pub(crate) replace: bool,
     /// Skip the push only if the job with the --unique key has not begun, so that a run begins after every push
     ///
-    /// That job then keeps its place. One that may have begun, or can expire, is treated as by --replace.
+    /// That job then keeps its place. One that may have begun, or can expire, is treated as by --replace. This needs
+    /// --replicated.
     #[arg(long, requires = "unique", requires = "replicating", conflicts_with_all = ["replace", "import", "after_batch"])]
     pub(crate) until_begun: bool,
     /// Wait while the queue is at its bound or the founders have no room, instead of failing
     ///
-    /// The jobs keep their order, and the input is read only a little further. Ctrl-C and --timeout end the wait.
+    /// The jobs keep their order, and the input is read only a little further. Ctrl-C and --timeout end the wait. This needs
+    /// --replicated.
     #[arg(long, requires = "replicating")]
     pub(crate) wait_for_room: bool,
     /// No job begins while one of a higher priority could [default: normal]
