@@ -3,7 +3,8 @@
 //! A page takes a few *rounds*. Each lists some hundred jobs under the locks, and reads and searches their contents outside
 //! of them, off the runtime. Large jobs are left to the client, because the leader may not have the memory for them.
 //!
-//! While jobs are being pushed, a scan rests after each round, so that a push seldom waits for a lock or a processor.
+//! While jobs are being pushed, a scan is *gentle*: it has short rounds and small pages, and rests as long as it works. A push
+//! then seldom waits for a lock or a processor.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,13 +29,16 @@ use crate::{
 /// The limits of one round.
 const ROUND_JOBS: usize = 512;
 const ROUND_BYTES: usize = 512 << 10;
-/// A scan rests as long as its round has taken, up to this time, if a job was pushed within [`RECENT_PUSH`].
-const MAX_REST: Duration = Duration::from_millis(10);
-const RECENT_PUSH: Duration = Duration::from_millis(500);
 /// The limits of one page.
 const PAGE_ROUNDS: usize = 32;
 const PAGE_TIME: Duration = Duration::from_millis(50);
 const PAGE_BYTES: usize = 512 << 10;
+/// A scan is gentle for so long after a push.
+const GENTLE_TIME: Duration = Duration::from_millis(500);
+/// The limits of a gentle scan.
+const GENTLE_ROUND_JOBS: usize = 128;
+const GENTLE_PAGE_BYTES: usize = 64 << 10;
+const MAX_REST: Duration = Duration::from_millis(10);
 /// About how many bytes a match adds to a page, and how many its details add without their texts.
 const MATCH_BYTES: usize = 64;
 const DETAILS_BYTES: usize = 128;
@@ -46,6 +50,7 @@ struct Scanner {
     leader: Arc<Leader>,
     request: PageRequest,
     search: TextSearch,
+    is_gentle: bool,
     page: Page,
     /// About how large the page is.
     bytes: usize,
@@ -82,12 +87,11 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: PageRequest) -> Option
         scanner = environment::spawn_reading(move || scanner.list()).await.ok()?;
         let contents = match scanner.blobs() {
             blobs if blobs.is_empty() => Vec::new(),
-            blobs => leader.raft.read_blobs(blobs, ROUND_BYTES).await.ok()?,
+            blobs => leader.raft.read_blobs(blobs, scanner.round_bytes()).await.ok()?,
         };
         scanner = environment::spawn_reading(move || scanner.finish_round(contents)).await.ok()?;
 
-        let pushed_at = leader.agenda.lock().pushed_at;
-        if pushed_at.is_some_and(|time| time.elapsed() < RECENT_PUSH) {
+        if scanner.is_gentle {
             sleep(round_began.elapsed().min(MAX_REST)).await;
         }
 
@@ -129,10 +133,12 @@ impl Scanner {
             wall: leader.wall_clock.now() / 1000,
         });
         let bookmark = Bookmark { start, next: request.first };
+        let pushed_at = leader.agenda.lock().pushed_at;
 
         let mut scanner = Self {
             leader,
             search: TextSearch::new(&request.selection),
+            is_gentle: pushed_at.is_some_and(|time| time.elapsed() < GENTLE_TIME),
             request,
             page: Page { matches: Vec::new(), bookmark, scanned: 0, total: 0 },
             bytes: 0,
@@ -143,10 +149,25 @@ impl Scanner {
         scanner
     }
 
+    fn round_jobs(&self) -> usize {
+        if self.is_gentle { GENTLE_ROUND_JOBS } else { ROUND_JOBS }
+    }
+
+    /// What is read beyond the end of the page is read again for the next one.
+    fn round_bytes(&self) -> usize {
+        ROUND_BYTES.min(self.page_bytes())
+    }
+
+    fn page_bytes(&self) -> usize {
+        // A small page of a change would take more commits, and hold up more pushes.
+        let is_small = self.is_gentle && self.request.purpose == Purpose::Export;
+        if is_small { GENTLE_PAGE_BYTES } else { PAGE_BYTES }
+    }
+
     /// A page ends with an unread job, so that its client has only one large job in memory.
     fn is_full(&self) -> bool {
         self.page.matches.len() >= self.request.most
-            || self.bytes >= PAGE_BYTES
+            || self.bytes >= self.page_bytes()
             || self.page.matches.last().is_some_and(|last| last.is_unread)
     }
 
@@ -169,7 +190,7 @@ impl Scanner {
     /// Begins a round: finds the next candidates.
     fn list(mut self) -> Self {
         (self.listed, self.candidates) = self.with_filter(|filter| {
-            let listed = filter.candidates(self.page.bookmark.next, ROUND_JOBS);
+            let listed = filter.candidates(self.page.bookmark.next, self.round_jobs());
 
             let mut candidates = Vec::new();
             for &number in &listed {
@@ -199,7 +220,7 @@ impl Scanner {
 
     /// Adds the matches among the candidates to the page. The round ends early if not all have their `contents`.
     fn finish_round(mut self, contents: Vec<Option<Bytes>>) -> Self {
-        let mut next = match self.listed.get(ROUND_JOBS - 1) {
+        let mut next = match self.listed.get(self.round_jobs() - 1) {
             Some(last) => last + 1,
             None => self.page.bookmark.start.end,
         };
