@@ -51,7 +51,7 @@ fn a_signal_ends_the_wait_and_the_rest_is_named() {
 
     let mut push = start(&cluster, &["push", "rows", "--replicated", "--wait-for-room"], 5);
     until("the queue is full", || waiting(&cluster) == json!(["1", "2"]));
-    push.signal("INT");
+    push.signal("-INT");
     push.ends_with(1);
 
     let said = push.stderr();

@@ -20,7 +20,7 @@ mod verifier;
 
 use std::{error::Error as _, io, net::SocketAddr, time::Duration};
 
-use futures::future::join_all;
+use futures::{TryFutureExt, future::join_all};
 use tokio::{
     net::lookup_host,
     task::{JoinHandle, spawn_blocking},
@@ -159,7 +159,12 @@ impl Connection {
         server: &Server,
     ) -> Result<Self, Error> {
         let (client, connection) = config.connect(connector).await?;
-        Ok(Self { client, server: server.clone(), task: tokio::spawn(connection) })
+
+        // The relay reports this error as well, but only if a statement fails for it.
+        let task = tokio::spawn(connection.inspect_err(|error| {
+            tracing::debug!(target: crate::TARGET, "{}", with_causes(error));
+        }));
+        Ok(Self { client, server: server.clone(), task })
     }
 
     /// Returns why the connection has closed. The server's last words reach no statement if none was running.
