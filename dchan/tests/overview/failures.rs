@@ -9,7 +9,7 @@ use dchan::{
 };
 use tempfile::TempDir;
 
-use super::{channel, trouble, until};
+use super::{channel, trouble, until, until_gone};
 
 async fn queue_with(attempts: u8) -> (TempDir, Cluster, Queue<u32>) {
     let dir = tempfile::tempdir().unwrap();
@@ -135,4 +135,19 @@ async fn a_local_queue_counts_its_retries_behind_a_page_of_other_delayed_jobs() 
 
     let later = trouble(&mut cluster.node(2).overview(), "later").await;
     assert_eq!(later.what, "10 jobs of q are waiting for a retry");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_no_worker_could_decode_is_no_problem_once_it_is_gone() {
+    let cluster = Cluster::start(1).founders(1).await;
+    let node = cluster.node(0);
+    cluster.spawn(0, node.worker("q").run(async |_: dchan::Job<u32>| anyhow::Ok(())));
+
+    let texts = node.jobs::<String>("q").await.unwrap();
+    texts.push("seven".into()).unique("k").await.unwrap();
+    trouble(&mut node.overview(), "unreadable").await;
+
+    let numbers = node.jobs::<u32>("q").await.unwrap();
+    numbers.push(7).unique("k").replace().await.unwrap();
+    until_gone(&node, "unreadable").await;
 }

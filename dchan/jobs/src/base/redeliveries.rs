@@ -52,6 +52,11 @@ impl Redeliveries {
         self.unreadable.len()
     }
 
+    /// Stops counting the undecodable jobs that are not going to be offered again.
+    pub(crate) fn retain_unreadable(&mut self, is_pending: impl Fn(JobId) -> bool) {
+        self.unreadable.retain(|id, _| is_pending(*id));
+    }
+
     /// Forgets the jobs for which `is_over` holds.
     pub(crate) fn forget_if(&mut self, is_over: impl Fn(JobId) -> bool) {
         self.lost.retain(|id, _| !is_over(*id));

@@ -246,6 +246,11 @@ impl Leader {
         let found = self.with(|agenda, state| {
             report.dispatch = self.describe_dispatch(agenda, state, queue)?;
             let lending = agenda.queues.get_mut(&queue)?;
+
+            // Such a job may since have expired, been replaced, or failed without reaching a worker.
+            lending.redeliveries.retain_unreadable(|id| {
+                state.jobs().by_id(queue, id).is_some_and(|(_, job)| job.phase != Phase::Failed)
+            });
             report.unreadable = lending.redeliveries.unreadable();
             report.shortest_runtime = self.shortest_runtime(lending).map(|time| time.as_secs_f64());
 
