@@ -17,7 +17,7 @@ const REPLICATED_SEEDS: Range<u64> = 174..190;
 /// So do these, in which disks fill up or are rolled back. Without them, most spare seeds would have to run.
 const DISK_SEEDS: Range<u64> = 7..23;
 /// So does this one, in which pushes find no leader.
-const LEADERLESS_SEEDS: Range<u64> = 860_014..860_015;
+const LEADERLESS_SEEDS: Range<u64> = 860_019..860_020;
 /// These seeds always run with the scenario of restored volumes.
 const RESTORE_SEEDS: Range<u64> = 0..20;
 /// These seeds always run with the scenario of bad applications.
