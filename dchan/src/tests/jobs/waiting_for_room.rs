@@ -14,6 +14,13 @@ async fn start_bounded(bound: u64) -> (Cluster, ReplicatedQueue<u32>) {
     (cluster, queue)
 }
 
+/// Returns how often a founder has written its log. In virtual time, all these writes are in the first bucket.
+fn count_writes(founder: &Node) -> u64 {
+    let writes = founder.metrics().replica.unwrap().writes;
+    let (_, count) = writes.buckets().next().unwrap();
+    count
+}
+
 /// Completes so many jobs, each after a pause, and returns them.
 async fn take(worker: &mut Worker<u32>, count: usize, pause: Duration) -> Vec<u32> {
     let mut jobs = Vec::new();
@@ -103,14 +110,15 @@ async fn a_push_that_waits_holds_up_no_other_and_writes_nothing() {
     let node = cluster.node(CLIENT);
     let other = node.jobs::<u32>("other").await.unwrap();
     queue.push(0).id(JobId(7)).await.unwrap();
-    let waiting = tokio::spawn(queue.push_all(1..5000).wait_for_room().into_future());
+    let leading = cluster.node(leader(&cluster, &queue).await);
     sleep(SECOND).await;
 
-    let leading = cluster.node(leader(&cluster, &queue).await);
-    let commits = || leading.metrics().replica.unwrap().writes;
-    let before = commits();
+    // Only the first bundle is tried. Any later one could overtake it.
+    crate::internal::queue_client(&node).shorten_bundles(10);
+    let before = count_writes(&leading);
+    let waiting = tokio::spawn(queue.push_all(1..500).wait_for_room().into_future());
     sleep(LONG).await;
-    assert_eq!(commits(), before);
+    assert_eq!(count_writes(&leading), before + 1);
 
     let began = Instant::now();
     other.push(1).wait_for_room().await.unwrap();
@@ -137,10 +145,10 @@ async fn a_wait_ends_with_its_future_and_with_its_node() {
     next(&mut worker).await.done();
     assert_idle(&mut worker).await;
 
-    let single = tokio::spawn(queue.push_all(10..20).wait_for_room().into_future());
+    let list = tokio::spawn(queue.push_all(10..20).wait_for_room().into_future());
     sleep(SECOND).await;
     cluster.node(CLIENT).shutdown().await.unwrap();
-    let error = timeout(SECOND, single).await.unwrap().unwrap().unwrap_err();
+    let error = timeout(SECOND, list).await.unwrap().unwrap().unwrap_err();
     assert_eq!(error.added.len(), 1);
     assert!(matches!(error.errors[..], [PushError::NoQuorum { job: 11, .. }]), "{error}");
     assert_eq!(error.unsent, Vec::from_iter(12..20));
