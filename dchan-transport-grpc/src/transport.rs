@@ -1,7 +1,9 @@
 //! The public type of this crate, which checks that an address is allowed and then dials it or listens at it.
 
 use async_trait::async_trait;
-use dchan_core::{Addr, Connection, ErrorKind, Listener, Transport, TransportError, tls::Tls};
+use dchan_core::{
+    Addr, Connection, ErrorKind, Expiries, Listener, Transport, TransportError, tls::Tls,
+};
 
 use crate::{dial, listen};
 
@@ -60,6 +62,10 @@ impl Transport for GrpcTransport {
         self.check_allowed("dial", to)?;
         // A connection that breaks before it is established is reported as `Unreachable`.
         dial::dial(to, self.tls.as_ref()).await.map_err(TransportError::before_it_stood)
+    }
+
+    fn certificate_expiries(&self) -> Option<Expiries> {
+        self.tls.as_ref().map(Tls::expiries)
     }
 }
 

@@ -37,6 +37,10 @@ impl Security {
         self.tls = Some(tls);
     }
 
+    pub(crate) fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
+    }
+
     /// Allows addresses other than loopback without certificates. With certificates this has no effect.
     pub(crate) fn set_insecure(&mut self) {
         self.insecure = true;

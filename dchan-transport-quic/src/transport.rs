@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dchan_core::{Addr, Connection, Listener, Transport, TransportError, tls::Tls};
+use dchan_core::{Addr, Connection, Expiries, Listener, Transport, TransportError, tls::Tls};
 
 use crate::{dial, listen, security::Security, socket::Sockets};
 
@@ -71,6 +71,10 @@ impl QuicTransport {
 impl Transport for QuicTransport {
     fn name(&self) -> &'static str {
         "quic"
+    }
+
+    fn certificate_expiries(&self) -> Option<Expiries> {
+        self.security.tls().map(Tls::expiries)
     }
 
     async fn listen(&self, at: &Addr) -> Result<Box<dyn Listener>, TransportError> {

@@ -9,7 +9,8 @@ use std::{
 
 use async_trait::async_trait;
 use dchan_core::{
-    Addr, Connection, ErrorKind, Incoming, Listener, StartError, Transport, TransportError as Error,
+    Addr, Connection, ErrorKind, Expiries, Incoming, Listener, StartError, Transport,
+    TransportError as Error,
 };
 use parking_lot::Mutex;
 
@@ -108,6 +109,10 @@ impl Transport for PreboundTransport {
 
     async fn dial(&self, to: &Addr) -> Result<Connection, Error> {
         self.transport.dial(to).await
+    }
+
+    fn certificate_expiries(&self) -> Option<Expiries> {
+        self.transport.certificate_expiries()
     }
 }
 

@@ -55,6 +55,15 @@ groups:
           summary: "{{ $labels.instance }} needs the peer {{ $labels.peer }}, and cannot reach it."
           description: "Look up its address in dchan_peer_info, and the cause in dchan_dials_failed_total."
 
+      # A short-lived certificate that is renewed in time never becomes due.
+      - alert: DchanCertificateExpires
+        expr: dchan_certificate_remaining_seconds and dchan_certificate_renewal_due == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
+          description: "Once it has expired, the node can make no new connection. See Rotate certificates in the runbooks."
+
   - name: dchan-queues
     rules:
       - alert: DchanQueueFaulty

@@ -95,6 +95,29 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'dchan_certificate_remaining_seconds{instance="a",certificate="node"}', values: 1728000x60}
+      - {series: 'dchan_certificate_renewal_due{instance="a",certificate="node"}', values: 1x60}
+      - {series: 'dchan_certificate_remaining_seconds{instance="a",certificate="authority"}', values: 864000x60}
+      - {series: 'dchan_certificate_renewal_due{instance="a",certificate="authority"}', values: 1x60}
+      - {series: 'dchan_certificate_remaining_seconds{instance="short-lived",certificate="node"}', values: 28800x60}
+      - {series: 'dchan_certificate_renewal_due{instance="short-lived",certificate="node"}', values: 0x60}
+      - {series: 'dchan_certificate_remaining_seconds{instance="renewed",certificate="node"}', values: 1728000x20 31536000x40}
+      - {series: 'dchan_certificate_renewal_due{instance="renewed",certificate="node"}', values: 1x20 0x40}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, certificate: node}
+            exp_annotations:
+              summary: "The node certificate of a has 20d 0h 0m 0s left."
+              description: "Once it has expired, the node can make no new connection. See Rotate certificates in the runbooks."
+          - exp_labels: {severity: warning, instance: a, certificate: authority}
+            exp_annotations:
+              summary: "The authority certificate of a has 10d 0h 0m 0s left."
+              description: "Once it has expired, the node can make no new connection. See Rotate certificates in the runbooks."
+
+  - interval: 1m
+    input_series:
       - {series: 'dchan_faulty_queues{instance="a",namespace="mails"}', values: 1x60}
     alert_rule_test:
       - eval_time: 30m

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Addr, Ledger, MembershipStatus, Namespace, NodeId, Version};
+use crate::{Addr, Expiries, Ledger, MembershipStatus, Namespace, NodeId, Version};
 
 pub use call_times::CallCounts;
 pub(crate) use call_times::CallTimes;
@@ -41,6 +41,8 @@ pub struct Metrics {
     pub ready: bool,
     /// The number of running tasks, excluding the tasks of the membership.
     pub tasks: usize,
+    /// When the node's certificates expire. `None` if it has none.
+    pub certificates: Option<Expiries>,
     /// The number of incoming connections that failed their handshake, by reason.
     pub handshakes_failed: BTreeMap<&'static str, u64>,
     /// The number of protocol violations and refused connections from any host, by [kind](crate::Breach::name).

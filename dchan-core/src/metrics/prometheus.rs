@@ -19,6 +19,7 @@ pub(super) fn text(metrics: &Metrics) -> String {
     let mut text = Text::default();
 
     text.node(metrics);
+    text.certificates(metrics);
     text.retained(metrics);
     text.breaches(metrics);
     text.ledgers(
@@ -87,6 +88,29 @@ impl Text {
         let family =
             gauge("dchan_tasks", "Running tasks of the node, excluding the membership's tasks.");
         self.single(family, metrics.tasks);
+    }
+
+    /// Writes how long the node's certificates stay valid, if it has any.
+    fn certificates(&mut self, metrics: &Metrics) {
+        let mut expiries = Vec::new();
+        if let Some(certificates) = &metrics.certificates {
+            let labels = vec![label("certificate", &"node")];
+            expiries.push(Labelled { labels, metrics: &certificates.node });
+            let labels = vec![label("certificate", &"authority")];
+            expiries.push(Labelled { labels, metrics: &certificates.authority });
+        }
+
+        let family = gauge(
+            "dchan_certificate_remaining_seconds",
+            "Time until the certificate of the node, or of its authority, expires. Negative afterwards.",
+        );
+        self.values(family, &expiries, |expiry| expiry.remaining_seconds);
+
+        let family = gauge(
+            "dchan_certificate_renewal_due",
+            "1 if at most a twelfth of the certificate's lifetime is left, and at most 30 days, otherwise 0.",
+        );
+        self.values(family, &expiries, |expiry| u8::from(expiry.is_due()));
     }
 
     /// Writes the use of the two memory budgets: that for messages, and that for jobs.

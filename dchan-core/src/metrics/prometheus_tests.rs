@@ -166,6 +166,10 @@ fn metrics() -> Metrics {
         workers: vec![worker],
         servers: vec![ServerMetrics { id, service, slots: 4, running: 3, failed: 2, answered }],
         quorum_requests_given_up: 31,
+        certificates: Some(crate::Expiries::new(
+            crate::Expiry::new(5, 600),
+            crate::Expiry::new(500, 600),
+        )),
         node: NodeId(1),
         uptime: Duration::from_millis(1500),
         live: true,

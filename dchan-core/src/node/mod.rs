@@ -18,6 +18,7 @@
 
 mod activity;
 mod call;
+mod expiry_log;
 mod founders;
 mod guard;
 mod health;

@@ -8,7 +8,7 @@ use std::{
 
 use tracing::{info, warn};
 
-use super::{Health, Inner, Node};
+use super::{Health, Inner, Node, expiry_log::ExpiryLog};
 use crate::{
     Breach, Namespace,
     metrics::{BroadcastMetrics, ListMetrics, Metrics, NamespaceMetrics, PeerMetrics},
@@ -64,6 +64,7 @@ impl Inner {
             live: health.live,
             ready: health.ready,
             tasks: self.shared.tasks.len(),
+            certificates: self.shared.transport.certificate_expiries(),
             handshakes_failed: self.shared.counters.handshakes_failed.read(),
             breaches: self.shared.counters.breaches.read(),
             list,
@@ -140,13 +141,17 @@ impl Inner {
         channels
     }
 
-    /// Logs changes of the node's health, and the number of suppressed log lines, until the node stops.
+    /// Logs changes of the node's health, certificates that are about to expire, and the number of suppressed log lines,
+    /// until the node stops.
     pub(super) async fn observe(self: Arc<Self>) {
         let stopping = self.shared.stopping.clone();
         // A node that has just started counts as healthy, so that is not logged.
         let mut last_logged = Health::of(Vec::new());
+        let mut expiry_log = ExpiryLog::new();
 
         loop {
+            expiry_log.check(&*self.shared.transport);
+
             let pause = self.shared.timers.sleep(HEALTH_CHECK_INTERVAL);
             if stopping.run_until_cancelled(pause).await.is_none() {
                 return;

@@ -2,7 +2,7 @@
 //!
 //! The *material* is what is parsed from the files: the node's certificate chain, its key and the trusted CAs, as ready
 //! rustls configurations. No task watches the files. Instead, `Tls::material` rereads them when it is called, so even a
-//! getter such as `names` may read from the disk.
+//! getter such as `names` may read from the disk. A running node calls `expiries` every few seconds.
 
 use std::{
     fmt, fs,
@@ -12,11 +12,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, pki_types::UnixTime};
 use tokio::time::Instant;
 
 use super::{TlsError, identity::is_any_host_uri, material::Material};
 use crate::{
+    Expiries,
     base::secrets,
     log::ErrorChain,
     transport::{any_host, names_are_for},
@@ -57,6 +58,8 @@ struct State {
     contents: Option<Contents>,
     /// When the files were last checked for changes.
     checked_at: Instant,
+    /// Why the files could not be used at the last check. The same error is logged only once.
+    last_error: Option<String>,
 }
 
 /// The paths from which the configuration is loaded.
@@ -151,7 +154,12 @@ impl Tls {
     /// come from files.
     fn new(material: Material, contents: Option<Contents>, files: Option<Files>) -> Self {
         material.log("certificates read");
-        let state = State { material: Arc::new(material), contents, checked_at: Instant::now() };
+        let state = State {
+            material: Arc::new(material),
+            contents,
+            checked_at: Instant::now(),
+            last_error: None,
+        };
         Self { shared: Arc::new(Shared { files, state: Mutex::new(state) }) }
     }
 
@@ -233,6 +241,11 @@ impl Tls {
         names_are_for(&self.material().names, host)
     }
 
+    /// Returns when the node's certificate and its CA expire.
+    pub fn expiries(&self) -> Expiries {
+        self.material().validity.expiries(UnixTime::now())
+    }
+
     /// Returns the rustls configuration for an outgoing connection, with `protocol` as the ALPN name.
     ///
     /// The peer's certificate must be valid for the dialled host, or for any host of some cluster. The core checks
@@ -266,13 +279,19 @@ impl Tls {
             && state.checked_at.elapsed() >= RELOAD_CHECK_INTERVAL
         {
             state.checked_at = Instant::now();
-            if let Err(error) = state.reload_if_changed(files) {
-                // The files may be incomplete because they are being written. They are checked again later.
+            let reloaded = state.reload_if_changed(files);
+            let error = reloaded.err().map(|error| ErrorChain(&error).to_string());
+
+            // The files may be incomplete because they are being written. They are checked again later.
+            if let Some(error) = &error
+                && state.last_error.as_ref() != Some(error)
+            {
                 tracing::warn!(
-                    error = %ErrorChain(&error),
+                    %error,
                     "the changed certificates cannot be used: the previous ones stay in use"
                 );
             }
+            state.last_error = error;
         }
 
         state.material.clone()

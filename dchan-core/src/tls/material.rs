@@ -18,6 +18,7 @@ use super::{
     pem::Pem,
     provider,
     trusted::{AuthorityCount, Trusted},
+    validity::ChainValidity,
 };
 
 /// The maximum number of a certificate's names in a log line.
@@ -32,6 +33,7 @@ pub(super) struct Material {
     pub(super) open_server: ServerConfig,
     /// The hosts in the certificate, and its URI if it is for any host.
     pub(super) names: Vec<String>,
+    pub(super) validity: ChainValidity,
     /// The number of CAs when the material was loaded.
     authorities: AuthorityCount,
 }
@@ -66,6 +68,9 @@ impl Material {
             return Err(TlsError::Nameless);
         }
 
+        // A certificate that cannot be parsed has no names either.
+        let validity =
+            ChainValidity::of(&chain, trusted.certificates()).ok_or(TlsError::Nameless)?;
         let authorities = trusted.count(UnixTime::now());
         let trusted = Arc::new(trusted);
         let lenient = Arc::new(trusted.with_optional_client_certificate());
@@ -73,7 +78,7 @@ impl Material {
         let client = client_config(trusted.clone(), chain.clone(), key.clone_key())?;
         let open_server = server_config(lenient, chain.clone(), key.clone_key())?;
         let server = server_config(trusted, chain, key)?;
-        Ok(Self { client, server, open_server, names, authorities })
+        Ok(Self { client, server, open_server, names, validity, authorities })
     }
 
     /// Logs the certificates that are now in use, as a warning if some CAs have expired or are not valid yet. `what`

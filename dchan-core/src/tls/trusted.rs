@@ -99,6 +99,11 @@ impl Trusted {
         AuthorityCount { valid: self.valid_roots(now).count(), total: self.authorities.len() }
     }
 
+    /// Returns the certificates of all authorities.
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.authorities.iter().map(|authority| &authority.certificate)
+    }
+
     /// The authorities whose own certificates are valid at that time.
     fn valid_roots(&self, now: UnixTime) -> impl Iterator<Item = &Root> {
         self.authorities

@@ -4,6 +4,7 @@
 
 pub(crate) mod any_host;
 mod error;
+mod expiry;
 mod frame;
 mod reach;
 mod resolver;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use crate::Addr;
 
 pub use error::{ErrorKind, TransportError};
+pub use expiry::{Expiries, Expiry};
 pub use frame::{Frame, FrameBatch};
 pub(crate) use resolver::RESOLVER;
 pub use retry::SocketRetry;
@@ -54,6 +56,14 @@ pub trait Transport: Debug + Send + Sync + 'static {
     ///
     /// Dropping the future cancels the attempt and closes the socket.
     async fn dial(&self, to: &Addr) -> Result<Connection, TransportError>;
+
+    /// Returns when the certificates of the transport expire, or `None` if it has none, which is the default.
+    ///
+    /// The node calls this every few seconds, and warns of an expiry in its log, its metrics and the overview. A transport
+    /// that uses the type `Tls` returns its `expiries`.
+    fn certificate_expiries(&self) -> Option<Expiries> {
+        None
+    }
 }
 
 /// Accepts incoming connections. Dropping the listener stops listening, but does not affect accepted connections.

@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use dchan_core::{
-    JobCounts, JobId, NodeId, OutboxMetrics,
+    Expiries, JobCounts, JobId, NodeId, OutboxMetrics,
     internal::{environment, retry::Failure},
 };
 use serde::{Deserialize, Serialize};
@@ -65,6 +65,8 @@ pub struct Report {
     pub is_set_aside_unknown: bool,
     /// The founders that are not in the view, each with the seconds since this node has noticed that.
     pub founders_down: Vec<(NodeId, f64)>,
+    /// `None` if the node has no certificates, or is of release 0.6 or earlier.
+    pub certificates: Option<Expiries>,
 }
 
 /// A node's part in the replicated queues.

@@ -96,7 +96,9 @@ impl Reporter {
         let founders_down = self.absences.review(&self.node).await;
 
         let mut recorder = self.recorder.lock();
-        let report = recorder.report(Instant::now(), self.see(queues));
+        let seen = self.see(queues);
+        let certificates = seen.metrics.certificates;
+        let report = recorder.report(Instant::now(), seen);
         drop(recorder);
 
         // The recorder fills only a part of the report. The other fields need no history of samples.
@@ -114,6 +116,7 @@ impl Reporter {
             #[cfg(feature = "queue")]
             set_aside: set_aside.unwrap_or_default(),
             founders_down,
+            certificates,
             losses,
             wall_clock,
             ..report

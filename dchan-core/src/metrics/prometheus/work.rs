@@ -217,13 +217,13 @@ impl Text {
 
         let family = gauge(
             "dchan_replica_fault",
-            "1 if this node's copy of the replicated queues has a fault, otherwise 0.",
+            "1 if this node's replica of the queues has a fault, otherwise 0.",
         );
         self.values(family, replica.as_slice(), |replica| u8::from(replica.fault.is_some()));
 
         let family = gauge(
             "dchan_replica_slow_disk",
-            "1 if the disk under this node's copy has been slow for some seconds, otherwise 0.",
+            "1 if the disk under this node's replica has been slow for some seconds, otherwise 0.",
         );
         self.values(family, replica.as_slice(), |replica| u8::from(replica.slow_disk.is_some()));
 
@@ -270,8 +270,7 @@ impl Text {
             self.sample(family.name, &[label("resource", &"disk")], capacity);
         }
 
-        let family =
-            gauge("dchan_replicas", "Copies of the replicated queues on the founders, by state.");
+        let family = gauge("dchan_replicas", "Replicas of the queues on the founders, by state.");
         self.begin(family);
         if let Some(leader) = leader {
             self.sample(family.name, &[label("state", &"in_step")], leader.in_step);

@@ -6,6 +6,7 @@
 mod absent;
 mod batches;
 mod causes;
+mod certificates;
 mod channels;
 mod clocks;
 mod cluster;
@@ -58,6 +59,8 @@ const KINDS: &[&str] = &[
     "silent",
     "founder-down",
     "copy-missing",
+    "ca-expires",
+    "certificate-expires",
     "memory-low",
     "memory-limits-jobs",
     "disk-low",
@@ -102,6 +105,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     troubles.extend(absent::lost(snapshot, parts));
     troubles.extend(replicated::find(snapshot, parts));
     troubles.extend(clocks::find(parts));
+    troubles.extend(certificates::find(parts));
     troubles.extend(receivers::find(parts));
     troubles.extend(topics::find(&snapshot.topics));
     troubles.extend(batches::find(&snapshot.batches));
