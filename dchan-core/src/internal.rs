@@ -5,7 +5,7 @@ pub use crate::{
     backoff::Backoff,
     base::{
         ADDRESS_CLAIM, DNS_LOOKUP, Deadline, Erased, OTHER_CLUSTER, WITH_TEXT_FORMS, environment,
-        files, fs, retry, secrets,
+        files, fs, owner, retry, secrets, suspend,
     },
     id::is_unprintable,
     inline_polled::{InlinePolled, Schedule},

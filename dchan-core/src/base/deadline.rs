@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::environment;
+use super::suspend::since_boot;
 
 /// A point in time by two clocks. tokio's clock stands still during a suspend on Linux and macOS, while other machines
 /// go on counting, so it cannot tell alone whether a lease has expired.
@@ -34,35 +34,6 @@ impl Deadline {
         };
         Instant::now() >= self.instant || has_passed_by_boot_clock
     }
-}
-
-/// Returns the time by a clock that counts a suspend. `None` where tokio's clock has to do.
-fn since_boot() -> Option<Duration> {
-    // A simulation must not depend on the real time.
-    if environment::current().is_some() {
-        None
-    } else {
-        read_boot_clock()
-    }
-}
-
-#[cfg(unix)]
-fn read_boot_clock() -> Option<Duration> {
-    use rustix::time::{ClockId, clock_gettime};
-
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let clock = ClockId::Boottime;
-    // On macOS this clock counts a suspend, and the standard library uses another one.
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    let clock = ClockId::Monotonic;
-
-    clock_gettime(clock).try_into().ok()
-}
-
-/// On Windows, the clock of the standard library counts a suspend.
-#[cfg(not(unix))]
-fn read_boot_clock() -> Option<Duration> {
-    None
 }
 
 #[cfg(test)]

@@ -9,7 +9,10 @@ use std::{
     time::SystemTime,
 };
 
-use super::environment::{self, FileSystem, OpenFile};
+use super::{
+    environment::{self, FileSystem, OpenFile},
+    owner::name_owner,
+};
 
 /// A file that is open for reading and writing at any position.
 pub struct File(Kind);
@@ -28,15 +31,18 @@ impl File {
 
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(may_create).truncate(false);
-        Ok(Self(Kind::Real(options.open(path)?)))
+        let file = options.open(path).map_err(|error| name_owner(path, error))?;
+        Ok(Self(Kind::Real(file)))
     }
 
     /// Opens a file only for reading, which also works on a read-only file system.
     pub fn open_to_read(path: &Path) -> io::Result<Self> {
-        match simulated(|disk| disk.open(path, false)) {
-            Some(opened) => Ok(Self(Kind::Simulated(opened?))),
-            None => Ok(Self(Kind::Real(fs::File::open(path)?))),
+        if let Some(opened) = simulated(|disk| disk.open(path, false)) {
+            return Ok(Self(Kind::Simulated(opened?)));
         }
+
+        let file = fs::File::open(path).map_err(|error| name_owner(path, error))?;
+        Ok(Self(Kind::Real(file)))
     }
 
     /// Returns the length in bytes.
@@ -203,7 +209,7 @@ pub fn names(dir: &Path) -> io::Result<Vec<String>> {
     }
 
     let mut names = Vec::new();
-    for entry in fs::read_dir(dir)? {
+    for entry in fs::read_dir(dir).map_err(|error| name_owner(dir, error))? {
         names.push(entry?.file_name().to_string_lossy().into_owned());
     }
     Ok(names)

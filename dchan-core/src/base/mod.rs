@@ -6,8 +6,10 @@ pub mod environment;
 mod erased;
 pub mod files;
 pub mod fs;
+pub mod owner;
 pub mod retry;
 pub mod secrets;
+pub mod suspend;
 
 pub use deadline::Deadline;
 pub use erased::Erased;

@@ -1,11 +1,11 @@
 //! The clock of the group, in microseconds since its birth.
 //!
-//! The leader's monotonic clock drives it, and followers take it from the leader's messages. A wall clock only measures
-//! how long its own member was stopped, so the wall clocks of the members need not agree.
+//! The leader's monotonic clock drives it, which counts a suspend of its machine. Followers take it from the leader's
+//! messages. A wall clock only measures how long its own member was stopped, so the wall clocks of the members need not agree.
 
 use std::time::SystemTime;
 
-use dchan_core::internal::environment;
+use dchan_core::internal::{environment, suspend};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ const MAX_DRIFT_MICROS: u128 = 250_000;
 pub(crate) struct Clock(Mutex<State>);
 
 struct State {
-    /// The time of the group at the instant `at`.
+    /// The time of the group at the instant `at`, which is a time of [`suspend::now`].
     base: u64,
     at: Instant,
     /// The latest time that was read. If a leader is behind it, the clock stands still until the leader has caught up.
@@ -91,20 +91,20 @@ impl Clock {
         let mut state = self.0.lock();
         if state.now() < time {
             state.base = time;
-            state.at = Instant::now();
+            state.at = suspend::now();
         }
     }
 }
 
 impl State {
     fn new(time: u64, source: Source) -> Self {
-        Self { base: time, at: Instant::now(), floor: time, source }
+        Self { base: time, at: suspend::now(), floor: time, source }
     }
 
     /// Returns the time of the group, and raises the floor to it.
     fn now(&mut self) -> u64 {
         if self.source != Source::None {
-            let elapsed = self.at.elapsed().as_micros() as u64;
+            let elapsed = (suspend::now() - self.at).as_micros() as u64;
             self.floor = self.floor.max(self.base.saturating_add(elapsed));
         }
         self.floor

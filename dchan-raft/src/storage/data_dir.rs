@@ -14,6 +14,7 @@ use dchan_core::{
         environment,
         files::{self as durable, DirLock, LockError},
         fs,
+        owner::other_owner,
     },
 };
 use parking_lot::Mutex;
@@ -58,7 +59,8 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// Fails if the directory is in use, damaged, in a newer format, or cannot be read or written.
+    /// Fails if the directory is in use, damaged, in a newer format, or cannot be read or written. Also fails for root if
+    /// another user has used the directory last.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, DataDirError> {
         Self::open_at(path.as_ref().to_owned(), None)
     }
@@ -136,6 +138,7 @@ impl DataDir {
     /// removes the directory when it is dropped.
     fn open_at(path: PathBuf, temporary: Option<tempfile::TempDir>) -> Result<Self, DataDirError> {
         durable::create_dir(&path).map_err(DataDirError::io(&path))?;
+        check_user(&path)?;
         let lock = DirLock::acquire(&path).map_err(|error| lock_error(&path, error))?;
         check_links(&path)?;
 
@@ -188,6 +191,22 @@ fn lock_error(dir: &Path, error: LockError) -> DataDirError {
         LockError::InUse { holder } => DataDirError::InUse { path: dir.into(), holder },
         LockError::Io { path, source } => DataDirError::Io { path, source },
     }
+}
+
+/// Fails if this process runs as root, and another user has run the last node on the directory. That user's node could
+/// not open the files that this one writes.
+fn check_user(dir: &Path) -> Result<(), DataDirError> {
+    // Each start writes the identity anew. If it cannot be read, either the directory is new, or a later step fails.
+    let Ok(Some(owner)) = other_owner(&dir.join(files::IDENTITY)) else {
+        return Ok(());
+    };
+
+    // Some file systems give all files to one user, whoever writes them.
+    let probe = tempfile::NamedTempFile::new_in(dir).map_err(DataDirError::io(dir))?;
+    if other_owner(probe.path()).map_err(DataDirError::io(dir))? == Some(owner) {
+        return Ok(());
+    }
+    Err(DataDirError::OtherUser { path: dir.into(), owner })
 }
 
 /// Fails if a directory with jobs is a link to nowhere. The node would otherwise start as if it had no jobs.

@@ -93,6 +93,17 @@ pub enum DataDirError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// This process runs as root, and another user has used the directory last.
+    #[error(
+        "the files in {path} belong to user {owner}, who could not open those that root writes: start the node as \
+         that user. To run it as root from now on, give the directory to root with `chown -R 0`"
+    )]
+    OtherUser {
+        /// The directory.
+        path: PathBuf,
+        /// The id of that user.
+        owner: u32,
+    },
 }
 
 impl DataDirError {

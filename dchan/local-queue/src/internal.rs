@@ -4,7 +4,6 @@ pub use crate::{
     at::{change_everywhere, change_reason_at, nodes_with_queues},
     keepers::{FOR_ALL, OWN},
     moving::replicate_everywhere,
-    owner::other_owner,
     queues::Queues,
     stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
 };

@@ -84,7 +84,6 @@ mod moving;
 mod offload;
 mod open;
 mod open_replicated;
-mod owner;
 mod pauses;
 mod push;
 mod queue;

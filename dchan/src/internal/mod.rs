@@ -9,8 +9,6 @@ pub use dchan_jobs::internal::fuzzing;
 pub use dchan_jobs::internal::{
     Export, ExportedJob, FoundJob, JobView, StoppedQueues, check_backup,
 };
-#[cfg(feature = "queue")]
-pub use dchan_local_queue::internal::other_owner;
 
 #[cfg(feature = "queue")]
 pub use self::queues::{

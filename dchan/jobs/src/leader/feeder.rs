@@ -26,6 +26,7 @@ use dchan_core::{
         Attempt, EncodedJob, JobOutcome, LentJob, Loan, QueueHost, QueueSender,
         environment::{self, observe},
         retry::Failure,
+        suspend,
     },
 };
 use foldhash::fast::RandomState;
@@ -60,8 +61,6 @@ const RECALL_PERIOD: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The shortest time that a new feeder then waits for the workers' slots. A busy worker offers none.
 const MIN_SLOT_TIMEOUT: Duration = Duration::from_millis(50);
-/// The longest wait for a Raft time, after which that clock is read again.
-const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// The memory that a job takes besides its content while it is handed out, in bytes.
 const SENT_JOB_OVERHEAD: u64 = 512;
@@ -256,7 +255,8 @@ impl Feeder {
             let now = self.leader.raft.now();
             let Decision { next, is_halted, due } =
                 leader.with_mut(|agenda, state| self.decide(agenda, state, has_slot, now));
-            self.wake_at = due.map(|due| Instant::now() + due.saturating_sub(now).min(MAX_SLEEP));
+            self.wake_at =
+                due.map(|due| Instant::now() + due.saturating_sub(now).min(suspend::MAX_SLEEP));
 
             match next {
                 Ok(delivery) => {

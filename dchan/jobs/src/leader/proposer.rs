@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
     Namespace,
-    internal::{QueueHost, environment},
+    internal::{QueueHost, environment, suspend},
 };
 use tokio::{
     sync::Notify,
@@ -38,8 +38,6 @@ use crate::{
 const TICK_CHECK_PERIOD: Millis = 100;
 /// How long expired ids wait for an entry that is needed anyway, in milliseconds. Only an entry frees their memory.
 const FORGETTING_LINGER: Millis = 1000;
-/// The longest wait for a delayed job, after which the Raft time is read again.
-const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// What the proposer does next.
 enum Next {
@@ -170,7 +168,7 @@ fn next_deadline(agenda: &mut Agenda, state: &State, conditions: &Conditions) ->
     let first_due = [state.next_due(), tick_due, forgetting_due].into_iter().flatten().min();
     let timer_due = first_due.map(|due| {
         let wait = Duration::from_millis(due.saturating_sub(now));
-        Instant::now() + wait.min(MAX_SLEEP)
+        Instant::now() + wait.min(suspend::MAX_SLEEP)
     });
     let outcome_due = agenda.outcomes.front().map(|first| first.due);
     let lease_due = agenda.singleton_leases.next_check(state.singletons());

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use dchan_core::internal::suspend;
 use dchan_jobs::internal::ReasonChange;
 use parking_lot::MutexGuard;
-use tokio::time::Instant;
 
 use super::{
     State, Store,
@@ -143,7 +143,7 @@ impl Store {
         loop {
             let mut log = self.shared.log.lock();
             let mut catalog = self.shared.catalog.lock();
-            self.promote_due(&mut catalog, Instant::now());
+            self.promote_due(&mut catalog, suspend::now());
             let jobs = catalog
                 .index
                 .after(state.into(), last.max(catalog.last_held()))

@@ -1,6 +1,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
-use dchan_core::internal::environment;
+use dchan_core::internal::{environment, suspend};
 use tokio::time::Instant;
 
 /// Longer delays are clamped to this value, because `Instant` can overflow on some platforms.
@@ -10,6 +10,7 @@ const MAX_DELAY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// for times on disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
+    /// A time of [`suspend::now`], as are the ends of all delays.
     pub(super) instant: Instant,
     /// Milliseconds since 1970.
     pub(super) wall: u64,
@@ -18,7 +19,7 @@ pub(super) struct Now {
 impl Now {
     pub(super) fn read() -> Self {
         let wall = environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { instant: Instant::now(), wall: millis(wall) }
+        Self { instant: suspend::now(), wall: millis(wall) }
     }
 
     /// Returns the time since `wall`, or zero if that is in the future.

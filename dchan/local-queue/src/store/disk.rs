@@ -161,17 +161,10 @@ pub(super) fn space(path: &Path) -> Option<Space> {
         .or_else(|| real_space(path))
 }
 
-#[cfg(unix)]
 fn real_space(path: &Path) -> Option<Space> {
-    let found = rustix::fs::statvfs(path).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    let (total, free) = (bytes(found.f_blocks), bytes(found.f_bavail));
-    (total > 0).then_some(Space { total, free })
-}
-
-#[cfg(not(unix))]
-fn real_space(_: &Path) -> Option<Space> {
-    None
+    let stats = fs4::statvfs(path).ok()?;
+    let space = Space { total: stats.total_space(), free: stats.available_space() };
+    (space.total > 0).then_some(space)
 }
 
 /// Atomically replaces a small file: a crash leaves either the old or the new content.

@@ -3,7 +3,7 @@
 //! A held job begins no attempt, and cannot be retried or discarded, because the other queue may have it already. An
 //! attempt that is running ends as usual. The hold lasts until the store is closed.
 
-use tokio::time::Instant;
+use dchan_core::internal::suspend;
 
 use super::{JobInfo, State, Store, StoreError};
 
@@ -27,7 +27,7 @@ impl Store {
     /// Lists the oldest held jobs that are not running and whose numbers are `wanted`. Also returns whether any held
     /// job is running at the same moment.
     pub(crate) fn held(&self, most: usize, wanted: impl Fn(u64) -> bool) -> (Vec<JobInfo>, bool) {
-        let (now, mut catalog) = (Instant::now(), self.shared.catalog.lock());
+        let (now, mut catalog) = (suspend::now(), self.shared.catalog.lock());
         self.promote_due(&mut catalog, now);
         let held = |state: State| {
             catalog

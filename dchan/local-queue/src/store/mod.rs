@@ -46,9 +46,9 @@ mod writer;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use dchan_core::{LogLimit, QueueActivity};
+use dchan_core::{LogLimit, QueueActivity, internal::suspend};
 use dchan_jobs::internal::{FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use self::{catalog::Catalog, clock::Now, index::Status, log::Attempt, writer::Shared};
 pub(crate) use self::{
@@ -212,14 +212,14 @@ impl Store {
     /// fsynced yet.
     pub(crate) fn state(&self, id: u128) -> Option<State> {
         let mut catalog = self.shared.catalog.lock();
-        self.promote_due(&mut catalog, Instant::now());
+        self.promote_due(&mut catalog, suspend::now());
         catalog.index.get(id)?.status.state()
     }
 
     /// Lists up to `most` jobs in a state, in push order. `after` is the [`JobInfo::number`] of the
     /// last job on the previous page, which may have finished since.
     pub(crate) fn list(&self, state: State, after: Option<u64>, most: usize) -> Vec<JobInfo> {
-        let now = Instant::now();
+        let now = suspend::now();
         let mut catalog = self.shared.catalog.lock();
         self.promote_due(&mut catalog, now);
         let jobs = catalog.index.after(state.into(), after).take(most);
@@ -234,7 +234,7 @@ impl Store {
         after: Option<u64>,
         most: usize,
     ) -> Vec<JobInfo> {
-        let (now, mut catalog, mut all) = (Instant::now(), self.shared.catalog.lock(), Vec::new());
+        let (now, mut catalog, mut all) = (suspend::now(), self.shared.catalog.lock(), Vec::new());
         self.promote_due(&mut catalog, now);
         for &state in states {
             let jobs = catalog.index.after(state.into(), after).take(most);
@@ -273,7 +273,7 @@ impl Store {
         if details.failure != Some(failure.at) {
             return None;
         }
-        Some(JobInfo::new(State::Failed, job, Some(details), Instant::now()))
+        Some(JobInfo::new(State::Failed, job, Some(details), suspend::now()))
     }
 
     /// Returns the sequence number of a job's failure, or `None` unless the job is failed.
@@ -283,7 +283,7 @@ impl Store {
 
     pub fn counts(&self) -> Counts {
         let mut catalog = self.shared.catalog.lock();
-        self.promote_due(&mut catalog, Instant::now());
+        self.promote_due(&mut catalog, suspend::now());
         let count = |status| catalog.index.count(status);
         Counts {
             waiting: count(Status::Waiting),
@@ -336,7 +336,7 @@ impl Store {
     /// Returns when the next delay ends. [`changed`](Self::changed) resolves at that time.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         let mut catalog = self.shared.catalog.lock();
-        self.promote_due(&mut catalog, Instant::now());
+        self.promote_due(&mut catalog, suspend::now());
         catalog.index.next_due()
     }
 
@@ -348,7 +348,8 @@ impl Store {
             match self.next_due() {
                 None => return ready.await,
                 Some(due) => {
-                    if timeout_at(due, ready).await.is_ok() {
+                    let wait = due.saturating_duration_since(suspend::now());
+                    if timeout(wait.min(suspend::MAX_SLEEP), ready).await.is_ok() {
                         return;
                     }
                 }

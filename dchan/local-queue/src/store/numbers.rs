@@ -1,6 +1,6 @@
 //! Sequence numbers and stamps, which distinguish jobs that reuse an id.
 
-use tokio::time::Instant;
+use dchan_core::internal::suspend;
 
 use super::{JobInfo, Store};
 
@@ -19,7 +19,7 @@ impl Store {
     /// Returns the metadata of an unfinished job, without reading from disk.
     pub(crate) fn info(&self, id: u128) -> Option<JobInfo> {
         let (state, catalog) = (self.state(id)?, self.shared.catalog.lock());
-        Some(JobInfo::new(state, catalog.index.get(id)?, catalog.index.details(id), Instant::now()))
+        Some(JobInfo::new(state, catalog.index.get(id)?, catalog.index.details(id), suspend::now()))
     }
 
     /// Returns a number that distinguishes an unfinished job from other jobs with the same id,

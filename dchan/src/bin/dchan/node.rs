@@ -284,6 +284,7 @@ fn needs_operator(error: &StartError) -> bool {
             DataDirError::Damaged { .. }
                 | DataDirError::Newer { .. }
                 | DataDirError::OtherDatabase { .. }
+                | DataDirError::OtherUser { .. }
         ),
         _ => false,
     }

@@ -97,7 +97,7 @@ async fn show(survivor: &Survivor, stop: &Stop) -> Result<(), Failure> {
 /// Refuses to run as root in the directory of another user, whose node could not open the new files.
 pub(crate) fn check_owner(dir: &Path) -> Result<(), Failure> {
     // A directory that cannot be read is reported when it is opened.
-    let Ok(Some(owner)) = dchan::internal::other_owner(dir) else {
+    let Ok(Some(owner)) = dchan::core::internal::owner::other_owner(dir) else {
         return Ok(());
     };
     let error = anyhow!("{} belongs to user {owner}: run this as that user", dir.display());

@@ -21,11 +21,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use dchan_core::internal::files::{DirLock, LOCK, create_dir, sync_dir};
+use dchan_core::internal::{
+    files::{DirLock, LOCK, create_dir, sync_dir},
+    owner::other_owner,
+};
 
 use self::rebuild::{Rebuild, Tally};
 use super::{StoreError, dir, error::is_device_error, segments, watermark};
-use crate::owner::other_owner;
 
 /// The subdirectories of a data directory: for queues, for copies (by home), and for the original
 /// files of salvaged queues.

@@ -1,0 +1,83 @@
+//! A monotonic clock that goes on while the machine is suspended.
+//!
+//! tokio's clock stands still during a suspend on Linux and macOS. The *boot clock* of these systems does not, and
+//! unlike the wall clock, it cannot be set.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::environment;
+
+/// The longest sleep of a task that waits for a time of [`now`]. Timers stand still during a suspend, so the task has to
+/// read the clock again to notice one.
+pub const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// Returns tokio's time, plus the time for which the machine was suspended since the first call in this process.
+///
+/// The result must not be given to a timer, or be compared with tokio's time.
+pub fn now() -> Instant {
+    Instant::now() + time_suspended()
+}
+
+/// Returns how far the boot clock has moved ahead of the standard library's clock since the first call.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test that pauses tokio's clock has suspended no machine"
+)]
+fn time_suspended() -> Duration {
+    static FIRST_READING: OnceLock<(Duration, std::time::Instant)> = OnceLock::new();
+    static MOST_MICROS: AtomicU64 = AtomicU64::new(0);
+
+    // The clocks cannot be read at the same moment. In this order, a delay between two readings makes the result too
+    // small, never too large, so the largest result so far is the best one.
+    let first_reading = FIRST_READING.get_or_init(|| {
+        let awake = std::time::Instant::now();
+        (since_boot().unwrap_or_default(), awake)
+    });
+    let Some(since_boot) = since_boot() else {
+        return Duration::ZERO;
+    };
+    let awake = first_reading.1.elapsed();
+
+    let suspended = since_boot.saturating_sub(first_reading.0).saturating_sub(awake);
+    let micros = suspended.as_micros() as u64;
+    let earlier_micros = MOST_MICROS.fetch_max(micros, Relaxed);
+    Duration::from_micros(micros.max(earlier_micros))
+}
+
+/// Returns the time on the boot clock. `None` where tokio's clock has to do.
+pub(super) fn since_boot() -> Option<Duration> {
+    // A simulation must not depend on the real time.
+    if environment::current().is_some() {
+        None
+    } else {
+        read_boot_clock()
+    }
+}
+
+/// Reads the clock through libc, as the standard library does, so that a tool which shifts the clocks shifts both.
+#[cfg(unix)]
+fn read_boot_clock() -> Option<Duration> {
+    use nix::time::ClockId;
+
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let clock = ClockId::CLOCK_BOOTTIME;
+    // On macOS this clock counts a suspend, and the standard library uses another one.
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    let clock = ClockId::CLOCK_MONOTONIC;
+
+    clock.now().ok().map(Duration::from)
+}
+
+/// On Windows, the clock of the standard library counts a suspend.
+#[cfg(not(unix))]
+fn read_boot_clock() -> Option<Duration> {
+    None
+}
