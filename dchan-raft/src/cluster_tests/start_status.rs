@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::net::{Cluster, Node, WAIT, addr, config};
+use super::net::{Cluster, Node, WAIT, addr, config, leader};
 use crate::{FounderError, MissingFounders, QuorumLoss, RaftConfig, RaftMembership, StartStatus};
 
 /// Begins to start the node at `port`, and returns it with its status.
@@ -88,4 +88,22 @@ async fn the_status_names_the_transport_if_a_founder_is_silent() {
 
     let hinted = status.wait_for(|status| status.to_string().contains("the same transport"));
     WAIT.soon("the hint", hinted).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_names_a_leader_that_works_and_cannot_be_reached() {
+    let cluster = Cluster::new(config(3));
+    let founders = cluster.start_founders().await;
+    let leader_port = leader(&founders, None).await as u16 + 1;
+    let follower_port = leader_port % 3 + 1;
+
+    cluster.net.part(4, [1, 2, 3].into_iter().filter(|port| *port != follower_port));
+    let (_joiner, mut status) = spawn(&cluster, 4, config(3)).await;
+    let loss = status.wait_for(|status| matches!(status, StartStatus::NoQuorum(_)));
+    let loss = WAIT.soon("the diagnosis", loss).await.unwrap().to_string();
+    let expected = format!("cannot reach its leader at {}", addr(leader_port));
+    assert!(loss.contains(&expected), "{loss}");
+
+    cluster.net.heal();
+    wait_for(&mut status, StartStatus::Started).await;
 }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use dchan_core::Addr;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 
 use crate::{
     QuorumLoss, StartStatus,
+    leader_client::working_leader_of,
     network::Occupant,
     state::Shared,
     telemetry::{LogBackoff, targets},
@@ -56,7 +57,11 @@ impl QuorumLossReporter {
 /// Asks the founders, and returns the cause that their answers show.
 async fn diagnose(shared: &Shared) -> QuorumLoss {
     let founders = shared.expected_voter_addrs();
-    let occupants = join_all(founders.iter().map(|addr| occupant(shared, addr))).await;
+    let occupants = join_all(founders.iter().map(|addr| occupant(shared, addr)));
+    let (occupants, unreachable_leader) = join(occupants, unreachable_leader(shared)).await;
+    if let Some(loss) = unreachable_leader {
+        return loss;
+    }
 
     let voters = shared.voters();
     let mut answering = 0;
@@ -102,6 +107,26 @@ async fn diagnose(shared: &Shared) -> QuorumLoss {
     } else {
         QuorumLoss::FoundersDown
     }
+}
+
+/// Looks for a leader that works, but that this node cannot reach, as through a port that is forwarded to one follower.
+async fn unreachable_leader(shared: &Shared) -> Option<QuorumLoss> {
+    // A node that is in the view has tried to renew its lease through a founder already.
+    if shared.view().nodes.contains_key(&shared.me.id) {
+        return None;
+    }
+
+    let founders = shared.known_founders();
+    let leaders = join_all(founders.iter().map(|addr| working_leader_of(shared, addr))).await;
+    let leader = leaders.into_iter().flatten().next()?;
+
+    let error = shared
+        .peers
+        .requests
+        .identify(&leader, shared.config.times.request)
+        .await
+        .err()?;
+    Some(QuorumLoss::LeaderUnreachable { leader, reason: error.to_string() })
 }
 
 /// Who is at a founder's address. This node does not ask itself.

@@ -88,6 +88,13 @@ pub enum QuorumLoss {
     },
     /// Founders that are needed for a majority are running, but connections to them are refused for these reasons.
     Refused(String),
+    /// The cluster has a leader with a quorum, but this node cannot reach it.
+    LeaderUnreachable {
+        /// The address that the leader advertises.
+        leader: Addr,
+        /// The text of the error.
+        reason: String,
+    },
 }
 
 impl fmt::Display for StartStatus {
@@ -165,6 +172,11 @@ impl fmt::Display for QuorumLoss {
                 f,
                 "there is no leader with a majority, because connections to founders are refused. Correct the settings \
                  or certificates: {reasons}"
+            ),
+            Self::LeaderUnreachable { leader, reason } => write!(
+                f,
+                "the cluster works, but this node cannot reach its leader at {leader} ({reason}). A node must reach \
+                 each founder at the address that the founder advertises, so one forwarded port is not enough"
             ),
         }
     }

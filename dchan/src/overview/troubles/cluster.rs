@@ -231,7 +231,7 @@ fn silence(node: &NodeRow) -> Trouble {
     let todo: String = if node.hears == 0 {
         "Check that its process is running and that its host is reachable.".into()
     } else if badly_connected.is_empty() {
-        "Check whether that node or this one is overloaded.".into()
+        "Check that this machine can reach its address, and that neither is overloaded.".into()
     } else {
         format!("Check the network between it and {}.", list(&badly_connected))
     };
