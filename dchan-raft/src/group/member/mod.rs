@@ -18,6 +18,7 @@ mod receiver;
 mod running;
 pub(crate) mod server;
 mod stalls;
+mod succession;
 pub(crate) mod supervisor;
 pub(super) mod versions;
 mod voters;

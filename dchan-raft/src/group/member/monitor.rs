@@ -15,7 +15,9 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use tokio::{sync::watch, time::timeout};
 use tracing::info;
 
-use super::{duties, engine::Engine, leadership::Leadership, maintenance, running::Running};
+use super::{
+    duties, engine::Engine, leadership::Leadership, maintenance, running::Running, succession,
+};
 use crate::{
     group::{
         disk::failure::Failure,
@@ -146,7 +148,7 @@ async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
     // If this member has led before its restart, it asks for pre-votes more often for a while, which shortens the
     // election after all voters have restarted.
     reelection::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
-    std::future::pending().await
+    succession::run(engine, running).await
 }
 
 /// Does the leader's duties during each of this member's terms. Returns only if the copy must be opened again, with the

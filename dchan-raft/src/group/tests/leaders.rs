@@ -13,7 +13,7 @@ use super::{
 use crate::group::{Deposed, MAX_ENTRY};
 
 #[tokio::test(start_paused = true)]
-async fn a_killed_leader_has_a_successor_after_about_a_second() {
+async fn a_killed_leader_has_a_successor_as_soon_as_its_lease_has_ended() {
     let (mut cluster, mut times) = (Cluster::running(3).await, Vec::new());
     for round in 0..11 {
         let (leader, term) = cluster.leader().await;
@@ -28,8 +28,31 @@ async fn a_killed_leader_has_a_successor_after_about_a_second() {
         cluster.check().await;
     }
     times.sort();
-    assert!(times[5] < Duration::from_millis(1200) && times[10] < secs(3), "{times:?}");
+    assert!(times[10] < Duration::from_millis(850), "{times:?}");
     cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_loses_its_connection_to_a_healthy_leader_does_not_depose_it() {
+    for follower in 0..2 {
+        let mut cluster = Cluster::running(3).await;
+        let (leader, term) = cluster.leader().await;
+        let follower = cluster.followers().await[follower];
+
+        let (one, other) = (super::cluster::addr(leader), super::cluster::addr(follower));
+        cluster.network.partition(&one, &other);
+        cluster.network.cut(&one, &other);
+        for key in 10..40 {
+            cluster.add(key..key + 1, 100).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+        let links = cluster.members[&follower].node.links();
+        assert!(!links.borrow()[&NodeId(leader)].alive);
+
+        cluster.network.heal_all();
+        cluster.check().await;
+        assert!(term.has_lease(), "there was an election");
+    }
 }
 
 #[tokio::test(start_paused = true)]
