@@ -226,8 +226,8 @@ impl Builder {
     /// The founders refuse pushes with [`PushError::Disk`](crate::PushError::Disk) before the one with the smallest limit
     /// would exceed it, and those to the large queues first. The jobs get somewhat more than half of it.
     ///
-    /// On Linux, the default is the limit of the process's container, or else the memory of the machine. Other systems
-    /// have no default. If your program needs much memory itself, subtract that and set the rest here.
+    /// The default is the memory of the machine, or on Linux the limit of the process's container if that is lower.
+    /// If your program needs much memory itself, subtract that and set the rest here.
     #[cfg(feature = "queue")]
     pub fn max_memory(mut self, bytes: impl Into<Option<u64>>) -> Self {
         self.max_memory = bytes.into().map_or(MaxMemory::Unlimited, MaxMemory::Bytes);
@@ -253,8 +253,7 @@ impl Builder {
     /// Sets the name that the dashboard, `dchan top` and `dchan list` show beside the node's address. It has 1 to 255
     /// bytes and no control characters, and need not be unique.
     ///
-    /// The default is the name of the host and that of the program, such as `web-2/shop`. On systems other than Linux
-    /// and Windows, the host is known only from the variable `HOSTNAME`.
+    /// The default is the name of the host and that of the program, such as `web-2/shop`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self

@@ -1,6 +1,6 @@
 //! The name by which people know a node. It is a tag, so that it is known even while the node does not answer.
 
-use std::{env, fs, path::Path};
+use std::{env, path::Path};
 
 use dchan_core::{ConfigError, NodeEntry, internal::environment};
 pub(crate) use dchan_report::internal::NAME_TAG;
@@ -49,10 +49,7 @@ pub(crate) fn default_name() -> Option<String> {
 
 /// Returns the name of this machine without its domain.
 fn host() -> Option<String> {
-    let full = fs::read_to_string("/proc/sys/kernel/hostname")
-        .or_else(|_| env::var("COMPUTERNAME"))
-        .or_else(|_| env::var("HOSTNAME"))
-        .ok()?;
+    let full = gethostname::gethostname().into_string().ok()?;
     full.trim().split_terminator('.').next().map(String::from)
 }
 

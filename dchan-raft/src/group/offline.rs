@@ -161,7 +161,7 @@ impl Replayed {
     }
 
     fn salvage(mut self) -> io::Result<Vec<u64>> {
-        let home = self.home.as_ref().ok_or_else(|| refused("this copy has been set aside"))?;
+        let home = self.home.take().ok_or_else(|| refused("this copy has been set aside"))?;
         let host = self.sole_voter()?;
 
         // A learner may have entries that are lost here, so the new copy is that of another group.
@@ -173,6 +173,10 @@ impl Replayed {
         let mut lost = Vec::new();
         home.create_copy(|disk| {
             lost = self.write_salvaged(disk, group, host)?;
+
+            // Windows cannot rename a directory while a file in it is open.
+            drop(self);
+
             // The old copy makes way only once the new one is complete. If the process ends before the new one has
             // taken its place, `Home::open` does that.
             home.set_aside(Aside::Damaged)?;

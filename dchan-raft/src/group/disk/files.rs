@@ -454,17 +454,11 @@ fn is_unused(file: &Arc<DataFile>) -> bool {
     Arc::strong_count(file) == 1
 }
 
-#[cfg(unix)]
 fn free_bytes(path: &Path) -> Option<u64> {
-    let stats = rustix::fs::statvfs(path).ok()?;
-    if stats.f_blocks == 0 {
+    let stats = fs4::statvfs(path).ok()?;
+    if stats.total_space() == 0 {
         // The file system does not report its size.
         return None;
     }
-    Some(stats.f_bavail.saturating_mul(stats.f_frsize))
-}
-
-#[cfg(not(unix))]
-fn free_bytes(_: &Path) -> Option<u64> {
-    None
+    Some(stats.available_space())
 }

@@ -219,26 +219,47 @@ fn ignored_signals(status: &str) -> Option<u64> {
     u64::from_str_radix(mask.trim(), 16).ok()
 }
 
-/// Ctrl-C, the only signal that stops a command on this platform.
-#[cfg(not(unix))]
-struct Signals;
+/// The events of the console that stop a command.
+#[cfg(windows)]
+struct Signals {
+    interrupt: tokio::signal::windows::CtrlC,
+    /// This is how a supervisor stops one process of a console.
+    ctrl_break: tokio::signal::windows::CtrlBreak,
+    /// After this event and the next, Windows ends the process within a few seconds.
+    close: tokio::signal::windows::CtrlClose,
+    shutdown: tokio::signal::windows::CtrlShutdown,
+}
 
-#[cfg(not(unix))]
+#[cfg(windows)]
 impl Signals {
+    /// Handles the events from now on, instead of letting them end the process.
     fn new() -> std::io::Result<Self> {
-        Ok(Self)
+        use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
+
+        Ok(Self {
+            interrupt: ctrl_c()?,
+            ctrl_break: ctrl_break()?,
+            close: ctrl_close()?,
+            shutdown: ctrl_shutdown()?,
+        })
     }
 
+    /// Waits for any of the events.
     async fn wait_for_first(&mut self) {
-        let received = tokio::signal::ctrl_c().await;
-        if received.is_err() {
-            // A handler that cannot be installed must not count as a signal.
-            std::future::pending::<()>().await;
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.ctrl_break.recv() => {}
+            _ = self.close.recv() => {}
+            _ = self.shutdown.recv() => {}
         }
     }
 
+    /// Waits for Ctrl-C or Ctrl-Break.
     async fn wait_for_next(&mut self) {
-        self.wait_for_first().await;
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.ctrl_break.recv() => {}
+        }
     }
 }
 

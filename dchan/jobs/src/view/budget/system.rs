@@ -1,13 +1,29 @@
-//! Finds out how much memory this process can use before Linux kills it, or lets an allocation fail.
+//! Finds out how much memory this process can use before the system kills it, or lets an allocation fail.
 
 use std::{fs, path::Path};
 
-/// Returns the smallest of all limits, in bytes. Returns `None` on a system that has none of these files.
+/// Returns the smallest of all limits, in bytes. Returns `None` if the system does not tell.
 pub(super) fn memory_limit() -> Option<u64> {
-    limit_under(Path::new("/"))
+    let limit = limit_under(Path::new("/")).unwrap_or_else(machine_memory);
+    (limit > 0).then_some(limit)
 }
 
-/// Like [`memory_limit`], with `proc` and `sys` in this directory.
+/// Returns the memory of the machine in bytes, without `/proc`.
+#[cfg(target_os = "linux")]
+fn machine_memory() -> u64 {
+    let info = rustix::system::sysinfo();
+    (info.totalram as u64).saturating_mul(info.mem_unit.into())
+}
+
+/// Returns the memory of the machine in bytes, or 0 on an unknown system.
+#[cfg(not(target_os = "linux"))]
+fn machine_memory() -> u64 {
+    let mut system = sysinfo::System::new();
+    system.refresh_memory_specifics(sysinfo::MemoryRefreshKind::nothing().with_ram());
+    system.total_memory()
+}
+
+/// Returns the smallest limit in the files of Linux, with `proc` and `sys` in this directory.
 fn limit_under(root: &Path) -> Option<u64> {
     let mut limits = cgroup_limits(root);
     if let Some(kibibytes) = number_after("MemTotal:", &root.join("proc/meminfo")) {
@@ -72,6 +88,11 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         limit_under(root.path())
+    }
+
+    #[test]
+    fn the_memory_is_known_without_any_file() {
+        assert!(machine_memory() > 100_000_000, "{}", machine_memory());
     }
 
     #[test]
