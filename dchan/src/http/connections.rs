@@ -16,7 +16,7 @@ use tracing::debug;
 
 /// The default limit, unless the process may open too few files for it.
 const DEFAULT_LIMIT: usize = 4096;
-/// The number of connections that may be open besides the busy ones.
+/// The number of connections that may be open besides the busy ones, unless the process may open too few files for it.
 const SPARE: usize = 256;
 
 /// The open connections.
@@ -26,6 +26,8 @@ pub(super) struct Connections {
     open: Vec<(AbortHandle, Arc<Connection>)>,
     /// How many connections may be busy.
     limit: usize,
+    /// How many more may be open.
+    spare: usize,
     /// Each busy connection holds one of these.
     permits: Arc<Semaphore>,
 }
@@ -46,11 +48,17 @@ pub(super) struct Exchange(pub(super) Arc<Connection>);
 
 impl Connections {
     pub(super) fn new(limit: Option<usize>) -> Self {
-        let limit = limit.unwrap_or_else(default_limit).min(Semaphore::MAX_PERMITS);
+        // By default, five eighths of the process's files are left to the node, for its disk and its peers.
+        let files = max_open_files();
+        let default_limit = (files / 4).clamp(1, DEFAULT_LIMIT);
+        let spare = (files / 8).clamp(1, SPARE);
+
+        let limit = limit.unwrap_or(default_limit).min(Semaphore::MAX_PERMITS);
         Self {
             tasks: JoinSet::new(),
             open: Vec::new(),
             limit,
+            spare,
             permits: Arc::new(Semaphore::new(limit)),
         }
     }
@@ -76,8 +84,16 @@ impl Connections {
         self.open.push((task, connection));
     }
 
+    /// Waits until the connections that were closed to make room have freed their descriptors. A burst of new connections
+    /// would otherwise outrun their tasks.
+    pub(super) async fn wait_until_closed(&mut self) {
+        while self.tasks.len() > self.limit + self.spare {
+            self.tasks.join_next().await;
+        }
+    }
+
     fn is_full(&self) -> bool {
-        self.open.len() >= self.limit + SPARE
+        self.open.len() >= self.limit + self.spare
     }
 
     /// Frees what is left of the connections that have ended.
@@ -136,13 +152,11 @@ impl Drop for Exchange {
     }
 }
 
-/// Returns a limit that leaves three quarters of the process's files to the node, which needs them for its disk and its
-/// peers.
-fn default_limit() -> usize {
+/// Returns how many files the process may have open.
+fn max_open_files() -> usize {
     #[cfg(unix)]
     if let Some(files) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        return usize::try_from(files / 4)
-            .map_or(DEFAULT_LIMIT, |most| most.clamp(1, DEFAULT_LIMIT));
+        return usize::try_from(files).unwrap_or(usize::MAX);
     }
-    DEFAULT_LIMIT
+    usize::MAX
 }

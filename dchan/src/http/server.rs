@@ -165,6 +165,7 @@ async fn accept(listener: &TcpListener, site: &Arc<Site>, connections: &mut Conn
             Ok((socket, _)) => {
                 has_failed = false;
                 connections.add(|connection| serve(site.clone(), socket, connection));
+                connections.wait_until_closed().await;
             }
             Err(error) => {
                 // Of several failures in a row, only the first is logged.
