@@ -52,11 +52,14 @@ impl Builder {
         // The founders must agree on the spelling of each address, so a listed node advertises that of the list.
         let advertise = listed.cloned().or(advertise);
         #[cfg(any(feature = "grpc", feature = "quic"))]
-        if let Some(TransportChoice::BuiltIn(_)) = self.transport {
+        let listen = if let Some(TransportChoice::BuiltIn(_)) = self.transport {
             let me = advertise.as_ref().unwrap_or(&listen);
             let others = [&listen].into_iter().chain(&founders);
             self.security.check(&self.config.cluster_name, me, others)?;
-        }
+            fall_back_to_ipv4(listen)
+        } else {
+            listen
+        };
 
         Ok(CheckedAddrs { listen, advertise, founders, joins })
     }
@@ -88,6 +91,19 @@ fn check_reachable(listen: &Addr, advertise: Option<&Addr>) -> Result<(), Config
 /// Parses an address. `field` is the name of its setting, for the error.
 pub(super) fn parse(field: &'static str, text: &str) -> Result<Addr, StartError> {
     text.parse().map_err(|source| StartError::Addr { field, source })
+}
+
+/// Replaces `[::]` by `0.0.0.0` on a machine without IPv6. Elsewhere it accepts both families, so that one setting suits all
+/// machines.
+#[cfg(any(feature = "grpc", feature = "quic", feature = "http"))]
+pub(super) fn fall_back_to_ipv4(listen: Addr) -> Addr {
+    use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+    let is_ipv6_wildcard = listen.host().parse() == Ok(Ipv6Addr::UNSPECIFIED);
+    if is_ipv6_wildcard && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err() {
+        return SocketAddr::from((Ipv4Addr::UNSPECIFIED, listen.port())).into();
+    }
+    listen
 }
 
 /// Returns whether the address is a wildcard address, such as `0.0.0.0`.

@@ -136,6 +136,7 @@ impl ServerToStart {
             return starting.await;
         };
 
+        let at = super::addrs::fall_back_to_ipv4(at);
         let server =
             Server::listen(&at, self.tls, self.cluster, self.auth, self.only, self.connections)
                 .await?;
