@@ -236,6 +236,12 @@ pub(crate) enum Command {
     /// directory.
     #[command(after_help = crate::salvage::HELP)]
     Salvage(crate::salvage::SalvageArgs),
+    /// Print the script with which a shell completes the commands and options of dchan
+    #[command(after_help = crate::completions::HELP)]
+    Completions {
+        /// The shell that is to run the script
+        shell: clap_complete::Shell,
+    },
 }
 
 #[derive(Debug, Subcommand)]

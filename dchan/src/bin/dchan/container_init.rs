@@ -14,7 +14,7 @@ use std::{
     fs::File,
     io,
     os::unix::process::{CommandExt, parent_id},
-    process::{Command, ExitCode, id},
+    process::{ExitCode, id},
     time::Duration,
 };
 
@@ -24,7 +24,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::stop::handles_hangup;
+use crate::{own_program::OwnProgram, stop::handles_hangup};
 
 /// The hidden subcommand with which the init process starts its child. The id of the init process and the arguments of
 /// `dchan` follow it.
@@ -58,7 +58,7 @@ pub(crate) fn run() -> io::Result<ExitCode> {
         enter_session(init_id)?;
 
         // `exec` returns only with an error.
-        return Err(Command::new(env::current_exe()?).args(args).exec());
+        return Err(OwnProgram::find()?.command().args(args).exec());
     }
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -85,7 +85,8 @@ async fn supervise(args: &[OsString]) -> io::Result<ExitCode> {
         None
     };
 
-    let process = Command::new(env::current_exe()?)
+    let process = OwnProgram::find()?
+        .command()
         .arg(IN_NEW_SESSION)
         .arg(id().to_string())
         .args(args)

@@ -169,12 +169,10 @@ impl<'a> Exporter<'a> {
 
         let damage = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
         self.finish(damage.is_none()).await?;
-        let Some(damage) = damage else {
-            return Ok(Exit::Done);
-        };
-        let error =
-            anyhow!("the copy was read up to its damage, so later changes are missing: {damage}");
-        Err(Failure::new(Exit::Broken, error))
+        match damage {
+            Some(damage) => Err(read_up_to(&damage)),
+            None => Ok(Exit::Done),
+        }
     }
 
     /// Writes the remaining lines, and a summary to stderr. `is_complete` says whether all queues could be read. Fails
@@ -302,12 +300,42 @@ async fn may_run_last_attempt(client: &Client, all: &Selection) -> bool {
     false
 }
 
-/// Reads a founder's copy of the replicated queues from `dir`, and checks that it has this queue. Blocks.
-fn open(dir: &Path, queue: &Namespace) -> Result<StoppedQueues, Failure> {
-    let queues = StoppedQueues::open(dir).map_err(|error| {
+/// Prints the names of the replicated queues whose files are in `dir`, one on each line.
+pub(crate) async fn list_files(dir: &Path, stop: &Stop) -> Result<Exit, Failure> {
+    let dir = dir.to_owned();
+    let reading = spawn_blocking(move || read_files(&dir));
+    let queues = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
+
+    let mut lines = String::new();
+    for name in queues.names() {
+        lines += &format!("{}\n", Escaped(name.as_str()));
+    }
+    write_to_stdout(lines, stop).await?;
+
+    match queues.damage() {
+        Some(damage) => Err(read_up_to(damage)),
+        None => Ok(Exit::Done),
+    }
+}
+
+/// Returns the failure for files that could be read only in part.
+fn read_up_to(damage: &str) -> Failure {
+    let error =
+        anyhow!("the copy was read up to its damage, so later changes are missing: {damage}");
+    Failure::new(Exit::Broken, error)
+}
+
+/// Reads a founder's copy of the replicated queues from `dir`. Blocks.
+fn read_files(dir: &Path) -> Result<StoppedQueues, Failure> {
+    StoppedQueues::open(dir).map_err(|error| {
         let context = format!("cannot read the replicated queues in {}", dir.display());
         Failure::new(Exit::Broken, anyhow!(error).context(context))
-    })?;
+    })
+}
+
+/// Like [`read_files`], and checks that the copy has this queue.
+fn open(dir: &Path, queue: &Namespace) -> Result<StoppedQueues, Failure> {
+    let queues = read_files(dir)?;
 
     let names = queues.names();
     if names.contains(queue) {

@@ -58,8 +58,11 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
         STOPPED_EARLY
     };
 
-    // An export from files needs no cluster.
-    if let (Some(dir), Some(queue)) = (&args.from, &args.queue) {
+    // Files need no cluster.
+    if let Some(dir) = &args.from {
+        let Some(queue) = &args.queue else {
+            return stop.interrupt(crate::export::list_files(dir, &stop), if_stopped).await?;
+        };
         let exporter = Exporter::new(args.state.map(Into::into), &stop);
         return stop.interrupt(exporter.export_files(dir, queue), if_stopped).await?;
     }

@@ -6,6 +6,7 @@ mod backup;
 mod batch;
 mod call;
 mod certs;
+mod completions;
 #[cfg(unix)]
 mod container_init;
 mod dead_letters;
@@ -33,6 +34,8 @@ mod node;
 mod open_files;
 mod outbox;
 mod output;
+#[cfg(unix)]
+mod own_program;
 mod payload;
 mod pipe;
 mod plural;
@@ -193,5 +196,6 @@ async fn dispatch(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
         Command::Web(args) => web::run(args, stop).await,
         Command::Salvage(args) => salvage::run(args, stop).await,
         Command::Certs(command) => certs::run(&command, &stop).await,
+        Command::Completions { shell } => completions::run(shell, &stop).await,
     }
 }

@@ -7,11 +7,18 @@
 //! A fixed threshold and a single heap prevent both. Without unsafe code, these can be set only through the environment
 //! with which a process starts.
 
-use std::{env, os::unix::process::CommandExt, process::Command};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    env,
+    ffi::{CString, OsString},
+    io,
+    os::unix::ffi::OsStringExt,
+};
 
 use tracing::debug;
 
-use crate::log::TARGET;
+use crate::{log::TARGET, own_program::OwnProgram};
 
 const VARIABLE: &str = "MALLOC_MMAP_THRESHOLD_";
 /// The threshold with which glibc begins, in bytes.
@@ -34,17 +41,33 @@ pub(crate) fn restart_with_fixed_threshold() {
         return;
     }
 
-    // `exec` returns only with an error.
-    let mut args = env::args_os();
-    let error = match env::current_exe() {
-        Ok(program) => Command::new(program)
-            .arg0(args.next().unwrap_or_default())
-            .args(args)
-            .env(VARIABLE, THRESHOLD)
-            .env(PAD_VARIABLE, env::var_os(PAD_VARIABLE).unwrap_or(PAD.into()))
-            .env(HEAPS_VARIABLE, env::var_os(HEAPS_VARIABLE).unwrap_or(HEAPS.into()))
-            .exec(),
-        Err(error) => error,
-    };
+    let Err(error) = restart();
     debug!(target: TARGET, %error, "cannot set {VARIABLE}, so this process may keep freed memory");
+}
+
+fn restart() -> io::Result<Infallible> {
+    let program = OwnProgram::find()?;
+    let mut args: Vec<OsString> = env::args_os().collect();
+    args.splice(1..1, program.loader_args);
+
+    let mut variables: BTreeMap<OsString, OsString> = env::vars_os().collect();
+    variables.insert(VARIABLE.into(), THRESHOLD.into());
+    variables.entry(PAD_VARIABLE.into()).or_insert(PAD.into());
+    variables.entry(HEAPS_VARIABLE.into()).or_insert(HEAPS.into());
+
+    let mut assignments = Vec::new();
+    for (mut assignment, value) in variables {
+        assignment.push("=");
+        assignment.push(value);
+        assignments.push(assignment);
+    }
+
+    // If the kernel cannot run the file, as under an emulator, this fails. `Command::exec` would hand the file to a shell
+    // instead, which would end the process.
+    let executable = CString::new(program.executable.into_os_string().into_vec())?;
+    Ok(nix::unistd::execve(&executable, &c_strings(args)?, &c_strings(assignments)?)?)
+}
+
+fn c_strings(texts: Vec<OsString>) -> io::Result<Vec<CString>> {
+    texts.into_iter().map(|text| Ok(CString::new(text.into_vec())?)).collect()
 }

@@ -270,7 +270,7 @@ fn diverged(node: &str, path: &str) -> Trouble {
     let what = format!("the replicated queues have lost changes that {node} had confirmed");
     let why = format!(
         "Other founders were started from older files. The lost jobs of all queues are only in {path}. `dchan jobs \
-         NAME --export --from DIR` exports one queue from there, and lists them all if none has that name."
+         --from DIR` lists the queues there, and `dchan jobs NAME --export --from DIR` exports one."
     );
     Trouble::new(CRITICAL, "copy-diverged", what)
         .on("node", node)

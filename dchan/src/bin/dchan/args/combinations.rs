@@ -68,7 +68,10 @@ fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
         return Err("--may-miss needs --subscribe".into());
     }
     if args.from.is_some() && !args.export {
-        return Err("--from needs --export".into());
+        let mut others = CHANGES.into_iter().chain(SELECTING).chain(["count", "json"]);
+        if args.queue.is_some() || others.any(|option| given.has(option)) {
+            return Err("--from needs --export, unless it stands alone to list the queues".into());
+        }
     }
 
     let change = CHANGES.into_iter().find(|change| given.has(change));

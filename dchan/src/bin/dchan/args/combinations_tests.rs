@@ -10,8 +10,20 @@ use super::node_options;
 use crate::args::{Args, Command};
 
 /// The commands that change neither a queue nor the founders by their options, and overwrite no file but their output.
-const OTHER_COMMANDS: [&str; 11] =
-    ["node", "work", "top", "web", "send", "recv", "tap", "call", "serve", "list", "certs"];
+const OTHER_COMMANDS: [&str; 12] = [
+    "node",
+    "work",
+    "top",
+    "web",
+    "send",
+    "recv",
+    "tap",
+    "call",
+    "serve",
+    "list",
+    "certs",
+    "completions",
+];
 
 /// The words that stand for others in [`FORMS`]. `--peers` represents all options of a node, which apply together.
 const ABBREVIATIONS: [(&str, &str); 8] = [
@@ -63,6 +75,7 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --replicate", "NODE"),
     ("jobs q --forget=a:1", "NODE"),
     ("jobs q --export", "STATE SELECT NODE"),
+    ("jobs --from=d", "--timeout=1s"),
     ("jobs q --export --from=d", "--state=failed --state=waiting --timeout=1s"),
     (
         "jobs q",

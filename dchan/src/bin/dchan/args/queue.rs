@@ -236,8 +236,8 @@ pub(crate) struct JobsArgs {
     #[arg(long, requires = "queue", conflicts_with = "count", group = "change")]
     pub(crate) export: bool,
     /// Export a replicated queue from files instead of the cluster: from the data directory of a stopped founder, or from
-    /// a copy that was set aside in its subdirectory `replicated`
-    #[arg(long, value_name = "DIR", value_parser = path(), requires = "export")]
+    /// a copy that was set aside in its subdirectory `replicated`. Without NAME and --export, list the queues there
+    #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) from: Option<PathBuf>,
     /// Stop reporting the jobs that are out of reach on the absent node with this address; NAME limits this to one
     /// queue. No job is deleted

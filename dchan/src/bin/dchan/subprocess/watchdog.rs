@@ -9,7 +9,7 @@ use std::{
     io::{self, BufRead, Write},
     os::unix::process::CommandExt,
     pin::pin,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     time::Duration,
 };
 
@@ -26,6 +26,7 @@ use super::{process_group::ProcessGroup, runner::wait_for_exit};
 use crate::{
     exit::{Exit, Failure},
     log::TARGET,
+    own_program::OwnProgram,
     stop::Stop,
 };
 
@@ -121,13 +122,15 @@ impl Watchdog {
 
 /// Starts this program again, as the watchdog process.
 fn spawn_watchdog() -> io::Result<Child> {
-    Command::new(std::env::current_exe()?)
+    OwnProgram::find()?
+        .command()
         .arg(COMMAND_NAME)
         // Ctrl-C on a terminal sends SIGINT to the group of this process, so the watchdog gets a group of its own.
         .process_group(0)
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        // The watchdog must not hold the output of this process open, and an empty root has no `/dev/null`.
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .spawn()
 }
 
