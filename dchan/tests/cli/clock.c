@@ -24,6 +24,8 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
         now->tv_sec += seconds_in("TEST_WALL_CLOCK");
     } else if (result == 0 && clock == CLOCK_MONOTONIC) {
         now->tv_sec += seconds_in("TEST_STEADY_CLOCK");
+    } else if (result == 0 && clock == CLOCK_BOOTTIME) {
+        now->tv_sec += seconds_in("TEST_BOOT_CLOCK");
     }
     return result;
 }

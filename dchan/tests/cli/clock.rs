@@ -30,14 +30,21 @@ struct Clocked {
 }
 
 /// What stands before the clocks of a process; none if it cannot be made here.
-fn library(cluster: &Cluster) -> Option<PathBuf> {
-    let (source, library) = (cluster.path("clock.c"), cluster.path("clock.so"));
-    fs::write(&source, include_str!("clock.c")).unwrap();
+pub(crate) fn library(cluster: &Cluster) -> Option<PathBuf> {
+    compile_library(cluster, "clock", include_str!("clock.c"))
+}
+
+/// Compiles a library for `LD_PRELOAD`; none if it cannot be made here.
+pub(crate) fn compile_library(cluster: &Cluster, name: &str, code: &str) -> Option<PathBuf> {
+    let source = cluster.path(&format!("{name}.c"));
+    let library = cluster.path(&format!("{name}.so"));
+    fs::write(&source, code).unwrap();
+
     let mut command = Command::new("cc");
     let made = command.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).output();
     let made = made.is_ok_and(|made| made.status.success()) && cfg!(target_env = "gnu");
     if !made {
-        plainly("there is no C compiler here: jumps of the clock are tested in paused time only");
+        plainly("not tested: this needs a C compiler and glibc");
     }
     made.then_some(library)
 }

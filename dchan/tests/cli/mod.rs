@@ -35,6 +35,8 @@ mod languages;
 mod list;
 #[cfg(unix)]
 mod log;
+#[cfg(target_os = "linux")]
+mod machines;
 mod membership;
 #[cfg(target_os = "linux")]
 mod open_files;

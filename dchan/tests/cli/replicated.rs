@@ -301,6 +301,7 @@ fn a_survivor_is_exported_and_recovered_with_its_jobs() {
     assert_eq!(from_files("mails").code, 4, "the node is running");
     drop(nodes);
     assert_eq!(from_files("mails").out, exported);
+    assert_eq!(ok(&cluster, &format!("jobs --from {}", data.display()), "").out, "mails\n");
     let other = from_files("males");
     assert!(other.code == 1 && other.err.contains("mails"), "{other:?}");
 

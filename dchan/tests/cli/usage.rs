@@ -128,3 +128,18 @@ fn wrong_usage_is_named() {
         assert!(output.stdout.is_empty(), "stdout is for messages");
     }
 }
+
+#[test]
+fn each_shell_gets_a_script_that_knows_the_commands_and_their_options() {
+    for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
+        let script = dchan(&["completions", shell]);
+        assert!(script.status.success(), "{shell}: {script:?}");
+        for word in ["founders", "wait-for-room"] {
+            assert!(text(&script.stdout).contains(word), "{shell}: {word}");
+        }
+    }
+
+    let unknown = dchan(&["completions", "csh"]);
+    assert_eq!(unknown.status.code(), Some(2));
+    assert!(text(&unknown.stderr).contains("bash"), "{unknown:?}");
+}

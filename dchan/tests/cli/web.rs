@@ -17,7 +17,7 @@ use crate::cli::{
 const TOKEN: &str = "only-for-these-tests-0123";
 
 /// The lines of an answer, from its first one on.
-fn get(at: &str, path: &str) -> impl Iterator<Item = String> + use<> {
+pub(crate) fn get(at: &str, path: &str) -> impl Iterator<Item = String> + use<> {
     get_with(at, path, "")
 }
 
