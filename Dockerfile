@@ -1,0 +1,9 @@
+# The command `dchan`, as an image: docker build -t dchan .
+FROM rust:1.90-bookworm AS build
+COPY . /src
+RUN cargo install --locked --path /src/dchan --root /out
+
+FROM debian:bookworm-slim
+COPY --from=build /out/bin/dchan /usr/local/bin/
+# dchan can run as PID 1: it forwards signals and reaps orphans itself.
+ENTRYPOINT ["dchan"]
