@@ -81,3 +81,10 @@ def spread(values):
 def ratio(numerators, denominators):
     """Pairs the values of each repetition."""
     return spread([above / below for above, below in zip(numerators, denominators, strict=True)])
+
+
+def quotient(numerators, denominators):
+    """Divides the medians as they are printed, so that a reader gets the same result."""
+    above = float(middle(numerators).replace(",", ""))
+    below = float(middle(denominators).replace(",", ""))
+    return number(above / below)

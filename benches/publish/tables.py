@@ -3,7 +3,7 @@
 import textwrap
 from statistics import median
 
-from figures import CHANNEL_PEERS, DCHAN, NAMES, QUEUE_PEERS, SIZES, TIMETABLE, WORKLOADS, middle, ratio, spread
+from figures import CHANNEL_PEERS, DCHAN, NAMES, QUEUE_PEERS, SIZES, TIMETABLE, WORKLOADS, middle, quotient, ratio, spread
 
 ENCRYPTED = ["grpc-tls", "quinn"]
 IDLE_COSTS = {
@@ -36,13 +36,19 @@ def timetable(figures):
     for name, (title, unit) in TIMETABLE.items():
         periods = figures[name]
         overall = figures[f"{name}-overall"]
-        cells = [f"{middle(overall[peer])}<br>× {ratio(periods[DCHAN], periods[peer])}" for peer in peers]
+        cells = [timetable_cell(overall, periods, peer) for peer in peers]
         rows.append([f"{title}, {unit}", middle(overall[DCHAN]), *cells])
 
     blocks = [table(["Measurement", *(NAMES[system] for system in [DCHAN, *peers])], rows)]
     for system, seconds in figures.get("behind", {}).items():
         blocks.append(f"The run of {NAMES[system]} ended after {seconds[0]:.0f} s, when it was ten seconds behind.")
     return "\n\n".join(blocks)
+
+
+def timetable_cell(overall, periods, peer):
+    """One bad minute can decide a percentile of the whole run, so the ratio of the runs can be far from that of the minutes."""
+    whole = quotient(overall[DCHAN], overall[peer])
+    return f"{middle(overall[peer])}<br>× {whole}<br>by minute: {ratio(periods[DCHAN], periods[peer])}"
 
 
 def setup(facts):
