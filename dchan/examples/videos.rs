@@ -122,7 +122,7 @@ async fn transcode(video: Job<Video>, mails: ReplicatedQueue<String>) -> anyhow:
     println!("transcoding {}", video.file);
     sleep(Duration::from_secs(5)).await; // a cancellation or the time limit stops the handler here
 
-    // If this job runs again, its follow-up is not added twice.
+    // If this job runs again, its mail is not added twice.
     mails
         .push(format!("{} is ready", video.file))
         .id(Job::idempotency_key(&video).child("mail"))
