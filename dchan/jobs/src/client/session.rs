@@ -152,8 +152,9 @@ impl Caller {
 impl Waiting {
     /// Takes as many of the oldest commands as fit into one bundle. Returns `None` if no caller waits.
     fn take_bundle(&mut self) -> Option<Bundle> {
-        let mut commands: Vec<Command> = Vec::new();
-        let mut callers = Vec::new();
+        let most = self.commands.len().min(self.bundle_len);
+        let mut commands: Vec<Command> = Vec::with_capacity(most);
+        let mut callers = Vec::with_capacity(most);
         let mut newest = None;
         let mut weight = 0;
         let mut has_list = false;

@@ -183,6 +183,8 @@ impl Applier<'_> {
             return;
         }
 
+        self.prefetch_ids(&steps);
+
         let mut outcomes = Vec::with_capacity(steps.len());
         let mut run = Run::None;
         for step in steps {
@@ -198,6 +200,22 @@ impl Applier<'_> {
 
         self.state.sessions.record(bundle, self.state.entries, outcomes.clone());
         self.applied.verdicts.push(Verdict::Applied(outcomes));
+    }
+
+    /// Prepares the search for duplicates, if a bundle begins with several plain pushes. They usually go to one queue.
+    fn prefetch_ids(&self, steps: &[Step]) {
+        let [Step::Push { queue, .. }, _, ..] = steps else {
+            return;
+        };
+        let Some(queue) = self.state.number_of(queue) else {
+            return;
+        };
+
+        let ids = steps.iter().map_while(|step| match step {
+            Step::Push { job, .. } => Some(job.id),
+            _ => None,
+        });
+        self.state.jobs.prefetch(queue, ids);
     }
 
     fn apply_step(&mut self, step: Step, run: &mut Run) -> Outcome {

@@ -1,6 +1,6 @@
 //! Finds the number of a job by its queue and its id, with about 14 bytes for each job.
 
-use std::hash::BuildHasher;
+use std::{hash::BuildHasher, hint::black_box};
 
 use foldhash::quality::RandomState;
 use hashbrown::HashTable;
@@ -48,6 +48,14 @@ impl IdIndex {
             .chain(pending)
             .filter(move |slot| slot.hash == wanted.hash)
             .map(|slot| slot.low)
+    }
+
+    /// Reads the places at which these keys will be looked up. The reads are in one loop, where their cache misses overlap.
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = Key>) {
+        let places: Vec<_> = keys.map(|key| self.locate(key, 0)).collect();
+        for (table, slot) in places {
+            black_box(self.tables[table].iter_hash(slot.spread()));
+        }
     }
 
     pub(super) fn insert(&mut self, key: Key, number: u64) {

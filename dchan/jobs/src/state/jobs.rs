@@ -354,6 +354,11 @@ impl Jobs {
         by_id.into_iter().chain(by_key).filter(|number| self.is_dead(*number)).collect()
     }
 
+    /// Makes the next lookups of these ids quicker.
+    pub(super) fn prefetch(&self, queue: QueueNumber, ids: impl Iterator<Item = JobId>) {
+        self.ids.prefetch(ids.map(|id| (queue, id.0.to_le_bytes())));
+    }
+
     fn stored_by_id(&self, queue: QueueNumber, id: JobId) -> Option<(JobNumber, &Job)> {
         let key = (queue, id.0.to_le_bytes());
 
