@@ -3,14 +3,14 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{ErrorKind, Write},
+    io::ErrorKind,
     path::Path,
     process::{Command, Stdio},
     time::Duration,
 };
 
 use dchan::{Node, testing::Cluster};
-use dchan_test_support::{soon, until};
+use dchan_test_support::{not_tested, soon, until};
 use tokio::time::sleep;
 
 const RULES: &str = include_str!("../../../docs/alerts/rules.yml");
@@ -33,10 +33,7 @@ fn promtool(args: &[&str], stdin: Stdio) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/alerts");
     match Command::new("promtool").args(args).current_dir(dir).stdin(stdin).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            // Unlike `eprintln!`, this is shown for a test that passes.
-            std::io::stderr()
-                .write_all(b"\nnot tested: there is no program `promtool`\n")
-                .unwrap();
+            not_tested("there is no program `promtool`");
         }
         output => {
             let output = output.unwrap();

@@ -126,7 +126,7 @@ fn a_backup_that_is_written_does_not_fail() {
         .status()
         .is_ok_and(|it| it.success())
     {
-        return crate::cli::process::plainly("not tested: `strace` does not work here");
+        return dchan_test_support::not_tested("`strace` does not work here");
     }
 
     strace.args([env!("CARGO_BIN_EXE_dchan"), "backup", &file, "--peers", &cluster.founder]);

@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use crate::cli::process::{Cluster, Process, plainly, until};
+use dchan_test_support::not_tested;
+
+use crate::cli::process::{Cluster, Process, until};
 
 const HOUR: i64 = 3600;
 
@@ -37,7 +39,7 @@ fn library(cluster: &Cluster) -> Option<PathBuf> {
     let made = command.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).output();
     let made = made.is_ok_and(|made| made.status.success()) && cfg!(target_env = "gnu");
     if !made {
-        plainly("there is no C compiler here: jumps of the clock are tested in paused time only");
+        not_tested("this needs `cc` and glibc: jumps of the clock are tested in paused time only");
     }
     made.then_some(library)
 }

@@ -7,11 +7,12 @@ use std::{
     time::Duration,
 };
 
+use dchan_test_support::not_tested;
 use tokio::time::Instant;
 
 use crate::cli::{
     calls::{call, has_ended, serve_script},
-    process::{Cluster, Process, free_addresses, plainly, until},
+    process::{Cluster, Process, free_addresses, until},
     work::{first_line, send, work_script},
 };
 
@@ -30,7 +31,7 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
         .stdin(Stdio::piped())
         .stdout(Stdio::null());
     let Ok(child) = terminal.spawn() else {
-        plainly("not tested: there is no program `script`");
+        not_tested("there is no program `script`");
         return None;
     };
     let mut work = Process::new(child, typescript);
@@ -38,7 +39,7 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
         work.child.try_wait().unwrap().is_some() || work.stderr().contains("ready")
     });
     if !work.stderr().contains("ready") {
-        plainly(&format!("not tested: {}", work.stderr()));
+        not_tested(&work.stderr());
         return None;
     }
     Some(work)

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use crate::cli::process::{Cluster, Process, free_addresses, plainly, until};
+use dchan_test_support::not_tested;
+
+use crate::cli::process::{Cluster, Process, free_addresses, until};
 
 /// A command that runs where something else is mounted at a path, which nobody else sees.
 fn mounted(apart: &str, how: &str, at: &Path, args: &[String]) -> Command {
@@ -37,7 +39,7 @@ fn apart() -> Option<&'static str> {
     };
     let apart = ["-m", "-rm"].into_iter().find(may);
     if apart.is_none() {
-        plainly(
+        not_tested(
             "mounting is not permitted here: full and read-only disks are tested only by those in memory \
              that fail when they are told to, in dchan-raft/src/faults",
         );
@@ -184,7 +186,7 @@ fn a_directory_that_may_not_be_written_to_is_named() {
     permit(0o555);
     let may_all_the_same = File::create(data.join("probe")).is_ok();
     if may_all_the_same {
-        plainly(
+        not_tested(
             "this user may write anywhere: a read-only directory is tested only as a mounted one",
         );
     } else {

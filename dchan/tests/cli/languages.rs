@@ -8,13 +8,14 @@ use std::{
 };
 
 use dchan::Node;
+use dchan_test_support::not_tested;
 use dchan_test_support::soon;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::cli::{
-    process::{Cluster, Process, free_addresses, plainly, until},
+    process::{Cluster, Process, free_addresses, until},
     replicated::{json, ok, one, work},
 };
 
@@ -46,7 +47,7 @@ fn is_missing(program: &str) -> bool {
         .output()
         .is_ok_and(|it| it.status.success());
     if !runs {
-        plainly(&format!("{program} is missing, so a test with it is left out"));
+        not_tested(&format!("there is no program `{program}`"));
     }
     !runs
 }

@@ -2,7 +2,6 @@
 
 use std::{
     fs::{self, File},
-    io::Write as _,
     ops::{Deref, DerefMut},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -12,11 +11,6 @@ use dchan_test_support::{ClusterDir, VIOLATION};
 pub(crate) use dchan_test_support::{PATIENCE, soon, until_blocking as until};
 
 pub(crate) use crate::ports::free_addresses;
-
-/// Says why something is not tested here. Unlike what is printed, that is always shown.
-pub(crate) fn plainly(why: &str) {
-    let _shown = writeln!(std::io::stderr(), "\n{why}");
-}
 
 /// The command line, to be given arguments. What it leaves behind is in `home`, and nothing that the user of these
 /// tests has set counts.
@@ -220,7 +214,7 @@ impl Cluster {
             .env("TMPDIR", self.dir.path())
             .env_remove("DCHAN_LISTEN");
         let Ok(child) = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn() else {
-            plainly("not tested: there is no program `script`");
+            dchan_test_support::not_tested("there is no program `script`");
             return None;
         };
         Some(Process::new(child, typescript))

@@ -88,10 +88,9 @@ mod small_disk {
     };
 
     use dchan::PushError;
-    use dchan_test_support::Wait;
+    use dchan_test_support::{Wait, not_tested};
 
     use super::*;
-    use crate::cli::process::plainly;
 
     /// A disk of so many MiB, which exists as long as the process. `None` if this user may not mount.
     fn mount(at: &Path, size: u32) -> Option<(Process, PathBuf)> {
@@ -135,7 +134,7 @@ mod small_disk {
     async fn a_replicated_queue_names_the_disks_that_another_program_has_filled() {
         let cluster = Cluster::of::<3>();
         let Some((_holder, disk)) = mount(&cluster.path("disk"), 56) else {
-            return plainly("mounting is not permitted here: full replicas are not tested");
+            return not_tested("mounting is not permitted here");
         };
         let nodes = [0, 1, 2].map(|at| {
             let copy = disk.join(at.to_string());
@@ -169,7 +168,7 @@ mod small_disk {
     fn a_founder_whose_disk_a_queue_has_filled_restarts_and_is_drained() {
         let cluster = Cluster::of::<1>();
         let Some((_holder, data)) = mount(&cluster.data(0), 16) else {
-            return plainly(
+            return not_tested(
                 "mounting is not permitted here: the reserve is tested only on a disk in memory",
             );
         };

@@ -178,7 +178,7 @@ fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap().trim();
     if u64::from_str_radix(ignored, 16).unwrap() & 1 != 0 {
         // The tests themselves run under `nohup`, and what they start does, too.
-        return;
+        return dchan_test_support::not_tested("SIGHUP is ignored here");
     }
     let cluster = Cluster::start();
     let to = cluster.path("to");

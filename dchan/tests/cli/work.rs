@@ -8,9 +8,10 @@ use std::{
     time::Duration,
 };
 
+use dchan_test_support::not_tested;
 use tokio::time::Instant;
 
-use crate::cli::process::{Cluster, Process, free_addresses, plainly, until};
+use crate::cli::process::{Cluster, Process, free_addresses, until};
 
 /// Starts a worker, which leads a group of processes as it would in a shell.
 pub(crate) fn work(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {
@@ -212,7 +213,7 @@ fn as_the_first_process_of_a_container_a_worker_reaps_what_commands_leave() {
     let mut program = Command::new("unshare");
     let may = program.args(["-rpf", "true"]).status().is_ok_and(|status| status.success());
     if !may {
-        return plainly("not tested: this user cannot make a namespace of processes");
+        return not_tested("this user cannot make a namespace of processes");
     }
     let mut program = Command::new("unshare");
     program.args(["-rpf", "--kill-child", env!("CARGO_BIN_EXE_dchan"), "work", "jobs"]);

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use dchan_test_support::{Process, until_blocking};
+use dchan_test_support::{Process, missing_program, until_blocking};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -38,10 +38,12 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts Chromium. `None` if `chromedriver` is not on the path.
+    /// Starts Chromium. If `chromedriver` is not on the path, says so and returns `None`.
     pub(crate) fn start() -> Option<Self> {
         let path = env::var_os("PATH").unwrap_or_default();
-        if !env::split_paths(&path).any(|dir| dir.join("chromedriver").is_file()) {
+        let program = format!("chromedriver{}", env::consts::EXE_SUFFIX);
+        if !env::split_paths(&path).any(|dir| dir.join(&program).is_file()) {
+            missing_program(&program);
             return None;
         }
         let profile = tempfile::tempdir().unwrap();

@@ -185,7 +185,6 @@ async fn a_job_is_found_in_each_queue_while_it_runs_and_after_its_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_uses_it_by_keyboard_behind_a_login() {
-    // The test of the page says so if there is no browser.
     let Some(browser) = Browser::start() else {
         return;
     };

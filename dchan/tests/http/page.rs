@@ -1,7 +1,5 @@
 //! The page in a browser, with the numbers of a pretended cluster.
 
-use std::io::Write;
-
 use dchan::{
     Node,
     overview::{Act, Action, ChannelRow, Snapshot, units},
@@ -20,9 +18,6 @@ const BUTTON: &str = "const button = (text) => [...document.querySelectorAll('bu
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_works_in_a_browser() {
     let Some(browser) = Browser::start() else {
-        // Unlike what is printed, this is always shown.
-        let _shown =
-            writeln!(std::io::stderr(), "\nthe page is not tested: there is no chromedriver");
         return;
     };
     let node = Node::builder("127.0.0.1:0")

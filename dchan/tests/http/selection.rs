@@ -149,7 +149,6 @@ async fn a_change_is_refused_unless_all_of_it_is_understood_and_allowed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_finds_and_changes_jobs_in_a_browser() {
-    // The test of the page says so if there is no browser.
     let Some(browser) = Browser::start() else {
         return;
     };

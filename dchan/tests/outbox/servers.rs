@@ -2,7 +2,6 @@
 
 use std::{
     env, fs,
-    io::Write,
     os::unix::{
         fs::{MetadataExt, PermissionsExt, chown},
         process::CommandExt,
@@ -13,7 +12,7 @@ use std::{
 };
 
 use dchan::{Outbox, tls::Authority};
-use dchan_test_support::{PATIENCE, Process, Wait};
+use dchan_test_support::{PATIENCE, Process, Wait, missing_program};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
@@ -194,9 +193,7 @@ fn find(program: &str) -> Option<PathBuf> {
 
     let found = dirs.into_iter().map(|dir| dir.join(program)).find(|path| path.is_file());
     if found.is_none() {
-        // Unlike `eprintln!`, this is shown for a test that passes.
-        let notice = format!("\nnot tested: the outbox, as there is no program `{program}`\n");
-        std::io::stderr().write_all(notice.as_bytes()).unwrap();
+        missing_program(program);
     }
     found
 }

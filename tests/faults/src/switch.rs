@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use dchan_test_support::not_tested;
 use nix::sched::{CloneFlags, setns};
 
 /// Where packets go that are to be lost: nobody has that address.
@@ -44,13 +45,12 @@ impl Switch {
     }
 
     /// Whether this process may make one. If not, it says why not, once.
-    #[allow(clippy::print_stdout, reason = "for whoever reads the output of a test")]
     pub fn is_permitted() -> bool {
         static PERMITTED: OnceLock<bool> = OnceLock::new();
         *PERMITTED.get_or_init(|| match Self::new() {
             Ok(_) => true,
             Err(reason) => {
-                println!("no network namespaces here ({reason:#}): proxies part the network");
+                not_tested(&format!("proxies stand in for network namespaces: {reason:#}"));
                 false
             }
         })

@@ -5,11 +5,13 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod cluster_dir;
+mod left_out;
 mod process;
 #[cfg(feature = "recorded")]
 pub mod recorded;
 mod wait;
 
 pub use cluster_dir::ClusterDir;
+pub use left_out::{missing_program, not_tested};
 pub use process::{Process, VIOLATION};
 pub use wait::{Condition, PATIENCE, Wait, soon, until, until_blocking};

@@ -10,6 +10,7 @@ use dchan_faults::{
     Switch,
     paths::{Measured, measure},
 };
+use dchan_test_support::not_tested;
 use parking_lot::Mutex;
 
 /// Each has the machine for itself.
@@ -18,9 +19,13 @@ static TURN: Mutex<()> = Mutex::new(());
 /// Measures gRPC and QUIC, unless there is no such queue here.
 fn both(queue: &str) -> Option<[Measured; 2]> {
     let _turn = TURN.lock();
-    let mut probe = Switch::new().ok()?;
+    if !Switch::is_permitted() {
+        return None;
+    }
+
+    let mut probe = Switch::new().unwrap();
     if let Err(reason) = probe.add().and_then(|()| probe.shape(0, queue)) {
-        println!("skipped, no such paths here: {reason:#}");
+        not_tested(&format!("there are no such paths here: {reason:#}"));
         return None;
     }
     drop(probe);
