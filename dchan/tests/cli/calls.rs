@@ -4,14 +4,15 @@ use std::{
     fs::{self, File},
     os::unix::{fs::symlink, process::CommandExt},
     path::PathBuf,
-    process::{Command, Stdio},
+    process::Stdio,
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
+use rustix::process::test_kill_process;
 use tokio::time::Instant;
 
-use crate::cli::process::{Cluster, Process, free_addresses, until};
+use crate::cli::process::{Cluster, Process, free_addresses, parse_pid, until};
 
 /// Starts a server, which leads a group of processes as it would in a shell.
 pub(crate) fn serve(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {
@@ -76,11 +77,8 @@ fn process_that_runs(cluster: &Cluster) -> String {
 
 #[track_caller]
 pub(crate) fn has_ended(process: &str) {
-    let is_there = || {
-        let mut kill = Command::new("kill");
-        kill.args(["-0", process]).stderr(Stdio::null()).status().unwrap().success()
-    };
-    until("the end of the command", || !is_there());
+    let process = parse_pid(process);
+    until("the end of the command", || test_kill_process(process).is_err());
 }
 
 #[test]

@@ -8,11 +8,12 @@ use std::{
 };
 
 use dchan_test_support::not_tested;
+use rustix::process::{Signal, kill_process};
 use tokio::time::Instant;
 
 use crate::cli::{
     calls::{call, has_ended, serve_script},
-    process::{Cluster, Process, free_addresses, until},
+    process::{Cluster, Process, free_addresses, parse_pid, until},
     work::{first_line, send, work_script},
 };
 
@@ -67,7 +68,7 @@ fn a_command_that_asks_the_terminal_does_without() {
 fn the_first_process_of_a_container_with_a_terminal_passes_signals_on() {
     for signal in ["INT", "HUP"] {
         let cluster = Cluster::start();
-        let command = format!("kill -{signal} 1");
+        let command = format!("sh -c 'kill -{signal} 1'");
         // What has started the tests may ignore SIGHUP, as `nohup` does.
         let launcher = "env --default-signal=HUP unshare -rpf --kill-child";
         let Some(mut work) = work_on_terminal(&cluster, launcher, &command) else {
@@ -159,7 +160,7 @@ fn an_answer_does_not_wait_for_what_the_command_leaves_in_the_background() {
     call(&cluster, &["--within", "100s"], b"").answers(b"started\n");
     let left = fs::read_to_string(cluster.path("left")).unwrap();
     // It still runs.
-    assert!(Command::new("kill").arg(left.trim()).status().unwrap().success());
+    kill_process(parse_pid(&left), Signal::TERM).unwrap();
     has_ended(left.trim());
 }
 

@@ -26,6 +26,12 @@ pub(crate) fn program(home: &Path) -> Command {
     command
 }
 
+/// Parses the id of a process, as a script has written it.
+#[cfg(unix)]
+pub(crate) fn parse_pid(text: &str) -> rustix::process::Pid {
+    rustix::process::Pid::from_raw(text.trim().parse().unwrap()).unwrap()
+}
+
 /// A process of the command line. Dropping it kills it, and fails the test if it has logged a protocol violation.
 #[derive(Debug)]
 pub(crate) struct Process(dchan_test_support::Process);

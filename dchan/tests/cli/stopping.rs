@@ -188,11 +188,8 @@ fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
     until("ten lines", || fs::read_to_string(&to).unwrap() == numbers(10));
     send.signal("-HUP");
     until("it stops", || send.stderr().contains("stopping"));
-    // It may have ended by now.
-    let _sent = Command::new("kill")
-        .args(["-HUP", &send.child.id().to_string()])
-        .output()
-        .unwrap();
+    // It may have ended by now, but keeps its id until it is reaped.
+    send.signal("-HUP");
     send.ends_with(1);
     send.has_ledger(10, 10, 0);
 }

@@ -4,8 +4,6 @@ use std::{
     fs::{self, File},
     process::Stdio,
 };
-#[cfg(target_os = "linux")]
-use std::{io::Write, process::Command};
 
 use serde_json::Value;
 
@@ -88,6 +86,12 @@ fn a_founder_that_has_stopped_before_the_look_is_missed() {
 /// got. `None` if there is none.
 #[cfg(target_os = "linux")]
 fn on_terminal(cluster: &Cluster, end: &[u8]) -> Option<String> {
+    use std::io::Write;
+
+    use rustix::process::{Signal, kill_process};
+
+    use crate::cli::process::parse_pid;
+
     let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
     let id = cluster.path("id");
     let top = format!(
@@ -98,7 +102,7 @@ fn on_terminal(cluster: &Cluster, end: &[u8]) -> Option<String> {
     until("it shows the cluster", || terminal.stderr().contains("CHANNELS"));
     if end.is_empty() {
         let id = fs::read_to_string(id).unwrap();
-        assert!(Command::new("kill").arg(id.trim()).status().unwrap().success());
+        kill_process(parse_pid(&id), Signal::TERM).unwrap();
     } else {
         terminal.child.stdin.as_mut().unwrap().write_all(end).unwrap();
     }

@@ -9,6 +9,9 @@ use std::{
     thread,
 };
 
+#[cfg(unix)]
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
 use crate::{PATIENCE, until_blocking};
 
 /// What a node logs when it ends a connection because of a protocol violation.
@@ -64,13 +67,19 @@ impl Process {
     }
 
     /// Sends a signal, which is written as for `kill`: `-TERM`.
+    #[cfg(unix)]
+    #[track_caller]
     pub fn signal(&self, signal: &str) {
-        kill(&[signal, &self.child.id().to_string()]);
+        kill_process(Pid::from_child(&self.child), parse_signal(signal))
+            .expect("the process exists");
     }
 
     /// Sends a signal to the process group that the process leads, as a terminal does.
+    #[cfg(unix)]
+    #[track_caller]
     pub fn signal_group(&self, signal: &str) {
-        kill(&[signal, "--", &format!("-{}", self.child.id())]);
+        kill_process_group(Pid::from_child(&self.child), parse_signal(signal))
+            .expect("the group exists");
     }
 
     /// Waits until the process has ended.
@@ -111,7 +120,17 @@ impl Drop for Process {
     }
 }
 
-fn kill(args: &[&str]) {
-    let status = Command::new("kill").args(args).status();
-    assert!(status.is_ok_and(|status| status.success()), "kill {args:?}");
+#[cfg(unix)]
+#[track_caller]
+fn parse_signal(option: &str) -> Signal {
+    match option {
+        "-CONT" => Signal::CONT,
+        "-HUP" => Signal::HUP,
+        "-INT" => Signal::INT,
+        "-KILL" => Signal::KILL,
+        "-QUIT" => Signal::QUIT,
+        "-STOP" => Signal::STOP,
+        "-TERM" => Signal::TERM,
+        _ => panic!("{option} is not among the signals that tests send"),
+    }
 }
