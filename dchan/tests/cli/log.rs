@@ -63,7 +63,6 @@ fn so_does_a_receiver_of_messages_that_it_cannot_decode() {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_log_and_the_help_have_colours_only_where_they_are_wanted() {
-    const PROGRAM: &str = env!("CARGO_BIN_EXE_dchan");
     let cluster = Cluster::start();
     let recv = format!("recv lines --count 0 --cluster test --peers {}", cluster.founder);
     for (variable, has_colours) in
@@ -71,7 +70,7 @@ fn the_log_and_the_help_have_colours_only_where_they_are_wanted() {
     {
         for (args, text) in [(&*recv, "ready"), ("--help", "Usage")] {
             let script = format!(
-                "env -u NO_COLOR -u CLICOLOR -u CLICOLOR_FORCE -u CI -u RUST_LOG {variable} {PROGRAM} {args}"
+                "env -u NO_COLOR -u CLICOLOR -u CLICOLOR_FORCE -u CI -u RUST_LOG {variable} \"$PROGRAM\" {args}"
             );
             let Some(mut terminal) = cluster.on_terminal(&script) else {
                 return;
@@ -89,11 +88,7 @@ fn the_log_and_the_help_have_colours_only_where_they_are_wanted() {
 fn a_dumb_terminal_gets_no_progress_line() {
     let cluster = Cluster::start();
     let _recv = cluster.run(&["recv", "lines"], Stdio::null(), Stdio::null()).ready();
-    let send = format!(
-        "{} send lines --cluster test --peers {}",
-        env!("CARGO_BIN_EXE_dchan"),
-        cluster.founder
-    );
+    let send = format!("\"$PROGRAM\" send lines --cluster test --peers {}", cluster.founder);
     // The input lasts for several updates of the line.
     let Some(mut terminal) = cluster.on_terminal(&format!("(echo 1; sleep 2) | TERM=dumb {send}"))
     else {

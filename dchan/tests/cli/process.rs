@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     /// Runs a shell script on a terminal with 24 lines of 80 characters: what is written to its stdin is typed there.
-    /// `None` if that is not possible here.
+    /// `$PROGRAM` is the path of the command line, which may have spaces. `None` if that is not possible here.
     #[cfg(target_os = "linux")]
     pub(crate) fn on_terminal(&self, script: &str) -> Option<Process> {
         let typescript = self.path("typescript");
@@ -216,6 +216,7 @@ impl Cluster {
             .args(["-qefc", &format!("stty rows 24 cols 80; {script}")])
             .arg(&typescript);
         terminal
+            .env("PROGRAM", env!("CARGO_BIN_EXE_dchan"))
             .env("TERM", "xterm")
             .env("TMPDIR", self.dir.path())
             .env_remove("DCHAN_LISTEN");

@@ -7,14 +7,12 @@ use crate::cli::{
     work::send,
 };
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_dchan");
-
 #[test]
 fn a_worker_counts_jobs_below_what_their_commands_write() {
     let cluster = Cluster::start();
     // Without `exec`, some shells stay, and Ctrl-C ends them as well.
     let script = format!(
-        "exec {PROGRAM} work jobs --cluster test --peers {} -- echo got {{}}",
+        "exec \"$PROGRAM\" work jobs --cluster test --peers {} -- echo got {{}}",
         cluster.founder
     );
     let Some(mut work) = cluster.on_terminal(&script) else {
@@ -40,7 +38,7 @@ fn a_sender_says_how_long_the_rest_of_a_file_takes() {
     fs::write(&lines, "a line\n".repeat(3_000_000)).unwrap();
     let receiver = cluster.run(&["recv", "lines"], Stdio::null(), Stdio::piped()).ready();
     let (founder, lines) = (&cluster.founder, lines.display());
-    let script = format!("exec {PROGRAM} send lines --cluster test --peers {founder} <{lines}");
+    let script = format!("exec \"$PROGRAM\" send lines --cluster test --peers {founder} <{lines}");
     let Some(mut send) = cluster.on_terminal(&script) else {
         return;
     };

@@ -92,10 +92,10 @@ fn on_terminal(cluster: &Cluster, end: &[u8]) -> Option<String> {
 
     use crate::cli::process::parse_pid;
 
-    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    let founder = &cluster.founder;
     let id = cluster.path("id");
     let top = format!(
-        "echo $$ >{}; exec {program} top -v --cluster test --peers {founder}",
+        "echo $$ >{}; exec \"$PROGRAM\" top -v --cluster test --peers {founder}",
         id.display()
     );
     let mut terminal = cluster.on_terminal(&format!("sh -c '{top}'; echo code $?; stty -a"))?;
@@ -130,9 +130,9 @@ fn the_terminal_is_given_back_before_the_log_goes_on() {
 #[test]
 fn a_terminal_that_closes_ends_it_gracefully() {
     let cluster = Cluster::start();
-    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    let founder = &cluster.founder;
     let code = cluster.path("code");
-    let top = format!("{program} top --cluster test --peers {founder}");
+    let top = format!("\"$PROGRAM\" top --cluster test --peers {founder}");
     let script = format!("trap : HUP; {top}; echo $? >{}", code.display());
     let Some(terminal) = cluster.on_terminal(&script) else {
         return;
@@ -147,11 +147,12 @@ fn a_terminal_that_closes_ends_it_gracefully() {
 #[test]
 fn a_terminal_without_colours_gets_no_escape_sequences() {
     let cluster = Cluster::start();
-    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    let founder = &cluster.founder;
     for (variables, options, is_plain) in
         [("NO_COLOR=", "--once", false), ("NO_COLOR=1", "--once", true), ("TERM=dumb", "", true)]
     {
-        let top = format!("{variables} {program} top {options} --cluster test --peers {founder}");
+        let top =
+            format!("{variables} \"$PROGRAM\" top {options} --cluster test --peers {founder}");
         let Some(mut terminal) = cluster.on_terminal(&top) else {
             return;
         };
