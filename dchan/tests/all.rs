@@ -10,4 +10,3 @@ mod http;
 #[cfg(unix)]
 mod outbox;
 mod overview;
-mod ports;

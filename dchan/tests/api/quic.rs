@@ -3,10 +3,8 @@
 use std::{collections::BTreeSet, path::Path};
 
 use dchan::{JobCounts, Node};
-use dchan_test_support::{PATIENCE, Wait, soon};
+use dchan_test_support::{PATIENCE, Wait, free_addresses, soon};
 use futures::future::try_join_all;
-
-use crate::ports::free_addresses;
 
 const WAIT: Wait = Wait::at_most(PATIENCE);
 

@@ -8,9 +8,7 @@ use std::{
 };
 
 use dchan_test_support::{ClusterDir, VIOLATION};
-pub(crate) use dchan_test_support::{PATIENCE, soon, until_blocking as until};
-
-pub(crate) use crate::ports::free_addresses;
+pub(crate) use dchan_test_support::{PATIENCE, free_addresses, soon, until_blocking as until};
 
 /// The command line, to be given arguments. What it leaves behind is in `home`, and nothing that the user of these
 /// tests has set counts.

@@ -76,7 +76,7 @@ async fn the_server_ends_with_a_node_that_fails_or_is_dropped() {
 }
 
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    let free = crate::ports::free_addresses::<N>();
+    let free = dchan_test_support::free_addresses::<N>();
     std::array::from_fn(|at| free[at].parse().unwrap())
 }
 

@@ -2,11 +2,10 @@
 
 use std::{path::PathBuf, process::Command};
 
-use dchan_test_support::Process;
+use dchan_test_support::{Process, free_addresses};
 use tempfile::TempDir;
 
 use super::WAIT;
-use crate::ports::free_addresses;
 
 pub(super) struct Commands {
     pub(super) founder: Process,

@@ -12,11 +12,9 @@ use std::{
 };
 
 use dchan::{Outbox, tls::Authority};
-use dchan_test_support::{PATIENCE, Process, Wait, missing_program};
+use dchan_test_support::{PATIENCE, Process, Wait, free_addresses, missing_program};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
-
-use crate::ports::free_addresses;
 
 /// The password of the user `shop`, which may relay the default table and nothing else.
 pub(crate) const PASSWORD: &str = "hunter2";

@@ -1,6 +1,9 @@
 //! Building blocks for the fixture of a transport over TCP.
 
+use std::net::SocketAddr;
+
 use dchan_core::Addr;
+use socket2::{Domain, Socket, Type};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
     net::{TcpListener, TcpSocket, TcpStream},
@@ -12,15 +15,23 @@ use super::{Breakable, Held};
 
 /// Returns the loopback address with port 0.
 pub fn listen_at() -> Addr {
-    std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()
+    SocketAddr::from(([127, 0, 0, 1], 0)).into()
 }
 
-/// Returns an address that refuses connections, because its port is bound but not listening.
+/// Returns an address that refuses connections, because its port belongs to one end of another connection.
 pub fn dead() -> Held {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    // A port that is only bound would not do: macOS ignores connections to it, and does not refuse them.
+    let other_end = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    let to = other_end.local_addr().expect("a listener has an address");
+
+    // Without `bind`, Linux could give the same port to a dial, which would then connect to itself.
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).expect("a free port");
+    socket.connect(&to.into()).expect("the listener is there");
+
+    let socket = std::net::TcpStream::from(socket);
     let addr = socket.local_addr().expect("a bound socket has an address").into();
-    Held::new(addr, socket)
+    Held::new(addr, (socket, other_end))
 }
 
 /// Returns an address at which connecting hangs, because its backlog is full and nothing accepts.

@@ -101,6 +101,8 @@ fn heard<T>(received: io::Result<T>) -> Option<T> {
     match received {
         Ok(received) => Some(received),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => None,
+        // That is how Windows reports it.
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => None,
         Err(error) => panic!("a socket of the proxy: {error}"),
     }
 }

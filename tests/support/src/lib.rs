@@ -6,6 +6,7 @@
 
 mod cluster_dir;
 mod left_out;
+mod ports;
 mod process;
 #[cfg(feature = "recorded")]
 pub mod recorded;
@@ -13,5 +14,6 @@ mod wait;
 
 pub use cluster_dir::ClusterDir;
 pub use left_out::{missing_program, not_tested};
+pub use ports::free_addresses;
 pub use process::{Process, VIOLATION};
 pub use wait::{Condition, PATIENCE, Wait, soon, until, until_blocking};

@@ -368,7 +368,9 @@ async fn nobody_takes_the_place_of_another(kind: Kind) {
         node: *node,
     });
     forged.change(&receivers.collect::<Vec<_>>());
-    let mut options = NodeOptions::new("127.0.0.2:0".parse().unwrap());
+    // It only claims that address, which not every machine has. Nobody dials it.
+    let mut options = NodeOptions::new(loopback());
+    options.advertise = Some("127.0.0.2:7001".parse().unwrap());
     (options.id, options.incarnation) = (b.id(), Incarnation(2));
     let intruder = Node::start(options, at("127.0.0.2"), forged.member()).await.unwrap();
     let sending = intruder.sender::<Message>("n").await.unwrap();

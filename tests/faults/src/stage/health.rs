@@ -80,7 +80,7 @@ impl Stage {
         match &self.net {
             Net::Within(cluster) => self.is_once(&needed, |a, b| cluster.connections(a, b)),
             _ if self.is_quic() => self.is_linked(&needed),
-            Net::Loopback(_) | Net::Switch(_) => {
+            Net::Loopback | Net::Switch(_) => {
                 let process = |at| self.player(at).process().child.id();
                 self.is_once(&needed, |a, b| sockets::connections(process(a), process(b)))
             }

@@ -91,7 +91,7 @@ impl Stage {
         let notes = Notes::new(&self.oracle);
         let life = match &self.net {
             Net::Within(cluster) => self.start_within(at, cluster.clone(), notes.clone()),
-            Net::Loopback(_) | Net::Switch(_) => {
+            Net::Loopback | Net::Switch(_) => {
                 Life::Process(ActorProcess::start(&self.dir, self.command(at), notes.clone()))
             }
         };

@@ -7,6 +7,7 @@ use dchan_conformance::{
     tcp::TcpTransport,
 };
 use dchan_core::Addr;
+use dchan_test_support::free_addresses;
 
 use super::Stage;
 use crate::{Ground, Over, Switch};
@@ -17,8 +18,7 @@ const PORT: u16 = 7001;
 /// What is between the nodes.
 pub(super) enum Net {
     Within(Arc<Cluster>),
-    /// The first three bytes of the addresses.
-    Loopback([u8; 3]),
+    Loopback,
     Switch(Switch),
 }
 
@@ -31,10 +31,7 @@ impl Net {
                 let real = real.unwrap_or_else(|| Arc::new(TcpTransport));
                 Self::Within(Arc::new(Cluster::with_seed(over.kind, real, seed)))
             }
-            // An address of one's own: nobody takes a port there between two lives.
-            Ground::Processes => {
-                Self::Loopback([fastrand::u8(1..255), fastrand::u8(..), fastrand::u8(..)])
-            }
+            Ground::Processes => Self::Loopback,
             Ground::Namespaces => Self::Switch(Switch::new().expect("network namespaces")),
         }
     }
@@ -46,7 +43,7 @@ impl Net {
                 let spot = cluster.spot();
                 return (spot.addr().clone(), Some(spot));
             }
-            Self::Loopback([a, b, c]) => format!("127.{a}.{b}.{c}:{}", PORT + at as u16),
+            Self::Loopback => free_addresses::<1>().remove(0),
             Self::Switch(switch) => {
                 switch.add().expect("a network namespace");
                 format!("{}:{PORT}", switch.ip(at))
@@ -63,7 +60,7 @@ impl Net {
                 command.args(["netns", "exec", &switch.namespace(at)]).arg(program);
                 command
             }
-            Self::Within(_) | Self::Loopback(_) => Command::new(program),
+            Self::Within(_) | Self::Loopback => Command::new(program),
         }
     }
 }
@@ -74,7 +71,7 @@ impl Stage {
         match &self.net {
             Net::Within(cluster) => cluster.black_hole(from, to),
             Net::Switch(switch) => switch.black_hole(from, to).expect("a black hole"),
-            Net::Loopback(_) => panic!("the loopback network cannot be parted"),
+            Net::Loopback => panic!("the loopback network cannot be parted"),
         }
     }
 
@@ -83,7 +80,7 @@ impl Stage {
         match &self.net {
             Net::Within(cluster) => cluster.heal(a, b),
             Net::Switch(switch) => switch.heal(a, b).expect("the hole is closed"),
-            Net::Loopback(_) => {}
+            Net::Loopback => {}
         }
     }
 }
