@@ -5,6 +5,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use dchan_test_support::left_out_for_few_files;
+
 use crate::cli::{
     process::{Cluster, Process},
     work::{first_line, send},
@@ -23,6 +25,10 @@ fn limited(cluster: &Cluster, args: &[&str], last: &[&str]) -> Process {
 
 #[test]
 fn a_node_raises_its_soft_limit_to_the_hard_one() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let cluster = Cluster::start();
     let node = limited(&cluster, &["node"], &[]);
     let limits = fs::read_to_string(format!("/proc/{}/limits", node.child.id())).unwrap();
@@ -32,6 +38,10 @@ fn a_node_raises_its_soft_limit_to_the_hard_one() {
 
 #[test]
 fn commands_get_the_original_limit_unless_their_worker_needs_more() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     for (at_once, expected) in [("4", "400\n"), ("100", "556\n"), ("1000", "900\n")] {
         let cluster = Cluster::start();
         let command = ["--", "sh", "-c", "ulimit -Sn"];

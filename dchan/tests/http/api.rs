@@ -9,7 +9,7 @@ use std::{
 };
 
 use dchan::{Builder, Node, StartError, tls::Authority};
-use dchan_test_support::{PATIENCE, soon, until};
+use dchan_test_support::{PATIENCE, left_out_for_few_files, soon, until};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -417,6 +417,10 @@ async fn beyond_loopback_the_api_needs_tls_and_the_token_does_not_open_the_page(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_outlasts_idle_connections_and_further_requests_are_told_to_wait() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let one = std::num::NonZeroUsize::MIN;
     let served =
         Served::with(|it| it.http("127.0.0.1:0").http_token(TOKEN).http_connections(one)).await;

@@ -3,15 +3,19 @@
 use std::{io::Read, net::TcpStream};
 
 use dchan::Node;
-use dchan_test_support::PATIENCE;
+use dchan_test_support::{PATIENCE, left_out_for_few_files};
 
 use crate::http::client::get;
 
-/// More connections than a node serves at a time, and few enough for the open files of this process.
+/// More connections than a node serves at a time.
 const MANY: usize = 300;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_gets_through_whatever_others_hold_open() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let builder = Node::builder("127.0.0.1:0").http("127.0.0.1:0");
     let node = builder.http_connections(std::num::NonZeroUsize::MIN).start().await.unwrap();
     let at = node.http_addr().unwrap();

@@ -24,6 +24,7 @@ use dchan_core::{
     Addr, Breach, Config, Connection, Frame, FrameBatch, LaneId, Receiver, Transport,
     tls::ThrowAway,
 };
+use dchan_test_support::{allows_many_files, not_tested};
 use dchan_transport_grpc::GrpcTransport;
 use dchan_transport_quic::QuicTransport;
 use quinn::{ClientConfig, Endpoint, crypto::rustls::QuicClientConfig};
@@ -52,6 +53,10 @@ const UNREAD: (usize, usize) = (64 * KIB, 512);
 #[test]
 fn what_an_attack_makes_a_node_hold_is_bounded() {
     if alone::role().is_none() {
+        // The output of the other process is not shown.
+        if !allows_many_files() {
+            not_tested("handshakes over TCP that nobody ends, for lack of open files");
+        }
         let test = "attacks::memory::what_an_attack_makes_a_node_hold_is_bounded";
         return println!("{}", alone::run(test, "attacked").unwrap());
     }
@@ -113,7 +118,9 @@ async fn attack(cluster: Cluster) {
         watch("answers about lanes", most, Box::pin(unread(&pair, lost_lane))).await;
     }
     let most = SLACK_BYTES + 4 * HANDSHAKES * handshake(kind);
-    watch("handshakes that nobody ends", most, Box::pin(half_open(kind, &pair))).await;
+    if kind == Kind::Quic || allows_many_files() {
+        watch("handshakes that nobody ends", most, Box::pin(half_open(kind, &pair))).await;
+    }
     drop(receiver);
     pair.finish().await;
 }

@@ -7,6 +7,7 @@ use dchan_conformance::{
     cluster::{Cluster, Kind, PATIENCE, until},
 };
 use dchan_core::{Addr, Breach, Frame, FrameBatch, LaneId};
+use dchan_test_support::left_out_for_few_files;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -194,6 +195,10 @@ async fn what_is_announced_is_not_set_aside(cluster: Arc<Cluster>) {
 }
 
 async fn a_crowd_of_strangers(cluster: Arc<Cluster>) {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let pair = pair(&cluster).await;
     // As many as there are places, and as many again; they come and stay.
     let mut sockets = Vec::new();

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use dchan_conformance::cluster::{Cluster, Kind, Message, Oracle, Spot, until};
 use dchan_core::{Namespace, Node};
 use dchan_raft::DataDir;
+use dchan_test_support::left_out_for_few_files;
 use futures::future::{join_all, try_join_all};
 use tokio::{task::JoinHandle, time::Instant};
 
@@ -154,6 +155,10 @@ async fn open_and_close(cluster: &Cluster, nodes: &[Node]) {
 
 /// Every node opens a sender to every other at the same moment.
 async fn everyone_dials_everyone(cluster: Arc<Cluster>) {
+    if cluster.kind != Kind::Memory && left_out_for_few_files() {
+        return;
+    }
+
     let count = match cluster.kind {
         Kind::Memory => size(30, 60),
         Kind::Tcp | Kind::Grpc | Kind::Quic => size(8, 20),
@@ -199,6 +204,10 @@ async fn everyone_dials_everyone(cluster: Arc<Cluster>) {
 
 /// All nodes of a large cluster die in the same moment, and are started again in the same moment.
 async fn all_restart_together(cluster: Arc<Cluster>) {
+    if cluster.kind != Kind::Memory && left_out_for_few_files() {
+        return;
+    }
+
     let count = match cluster.kind {
         Kind::Memory => size(12, 200),
         Kind::Tcp | Kind::Grpc | Kind::Quic => size(8, 20),

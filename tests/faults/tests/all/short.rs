@@ -3,6 +3,7 @@
 
 use dchan_conformance::{cluster::Kind, seed};
 use dchan_faults::{Form, Needs, Play, Scenario};
+use dchan_test_support::allows_many_files;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_dchan-faults");
 
@@ -13,8 +14,9 @@ fn nodes_are_killed() {
 
 #[test]
 fn networks_are_parted() {
-    // They wait for the most part.
-    play(Needs::Network, 6);
+    // They wait for the most part, but their proxies take many sockets.
+    let at_once = if allows_many_files() { 6 } else { 2 };
+    play(Needs::Network, at_once);
 }
 
 fn play(needs: Needs, at_once: usize) {
