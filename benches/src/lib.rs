@@ -1,3 +1,7 @@
+// The workloads need the signals and clocks of Unix. This comes first, so that the documentation goes with the code.
+#![cfg_attr(not(unix), allow(missing_docs))]
+#![cfg(unix)]
+
 //! Channels between processes on loopback, beside the bare socket, in one table and in one run.
 //!
 //! `cargo run --profile bench -p dchan-benches` prints a table; `--help` tells what can be chosen.

@@ -1,4 +1,7 @@
 //! Each workload runs, with real processes, though shortly; and what it measured is shown.
+//!
+//! The figures of memory come from `/proc`.
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
 
 use std::process::{Command, Output};

@@ -2,12 +2,11 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader, Write},
+    io::{BufRead, BufReader},
     process::{Command, Stdio},
     time::Duration,
 };
 
-use dchan_test_support::not_tested;
 use rustix::process::{Signal, kill_process};
 use tokio::time::Instant;
 
@@ -19,7 +18,10 @@ use crate::cli::{
 
 /// Starts a worker on a terminal: what is written to its stdin is typed there. `launcher` is a program that starts it, with
 /// arguments. `None` if that is not possible here.
+#[cfg(target_os = "linux")]
 fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<Process> {
+    use dchan_test_support::not_tested;
+
     let program = env!("CARGO_BIN_EXE_dchan");
     let work = format!("work jobs --cluster test --peers {} --", cluster.founder);
     let script = format!("{launcher} true && exec {launcher} '{program}' {work} {command}");
@@ -50,6 +52,8 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
 #[cfg(target_os = "linux")]
 #[test]
 fn a_command_that_asks_the_terminal_does_without() {
+    use std::io::Write;
+
     let cluster = Cluster::start();
     let command = "sh -c 'stty sane </dev/tty || echo none'";
     let Some(mut work) = work_on_terminal(&cluster, "env", command) else {

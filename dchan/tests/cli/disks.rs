@@ -174,7 +174,6 @@ fn a_directory_that_cannot_be_used_is_named_and_what_to_do_about_it() {
     cluster.node(0).ready();
 }
 
-#[cfg(unix)]
 #[test]
 fn a_directory_that_may_not_be_written_to_is_named() {
     use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,7 @@
 //! The command line, end to end: real processes, real files.
+//!
+//! A module needs Unix if it sends signals, runs a shell, `dchan work` or `dchan serve`, or expects the system's words
+//! for an error. It needs Linux for `/proc`, `LD_PRELOAD` or a terminal.
 
 #[cfg(unix)]
 mod accidents;
@@ -12,11 +15,15 @@ mod broadcasts;
 #[cfg(unix)]
 mod calls;
 mod certs;
+#[cfg(target_os = "linux")]
 mod clock;
 #[cfg(unix)]
 mod commands;
+#[cfg(unix)]
 mod defaults;
+#[cfg(unix)]
 mod disks;
+#[cfg(unix)]
 mod done;
 mod files;
 #[cfg(unix)]
@@ -27,6 +34,7 @@ mod identity;
 mod input;
 #[cfg(unix)]
 mod job_control;
+#[cfg(unix)]
 mod json;
 #[cfg(target_os = "linux")]
 mod keep_running;
@@ -35,6 +43,7 @@ mod languages;
 mod list;
 #[cfg(unix)]
 mod log;
+#[cfg(unix)]
 mod membership;
 #[cfg(target_os = "linux")]
 mod open_files;
@@ -42,14 +51,17 @@ mod open_files;
 mod outbox;
 #[cfg(unix)]
 mod paths;
+#[cfg_attr(not(unix), allow(dead_code, unused_imports, reason = "most of its users need Unix"))]
 mod process;
 #[cfg(target_os = "linux")]
 mod progress;
+#[cfg(unix)]
 mod promised;
 #[cfg(unix)]
 mod promised_fifth;
 #[cfg(unix)]
 mod promised_fourth;
+#[cfg(unix)]
 mod promised_second;
 #[cfg(unix)]
 mod promised_sixth;
@@ -59,21 +71,30 @@ mod promised_third;
 mod queue_files;
 #[cfg(unix)]
 mod queues;
+#[cfg(unix)]
 mod replicated;
 mod secrets;
 mod secure;
 #[cfg(unix)]
 mod selections;
+#[cfg(unix)]
 mod stopping;
+#[cfg(unix)]
 mod timeouts;
+#[cfg(unix)]
 mod top;
 #[cfg(unix)]
 mod topics_and_batches;
+#[cfg(unix)]
 mod usage;
 mod version;
+#[cfg(unix)]
 mod votes;
+#[cfg(unix)]
 mod waiting;
+#[cfg(unix)]
 mod waits;
+#[cfg(unix)]
 mod web;
 #[cfg(unix)]
 mod work;

@@ -20,6 +20,7 @@ pub(crate) fn program(home: &Path) -> Command {
         }
     }
     command.env("TMPDIR", home).env("HOME", home).env("XDG_STATE_HOME", home);
+    command.env("TMP", home).env("LOCALAPPDATA", home);
     command.env_remove("RUST_LOG");
     command
 }
@@ -152,6 +153,7 @@ impl Cluster {
     }
 
     /// Stops the founder: nobody is left who could change the list.
+    #[cfg(unix)]
     pub(crate) fn stop_founder(&mut self) {
         let mut node = self.node.take().unwrap();
         node.signal("-TERM");

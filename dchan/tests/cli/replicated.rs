@@ -270,7 +270,6 @@ fn a_remembered_id_is_not_pushed_again() {
     }
 }
 
-#[cfg(unix)]
 #[test]
 fn an_export_from_files_has_no_cancelled_job_and_repeats_no_last_attempt() {
     let (cluster, node) = one();
@@ -410,7 +409,6 @@ fn options_that_can_hardly_be_meant_get_a_warning() {
     }
 }
 
-#[cfg(unix)]
 #[test]
 fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_lost_jobs() {
     let (cluster, nodes) = three();

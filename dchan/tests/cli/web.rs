@@ -77,7 +77,6 @@ fn a_plain_node_answers_probes() {
     node.ends_with(0);
 }
 
-#[cfg(unix)]
 #[test]
 fn every_command_that_stays_takes_the_option_but_not_the_variable() {
     let cluster = Cluster::start();
@@ -138,7 +137,6 @@ fn http_only_restricts_a_server_and_warns_without_one() {
     assert!(get(at, "/").any(|line| line.contains(r#"class="read-only""#)));
 }
 
-#[cfg(unix)]
 #[test]
 fn sought_jobs_are_counted_apart_and_hold_up_no_plain_discard() {
     let cluster = Cluster::of::<1>();

@@ -133,6 +133,7 @@ pub async fn receiver_for_good(over: Over, form: Form) -> Score {
 
 /// A receiver's process does not run for a while: it is passed over until it does. Healed when it is
 /// passed over.
+#[cfg(unix)]
 pub async fn frozen(over: Over, form: Form) -> Score {
     let mut stage = Stage::new(over, tempo(), &form);
     stage.start_all(3, 3).await;

@@ -10,6 +10,7 @@ pub mod actor;
 pub mod kills;
 mod over;
 pub mod partitions;
+#[cfg(target_os = "linux")]
 pub mod paths;
 mod plan;
 mod player;

@@ -83,8 +83,8 @@ pub enum Needs {
 }
 
 macro_rules! scenarios {
-    ($needs:ident: $($name:literal => $play:path),* $(,)?) => {
-        [$(Scenario {
+    ($needs:ident: $($(#[$only:meta])? $name:literal => $play:path),* $(,)?) => {
+        [$($(#[$only])? Scenario {
             name: $name,
             needs: Needs::$needs,
             play: |over, form| Box::pin($play(over, form)),
@@ -100,6 +100,7 @@ impl Scenario {
             "two of three founders killed" => kills::quorum,
             "receiver killed" => kills::receiver,
             "receiver killed for good" => kills::receiver_for_good,
+            #[cfg(unix)]
             "receiver frozen" => kills::frozen,
             "sender killed" => kills::sender,
             "all killed at once" => kills::all,

@@ -59,7 +59,7 @@ fn inodes(pid: u32) -> HashSet<String> {
     links.filter_map(inode).collect()
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::net::{TcpListener, TcpStream};
 

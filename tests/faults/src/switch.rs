@@ -1,7 +1,6 @@
 //! A network of its own for each actor, and a switch between them.
 
 use std::{
-    fs::File,
     net::Ipv4Addr,
     process::{Command, Stdio},
     sync::{
@@ -12,7 +11,6 @@ use std::{
 
 use anyhow::{Context, ensure};
 use dchan_test_support::not_tested;
-use nix::sched::{CloneFlags, setns};
 
 /// Where packets go that are to be lost: nobody has that address.
 const BLACKHOLE_MAC: &str = "02:ff:ff:ff:ff:ff";
@@ -36,6 +34,8 @@ impl Switch {
     /// This process may not make network namespaces, or there is no `ip`.
     pub fn new() -> anyhow::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        ensure!(cfg!(target_os = "linux"), "only Linux has network namespaces");
+
         let (process, next) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let switch = Self { name: format!("dchan-{process}-{next}"), ports: 0 };
         ip(&format!("netns add {}", switch.name))?;
@@ -126,8 +126,11 @@ impl Switch {
     /// # Errors
     ///
     /// The kernel refuses.
+    #[cfg(target_os = "linux")]
     pub fn enter(namespace: &str) -> anyhow::Result<()> {
-        let file = File::open(format!("/run/netns/{namespace}"))?;
+        use nix::sched::{CloneFlags, setns};
+
+        let file = std::fs::File::open(format!("/run/netns/{namespace}"))?;
         Ok(setns(file, CloneFlags::CLONE_NEWNET)?)
     }
 

@@ -54,7 +54,8 @@ fn pages_that_source_files_name_exist() {
 fn every_program_is_a_doctest_without_hidden_lines() {
     let doctests = DOCTESTS.map(|file| read(&root().join(file))).concat();
     for file in files(root(), &["md"]) {
-        let name = file.strip_prefix(root()).unwrap().display();
+        // The includes have forward slashes on Windows too.
+        let name = file.strip_prefix(root()).unwrap().display().to_string().replace('\\', "/");
         for program in Page::parse(&read(&file)).programs {
             let include = format!("#[doc = include_str!(\"../../{name}\")]");
             assert!(doctests.contains(&include), "{} lacks {include}", DOCTESTS[0]);
@@ -97,7 +98,7 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-#".contains(c));
     words.map(|word| word.trim_end_matches('.')).filter(|word| {
         let path = Path::new(word.split('#').next().unwrap());
-        path.is_relative() && path.extension() == Some("md".as_ref())
+        !path.has_root() && path.extension() == Some("md".as_ref())
     })
 }
 

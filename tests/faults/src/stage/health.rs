@@ -80,6 +80,8 @@ impl Stage {
         match &self.net {
             Net::Within(cluster) => self.is_once(&needed, |a, b| cluster.connections(a, b)),
             _ if self.is_quic() => self.is_linked(&needed),
+            // Only Linux lists the connections of another process.
+            _ if !cfg!(target_os = "linux") => self.is_linked(&needed),
             Net::Loopback | Net::Switch(_) => {
                 let process = |at| self.player(at).process().child.id();
                 self.is_once(&needed, |a, b| sockets::connections(process(a), process(b)))

@@ -150,11 +150,13 @@ impl Stage {
     }
 
     /// Stops the process of a node from running.
+    #[cfg(unix)]
     pub fn freeze(&self, at: usize) {
         self.player(at).process().signal("-STOP");
     }
 
     /// Lets it run on.
+    #[cfg(unix)]
     pub fn thaw(&self, at: usize) {
         self.player(at).process().signal("-CONT");
     }
