@@ -29,6 +29,7 @@ async fn wait_for_refusal(node: Node) -> String {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 async fn a_copy_of_a_running_node_does_not_start() {
     let cluster = Cluster::new(config(3));
     let mut nodes = cluster.start_founders().await;
@@ -48,6 +49,7 @@ async fn a_copy_of_a_running_node_does_not_start() {
 
 /// The copy was started while the original could not be reached. The process that started first then ends its Raft.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 async fn of_two_founders_with_the_same_identity_only_the_later_one_votes() {
     let cluster = Cluster::new(config(3));
     let mut nodes = cluster.start_founders().await;
@@ -86,6 +88,7 @@ async fn of_two_founders_with_the_same_identity_only_the_later_one_votes() {
 
 /// Both are started from the same files, and so have the same incarnation.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 async fn of_two_nodes_with_the_same_incarnation_the_second_does_not_start() {
     let cluster = Cluster::new(config(3));
     let mut nodes = cluster.start_founders().await;
@@ -170,6 +173,7 @@ async fn founders_wiped_one_after_another_are_replaced_while_a_majority_is_healt
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 async fn a_node_that_is_ahead_of_restored_founders_says_what_to_do() {
     let cluster = Cluster::new(config(1));
     let founder = cluster.start(1).await;

@@ -13,6 +13,7 @@ use std::{
 use dchan_conformance::cluster::{Cluster, Message, Oracle, Spot, message, stop, until};
 use dchan_core::{MembershipError, Node, NotReady, OpenError, Receiver, Sender, StartError};
 use dchan_raft::{DataDir, DataDirError, NewError, RaftConfig, RaftMembership};
+use dchan_test_support::not_tested;
 use futures::future::join_all;
 use tempfile::TempDir;
 use tokio::{
@@ -216,6 +217,10 @@ fn copy(from: &Path, to: &Path) {
 }
 
 async fn a_copied_directory_is_refused_and_disturbs_nobody(cluster: Arc<Cluster>) {
+    if cfg!(windows) {
+        return not_tested("Windows lets nobody else read a locked file");
+    }
+
     let founders = Founders::patient(&cluster);
     let nodes = founders.start_all().await;
     let flow = Flow::between(&nodes[0], &nodes[1]).await;

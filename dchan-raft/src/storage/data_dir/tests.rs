@@ -15,6 +15,7 @@ fn a_restarted_node_has_the_same_id_and_a_higher_incarnation() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 fn a_directory_in_use_is_refused_and_the_error_names_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let _in_use = DataDir::open(dir.path()).unwrap();

@@ -209,6 +209,7 @@ async fn a_move_survives_the_death_of_its_home_and_all_founders_at_any_point() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 async fn a_copied_directory_adds_its_new_jobs_and_not_the_moved_ones() {
     let world = World::start().await;
     world.fill(HOME, 0..5).await;
@@ -255,6 +256,7 @@ async fn expired_receipts_after_a_crash(keeps_file: bool) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
 async fn the_file_of_receipts_lets_them_expire_after_a_crash() {
     assert_eq!(expired_receipts_after_a_crash(true).await, 5);
     assert_eq!(expired_receipts_after_a_crash(false).await, 0, "the crash came after the release");
