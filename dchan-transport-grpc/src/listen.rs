@@ -118,7 +118,7 @@ async fn accept_connection(
     Ok(establish(connection, call, peer, identity))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use dchan_core::Transport;
     use tokio::time::Instant;
@@ -140,7 +140,6 @@ mod tests {
         }
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn an_error_of_one_connection_does_not_end_the_listener() {
         let mut listener = listener();

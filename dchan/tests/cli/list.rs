@@ -137,7 +137,6 @@ fn taps_are_listed_apart_from_receivers() {
     assert_eq!(taps, format!("orders   1     {}\n", at.addr));
 }
 
-#[cfg(unix)]
 #[test]
 fn services_are_listed_apart_from_channels() {
     let cluster = Cluster::start();

@@ -40,6 +40,7 @@ mod json;
 mod keep_running;
 #[cfg(unix)]
 mod languages;
+#[cfg(unix)]
 mod list;
 #[cfg(unix)]
 mod log;

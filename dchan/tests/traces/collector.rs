@@ -30,6 +30,7 @@ pub(crate) struct Collector {
 /// A span that has arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
+    #[cfg_attr(not(unix), expect(dead_code, reason = "only the test with two processes needs it"))]
     pub(crate) program: String,
     pub(crate) span: Span,
 }
