@@ -48,10 +48,9 @@ fn file_name(cluster: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
+    #[cfg(unix)]
     fn dir(cluster: &str, variables: &[(&str, &str)]) -> Option<PathBuf> {
         let find = |name: &str| variables.iter().find(|(known, _)| *known == name);
         dir_of(cluster, |name| find(name).map(|(_, value)| value.into()))
@@ -60,6 +59,8 @@ mod tests {
     #[cfg(unix)]
     #[test]
     fn the_directory_is_below_the_users_state_directory() {
+        use std::path::Path;
+
         let home = ("HOME", "/home/u");
         assert_eq!(dir("dchan", &[home]).unwrap(), Path::new("/home/u/.local/state/dchan/dchan"));
         let state = ("XDG_STATE_HOME", "/state");
