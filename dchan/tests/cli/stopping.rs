@@ -127,9 +127,10 @@ fn receivers_stop_though_their_founder_has_stopped_before() {
 
 #[test]
 fn a_full_disk_ends_a_receiver_and_another_one_gets_the_rest() {
-    // More than the first receiver may write, in blocks of 512 bytes. It has a log to write, too.
+    // More than the first receiver may write, whether the shell counts blocks of 512 bytes or, on macOS, of 1,024. It has
+    // a log to write, too.
     const COUNT: u32 = 100_000;
-    const LIMITED: &str = "trap '' XFSZ && ulimit -f 16384 && exec \"$0\" \"$@\"";
+    const LIMITED: &str = "trap '' XFSZ && ulimit -f 9000 && exec \"$0\" \"$@\"";
     let line = |number: u32| format!("{number:0>99}\n");
     let cluster = Cluster::start();
     let (from, one, two) = (cluster.path("from"), cluster.path("one"), cluster.path("two"));
