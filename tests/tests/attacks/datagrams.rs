@@ -4,6 +4,7 @@ use std::{collections::HashSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use dchan_conformance::cluster::{Cluster, PATIENCE, soon, until};
 use dchan_core::{Addr, Breach, Frame, Transport, tls::ThrowAway};
+use dchan_test_support::left_out_for_few_files;
 use dchan_transport_quic::QuicTransport;
 use futures::FutureExt;
 use quinn::{ClientConfig, Endpoint, crypto::rustls::QuicClientConfig};
@@ -150,6 +151,11 @@ async fn datagrams_that_are_sent_again(cluster: Arc<Cluster>) {
 }
 
 async fn handshakes_that_nobody_ends(cluster: Arc<Cluster>) {
+    // The socket of each abandoned dial stays open for a while.
+    if left_out_for_few_files() {
+        return;
+    }
+
     // A datagram of the decent node may be lost among so many, and QUIC repeats the first ones after a second.
     let pair =
         Pair::start_with(&cluster, |config| config.times.handshake = 10 * HANDSHAKE_TIMEOUT).await;
