@@ -118,7 +118,8 @@ async fn accept_connection(
     Ok(establish(connection, call, peer, identity))
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use dchan_core::Transport;
     use tokio::time::Instant;
