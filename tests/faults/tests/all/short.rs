@@ -14,8 +14,8 @@ fn nodes_are_killed() {
 
 #[test]
 fn networks_are_parted() {
-    // They wait for the most part, but their proxies take many sockets.
-    let at_once = if allows_many_files() { 6 } else { 2 };
+    // They wait for the most part, but the proxies of each take about a hundred sockets.
+    let at_once = if allows_many_files() { 6 } else { 1 };
     play(Needs::Network, at_once);
 }
 
