@@ -78,14 +78,14 @@ impl ProcessGroup {
 
 #[cfg(test)]
 mod tests {
-    use std::{os::unix::process::CommandExt, process::Command};
-
     use super::*;
 
     /// The parent of an orphan, such as the first process of a container, may never wait for it.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_group_has_ended_though_its_zombies_stay() {
+        use std::{os::unix::process::CommandExt, process::Command};
+
         let mut leader = Command::new("sleep").arg("60").process_group(0).spawn().unwrap();
         let began = Instant::now();
         ProcessGroup::led_by(&leader).terminate(|| {}).await;
