@@ -119,6 +119,7 @@ async fn accept_connection(
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use dchan_core::Transport;
     use tokio::time::Instant;
@@ -140,7 +141,6 @@ mod tests {
         }
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn an_error_of_one_connection_does_not_end_the_listener() {
         let mut listener = listener();

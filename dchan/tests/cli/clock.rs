@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use crate::cli::process::{Cluster, Process, plainly, until};
+use dchan_test_support::not_tested;
+
+use crate::cli::process::{Cluster, Process, until};
 
 const HOUR: i64 = 3600;
 
@@ -44,7 +46,7 @@ pub(crate) fn compile_library(cluster: &Cluster, name: &str, code: &str) -> Opti
     let made = command.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).output();
     let made = made.is_ok_and(|made| made.status.success()) && cfg!(target_env = "gnu");
     if !made {
-        plainly("not tested: this needs a C compiler and glibc");
+        not_tested("this needs `cc` and glibc");
     }
     made.then_some(library)
 }

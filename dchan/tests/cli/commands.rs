@@ -2,22 +2,26 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader, Write},
+    io::{BufRead, BufReader},
     process::{Command, Stdio},
     time::Duration,
 };
 
+use rustix::process::{Signal, kill_process};
 use tokio::time::Instant;
 
 use crate::cli::{
     calls::{call, has_ended, serve_script},
-    process::{Cluster, Process, free_addresses, plainly, until},
+    process::{Cluster, Process, free_addresses, parse_pid, until},
     work::{first_line, send, work_script},
 };
 
 /// Starts a worker on a terminal: what is written to its stdin is typed there. `launcher` is a program that starts it, with
 /// arguments. `None` if that is not possible here.
+#[cfg(target_os = "linux")]
 fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<Process> {
+    use dchan_test_support::not_tested;
+
     let program = env!("CARGO_BIN_EXE_dchan");
     let work = format!("work jobs --cluster test --peers {} --", cluster.founder);
     let script = format!("{launcher} true && exec {launcher} '{program}' {work} {command}");
@@ -30,7 +34,7 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
         .stdin(Stdio::piped())
         .stdout(Stdio::null());
     let Ok(child) = terminal.spawn() else {
-        plainly("not tested: there is no program `script`");
+        not_tested("there is no program `script`");
         return None;
     };
     let mut work = Process::new(child, typescript);
@@ -38,7 +42,7 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
         work.child.try_wait().unwrap().is_some() || work.stderr().contains("ready")
     });
     if !work.stderr().contains("ready") {
-        plainly(&format!("not tested: {}", work.stderr()));
+        not_tested(&work.stderr());
         return None;
     }
     Some(work)
@@ -48,6 +52,8 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
 #[cfg(target_os = "linux")]
 #[test]
 fn a_command_that_asks_the_terminal_does_without() {
+    use std::io::Write;
+
     let cluster = Cluster::start();
     let command = "sh -c 'stty sane </dev/tty || echo none'";
     let Some(mut work) = work_on_terminal(&cluster, "env", command) else {
@@ -66,7 +72,7 @@ fn a_command_that_asks_the_terminal_does_without() {
 fn the_first_process_of_a_container_with_a_terminal_passes_signals_on() {
     for signal in ["INT", "HUP"] {
         let cluster = Cluster::start();
-        let command = format!("kill -{signal} 1");
+        let command = format!("sh -c 'kill -{signal} 1'");
         // What has started the tests may ignore SIGHUP, as `nohup` does.
         let launcher = "env --default-signal=HUP unshare -rpf --kill-child";
         let Some(mut work) = work_on_terminal(&cluster, launcher, &command) else {
@@ -158,7 +164,7 @@ fn an_answer_does_not_wait_for_what_the_command_leaves_in_the_background() {
     call(&cluster, &["--within", "100s"], b"").answers(b"started\n");
     let left = fs::read_to_string(cluster.path("left")).unwrap();
     // It still runs.
-    assert!(Command::new("kill").arg(left.trim()).status().unwrap().success());
+    kill_process(parse_pid(&left), Signal::TERM).unwrap();
     has_ended(left.trim());
 }
 

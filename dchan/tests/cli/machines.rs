@@ -11,11 +11,12 @@ use std::{
     process::{Command, Stdio},
 };
 
+use dchan_test_support::not_tested;
 use serde_json::json;
 
 use crate::cli::{
     clock::{compile_library, library},
-    process::{Cluster, Process, free_addresses, plainly, until},
+    process::{Cluster, Process, free_addresses, until},
     replicated::{json, ok, run},
     web::get,
 };
@@ -37,7 +38,7 @@ fn stop(mut node: Process) {
 fn is_root(cluster: &Cluster) -> bool {
     let is_root = cluster.dir.path().metadata().unwrap().uid() == 0;
     if !is_root {
-        plainly("not tested: only root can act as another user, or hide /proc");
+        not_tested("only root can act as another user, or hide /proc");
     }
     is_root
 }
@@ -169,7 +170,7 @@ fn a_worker_runs_as_the_first_process_without_proc_or_dev() {
         command
     };
     if !contained().arg("true").status().is_ok_and(|status| status.success()) {
-        return plainly("not tested: `unshare` cannot create namespaces here");
+        return not_tested("`unshare` cannot create namespaces here");
     }
 
     let _node = start_founder(&cluster, contained().arg(DCHAN)).ready();
@@ -188,7 +189,7 @@ fn a_worker_runs_as_the_first_process_without_proc_or_dev() {
 fn the_command_runs_through_the_dynamic_loader() {
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
     let Some(loader) = maps.split_whitespace().find(|word| word.contains("/ld-")) else {
-        return plainly("not tested: there is no dynamic loader");
+        return not_tested("there is no dynamic loader");
     };
 
     let cluster = Cluster::of::<1>();

@@ -2,21 +2,13 @@
 
 use std::{
     fs::{self, File},
-    io::Write as _,
     ops::{Deref, DerefMut},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
 use dchan_test_support::{ClusterDir, VIOLATION};
-pub(crate) use dchan_test_support::{PATIENCE, soon, until_blocking as until};
-
-pub(crate) use crate::ports::free_addresses;
-
-/// Says why something is not tested here. Unlike what is printed, that is always shown.
-pub(crate) fn plainly(why: &str) {
-    let _shown = writeln!(std::io::stderr(), "\n{why}");
-}
+pub(crate) use dchan_test_support::{PATIENCE, free_addresses, soon, until_blocking as until};
 
 /// The command line, to be given arguments. What it leaves behind is in `home`, and nothing that the user of these
 /// tests has set counts.
@@ -28,8 +20,15 @@ pub(crate) fn program(home: &Path) -> Command {
         }
     }
     command.env("TMPDIR", home).env("HOME", home).env("XDG_STATE_HOME", home);
+    command.env("TMP", home).env("LOCALAPPDATA", home);
     command.env_remove("RUST_LOG");
     command
+}
+
+/// Parses the id of a process, as a script has written it.
+#[cfg(unix)]
+pub(crate) fn parse_pid(text: &str) -> rustix::process::Pid {
+    rustix::process::Pid::from_raw(text.trim().parse().unwrap()).unwrap()
 }
 
 /// A process of the command line. Dropping it kills it, and fails the test if it has logged a protocol violation.
@@ -154,6 +153,7 @@ impl Cluster {
     }
 
     /// Stops the founder: nobody is left who could change the list.
+    #[cfg(unix)]
     pub(crate) fn stop_founder(&mut self) {
         let mut node = self.node.take().unwrap();
         node.signal("-TERM");
@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     /// Runs a shell script on a terminal with 24 lines of 80 characters: what is written to its stdin is typed there.
-    /// `None` if that is not possible here.
+    /// `$PROGRAM` is the path of the command line, which may have spaces. `None` if that is not possible here.
     #[cfg(target_os = "linux")]
     pub(crate) fn on_terminal(&self, script: &str) -> Option<Process> {
         let typescript = self.path("typescript");
@@ -216,11 +216,12 @@ impl Cluster {
             .args(["-qefc", &format!("stty rows 24 cols 80; {script}")])
             .arg(&typescript);
         terminal
+            .env("PROGRAM", env!("CARGO_BIN_EXE_dchan"))
             .env("TERM", "xterm")
             .env("TMPDIR", self.dir.path())
             .env_remove("DCHAN_LISTEN");
         let Ok(child) = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn() else {
-            plainly("not tested: there is no program `script`");
+            dchan_test_support::not_tested("there is no program `script`");
             return None;
         };
         Some(Process::new(child, typescript))

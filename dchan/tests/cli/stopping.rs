@@ -127,9 +127,10 @@ fn receivers_stop_though_their_founder_has_stopped_before() {
 
 #[test]
 fn a_full_disk_ends_a_receiver_and_another_one_gets_the_rest() {
-    // More than the first receiver may write, in blocks of 512 bytes. It has a log to write, too.
+    // More than the first receiver may write, whether the shell counts blocks of 512 bytes or, on macOS, of 1,024. It has
+    // a log to write, too.
     const COUNT: u32 = 100_000;
-    const LIMITED: &str = "trap '' XFSZ && ulimit -f 16384 && exec \"$0\" \"$@\"";
+    const LIMITED: &str = "trap '' XFSZ && ulimit -f 9000 && exec \"$0\" \"$@\"";
     let line = |number: u32| format!("{number:0>99}\n");
     let cluster = Cluster::start();
     let (from, one, two) = (cluster.path("from"), cluster.path("one"), cluster.path("two"));
@@ -178,7 +179,7 @@ fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap().trim();
     if u64::from_str_radix(ignored, 16).unwrap() & 1 != 0 {
         // The tests themselves run under `nohup`, and what they start does, too.
-        return;
+        return dchan_test_support::not_tested("SIGHUP is ignored here");
     }
     let cluster = Cluster::start();
     let to = cluster.path("to");
@@ -188,11 +189,8 @@ fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
     until("ten lines", || fs::read_to_string(&to).unwrap() == numbers(10));
     send.signal("-HUP");
     until("it stops", || send.stderr().contains("stopping"));
-    // It may have ended by now.
-    let _sent = Command::new("kill")
-        .args(["-HUP", &send.child.id().to_string()])
-        .output()
-        .unwrap();
+    // It may have ended by now, but keeps its id until it is reaped.
+    send.signal("-HUP");
     send.ends_with(1);
     send.has_ledger(10, 10, 0);
 }

@@ -4,8 +4,6 @@ use std::{
     fs::{self, File},
     process::Stdio,
 };
-#[cfg(target_os = "linux")]
-use std::{io::Write, process::Command};
 
 use serde_json::Value;
 
@@ -88,17 +86,23 @@ fn a_founder_that_has_stopped_before_the_look_is_missed() {
 /// got. `None` if there is none.
 #[cfg(target_os = "linux")]
 fn on_terminal(cluster: &Cluster, end: &[u8]) -> Option<String> {
-    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    use std::io::Write;
+
+    use rustix::process::{Signal, kill_process};
+
+    use crate::cli::process::parse_pid;
+
+    let founder = &cluster.founder;
     let id = cluster.path("id");
     let top = format!(
-        "echo $$ >{}; exec {program} top -v --cluster test --peers {founder}",
+        "echo $$ >{}; exec \"$PROGRAM\" top -v --cluster test --peers {founder}",
         id.display()
     );
     let mut terminal = cluster.on_terminal(&format!("sh -c '{top}'; echo code $?; stty -a"))?;
     until("it shows the cluster", || terminal.stderr().contains("CHANNELS"));
     if end.is_empty() {
         let id = fs::read_to_string(id).unwrap();
-        assert!(Command::new("kill").arg(id.trim()).status().unwrap().success());
+        kill_process(parse_pid(&id), Signal::TERM).unwrap();
     } else {
         terminal.child.stdin.as_mut().unwrap().write_all(end).unwrap();
     }
@@ -126,9 +130,9 @@ fn the_terminal_is_given_back_before_the_log_goes_on() {
 #[test]
 fn a_terminal_that_closes_ends_it_gracefully() {
     let cluster = Cluster::start();
-    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    let founder = &cluster.founder;
     let code = cluster.path("code");
-    let top = format!("{program} top --cluster test --peers {founder}");
+    let top = format!("\"$PROGRAM\" top --cluster test --peers {founder}");
     let script = format!("trap : HUP; {top}; echo $? >{}", code.display());
     let Some(terminal) = cluster.on_terminal(&script) else {
         return;
@@ -143,11 +147,12 @@ fn a_terminal_that_closes_ends_it_gracefully() {
 #[test]
 fn a_terminal_without_colours_gets_no_escape_sequences() {
     let cluster = Cluster::start();
-    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    let founder = &cluster.founder;
     for (variables, options, is_plain) in
         [("NO_COLOR=", "--once", false), ("NO_COLOR=1", "--once", true), ("TERM=dumb", "", true)]
     {
-        let top = format!("{variables} {program} top {options} --cluster test --peers {founder}");
+        let top =
+            format!("{variables} \"$PROGRAM\" top {options} --cluster test --peers {founder}");
         let Some(mut terminal) = cluster.on_terminal(&top) else {
             return;
         };

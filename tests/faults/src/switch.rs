@@ -1,7 +1,6 @@
 //! A network of its own for each actor, and a switch between them.
 
 use std::{
-    fs::File,
     net::Ipv4Addr,
     process::{Command, Stdio},
     sync::{
@@ -11,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use nix::sched::{CloneFlags, setns};
+use dchan_test_support::not_tested;
 
 /// Where packets go that are to be lost: nobody has that address.
 const BLACKHOLE_MAC: &str = "02:ff:ff:ff:ff:ff";
@@ -35,6 +34,8 @@ impl Switch {
     /// This process may not make network namespaces, or there is no `ip`.
     pub fn new() -> anyhow::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        ensure!(cfg!(target_os = "linux"), "only Linux has network namespaces");
+
         let (process, next) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let switch = Self { name: format!("dchan-{process}-{next}"), ports: 0 };
         ip(&format!("netns add {}", switch.name))?;
@@ -44,13 +45,12 @@ impl Switch {
     }
 
     /// Whether this process may make one. If not, it says why not, once.
-    #[allow(clippy::print_stdout, reason = "for whoever reads the output of a test")]
     pub fn is_permitted() -> bool {
         static PERMITTED: OnceLock<bool> = OnceLock::new();
         *PERMITTED.get_or_init(|| match Self::new() {
             Ok(_) => true,
             Err(reason) => {
-                println!("no network namespaces here ({reason:#}): proxies part the network");
+                not_tested(&format!("proxies stand in for network namespaces: {reason:#}"));
                 false
             }
         })
@@ -126,8 +126,11 @@ impl Switch {
     /// # Errors
     ///
     /// The kernel refuses.
+    #[cfg(target_os = "linux")]
     pub fn enter(namespace: &str) -> anyhow::Result<()> {
-        let file = File::open(format!("/run/netns/{namespace}"))?;
+        use nix::sched::{CloneFlags, setns};
+
+        let file = std::fs::File::open(format!("/run/netns/{namespace}"))?;
         Ok(setns(file, CloneFlags::CLONE_NEWNET)?)
     }
 

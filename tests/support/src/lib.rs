@@ -5,11 +5,17 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod cluster_dir;
+mod left_out;
+mod open_files;
+mod ports;
 mod process;
 #[cfg(feature = "recorded")]
 pub mod recorded;
 mod wait;
 
 pub use cluster_dir::ClusterDir;
+pub use left_out::{missing_program, not_tested};
+pub use open_files::{allows_many_files, left_out_for_few_files};
+pub use ports::free_addresses;
 pub use process::{Process, VIOLATION};
 pub use wait::{Condition, PATIENCE, Wait, soon, until, until_blocking};

@@ -91,7 +91,7 @@ impl Stage {
         let notes = Notes::new(&self.oracle);
         let life = match &self.net {
             Net::Within(cluster) => self.start_within(at, cluster.clone(), notes.clone()),
-            Net::Loopback(_) | Net::Switch(_) => {
+            Net::Loopback | Net::Switch(_) => {
                 Life::Process(ActorProcess::start(&self.dir, self.command(at), notes.clone()))
             }
         };
@@ -150,11 +150,13 @@ impl Stage {
     }
 
     /// Stops the process of a node from running.
+    #[cfg(unix)]
     pub fn freeze(&self, at: usize) {
         self.player(at).process().signal("-STOP");
     }
 
     /// Lets it run on.
+    #[cfg(unix)]
     pub fn thaw(&self, at: usize) {
         self.player(at).process().signal("-CONT");
     }
