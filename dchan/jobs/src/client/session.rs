@@ -200,7 +200,7 @@ impl Waiting {
 
     /// Takes the next bundle if it can be sent ahead, and no further command could join it.
     fn take_full_bundle(&mut self) -> Option<Bundle> {
-        if !self.takes_ahead {
+        if !self.takes_ahead || !self.can_fill_bundle() {
             return None;
         }
 
@@ -212,6 +212,12 @@ impl Waiting {
 
         self.put_back(bundle.commands.into_iter().zip(bundle.callers));
         None
+    }
+
+    /// Returns whether enough commands wait for a full bundle. Asking is cheaper than taking them and putting them back.
+    fn can_fill_bundle(&self) -> bool {
+        let weights = self.commands.iter().map(|(command, _)| command.weight());
+        self.commands.len() >= self.bundle_len || weights.sum::<usize>() > MAX_BUNDLE_WEIGHT
     }
 
     /// Makes these commands the first of the next bundle.

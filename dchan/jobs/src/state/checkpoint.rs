@@ -363,7 +363,8 @@ fn read_list<T: DeserializeOwned>(from: &mut dyn Read, mut add: impl FnMut(T)) -
 }
 
 fn write_frame(to: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let bytes =
+        postcard::serialize_with_flavor(value, ByteByByte(Vec::new())).map_err(io::Error::other)?;
     let len = match u32::try_from(bytes.len()) {
         Ok(len) if len <= MAX_FRAME_LEN => len,
         _ => return Err(malformed()),
@@ -371,6 +372,22 @@ fn write_frame(to: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
 
     to.write_all(&len.to_le_bytes())?;
     to.write_all(&bytes)
+}
+
+/// Collects the bytes of a frame. Most fields have one to five bytes, and postcard's own buffer calls `memcpy` for each.
+struct ByteByByte(Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for ByteByByte {
+    type Output = Vec<u8>;
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Vec<u8>> {
+        Ok(self.0)
+    }
 }
 
 fn read_frame<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
