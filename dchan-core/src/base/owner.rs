@@ -32,7 +32,7 @@ pub fn name_owner(path: &Path, error: io::Error) -> io::Error {
 
     let message = format!(
         "{error}: {} belongs to user {owner}, and this process runs as user {user}. Run it as that user, or give the \
-         whole data directory to this one with `chown -R {user}`",
+         whole data directory to this one, as with `chown -R {user} DIR`",
         obstacle.display()
     );
     io::Error::new(error.kind(), message)

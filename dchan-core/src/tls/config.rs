@@ -30,6 +30,9 @@ const RELOAD_CHECK_INTERVAL: Duration = if cfg!(test) {
     Duration::from_secs(5)
 };
 
+/// How often the warning is repeated while the files cannot be used.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The mutual TLS configuration of a node: its certificate, its private key, and the certificate authorities (CAs) that
 /// it trusts.
 ///
@@ -58,8 +61,8 @@ struct State {
     contents: Option<Contents>,
     /// When the files were last checked for changes.
     checked_at: Instant,
-    /// Why the files could not be used at the last check. The same error is logged only once.
-    last_error: Option<String>,
+    /// When a warning has last said that the files cannot be used. `None` while they can.
+    warned_at: Option<Instant>,
 }
 
 /// The paths from which the configuration is loaded.
@@ -83,7 +86,8 @@ impl Tls {
     ///
     /// Before a connection is established, the files are checked for changes, at most once every 5 s. This allows
     /// certificate rotation without a restart. If the new files are invalid, a warning is logged and the previous
-    /// certificates stay in use.
+    /// certificates stay in use. So they do if they are valid, and the new certificate is not, or is from a CA that is not
+    /// in `ca`.
     ///
     /// # Errors
     ///
@@ -158,7 +162,7 @@ impl Tls {
             material: Arc::new(material),
             contents,
             checked_at: Instant::now(),
-            last_error: None,
+            warned_at: None,
         };
         Self { shared: Arc::new(Shared { files, state: Mutex::new(state) }) }
     }
@@ -279,19 +283,11 @@ impl Tls {
             && state.checked_at.elapsed() >= RELOAD_CHECK_INTERVAL
         {
             state.checked_at = Instant::now();
-            let reloaded = state.reload_if_changed(files);
-            let error = reloaded.err().map(|error| ErrorChain(&error).to_string());
-
-            // The files may be incomplete because they are being written. They are checked again later.
-            if let Some(error) = &error
-                && state.last_error.as_ref() != Some(error)
-            {
-                tracing::warn!(
-                    %error,
-                    "the changed certificates cannot be used: the previous ones stay in use"
-                );
+            match state.reload_if_changed(files) {
+                Ok(()) => state.warned_at = None,
+                // The files may be incomplete because they are being written. They are checked again later.
+                Err(error) => state.warn_of(&error),
             }
-            state.last_error = error;
         }
 
         state.material.clone()
@@ -299,6 +295,17 @@ impl Tls {
 }
 
 impl State {
+    fn warn_of(&mut self, error: &TlsError) {
+        if self.warned_at.is_some_and(|time| time.elapsed() < WARNING_INTERVAL) {
+            return;
+        }
+        self.warned_at = Some(Instant::now());
+        tracing::warn!(
+            error = %ErrorChain(error),
+            "the changed certificates cannot be used: the previous ones stay in use"
+        );
+    }
+
     /// Reads the files, and uses their certificates if the contents have changed. After an error, nothing is changed.
     fn reload_if_changed(&mut self, files: &Files) -> Result<(), TlsError> {
         let contents = files.read()?;
@@ -306,7 +313,13 @@ impl State {
             return Ok(());
         }
 
+        // A mistake in a renewal must not cut off a node that works. A certificate that is not valid yet is taken at a
+        // later check.
         let material = contents.parse()?;
+        if self.material.check_own_certificate().is_ok() {
+            material.check_own_certificate()?;
+        }
+
         material.log("certificates renewed");
         self.material = Arc::new(material);
         self.contents = Some(contents);
@@ -421,6 +434,27 @@ mod tests {
         }
         fs::write(&path, new).unwrap();
         assert_eq!(tls.clusters(), ["new"]);
+    }
+
+    #[test]
+    fn a_renewal_that_peers_would_refuse_does_not_replace_a_certificate_that_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("identity.pem");
+        let authority = Authority::new().unwrap();
+        fs::write(&path, authority.identity_pem(&authority.issue(["good"]).unwrap())).unwrap();
+        let tls = Tls::from_identity_file(&path).unwrap();
+
+        let now = time::OffsetDateTime::now_utc();
+        let day = time::Duration::DAY;
+        let mistakes = [
+            Authority::new().unwrap().issue(["foreign"]),
+            authority.issue_between(["expired"], now - day * 2, now - day),
+            authority.issue_between(["early"], now + day, now + day * 2),
+        ];
+        for mistake in mistakes {
+            fs::write(&path, authority.identity_pem(&mistake.unwrap())).unwrap();
+            assert_eq!(tls.names(), ["good"]);
+        }
     }
 
     #[test]

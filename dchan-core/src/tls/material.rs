@@ -7,7 +7,7 @@ use rustls::{
     ClientConfig, ServerConfig,
     client::Resumption,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
-    server::NoServerSessionStorage,
+    server::{NoServerSessionStorage, danger::ClientCertVerifier},
     version::TLS13,
 };
 
@@ -36,6 +36,9 @@ pub(super) struct Material {
     pub(super) validity: ChainValidity,
     /// The number of CAs when the material was loaded.
     authorities: AuthorityCount,
+    trusted: Arc<Trusted>,
+    /// Begins with the node's own certificate.
+    chain: Vec<CertificateDer<'static>>,
 }
 
 impl Material {
@@ -77,8 +80,15 @@ impl Material {
 
         let client = client_config(trusted.clone(), chain.clone(), key.clone_key())?;
         let open_server = server_config(lenient, chain.clone(), key.clone_key())?;
-        let server = server_config(trusted, chain, key)?;
-        Ok(Self { client, server, open_server, names, validity, authorities })
+        let server = server_config(trusted.clone(), chain.clone(), key)?;
+        Ok(Self { client, server, open_server, names, validity, authorities, trusted, chain })
+    }
+
+    /// Checks that a peer which trusts the same CAs would accept the node's certificate now.
+    pub(super) fn check_own_certificate(&self) -> Result<(), TlsError> {
+        let (own, intermediates) = self.chain.split_first().ok_or(TlsError::Nameless)?;
+        let verified = self.trusted.verify_client_cert(own, intermediates, UnixTime::now());
+        verified.map(drop).map_err(|source| unusable("the certificate", source))
     }
 
     /// Logs the certificates that are now in use, as a warning if some CAs have expired or are not valid yet. `what`

@@ -83,10 +83,7 @@ pub enum DataDirError {
         reason: String,
     },
     /// A file could not be read or written.
-    #[error(
-        "cannot read or write {path}: make sure that the disk is healthy, has room and is writable, then \
-         start again"
-    )]
+    #[error("cannot read or write {path}{}", io_advice(.source))]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -96,7 +93,7 @@ pub enum DataDirError {
     /// This process runs as root, and another user has used the directory last.
     #[error(
         "the files in {path} belong to user {owner}, who could not open those that root writes: start the node as \
-         that user. To run it as root from now on, give the directory to root with `chown -R 0`"
+         that user. To run it as root from now on, give the directory to root, as with `chown -R 0 DIR`"
     )]
     OtherUser {
         /// The directory.
@@ -104,6 +101,16 @@ pub enum DataDirError {
         /// The id of that user.
         owner: u32,
     },
+}
+
+/// Returns what to do about an error of the operating system, unless that names the owner of a file and says it itself.
+fn io_advice(error: &io::Error) -> &'static str {
+    let names_owner = error.kind() == io::ErrorKind::PermissionDenied && error.get_ref().is_some();
+    if names_owner {
+        ""
+    } else {
+        ": make sure that the disk is healthy, has room and is writable, then start again"
+    }
 }
 
 impl DataDirError {

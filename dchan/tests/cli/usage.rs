@@ -139,6 +139,9 @@ fn each_shell_gets_a_script_that_knows_the_commands_and_their_options() {
         }
     }
 
+    let bash = dchan(&["completions", "bash"]);
+    assert!(text(&bash.stdout).contains("compopt -o filenames"), "paths are not completed as such");
+
     let unknown = dchan(&["completions", "csh"]);
     assert_eq!(unknown.status.code(), Some(2));
     assert!(text(&unknown.stderr).contains("bash"), "{unknown:?}");

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use dchan::{
     core::internal::files::create_dir,
-    tls::{Authority, AuthorityError},
+    tls::{Authority, AuthorityError, Tls},
 };
 
 use crate::{
@@ -77,7 +77,9 @@ fn init(dir: &Path) -> anyhow::Result<String> {
 /// Returns a text that says what to do next.
 fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
     let authority_files = KeyPairFiles::new(dir, AUTHORITY_NAME);
-    let issued = read_authority(&authority_files)?.issue(hosts)?;
+    let authority = read_authority(&authority_files)?;
+    let issued = authority.issue(hosts)?;
+    let lifetime = describe_lifetime(&authority.identity_pem(&issued))?;
 
     // The files are named after the first host. `Authority::issue` has checked that it is a host, so it has no `/`.
     let files = KeyPairFiles::new(dir, hosts.first().map_or("", String::as_str));
@@ -88,7 +90,7 @@ fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
     let key = files.key.display();
     let ca = authority_files.certificate.display();
     Ok(format!(
-        "{certificate}  a certificate for {hosts}, good for a year\n\
+        "{certificate}  a certificate for {hosts}, good for {lifetime}\n\
          {key}  its key: for this node alone\n\
          \n\
          Next, copy both and {ca} to the node, and start it with\n  \
@@ -104,6 +106,7 @@ fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
 fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
     let authority = read_authority(&KeyPairFiles::new(dir, AUTHORITY_NAME))?;
     let identity = authority.identity_pem(&authority.issue_for_any_host(cluster)?);
+    let lifetime = describe_lifetime(&identity)?;
 
     // The identities of several clusters can share a directory. The example command needs `--cluster` for all but the
     // default.
@@ -117,7 +120,7 @@ fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
     create(&path, &identity, SECRET_MODE)?;
 
     Ok(format!(
-        "{path}  the identity of the cluster {cluster:?}, good for a year: its holder can act as any node, so keep it \
+        "{path}  the identity of the cluster {cluster:?}, good for {lifetime}: its holder can act as any node, so keep it \
          secret\n\
          \n\
          Next, copy it to each machine, and start the founders with\n  \
@@ -127,6 +130,18 @@ fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
          restart.\n",
         path = path.display()
     ))
+}
+
+/// Says how long the certificate in an identity is valid. That is less than usual in the last year of its authority.
+fn describe_lifetime(identity: &str) -> anyhow::Result<String> {
+    const DAY_SECONDS: i64 = 24 * 3600;
+
+    let expiries = Tls::from_identity_pem(identity)?.expiries();
+    if expiries.node.remaining_seconds < expiries.authority.remaining_seconds {
+        return Ok("a year".into());
+    }
+    let days = expiries.node.remaining_seconds / DAY_SECONDS;
+    Ok(format!("only {days} days, when the authority expires"))
 }
 
 /// Returns the name of the cluster as a node would choose it. clap does not read the variable, because it would then

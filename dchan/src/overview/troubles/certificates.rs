@@ -7,8 +7,8 @@ use crate::overview::{parts::Parts, units::time};
 
 const RENEW: &str = "Issue it again with `dchan certs issue`, or by your own CA, and replace the files of each node. \
                      Nodes read them again without a restart.";
-const REPLACE: &str = "Create a new CA, let all nodes trust both, and then give each a certificate from the new one. \
-                       See “Rotate certificates” in the runbooks.";
+const REPLACE: &str = "Give each node a certificate from a new CA. Unless that is an intermediate of the same root, let all \
+                       nodes trust both first: see “Rotate certificates” in the runbooks.";
 
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
     let authorities = due(parts, |expiries| expiries.authority);

@@ -41,6 +41,6 @@ fn skewed(node: &str, skew: f64) -> Trouble {
     let what = format!("the clock of {node} is {} {direction}", time(skew.abs()));
     Trouble::new(WARNING, "clock", what)
         .on("node", node)
-        .why("The wall clock decides about certificates, the delays of jobs and `keep_last`.")
+        .why("The wall clock decides about certificates, cron schedules, jobs with `at`, and `keep_last`.")
         .todo("Check the time synchronization (NTP) on its machine.")
 }
