@@ -37,16 +37,14 @@ fn time_suspended() -> Duration {
 
     // The clocks cannot be read at the same moment. In this order, a delay between two readings makes the result too
     // small, never too large, so the largest result so far is the best one.
-    let first_reading = FIRST_READING.get_or_init(|| {
-        let awake = std::time::Instant::now();
-        (since_boot().unwrap_or_default(), awake)
-    });
+    let before = std::time::Instant::now();
     let Some(since_boot) = since_boot() else {
         return Duration::ZERO;
     };
-    let awake = first_reading.1.elapsed();
+    let (first_since_boot, first_awake) = *FIRST_READING.get_or_init(|| (since_boot, before));
+    let awake = first_awake.elapsed();
 
-    let suspended = since_boot.saturating_sub(first_reading.0).saturating_sub(awake);
+    let suspended = since_boot.saturating_sub(first_since_boot).saturating_sub(awake);
     let micros = suspended.as_micros() as u64;
     let earlier_micros = MOST_MICROS.fetch_max(micros, Relaxed);
     Duration::from_micros(micros.max(earlier_micros))

@@ -30,27 +30,6 @@ pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus
     }
 }
 
-/// Asks the founder at `addr` for its leader. Returns the leader's address only if a renewal through that founder shows
-/// that the leader has a quorum, because a founder goes on naming a leader that has failed.
-pub(crate) async fn working_leader_of(shared: &Shared, addr: &Addr) -> Option<Addr> {
-    let within = shared.config.times.request;
-    let id = shared.peers.requests.identify(addr, within).await.ok()?.id;
-    if id == shared.me.id || !supports_forwarding(shared, id, addr).await {
-        return None;
-    }
-
-    let forwarded = shared.peers.call(id, addr, Request::ForwardLease, within).await;
-    if !matches!(forwarded, Ok(Response::Lease(_))) {
-        return None;
-    }
-
-    // A follower answers any request for the leader by naming the leader.
-    match shared.peers.call(id, addr, Request::RenewLeaseOf(shared.me.id), within).await {
-        Ok(Response::NotLeader(Some((_, leader)))) => Some(leader),
-        _ => None,
-    }
-}
-
 /// Handles a [`Request::ForwardLease`] of the node `from`.
 pub(crate) async fn forward_lease(shared: &Shared, from: NodeId) -> Response {
     let Some((leader, addr)) = shared.leader() else {

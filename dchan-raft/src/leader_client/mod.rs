@@ -6,7 +6,7 @@ mod proposals;
 use dchan_core::{Addr, NodeId, RequestError};
 use openraft::async_runtime::watch::WatchReceiver;
 
-pub(crate) use forwarded_lease::{forward_lease, renew_through_founder, working_leader_of};
+pub(crate) use forwarded_lease::{forward_lease, renew_through_founder};
 pub(crate) use proposals::{apply, propose, send_proposals};
 
 use crate::{

@@ -7,8 +7,7 @@ use futures::future::{join, join_all};
 
 use crate::{
     QuorumLoss, StartStatus,
-    leader_client::working_leader_of,
-    network::Occupant,
+    network::{Occupant, Request, Response},
     state::Shared,
     telemetry::{LogBackoff, targets},
 };
@@ -127,6 +126,30 @@ async fn unreachable_leader(shared: &Shared) -> Option<QuorumLoss> {
         .await
         .err()?;
     Some(QuorumLoss::LeaderUnreachable { leader, reason: error.to_string() })
+}
+
+/// Asks the founder at `addr` for its leader. Returns the leader's address only if a renewal through that founder shows
+/// that the leader has a quorum, because a founder goes on naming a leader that has failed.
+async fn working_leader_of(shared: &Shared, addr: &Addr) -> Option<Addr> {
+    let within = shared.config.times.request;
+    let id = shared.peers.requests.identify(addr, within).await.ok()?.id;
+    if id == shared.me.id {
+        return None;
+    }
+
+    // A founder without a profile is of release 0.3 or earlier, and would count these requests as malformed.
+    shared.peers.profile_of(id, addr, within).await.ok()??;
+
+    let forwarded = shared.peers.call(id, addr, Request::ForwardLease, within).await;
+    if !matches!(forwarded, Ok(Response::Lease(_))) {
+        return None;
+    }
+
+    // A follower answers any request for the leader by naming the leader.
+    match shared.peers.call(id, addr, Request::RenewLeaseOf(shared.me.id), within).await {
+        Ok(Response::NotLeader(Some((_, leader)))) => Some(leader),
+        _ => None,
+    }
 }
 
 /// Who is at a founder's address. This node does not ask itself.

@@ -42,12 +42,14 @@ async fn a_follower_that_loses_its_connection_to_a_healthy_leader_does_not_depos
         let (one, other) = (super::cluster::addr(leader), super::cluster::addr(follower));
         cluster.network.partition(&one, &other);
         cluster.network.cut(&one, &other);
+        let links = cluster.members[&follower].node.links();
+        WAIT.until("the link is down", || !links.borrow()[&NodeId(leader)].alive).await;
+
+        // The link comes back when the other follower begins to relay it.
         for key in 10..40 {
             cluster.add(key..key + 1, 100).await;
             sleep(Duration::from_millis(200)).await;
         }
-        let links = cluster.members[&follower].node.links();
-        assert!(!links.borrow()[&NodeId(leader)].alive);
 
         cluster.network.heal_all();
         cluster.check().await;
