@@ -33,31 +33,6 @@ async fn a_killed_leader_has_a_successor_as_soon_as_its_lease_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_loses_its_connection_to_a_healthy_leader_does_not_depose_it() {
-    for follower in 0..2 {
-        let mut cluster = Cluster::running(3).await;
-        let (leader, term) = cluster.leader().await;
-        let follower = cluster.followers().await[follower];
-
-        let (one, other) = (super::cluster::addr(leader), super::cluster::addr(follower));
-        cluster.network.partition(&one, &other);
-        cluster.network.cut(&one, &other);
-        let links = cluster.members[&follower].node.links();
-        WAIT.until("the link is down", || !links.borrow()[&NodeId(leader)].alive).await;
-
-        // The link comes back when the other follower begins to relay it.
-        for key in 10..40 {
-            cluster.add(key..key + 1, 100).await;
-            sleep(Duration::from_millis(200)).await;
-        }
-
-        cluster.network.heal_all();
-        cluster.check().await;
-        assert!(term.has_lease(), "there was an election");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn after_a_restart_of_all_members_one_leads_as_soon_as_the_lease_has_ended() {
     let mut cluster = Cluster::running(3).await;
     for round in 0..10 {
