@@ -1,7 +1,5 @@
 //! Ports for nodes whose address must be known before they start.
 
-#![expect(clippy::disallowed_methods, reason = "no application shares this generator")]
-
 use std::{
     net::{SocketAddr, UdpSocket},
     ops::Range,
