@@ -182,16 +182,32 @@ impl JobRunner {
         command.envs(variables.iter().copied());
         command.stdout(stdout).stderr(stderr);
 
-        let started = self.shortage.retry(|| spawn(&mut command, job), given_up).await;
-        started.map_err(|error| {
+        match self.shortage.retry(|| self.spawn(&mut command, job), given_up).await {
+            Ok(Some(started)) => Ok(started),
+            Ok(None) => Err(Outcome::Failed(format!(
+                "{} was not started: the process that runs it ends",
+                self.command.name()
+            ))),
             // A job that is too long for an argument would be so in every attempt.
-            if error.kind() == io::ErrorKind::ArgumentListTooLong && self.command.has_placeholder()
+            Err(error)
+                if error.kind() == io::ErrorKind::ArgumentListTooLong
+                    && self.command.has_placeholder() =>
             {
-                Outcome::Refused(format!("its {} bytes are too many for an argument", job.len()))
-            } else {
-                Outcome::NotStarted(error)
+                Err(Outcome::Refused(format!(
+                    "its {} bytes are too many for an argument",
+                    job.len()
+                )))
             }
-        })
+            Err(error) => Err(Outcome::NotStarted(error)),
+        }
+    }
+
+    /// Tries once to start a command with a job on its stdin. Returns `None` if all commands are being ended.
+    fn spawn(&self, command: &mut Command, job: &[u8]) -> io::Result<Option<Started>> {
+        let child_exits = signal(SignalKind::child())?;
+        let stdin = stdin_for(job)?;
+        let child = self.watchdog.watch(|| command.stdin(stdin).spawn())?;
+        Ok(child.map(|child| Started { child, child_exits }))
     }
 
     /// Gives the job to a command that was started, and waits for its end and its output. If the command fails or
@@ -204,27 +220,21 @@ impl JobRunner {
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let group = ProcessGroup::led_by(&child);
-        // The watchdog terminates the group if this process is killed. It refuses once it is ending all commands.
-        let is_watched = self.watchdog.add(group);
+        let stdin = child.stdin.take();
 
         // Each error is the rest of a sentence that begins with the command's name.
-        let exit = if is_watched {
-            let stdin = child.stdin.take();
-            tokio::select! {
-                status = wait_for_exit(&mut child, &mut child_exits) => {
-                    status.map_err(|error| format!("has an unknown result: {error}"))
-                }
-                Err(reason) = stdout.read_to_end() => Err(reason),
-                error = write_job(stdin, job) => Err(format!("cannot be given the job: {error}")),
-                limit = wait_for_limit(self.time_limit) => match child.try_wait() {
-                    // The command may have ended in time while this process was suspended or busy. Its result counts.
-                    Ok(Some(status)) => Ok(status),
-                    _ => Err(format!("took longer than {limit:?}")),
-                },
-                reason = cancelled => Err(format!("was ended: {reason}")),
+        let exit = tokio::select! {
+            status = wait_for_exit(&mut child, &mut child_exits) => {
+                status.map_err(|error| format!("has an unknown result: {error}"))
             }
-        } else {
-            Err("was ended: the process that runs it ends".into())
+            Err(reason) = stdout.read_to_end() => Err(reason),
+            error = write_job(stdin, job) => Err(format!("cannot be given the job: {error}")),
+            limit = wait_for_limit(self.time_limit) => match child.try_wait() {
+                // The command may have ended in time while this process was suspended or busy. Its result counts.
+                Ok(Some(status)) => Ok(status),
+                _ => Err(format!("took longer than {limit:?}")),
+            },
+            reason = cancelled => Err(format!("was ended: {reason}")),
         };
 
         let output = match exit {
@@ -245,14 +255,6 @@ impl JobRunner {
             Err(reason) => Outcome::Failed(format!("{} {reason}", self.command.name())),
         }
     }
-}
-
-/// Tries once to start a command with a job on its stdin.
-fn spawn(command: &mut Command, job: &[u8]) -> io::Result<Started> {
-    let child_exits = signal(SignalKind::child())?;
-    let stdin = stdin_for(job)?;
-    let child = command.stdin(stdin).spawn()?;
-    Ok(Started { child, child_exits })
 }
 
 /// Describes an exit status, as the rest of a sentence that begins with the command's name.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use tokio::{
     signal::unix::{SignalKind, signal},
     task::JoinSet,
@@ -38,7 +38,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The watchdog process, and the pipe that tells it which commands are running. `None` once it ends them.
 #[derive(Debug)]
-pub(crate) struct Watchdog(Mutex<Option<Child>>);
+pub(crate) struct Watchdog(RwLock<Option<Child>>);
 
 impl Watchdog {
     /// Starts the watchdog process. Once this process has ended, it ends the commands that still run, and then itself.
@@ -46,7 +46,7 @@ impl Watchdog {
         let watchdog = spawn_watchdog()
             .context("cannot start the process that ends commands with this one")
             .map_err(|error| Failure::new(Exit::Start, error))?;
-        Ok(Self(Mutex::new(Some(watchdog))))
+        Ok(Self(RwLock::new(Some(watchdog))))
     }
 
     /// Runs `working`, which starts commands. When it returns, or when this process is to stop at once, ends the commands
@@ -72,9 +72,9 @@ impl Watchdog {
         done
     }
 
-    /// Ends the commands that still run: SIGTERM, and after 5 s SIGKILL. From now on, none can be [added](Self::add).
+    /// Ends the commands that still run: SIGTERM, and after 5 s SIGKILL. From now on, none can be [started](Self::watch).
     async fn end_commands(&self) {
-        let Some(mut watchdog) = self.0.lock().take() else {
+        let Some(mut watchdog) = self.0.write().take() else {
             return;
         };
 
@@ -92,31 +92,42 @@ impl Watchdog {
         }
     }
 
-    /// Tells the watchdog that this group is running. Returns `false` if the commands are being ended: then the caller
-    /// must end the group.
-    pub(crate) fn add(&self, group: ProcessGroup) -> bool {
-        self.write_number(group.number())
+    /// Starts a command with `spawn`, and tells the watchdog of its group. Returns `None`, and starts nothing, if the
+    /// commands are being ended.
+    pub(crate) fn watch(
+        &self,
+        spawn: impl FnOnce() -> io::Result<Child>,
+    ) -> io::Result<Option<Child>> {
+        // The lock keeps this process from ending its commands while the watchdog does not know the new one.
+        let watchdog = self.0.read();
+        let Some(watchdog) = &*watchdog else {
+            return Ok(None);
+        };
+
+        let child = spawn()?;
+        write_number(watchdog, ProcessGroup::led_by(&child).number());
+        Ok(Some(child))
     }
 
     /// Tells the watchdog that the command of this group has ended, so that it leaves the group alone.
     pub(crate) fn remove(&self, group: ProcessGroup) {
         // If the watchdog is ending all groups already, there is nothing to tell it.
-        let _running = self.write_number(-group.number());
-    }
-
-    /// Writes the number of a group that is running, or the negative one of a group that has ended. Returns `false` if
-    /// the commands are being ended.
-    fn write_number(&self, number: i32) -> bool {
-        let mut watchdog = self.0.lock();
-        let Some(pipe) = watchdog.as_mut().and_then(|watchdog| watchdog.stdin.as_mut()) else {
-            return false;
-        };
-
-        let line = format!("{number}\n");
-        if let Err(error) = pipe.write_all(line.as_bytes()) {
-            warn!(target: TARGET, "commands may outlive this process if it is killed: {error}");
+        if let Some(watchdog) = &*self.0.read() {
+            write_number(watchdog, -group.number());
         }
-        true
+    }
+}
+
+/// Writes the number of a group that is running, or the negative one of a group that has ended.
+fn write_number(watchdog: &Child, number: i32) {
+    let Some(mut pipe) = watchdog.stdin.as_ref() else {
+        return;
+    };
+
+    // A pipe takes so few bytes in one piece, so the lines of several threads do not mix.
+    let line = format!("{number}\n");
+    if let Err(error) = pipe.write_all(line.as_bytes()) {
+        warn!(target: TARGET, "commands may outlive this process if it is killed: {error}");
     }
 }
 
