@@ -36,7 +36,7 @@ use crate::{
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a command that only observes the cluster says if it finds no quorum.
-pub(crate) const NO_LEADER: &str = "no-leader: the cluster has no leader with a quorum of founders";
+pub(crate) const NO_LEADER: &str = "no-leader: the cluster has no leader with a quorum of founders, or this command cannot reach it";
 
 /// After this many of the longest election timeouts, a command that only observes the cluster starts without a quorum. A
 /// normal election takes about two.

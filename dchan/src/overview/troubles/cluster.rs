@@ -68,7 +68,11 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let mut down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
     down.retain(|founder| !wiped.contains(founder));
 
-    let what = "the cluster has no leader with a quorum of founders".into();
+    let mut what = "the cluster has no leader with a quorum of founders".to_owned();
+    if !most_lack_leader {
+        // That is how it looks through a port that is forwarded to one follower.
+        what += ", or this observer cannot reach it";
+    }
     let mut why = match wiped[..] {
         [] => String::new(),
         [one] => format!("{one} runs, but has lost its data directory. "),
