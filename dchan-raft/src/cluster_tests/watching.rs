@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dchan_core::{Boot, Change, LinkState, Membership, Version};
+use dchan_test_support::left_out_for_few_files;
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
@@ -336,6 +337,10 @@ async fn all_views_converge_after_any_faults() {
 
 #[tokio::test(start_paused = true)]
 async fn two_hundred_nodes_start_and_leave_at_once_without_a_warning() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let (log, _guard) = LogCapture::start(Level::WARN);
     let cluster = Cluster::new(config(3));
     cluster.net.set_round_trip(Duration::from_millis(1));

@@ -270,6 +270,7 @@ async fn a_listener_gets_json_and_one_that_never_reads_holds_up_nobody() {
     for _ in 0..200 {
         soon("a broadcast", texts.broadcast("x".repeat(100 << 10))).await.unwrap();
     }
+    soon("the listener has taken or skipped all", texts.flush()).await.unwrap();
     served.node.shutdown().await.unwrap();
 }
 

@@ -10,6 +10,7 @@ use dchan_conformance::{
     cluster::{Cluster, until},
 };
 use dchan_core::{Breach, Frame, FrameBatch, LaneId, Received};
+use dchan_test_support::left_out_for_few_files;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
@@ -137,6 +138,10 @@ async fn of_two_processes_with_one_id_the_first_stays(cluster: Arc<Cluster>) {
 }
 
 async fn those_who_never_speak_keep_nobody_out(cluster: Arc<Cluster>) {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let pair = Pair::start_with(&cluster, |config| {
         config.limits.handshakes = 16;
         config.times.handshake = SILENT_PEER_TIMEOUT;
