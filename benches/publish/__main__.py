@@ -4,78 +4,63 @@ import argparse
 import json
 import sys
 import time
-from collections.abc import Callable
-from typing import NamedTuple
 
 import measure
 import pages
 import programs
 import setup
 
-
-class Suite(NamedTuple):
-    """Parts that are measured at one commit on one machine, and are published together."""
-
-    file_stem: str
-    parts: dict
-    effort: measure.Effort
-    servers: list
-    versions: Callable
-    write: Callable
-
-
-MAIN = Suite("results", measure.PARTS, measure.FULL, setup.SERVERS, setup.all_versions, pages.write)
-TOPICS = Suite("topics", measure.TOPIC_PARTS, measure.TOPICS, setup.RABBITMQ, setup.topic_versions, pages.write_topics)
+RESULTS = programs.ROOT / "benches/results"
 
 
 def parse_arguments():
     parser = argparse.ArgumentParser(prog="python3 benches/publish", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="try everything once, briefly; the results are stored apart")
-    parser.add_argument("--topics", dest="suite", action="store_const", const=TOPICS, default=MAIN,
-                        help="measure topics and batches instead of the other figures")
+    parser.add_argument("--parts", nargs="+", choices=measure.PARTS, default=list(measure.PARTS),
+                        help="measure these, and keep the other results")
     step = parser.add_mutually_exclusive_group()
+    step.add_argument("--quick", action="store_true", help="try each part once, briefly, and store nothing")
     step.add_argument("--build", action="store_true", help="only build")
     step.add_argument("--render", action="store_true", help="only write the pages, from the stored results")
-    step.add_argument("--parts", nargs="+", choices=MAIN.parts | TOPICS.parts,
-                      help="measure these, and keep the other stored results")
-
-    args = parser.parse_args()
-    if any(part not in args.suite.parts for part in args.parts or []):
-        parser.error(f"the parts {' and '.join(TOPICS.parts)} need --topics, and the others exclude it")
-    return args
+    return parser.parse_args()
 
 
-def measure_into(file, suite, effort, parts):
+def measure_parts(names, is_quick):
     """Stores the results after each part, so that a failure does not lose the earlier ones."""
-    results = {"setup": setup.describe(effort, suite.servers, suite.versions)}
-    if parts and file.exists():
-        stored = json.loads(file.read_text())
-        if stored["setup"] != results["setup"]:
-            sys.exit(f"{file} is from another build or machine: delete it, or measure all parts")
-        results = stored
-    programs.build()
-    for part in parts or suite.parts:
-        print(f"measuring {part}", file=sys.stderr)
+    for name in names:
+        part = measure.PARTS[name]
+        effort = measure.QUICK if is_quick else part.effort
+        conditions = setup.describe(effort.reps, part.peers)
+
+        print(f"measuring {name}", file=sys.stderr)
         began = time.monotonic()
-        results[part] = suite.parts[part](effort)
-        file.write_text(json.dumps(results, indent=1))
-        print(f"{part} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+        figures = part.measure(effort)
+        print(f"{name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+
+        if not is_quick:
+            store(RESULTS / f"{name}.json", conditions, figures)
+
+
+def store(file, conditions, figures):
+    """Gives each figure a line, which keeps the differences between two runs readable."""
+    lines = ",\n".join(f"  {json.dumps(name)}: {json.dumps(values)}" for name, values in figures.items())
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(f'{{\n "setup": {json.dumps(conditions)},\n "figures": {{\n{lines}\n }}\n}}\n')
 
 
 def main():
     args = parse_arguments()
-    if args.build:
-        programs.build()
-        return
-    suite = args.suite
-    file = programs.TARGET / (f"{suite.file_stem}-quick.json" if args.quick else f"{suite.file_stem}.json")
+    parts = [measure.PARTS[name] for name in args.parts]
+    if not args.render and not args.build:
+        setup.check_servers({peer for part in parts for peer in part.peers})
     if not args.render:
-        measure_into(file, suite, measure.QUICK if args.quick else suite.effort, args.parts)
-    results = json.loads(file.read_text()) if file.exists() else {}
-    missing = [part for part in suite.parts if part not in results]
-    if missing:
-        sys.exit(f"no page was written, because {file} lacks these parts: {' '.join(missing)}")
-    suite.write(results)
+        programs.build({feature for part in parts for feature in part.features})
+    if args.build:
+        return
+
+    if not args.render:
+        measure_parts(args.parts, args.quick)
+    if not args.quick:
+        pages.write({file.stem: json.loads(file.read_text()) for file in RESULTS.glob("*.json")})
 
 
 if __name__ == "__main__":

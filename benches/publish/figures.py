@@ -1,6 +1,6 @@
 """What the figures and contenders are called, and how values are written."""
 
-from statistics import median, quantiles
+from statistics import median
 from typing import NamedTuple
 
 
@@ -23,26 +23,35 @@ WORKLOADS = {
     "drain-once": Workload("100 slots drain jobs with `attempts(1)`", "jobs/s"),
     "drain-ordered": Workload("One group with `at_once_per_group(1)`", "jobs/s"),
 }
-TIMETABLE = {
-    "push-p50": Workload("A push, p50", "ms"),
-    "push-p99": Workload("A push, p99", "ms"),
-    "push-p99.9": Workload("A push, p99.9", "ms"),
-    "begin-p50": Workload("Until the handler, p50", "ms"),
-    "begin-p99": Workload("Until the handler, p99", "ms"),
-    "begin-p99.9": Workload("Until the handler, p99.9", "ms"),
-    "cpu": Workload("The servers' CPU time for a job", "ms"),
-}
 
 DCHAN = "dchan-3"
-QUEUE_PEERS = ["rabbitmq-3", "nats-3", "apalis", "apalis-polling"]
+# These confirm a push only after its fsync.
+SYNCING = [DCHAN, "rabbitmq-3", "nats-3", "redis-3", "apalis", "apalis-polling"]
+NOT_SYNCING = ["nats-default", "redis-default"]
+QUEUE_SYSTEMS = SYNCING + NOT_SYNCING
+CURVE_SYSTEMS = [DCHAN, "rabbitmq-3", "nats-3", "redis-3", *NOT_SYNCING]
+FAILOVER_SYSTEMS = [DCHAN, "rabbitmq-3", "nats-3"]
+# What a power cut of all servers can lose of the confirmed jobs.
+LOSSES = {system: "nothing" for system in SYNCING} | {
+    "nats-default": "up to 2 minutes",
+    "redis-default": "1 to 2 seconds",
+}
+# A rate is sustained if 99 % of the jobs reach their handlers within so many milliseconds.
+TAIL_LIMIT_MS = 50
+
 CHANNEL_PEERS = ["tonic-item", "tonic-batch", "zmq", "nats"]
 SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
 
 NAMES = {
     "dchan-3": "dchan",
     "dchan-subscribed": "dchan with 9,970 other subscriptions",
+    "dchan-outbox": "dchan's outbox",
+    "push-all": "`push_all`",
     "rabbitmq-3": "RabbitMQ",
-    "nats-3": "NATS JetStream",
+    "nats-3": "JetStream, syncing",
+    "nats-default": "JetStream, default",
+    "redis-3": "Redis, syncing",
+    "redis-default": "Redis, `everysec`",
     "apalis": "apalis",
     "apalis-polling": "apalis, polling",
     "grpc": "dchan over gRPC",
@@ -72,19 +81,44 @@ def middle(values):
 
 
 def spread(values):
-    if len(values) == 1:
-        return middle(values)
-    low, _, high = quantiles(values, method="inclusive")
-    return f"{middle(values)} [{number(low)}-{number(high)}]"
+    return middle(values) + extremes(values)
+
+
+def extremes(values):
+    return f" [{number(min(values))}-{number(max(values))}]" if len(values) > 1 else ""
 
 
 def ratio(numerators, denominators):
-    """Pairs the values of each repetition."""
-    return spread([above / below for above, below in zip(numerators, denominators, strict=True)])
+    """Divides the medians as they are printed, so that a reader gets the same result. The range is that of the pairs."""
+    quotient = as_printed(numerators) / as_printed(denominators)
+    pairs = [above / below for above, below in zip(numerators, denominators, strict=True)]
+    return number(quotient) + extremes(pairs)
 
 
-def quotient(numerators, denominators):
-    """Divides the medians as they are printed, so that a reader gets the same result."""
-    above = float(middle(numerators).replace(",", ""))
-    below = float(middle(denominators).replace(",", ""))
-    return number(above / below)
+def as_printed(values):
+    return float(middle(values).replace(",", ""))
+
+
+def curves(figures, what, system):
+    """Returns the curve of each repetition, as values by rate. A curve ends where the system has fallen behind."""
+    by_repetition = {}
+    for key, values in figures.items():
+        name, rate, repetition = key.split()
+        if name == what and system in values:
+            by_repetition.setdefault(repetition, {})[int(rate)] = values[system][0]
+    return [by_repetition[repetition] for repetition in sorted(by_repetition, key=int)]
+
+
+def by_rate(figures, what, system):
+    """Returns the values of all repetitions, for each rate that all of them have reached."""
+    repetitions = curves(figures, what, system)
+    rates = sorted(set.intersection(*map(set, repetitions)))
+    return {rate: [curve[rate] for curve in repetitions] for rate in rates}
+
+
+def highest_rates(figures, system):
+    """Returns the highest sustained rate of each repetition, or 0 if there is none."""
+    return [
+        max((rate for rate, millis in curve.items() if millis < TAIL_LIMIT_MS), default=0)
+        for curve in curves(figures, "p99", system)
+    ]

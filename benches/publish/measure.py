@@ -2,30 +2,42 @@
 
 import json
 import sys
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 
+from figures import CURVE_SYSTEMS, FAILOVER_SYSTEMS, QUEUE_SYSTEMS, SYNCING
 from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, run
 
 FSYNC_DELAY_MS = 2
 ROUND_TRIP_DELAY_MS = 1
-TIMETABLE_RATE = 1000
 
 
 @dataclass(frozen=True)
 class Effort:
-    reps: int
-    secs: float
-    waiting_jobs: int
-    timetable_period: int = 60
+    reps: int = 5
+    # About how long a workload takes each time.
+    secs: float = 0.5
+    waiting_jobs: int = 1_000_000
+    # How long each rate of the curve lasts.
+    period_secs: int = 5
+    # How long the old transaction is open before the outbox is measured beside it.
+    transaction_secs: int = 600
 
     def options(self):
         return ["--json", "--reps", self.reps, "--secs", self.secs]
 
 
-FULL = Effort(reps=5, secs=0.5, waiting_jobs=1_000_000)
-# RabbitMQ confirms few events for 30 queues in half a second.
-TOPICS = Effort(reps=5, secs=1.5, waiting_jobs=1_000_000)
-QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, timetable_period=15)
+QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2)
+
+
+@dataclass(frozen=True)
+class Part:
+    measure: Callable
+    # The other systems, whose versions are published.
+    peers: tuple = ()
+    effort: Effort = Effort()
+    # The features of `dchan-peers` that it needs.
+    features: tuple = ("durable",)
 
 
 def in_production(*arguments):
@@ -35,17 +47,26 @@ def in_production(*arguments):
     return durable_figures(run(*slow_network, *slow_fsync, DURABLE, "--tls", *arguments))
 
 
+def contenders(systems):
+    return ["--contenders", ",".join(systems)]
+
+
+def curve(effort):
+    load = ["--period", effort.period_secs, "--backlog", effort.waiting_jobs]
+    return in_production(*effort.options(), *contenders(CURVE_SYSTEMS), "curve", *load)
+
+
+def failover(effort):
+    return in_production(*effort.options(), *contenders(FAILOVER_SYSTEMS), "failover")
+
+
 def queues(effort):
-    figures = in_production(*effort.options())
-    for system, millis in figures["push-1"].items():
-        if min(millis) < FSYNC_DELAY_MS + ROUND_TRIP_DELAY_MS:
-            sys.exit(f"{system} confirms a push after {min(millis):.2f} ms, so it does not wait for a delayed fsync")
+    figures = in_production(*effort.options(), *contenders(QUEUE_SYSTEMS))
+    for system in SYNCING:
+        millis = min(figures["push-1"][system])
+        if millis < FSYNC_DELAY_MS + ROUND_TRIP_DELAY_MS:
+            sys.exit(f"{system} confirms a push after {millis:.2f} ms, so it does not wait for a delayed fsync")
     return figures
-
-
-def timetable(effort):
-    load = ["--rate", TIMETABLE_RATE, "--period", effort.timetable_period, "--backlog", effort.waiting_jobs]
-    return in_production(*effort.options(), "timetable", *load)
 
 
 def backlog(effort):
@@ -65,6 +86,18 @@ def batches(effort):
         output = run(DURABLE, "--json", "--reps", 1, "batches", "--batches", count, "--members", members)
         shapes[f"{count:,} × {members:,}"] = durable_figures(output)
     return shapes
+
+
+def outbox(effort):
+    """Returns the figures of each run, by its name. A backlog runs once, because it can take a minute."""
+    once = replace(effort, reps=1)
+    runs = {
+        "transactions": [*effort.options(), "transactions"],
+        "old": [*effort.options(), "transactions", "--old", effort.transaction_secs],
+        "small rows": [*once.options(), "outbox-backlog", "--rows", effort.waiting_jobs],
+        "large rows": [*once.options(), "outbox-backlog", "--rows", effort.waiting_jobs // 500, "--size", 100_000],
+    }
+    return {name: durable_figures(run(DURABLE, *arguments)) for name, arguments in runs.items()}
 
 
 def throughput(effort):
@@ -89,7 +122,7 @@ def nodes(effort):
 def durable_figures(output):
     figures = {}
     for series in json.loads(output):
-        figures.setdefault(series["what"], {})[series["system"]] = series["values"]
+        figures.setdefault(series["what"], {})[series["system"]] = rounded(series["values"])
     return figures
 
 
@@ -101,17 +134,27 @@ def channel_figures(effort, workloads, contenders, *options, **variables):
     for row in json.loads(output)["rows"]:
         for name, figure in row["figures"].items():
             key = " ".join(str(word) for word in [name, row["bytes"], row["case"]] if word)
-            figures.setdefault(key, {})[row["contender"]] = figure["values"]
+            figures.setdefault(key, {})[row["contender"]] = rounded(figure["values"])
     return figures
 
 
+def rounded(values):
+    return [float(f"{value:.4g}") for value in values]
+
+
+CHANNEL_FEATURES = ("broadcast", "calls")
+
 PARTS = {
-    "throughput": throughput,
-    "round-trips": round_trips,
-    "calls": calls,
-    "nodes": nodes,
-    "backlog": backlog,
-    "queues": queues,
-    "timetable": timetable,
+    "curve": Part(curve, ("RabbitMQ", "NATS", "Redis"), Effort(reps=3)),
+    "failover": Part(failover, ("RabbitMQ", "NATS"), Effort(reps=3)),
+    "queues": Part(queues, ("RabbitMQ", "NATS", "Redis", "PostgreSQL", "apalis")),
+    "backlog": Part(backlog),
+    # RabbitMQ confirms few events for 30 queues in half a second.
+    "topics": Part(topics, ("RabbitMQ",), Effort(secs=1.5)),
+    "batches": Part(batches, effort=Effort(reps=1)),
+    "outbox": Part(outbox, ("PostgreSQL", "apalis"), Effort(reps=3)),
+    "throughput": Part(throughput, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
+    "round-trips": Part(round_trips, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
+    "calls": Part(calls, ("NATS", "tonic", "tarpc"), features=CHANNEL_FEATURES),
+    "nodes": Part(nodes, features=CHANNEL_FEATURES),
 }
-TOPIC_PARTS = {"topics": topics, "batches": batches}

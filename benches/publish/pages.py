@@ -8,32 +8,42 @@ from programs import ROOT
 
 END = "<!-- end -->"
 
+# The tables of each part, by the names of their markers.
+TABLES = {
+    "curve": {"curve": tables.curve},
+    "failover": {"failover": tables.failover},
+    "queues": {"queues": tables.queues},
+    "backlog": {"backlog": tables.backlog},
+    "topics": {"topics": tables.topics},
+    "batches": {"batches": tables.batches},
+    "outbox": {"outbox": tables.outbox},
+    "throughput": {"throughput": tables.throughput},
+    "round-trips": {"round-trips": tables.round_trips},
+    "calls": {"calls": tables.calls},
+    "nodes": {"membership": tables.membership, "idle": tables.idle_costs},
+}
+
 
 def write(results):
-    fill(ROOT / "README.md", {"headline": tables.headline(results["timetable"])})
-    blocks = {
-        "setup": tables.setup(results["setup"]),
-        "queues": tables.queues(results["queues"]),
-        "timetable": tables.timetable(results["timetable"]),
-        "backlog": tables.backlog(results["backlog"], results["setup"]["effort"]["waiting_jobs"]),
-        "throughput": tables.throughput(results["throughput"]),
-        "round-trips": tables.round_trips(results["round-trips"]),
-        "calls": tables.calls(results["calls"]),
-        "membership": tables.by_transport("ms", tables.MEMBERSHIP_TIMES, results["nodes"]),
-        "idle": tables.by_transport("KiB", tables.IDLE_COSTS, results["nodes"]),
-    }
+    """Leaves the tables and charts of a part as they are if it has no results."""
+    figures = {part: result["figures"] for part, result in results.items()}
+    blocks = {}
+    for part, result in results.items():
+        for name, render in TABLES[part].items():
+            blocks[name] = f"{render(figures[part])}\n\n{tables.setup(result['setup'])}"
     fill(ROOT / "benches/README.md", blocks)
-    pictures = {
-        "queues.svg": charts.queues(results["queues"]),
-        "channels.svg": charts.channels(results["throughput"], results["round-trips"]),
-    }
-    for name, picture in pictures.items():
-        (ROOT / "docs/pictures" / name).write_text(picture, encoding="utf-8")
+
+    if "curve" in figures:
+        fill(ROOT / "README.md", {"headline": tables.headline(figures["curve"])})
+        draw("curve.svg", charts.curve(figures["curve"]))
+    if "queues" in figures:
+        draw("queues.svg", charts.queues(figures["queues"]))
+    if "throughput" in figures and "round-trips" in figures:
+        draw("channels.svg", charts.channels(figures["throughput"], figures["round-trips"]))
 
 
-def write_topics(results):
-    blocks = [tables.setup(results["setup"]), tables.topics(results["topics"]), tables.batches(results["batches"])]
-    fill(ROOT / "benches/README.md", {"topics": "\n\n".join(blocks)})
+def draw(name, picture):
+    (ROOT / "docs/pictures" / name).write_text(picture, encoding="utf-8")
 
 
 def fill(page, blocks):

@@ -17,9 +17,9 @@ SLOW_NETWORK = TARGET / "slow_network"
 DATA = os.environ.get("TMPDIR", "/var/tmp")
 
 
-def build():
-    features = ["--no-default-features", "--features", "broadcast,calls,durable"]
-    run("cargo", "build", "--release", "--locked", "--target-dir", TARGET, *features)
+def build(features):
+    selection = ["--no-default-features", "--features", ",".join(sorted(features))]
+    run("cargo", "build", "--release", "--locked", "--target-dir", TARGET, *selection)
     for program in [SLOW_FSYNC, SLOW_NETWORK]:
         run("cc", "-O2", "-Wall", "-Wextra", "-o", program, Path(__file__).with_name(f"{program.name}.c"))
 

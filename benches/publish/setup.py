@@ -1,6 +1,5 @@
 """Describes what is measured, and on which machine."""
 
-import dataclasses
 import os
 import platform
 import re
@@ -11,15 +10,24 @@ from pathlib import Path
 
 from programs import DATA, PEERS, run
 
-RABBITMQ = ["rabbitmq-server", "epmd"]
-SERVERS = ["nats-server", *RABBITMQ, "postgres", "initdb", "ip"]
+SERVERS = {
+    "RabbitMQ": ["rabbitmq-server", "epmd"],
+    "NATS": ["nats-server"],
+    "Redis": ["redis-server"],
+    "PostgreSQL": ["postgres", "initdb"],
+}
 
 
-def describe(effort, servers, versions):
-    missing = [program for program in servers if not shutil.which(program)]
+def check_servers(peers):
+    needed = [program for peer in sorted(peers) for program in SERVERS.get(peer, [])]
+    missing = [program for program in needed if not shutil.which(program)]
     if missing:
         sys.exit(f"these programs are not on the PATH: {', '.join(missing)}")
-    return {"effort": dataclasses.asdict(effort), "machine": machine(), "commit": commit(), "versions": versions()}
+
+
+def describe(reps, peers):
+    versions = {name: version_of(name) for name in ["dchan", "Rust", *peers]}
+    return {"reps": reps, "machine": machine(), "commit": commit(), "versions": versions}
 
 
 def machine():
@@ -37,27 +45,21 @@ def commit():
     return run("git", "rev-parse", "--short=8", "HEAD") + ("-dirty" if changes else "")
 
 
-def topic_versions():
-    return {
-        "dchan": crate_versions()["dchan"],
-        "Rust": version_in(run("rustc", "--version")),
-        "RabbitMQ": rabbitmq_version(),
-    }
+def version_of(name):
+    if name == "Rust":
+        return version_in(run("rustc", "--version"))
+    if name == "RabbitMQ":
+        return rabbitmq_version()
+    if name in SERVERS:
+        return version_in(run(SERVERS[name][0], "--version"))
+    if name == "ZeroMQ":
+        return crate_version("zeromq-src").split("+")[1]
+    return crate_version(name)
 
 
-def all_versions():
-    crates = crate_versions()
-    return topic_versions() | {
-        "NATS": version_in(run("nats-server", "--version")),
-        "PostgreSQL": version_in(run("postgres", "--version")),
-        "ZeroMQ": crates["zeromq-src"].split("+")[1],
-        **{name: crates[name] for name in ["apalis", "tonic", "quinn", "tarpc"]},
-    }
-
-
-def crate_versions():
+def crate_version(name):
     lock = tomllib.loads((PEERS / "Cargo.lock").read_text())
-    return {package["name"]: package["version"] for package in lock["package"]}
+    return next(package["version"] for package in lock["package"] if package["name"] == name)
 
 
 def rabbitmq_version():

@@ -3,8 +3,28 @@
 import textwrap
 from statistics import median
 
-from figures import CHANNEL_PEERS, DCHAN, NAMES, QUEUE_PEERS, SIZES, TIMETABLE, WORKLOADS, middle, quotient, ratio, spread
+from figures import (
+    CHANNEL_PEERS,
+    CURVE_SYSTEMS,
+    DCHAN,
+    FAILOVER_SYSTEMS,
+    LOSSES,
+    NAMES,
+    QUEUE_SYSTEMS,
+    SIZES,
+    TAIL_LIMIT_MS,
+    WORKLOADS,
+    by_rate,
+    highest_rates,
+    middle,
+    ratio,
+    spread,
+)
 
+# The rate for which the README gives the times, in jobs a second.
+USUAL_RATE = 1000
+FAULTS = ["killed", "frozen", "stopped"]
+LOSS_TITLE = "A power cut can lose"
 ENCRYPTED = ["grpc-tls", "quinn"]
 IDLE_COSTS = {
     "kib_per_link": "A link between two nodes, with its first channel",
@@ -20,74 +40,90 @@ MEMBERSHIP_TIMES = {
 
 
 def headline(figures):
-    """The timetable for dchan, and for the peers that have as many copies."""
-    systems = [DCHAN, "rabbitmq-3", "nats-3"]
     rows = []
-    for name in ["push-p50", "push-p99", "push-p99.9", "cpu"]:
-        title, unit = TIMETABLE[name]
-        overall = figures[f"{name}-overall"]
-        rows.append([title, *(f"{middle(overall[it])} {unit}" if it in overall else "behind" for it in systems)])
-    return table(["", *(NAMES[system] for system in systems)], rows)
+    for system in CURVE_SYSTEMS:
+        rates = highest_rates(figures, system)
+        times = [by_rate(figures, what, system).get(USUAL_RATE) for what in ["p50", "p99"]]
+        cells = [f"{middle(millis)} ms" if millis else "behind" for millis in times]
+        rows.append([NAMES[system], LOSSES[system], rate_spread(rates), *cells])
+
+    highest = f"Highest rate with a p99 below {TAIL_LIMIT_MS} ms"
+    return table(["", LOSS_TITLE, highest, f"p50 at {USUAL_RATE:,} jobs/s", f"p99 at {USUAL_RATE:,} jobs/s"], rows)
 
 
-def timetable(figures):
-    peers = [peer for peer in QUEUE_PEERS if peer in figures["cpu"]]
+def rate_spread(rates):
+    if min(rates) == max(rates):
+        return f"{rates[0]:,}" if rates[0] else "none"
+    return f"{median(rates):,.0f} [{min(rates):,}-{max(rates):,}]"
+
+
+def curve(figures):
+    own_rates = highest_rates(figures, DCHAN)
+    highest = [rate_spread(own_rates)]
+    for peer in CURVE_SYSTEMS[1:]:
+        rates = highest_rates(figures, peer)
+        highest.append(rate_spread(rates) + (f"<br>× {ratio(own_rates, rates)}" if all(rates) else ""))
+
+    rows = [
+        [LOSS_TITLE, *(LOSSES[system] for system in CURVE_SYSTEMS)],
+        [f"Highest rate with a p99 below {TAIL_LIMIT_MS} ms", *highest],
+    ]
+    costs = [by_rate(figures, "cpu", system) for system in CURVE_SYSTEMS]
+    for rate in [USUAL_RATE, 8000]:
+        cells = [spread(cost[rate]) if rate in cost else "" for cost in costs]
+        rows.append([f"The servers' CPU time for a job at {rate:,} jobs/s, ms", *cells])
+
+    names = [NAMES[system] for system in CURVE_SYSTEMS]
+    return table(["", *names], rows) + "\n\n" + table(["p50 and p99 in ms, at jobs/s", *names], latency_rows(figures))
+
+
+def latency_rows(figures):
+    medians = [by_rate(figures, "p50", system) for system in CURVE_SYSTEMS]
+    tails = [by_rate(figures, "p99", system) for system in CURVE_SYSTEMS]
     rows = []
-    for name, (title, unit) in TIMETABLE.items():
-        periods = figures[name]
-        overall = figures[f"{name}-overall"]
-        cells = [timetable_cell(overall, periods, peer) for peer in peers]
-        rows.append([f"{title}, {unit}", middle(overall[DCHAN]), *cells])
-
-    blocks = [table(["Measurement", *(NAMES[system] for system in [DCHAN, *peers])], rows)]
-    for system, seconds in figures.get("behind", {}).items():
-        blocks.append(f"The run of {NAMES[system]} ended after {seconds[0]:.0f} s, when it was ten seconds behind.")
-    return "\n\n".join(blocks)
+    for rate in sorted(set().union(*medians)):
+        cells = [f"{middle(p50[rate])}<br>{spread(p99[rate])}" if rate in p50 else "" for p50, p99 in zip(medians, tails)]
+        rows.append([f"{rate:,}", *cells])
+    return rows
 
 
-def timetable_cell(overall, periods, peer):
-    """One bad minute can decide a percentile of the whole run, so the ratio of the runs can be far from that of the minutes."""
-    whole = quotient(overall[DCHAN], overall[peer])
-    return f"{middle(overall[peer])}<br>× {whole}<br>by minute: {ratio(periods[DCHAN], periods[peer])}"
+def failover(figures):
+    rows = {f"{what.capitalize()}, leader {fault}": figures[f"{what} {fault}"] for fault in FAULTS for what in ["pushes", "handlers"]}
+    pauses = beside_others("The longest pause, s", rows, DCHAN, FAILOVER_SYSTEMS[1:])
+
+    titles = {"refused": "Pushes that returned an error", "repeated": "Jobs that ran again"}
+    counts = []
+    for what, title in titles.items():
+        totals = [sum(sum(figures[f"{what} {fault}"][system]) for fault in FAULTS) for system in FAILOVER_SYSTEMS]
+        counts.append([title, *(f"{total:,.0f}" for total in totals)])
+    return pauses + "\n\n" + table(["In all runs together", *(NAMES[system] for system in FAILOVER_SYSTEMS)], counts)
 
 
 def setup(facts):
     versions = ", ".join(f"{name} {version}" for name, version in facts["versions"].items())
-    effort = facts["effort"]
-    lines = [
-        f"- Machine: {facts['machine']}",
-        f"- Commit: `{facts['commit']}`",
-        f"- Versions: {versions}",
-        f"- Repetitions: {effort['reps']}, of about {effort['secs']} s for each rate and latency",
-    ]
-    return "\n".join(textwrap.fill(line, 120, subsequent_indent="  ") for line in lines)
+    repetitions = "One run" if facts["reps"] == 1 else f"{facts['reps']} repetitions"
+    return textwrap.fill(f"{repetitions} at commit `{facts['commit']}`, on {facts['machine']}. {versions}.", 120)
 
 
 def queues(figures):
-    floor = figures["floor"]["machine"]
-    rows = []
+    peers = QUEUE_SYSTEMS[1:]
+    rows = [[LOSS_TITLE, *(LOSSES[system] for system in QUEUE_SYSTEMS)]]
     for name, (title, unit) in WORKLOADS.items():
         values = figures[name]
-        peers = [compared(values[DCHAN], values[peer]) if peer in values else "" for peer in QUEUE_PEERS]
-        rows.append([f"{title}, {unit}", spread(values[DCHAN]), beside_floor(values[DCHAN], unit, floor), *peers])
+        cells = [compared(values[DCHAN], values[peer]) if peer in values else "" for peer in peers]
+        rows.append([f"{title}, {unit}", spread(values[DCHAN]), *cells])
+
+    floor = spread(figures["floor"]["machine"])
     sync = middle(figures["fdatasync"]["machine"])
     round_trip = middle(figures["round-trip"]["machine"])
-    lead = f"The floor is {spread(floor)} ms: an `fdatasync` takes {sync} ms, and a round trip {round_trip} ms."
-    return lead + "\n\n" + table(["Workload", "dchan", "Beside the floor", *(NAMES[peer] for peer in QUEUE_PEERS)], rows)
+    lead = f"The floor is {floor} ms: an `fdatasync` takes {sync} ms, and a round trip {round_trip} ms."
+    return lead + "\n\n" + table(["Workload", *(NAMES[system] for system in QUEUE_SYSTEMS)], rows)
 
 
-def beside_floor(values, unit, floor):
-    if unit == "ms":
-        return f"{ratio(values, floor)} floors"
-    if unit == "MB/s":
-        values = [megabytes * 1e6 / 16384 for megabytes in values]
-    return f"{ratio(values, [1000 / millis for millis in floor])} jobs"
-
-
-def backlog(figures, jobs):
+def backlog(figures):
     titles = {
         "memory-empty": "Resident memory of a founder without jobs, MB",
-        "memory-filled": f"With {jobs:,} waiting jobs, right after the pushes, MB",
+        "memory-filled": "With a million waiting jobs, right after the pushes, MB",
         "memory-restarted": "The same after a restart, MB",
         "restart": "From the restart until a new node has pushed, s",
     }
@@ -110,6 +146,20 @@ def batches(shapes):
     }
     rows = [[title, *(middle(figures[name][DCHAN]) for figures in shapes.values())] for name, title in titles.items()]
     return table(["Batches × members, one run each", *shapes], rows)
+
+
+def outbox(runs):
+    rates = {
+        "Committed": runs["transactions"]["committed"],
+        "Committed and done": runs["transactions"]["done"],
+        "The same, while a transaction has been open for ten minutes": runs["old"]["done"],
+    }
+    backlogs = {
+        "A million rows of 100 bytes": runs["small rows"]["backlog"],
+        "2,000 rows of 100 KB": runs["large rows"]["backlog"],
+    }
+    writers = beside_others("16 writers add one job in each transaction, jobs/s", rates, "dchan-outbox", ["apalis"])
+    return writers + "\n\n" + beside_others("A backlog, one run each, jobs/s", backlogs, "dchan-outbox", ["push-all"])
 
 
 def throughput(figures):
@@ -138,6 +188,14 @@ def round_trips(figures):
 def calls(figures):
     rows = {"One at a time, p50, µs": figures["p50_us 16 1"], "64 at once, calls/s": figures["messages_per_s 16 64"]}
     return beside_others("Calls", rows, "grpc", ["tonic-unary", "tarpc", "nats"])
+
+
+def membership(figures):
+    return by_transport("ms", MEMBERSHIP_TIMES, figures)
+
+
+def idle_costs(figures):
+    return by_transport("KiB", IDLE_COSTS, figures)
 
 
 def by_transport(unit, titles, figures):

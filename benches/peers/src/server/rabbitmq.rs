@@ -113,6 +113,13 @@ impl RabbitMqServer {
         config
     }
 
+    /// Returns the id of the first node's process.
+    #[allow(dead_code, reason = "only one of the two programs with this module needs it")]
+    pub(crate) fn first_process(&self) -> anyhow::Result<u32> {
+        let id = self.nodes.first().and_then(Child::id);
+        id.ok_or_else(|| anyhow::anyhow!("the first node has ended"))
+    }
+
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         for node in &mut self.nodes {
             node.kill().await?;

@@ -82,20 +82,12 @@ impl system::System for Database {
         Ok(Arc::new(self.open(name, policy)))
     }
 
-    async fn add_backlog(&self, jobs: u64) -> anyhow::Result<()> {
-        let config = Config::default().queue("backlog");
-        let queue = Queue { config, ..self.open("backlog", Policy::Plain) };
-        system::Queue::push_all(&queue, jobs).await?;
-        sqlx::query("ANALYZE apalis.jobs").execute(&self.working).await?;
-        Ok(())
-    }
-
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
         self.server.stop().await
     }
 }
 
-/// Each queue but a backlog has the same name in the table, so that the planner's statistics stay valid.
+/// Each queue has the same name in the table, so that the planner's statistics stay valid.
 struct Queue {
     worker_name: String,
     config: Config,

@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use dchan::{Builder, Node, tls::Tls};
 use tempfile::TempDir;
-use tokio::process::Child;
+use tokio::{
+    process::Child,
+    signal::unix::{SignalKind, signal},
+};
 
 use crate::{certificates::Certificates, server};
 
@@ -54,6 +57,12 @@ impl Cluster {
         Ok(builder.founders(&self.addresses).join().start().await?)
     }
 
+    /// Returns the id of the process of the founder at this address.
+    pub(crate) fn process_at(&self, address: &str) -> Option<u32> {
+        let place = self.addresses.iter().position(|own| own == address)?;
+        self.processes.get(place)?.id()
+    }
+
     /// The resident memory of each founder.
     pub(crate) fn megabytes(&self) -> anyhow::Result<Vec<f64>> {
         self.processes.iter().map(resident_megabytes).collect()
@@ -94,10 +103,13 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// Runs a founder until the process is killed.
+    /// Runs a founder until the process gets SIGTERM.
     pub(crate) async fn run(self) -> anyhow::Result<()> {
         let builder = builder(&self.listen, self.identity.as_deref())?.founders(self.founders);
-        let _node = builder.data_dir(self.dir).start().await?;
-        std::future::pending().await
+        let mut terminations = signal(SignalKind::terminate())?;
+        let node = builder.data_dir(self.dir).start().await?;
+
+        terminations.recv().await;
+        Ok(node.shutdown().await?)
     }
 }

@@ -1,129 +1,185 @@
-//! A steady stream of jobs beside a backlog, as a service has it.
+//! The time from a push to its handler at rising steady rates, beside a backlog, until each system falls behind.
 //!
 //! Each push is due at a fixed time, however slow the earlier ones are, and its latency counts from then. A stall therefore
 //! shows in all the pushes that it delays.
 
-use std::{error::Error, fmt, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, thread, time::Duration};
 
 use anyhow::Context;
 use futures::future::try_join_all;
 use tokio::{
     task::{JoinHandle, spawn_blocking},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
     try_join,
 };
 
 use crate::{
+    CLEAN_UP,
     certificates::Certificates,
     job::SMALL,
-    processor_time,
+    processes,
     report::{Report, percentile_millis},
-    system::{Name, Policy, Queue},
+    system::{Name, Policy, Queue, System},
     tally::Tally,
     workload::work,
 };
 
-const SLOTS: u16 = 256;
-/// A system cannot keep up if it is so many seconds behind.
-const MAX_SECONDS_BEHIND: u32 = 10;
-const PERCENTILES: [f64; 3] = [50.0, 99.0, 99.9];
+/// In jobs a second. Above 1,000, each rate is about 1.4 times the one before.
+const RATES: [u32; 16] = [
+    100, 300, 500, 700, 1000, 1400, 2000, 3000, 4000, 6000, 8000, 12_000, 16_000, 24_000, 32_000,
+    48_000,
+];
+const SLOTS: u16 = 1000;
+/// A system has fallen behind if half of the jobs take longer than this, in milliseconds.
+const BEHIND_MILLIS: f64 = 200.0;
+/// How much longer than planned a rate may take. Then jobs are lost.
+const OVERTIME: Duration = Duration::from_secs(120);
+/// The shortest sleep between pushes. A wake-up for each push would take much of a core at the highest rates.
+const SHORTEST_SLEEP: Duration = Duration::from_micros(200);
 
-#[derive(Clone, Copy, clap::Args)]
-pub(crate) struct Timetable {
-    /// How many jobs are pushed in a second
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
-    rate: u32,
-    /// How many seconds a repetition takes. They follow each other without a pause
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+#[derive(clap::Args)]
+pub(crate) struct Curve {
+    /// How many jobs are pushed in a second, from the lowest rate to the highest
+    #[arg(long, value_delimiter = ',', default_values_t = RATES, value_parser = clap::value_parser!(u32).range(1..))]
+    rates: Vec<u32>,
+    /// How many seconds each rate lasts
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     period: u32,
     /// How many jobs wait in another queue
     #[arg(long, default_value_t = 1_000_000)]
     backlog: u64,
 }
 
-/// What is known of a run, for each job or each period in turn.
-struct Run {
-    until_stored: Vec<Duration>,
+/// A system that runs, and has its backlog.
+struct Contender {
+    name: Name,
+    system: Box<dyn System>,
+    /// The ids of its processes.
+    servers: BTreeSet<u32>,
+}
+
+/// One rate of the curve.
+#[derive(Clone, Copy)]
+struct Step {
+    rate: u32,
+    jobs: u64,
+}
+
+/// What is measured at one rate.
+struct Point {
+    /// For each job.
     until_handled: Vec<Duration>,
-    processor_times: Vec<Duration>,
+    processor_time: Duration,
 }
 
-/// Ends a run, and is a result.
-#[derive(Debug)]
-struct Behind;
-
-impl fmt::Display for Behind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the system cannot keep up")
-    }
-}
-
-impl Error for Behind {}
-
-impl Timetable {
-    /// Runs one system at a time, so that the others take no CPU time.
+impl Curve {
+    /// Each repetition has the curves of all systems in turn. The others idle meanwhile.
     pub(crate) async fn measure(
-        self,
-        contenders: &[Name],
+        &self,
+        names: &[Name],
         tls: Option<&Certificates>,
-        periods: usize,
+        reps: usize,
     ) -> anyhow::Result<Report> {
+        let mut contenders = Vec::new();
+        for &name in names {
+            let started = self.start(name, tls).await;
+            contenders.push(started.with_context(|| format!("{name} does not start"))?);
+        }
+
         let mut report = Report::default();
-        for name in contenders {
-            let system = name.start(tls).await.with_context(|| format!("{name} does not start"))?;
-            system.add_backlog(self.backlog).await?;
-            let queue = system.queue("steady", Policy::Plain).await?;
-
-            let start = Instant::now();
-            match self.run(&queue, periods).await {
-                Ok(run) => self.add_figures(&mut report, &name.to_string(), &run),
-                Err(error) if error.is::<Behind>() => {
-                    report.add("behind", "s", &name.to_string(), start.elapsed().as_secs_f64());
-                }
-                Err(error) => {
-                    return Err(error.context(format!("the timetable has failed on {name}")));
-                }
+        for rep in 1..=reps {
+            for contender in &contenders {
+                self.climb(contender, rep, &mut report).await?;
             }
+        }
 
-            eprintln!("{name} took {:.1?}", start.elapsed());
-            system.stop().await?;
+        for contender in contenders {
+            contender.system.stop().await?;
         }
         Ok(report)
     }
 
-    async fn run(self, queue: &Arc<dyn Queue>, periods: usize) -> anyhow::Result<Run> {
-        let jobs = (self.jobs_per_period() * periods) as u64;
-        let tally = Tally::new(jobs + 1);
+    async fn start(&self, name: Name, tls: Option<&Certificates>) -> anyhow::Result<Contender> {
+        let others = processes::children()?;
+        let system = name.start(tls).await?;
+        let servers = &processes::children()? - &others;
+
+        system.queue("backlog", Policy::Plain).await?.push_all(self.backlog).await?;
+        eprintln!("{name} has its backlog");
+        Ok(Contender { name, system, servers })
+    }
+
+    /// Measures each rate, up to the first at which the system falls behind.
+    async fn climb(
+        &self,
+        contender: &Contender,
+        rep: usize,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let name = contender.name.to_string();
+        for &rate in &self.rates {
+            let step = Step { rate, jobs: u64::from(rate) * u64::from(self.period) };
+            let point = self.point(contender, rep, step).await;
+            let point = point.with_context(|| format!("{name} has failed at {rate} jobs/s"))?;
+
+            let median = percentile_millis(&point.until_handled, 50.0);
+            let tail = percentile_millis(&point.until_handled, 99.0);
+            let millis_per_job = point.processor_time.as_secs_f64() * 1e3 / step.jobs as f64;
+            eprintln!("{rep}: {name} at {rate} jobs/s: p50 {median:.1} ms, p99 {tail:.1} ms");
+
+            // The figures name their repetition, because each repetition can end at another rate.
+            report.add(&format!("p50 {rate} {rep}"), "ms", &name, median);
+            report.add(&format!("p99 {rate} {rep}"), "ms", &name, tail);
+            report.add(&format!("cpu {rate} {rep}"), "ms", &name, millis_per_job);
+            if median > BEHIND_MILLIS {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn point(&self, contender: &Contender, rep: usize, step: Step) -> anyhow::Result<Point> {
+        let name = format!("steady-{}-{rep}", step.rate);
+        let queue = contender.system.queue(&name, Policy::Plain).await?;
+
+        let limit = Duration::from_secs(self.period.into()) + OVERTIME;
+        let point = timeout(limit, step.run(&queue, &contender.servers)).await;
+        let point = point.with_context(|| format!("the jobs took more than {limit:?}"))??;
+
+        queue.clear().await?;
+        sleep(CLEAN_UP).await;
+        Ok(point)
+    }
+}
+
+impl Step {
+    async fn run(self, queue: &Arc<dyn Queue>, servers: &BTreeSet<u32>) -> anyhow::Result<Point> {
+        let tally = Tally::new(self.jobs + 1);
 
         let measuring = async {
             // An extra job shows that the worker is ready.
-            try_join!(queue.push(jobs, SMALL), tally.reached(1))?;
+            try_join!(queue.push(self.jobs, SMALL), tally.reached(1))?;
 
+            let time_before = processes::processor_time(servers)?;
             let start = Instant::now();
-            let (until_stored, processor_times) =
-                try_join!(self.push_all(queue, start, jobs), self.processor_times(start, periods))?;
+            self.push_all(queue, start).await?;
+            tally.completed().await?;
+            let processor_time = processes::processor_time(servers)?.saturating_sub(time_before);
 
-            let limit = Duration::from_secs(MAX_SECONDS_BEHIND.into());
-            timeout(limit, tally.completed()).await.map_err(|_| Behind)??;
-            let handled = (0..jobs).zip(tally.times());
+            let handled = (0..self.jobs).zip(tally.times());
             let until_handled = handled.map(|(number, at)| at - self.due(start, number)).collect();
-            Ok(Run { until_stored, until_handled, processor_times })
+            Ok(Point { until_handled, processor_time })
         };
 
-        let (run, ()) = try_join!(measuring, work(queue, SLOTS, &tally))?;
-        Ok(run)
+        let (point, ()) = try_join!(measuring, work(queue, SLOTS, &tally))?;
+        Ok(point)
     }
 
-    /// Returns how long after its time each push was confirmed.
-    async fn push_all(
-        self,
-        queue: &Arc<dyn Queue>,
-        start: Instant,
-        jobs: u64,
-    ) -> anyhow::Result<Vec<Duration>> {
+    /// Returns once all pushes are confirmed.
+    async fn push_all(self, queue: &Arc<dyn Queue>, start: Instant) -> anyhow::Result<()> {
         // A thread keeps the times, because tokio's timers are up to 2 ms late.
         let queue = queue.clone();
-        let pushes = spawn_blocking(move || self.spawn_pushes(&queue, start, jobs)).await??;
+        let pushes = spawn_blocking(move || self.spawn_pushes(&queue, start)).await?;
         try_join_all(pushes).await?.into_iter().collect()
     }
 
@@ -131,70 +187,17 @@ impl Timetable {
         self,
         queue: &Arc<dyn Queue>,
         start: Instant,
-        jobs: u64,
-    ) -> Result<Vec<JoinHandle<anyhow::Result<Duration>>>, Behind> {
-        let max_behind = self.rate as usize * MAX_SECONDS_BEHIND as usize;
-        let mut pushes: Vec<JoinHandle<_>> = Vec::with_capacity(jobs as usize);
-
-        for number in 0..jobs {
-            if pushes.iter().nth_back(max_behind).is_some_and(|old| !old.is_finished()) {
-                pushes.iter().for_each(JoinHandle::abort);
-                return Err(Behind);
+    ) -> Vec<JoinHandle<anyhow::Result<()>>> {
+        let mut pushes = Vec::with_capacity(self.jobs as usize);
+        for number in 0..self.jobs {
+            if let Some(left) = self.due(start, number).checked_duration_since(Instant::now()) {
+                thread::sleep(left.max(SHORTEST_SLEEP));
             }
-
-            let due = self.due(start, number);
-            thread::sleep(due.saturating_duration_since(Instant::now()));
 
             let queue = queue.clone();
-            pushes.push(tokio::spawn(async move {
-                queue.push(number, SMALL).await?;
-                Ok(due.elapsed())
-            }));
+            pushes.push(tokio::spawn(async move { queue.push(number, SMALL).await }));
         }
-        Ok(pushes)
-    }
-
-    /// Returns the servers' CPU time in each period.
-    async fn processor_times(
-        self,
-        start: Instant,
-        periods: usize,
-    ) -> anyhow::Result<Vec<Duration>> {
-        let mut totals = Vec::new();
-        for period in 0..=periods {
-            sleep_until(self.due(start, (self.jobs_per_period() * period) as u64)).await;
-            totals.push(spawn_blocking(processor_time::of_descendants).await??);
-        }
-        Ok(totals.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).collect())
-    }
-
-    /// Adds each figure for each period, and for the whole run.
-    fn add_figures(self, report: &mut Report, system: &str, run: &Run) {
-        for (name, times) in [("push", &run.until_stored), ("begin", &run.until_handled)] {
-            for percentile in PERCENTILES {
-                let what = format!("{name}-p{percentile}");
-                for period in times.chunks(self.jobs_per_period()) {
-                    report.add(&what, "ms", system, percentile_millis(period, percentile));
-                }
-                report.add(
-                    &format!("{what}-overall"),
-                    "ms",
-                    system,
-                    percentile_millis(times, percentile),
-                );
-            }
-        }
-
-        let millis_per_job = |time: Duration, jobs: usize| time.as_secs_f64() * 1e3 / jobs as f64;
-        for &time in &run.processor_times {
-            report.add("cpu", "ms", system, millis_per_job(time, self.jobs_per_period()));
-        }
-        let total = run.processor_times.iter().sum();
-        report.add("cpu-overall", "ms", system, millis_per_job(total, run.until_stored.len()));
-    }
-
-    fn jobs_per_period(self) -> usize {
-        self.rate as usize * self.period as usize
+        pushes
     }
 
     fn due(self, start: Instant, number: u64) -> Instant {

@@ -105,6 +105,19 @@ impl system::System for Founders {
         })
     }
 
+    async fn queue_and_leader(&self, name: &str) -> anyhow::Result<(Arc<dyn system::Queue>, u32)> {
+        let Storage::Apart(cluster) = &self.storage else {
+            anyhow::bail!("there is no follower");
+        };
+        let queue = self.queue(name, Policy::Plain).await?;
+
+        let replicas = dchan::internal::copies(&self.pushing).await?;
+        let (leader, _) = replicas.context("the queues have no leader")?;
+        let view = self.pushing.view().borrow().clone();
+        let address = view.nodes.get(&leader).context("the leader has left")?.addr.to_string();
+        Ok((queue, cluster.process_at(&address).context("the leader has ended")?))
+    }
+
     async fn topic(
         &self,
         name: &str,

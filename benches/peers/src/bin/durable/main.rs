@@ -9,7 +9,9 @@ mod backlog;
 mod batches;
 mod certificates;
 mod cluster;
+mod curve;
 mod dchan;
+mod failover;
 mod fan_out;
 mod floor;
 mod founders;
@@ -19,7 +21,7 @@ mod measure;
 mod nats;
 mod outbox;
 mod postgres;
-mod processor_time;
+mod processes;
 mod rabbitmq;
 mod redis;
 mod report;
@@ -27,7 +29,6 @@ mod report;
 mod server;
 mod system;
 mod tally;
-mod timetable;
 mod transactions;
 mod workload;
 
@@ -41,10 +42,11 @@ use self::{
     batches::Batches,
     certificates::Certificates,
     cluster::Found,
+    curve::Curve,
+    failover::Failover,
     measure::Running,
     report::Report,
     system::Name,
-    timetable::Timetable,
     transactions::{OutboxBacklog, Transactions},
     workload::Workload,
 };
@@ -67,7 +69,7 @@ struct Args {
     /// About how long a workload takes each time
     #[arg(long, default_value_t = 1.0)]
     secs: f64,
-    /// Use mutual TLS, for the workloads and the timetable
+    /// Use mutual TLS, for the workloads, the curve and the failover
     #[arg(long)]
     tls: bool,
     /// Print all repetitions as JSON instead of a table
@@ -79,8 +81,10 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measures the latency and the CPU time of a steady stream of jobs beside a backlog
-    Timetable(Timetable),
+    /// Measures the latency and the CPU time of jobs at rising steady rates, beside a backlog
+    Curve(Curve),
+    /// Measures the pauses of pushes and handlers when a leader is lost
+    Failover(Failover),
     /// Measures the memory and the restart of three founders with many waiting jobs
     Backlog(Backlog),
     /// Measures the time, the memory and the follow-ups of batches on three founders
@@ -96,14 +100,18 @@ enum Command {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let supports_tls = matches!(args.command, None | Some(Command::Timetable(_)));
-    anyhow::ensure!(supports_tls || !args.tls, "only the workloads and the timetable take --tls");
+    let supports_tls =
+        matches!(args.command, None | Some(Command::Curve(_) | Command::Failover(_)));
+    anyhow::ensure!(supports_tls || !args.tls, "this command takes no --tls");
 
     let tls = args.tls.then(Certificates::new).transpose()?;
     let report = match args.command {
         Some(Command::Found(found)) => return found.run().await,
-        Some(Command::Timetable(timetable)) => {
-            timetable.measure(&args.available_contenders(), tls.as_ref(), args.reps).await?
+        Some(Command::Curve(ref curve)) => {
+            curve.measure(&args.available_contenders(), tls.as_ref(), args.reps).await?
+        }
+        Some(Command::Failover(ref failover)) => {
+            failover.measure(&args.available_contenders(), tls.as_ref(), args.reps).await?
         }
         Some(Command::Backlog(backlog)) => backlog.measure(args.reps).await?,
         Some(Command::Batches(batches)) => batches.measure(args.reps).await?,

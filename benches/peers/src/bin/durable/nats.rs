@@ -1,4 +1,4 @@
-use std::{process::Stdio, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, process::Stdio, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use async_nats::{
@@ -10,24 +10,31 @@ use async_nats::{
     },
 };
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use tempfile::TempDir;
-use tokio::{io::AsyncWriteExt, process::Child};
+use tokio::{
+    io::AsyncWriteExt,
+    process::Child,
+    time::{Instant, sleep},
+};
 
 use crate::{
     certificates::Certificates,
     job::{number_of, to_bytes},
     server,
-    system::{self, Policy},
+    system::{self, Durability, Policy},
     tally::Tally,
 };
 
 pub(crate) const SERVER: &str = "nats-server";
 /// With slow fsyncs, the last of many pushes waits longer than the client would by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the server tells a waiting worker that it is there, in a failover. The worker pulls again if it misses two.
+const FAILOVER_HEARTBEAT: Duration = Duration::from_millis(250);
 
 pub(crate) struct Server {
-    servers: Vec<Child>,
+    /// By their names, which are their ports.
+    servers: BTreeMap<String, Child>,
     _dir: TempDir,
     client: Client,
     options: ConnectOptions,
@@ -35,8 +42,17 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts so many servers as one cluster. `sync_interval: always` needs version 2.10 or later.
-    pub(crate) async fn start(count: usize, tls: Option<&Certificates>) -> anyhow::Result<Self> {
-        let (dir, mut servers) = (tempfile::tempdir()?, Vec::new());
+    pub(crate) async fn start(
+        count: usize,
+        durability: Durability,
+        tls: Option<&Certificates>,
+    ) -> anyhow::Result<Self> {
+        let sync = match durability {
+            Durability::Synced => ", sync_interval: always",
+            Durability::Default => "",
+        };
+        let dir = tempfile::tempdir()?;
+        let mut servers = BTreeMap::new();
         let ports = server::free_ports::<6>()?;
         let (for_clients, for_routes) = (&ports[..count], &ports[3..3 + count]);
         let routes: Vec<_> =
@@ -46,7 +62,7 @@ impl Server {
             let store = dir.path().join(port.to_string());
             let mut config = format!(
                 "server_name: \"{port}\"\nhost: 127.0.0.1\nport: {port}\n\
-                 jetstream {{ store_dir: {store:?}, sync_interval: always }}\n{tls_config}"
+                 jetstream {{ store_dir: {store:?}{sync} }}\n{tls_config}"
             );
             if count > 1 {
                 config += &format!(
@@ -56,12 +72,37 @@ impl Server {
             let mut server = server::command(SERVER);
             let mut server = server.args(["-c", "/dev/stdin"]).stdin(Stdio::piped()).spawn()?;
             server.stdin.take().context("no input")?.write_all(config.as_bytes()).await?;
-            servers.push(server);
+            servers.insert(port.to_string(), server);
         }
         let at = format!("127.0.0.1:{}", ports[0]);
         let options = tls.map(tls_options).unwrap_or_default();
         let client = server::connect(|| options.clone().connect(&at)).await?;
         Ok(Self { servers, _dir: dir, client, options })
+    }
+
+    /// Returns the name of the stream's leader.
+    async fn create_stream(&self, name: &str) -> anyhow::Result<String> {
+        let config = Config {
+            name: name.into(),
+            subjects: vec![name.into()],
+            storage: StorageType::File,
+            retention: RetentionPolicy::WorkQueue,
+            num_replicas: self.servers.len(),
+            ..Config::default()
+        };
+
+        // A new cluster elects a leader first.
+        let context = jetstream::new(self.client.clone());
+        let stream = server::connect(|| context.create_stream(config.clone())).await?;
+        let leader = stream.cached_info().cluster.clone().and_then(|cluster| cluster.leader);
+        Ok(leader.unwrap_or_else(|| self.client.server_info().server_name))
+    }
+
+    /// Connects the pusher and the worker of a stream to one server.
+    async fn open(&self, name: &str, policy: Policy, port: &str) -> anyhow::Result<Queue> {
+        let context = self.connect(port).await?;
+        let stream = self.connect(port).await?.get_stream(name).await?;
+        Ok(Queue { context, stream, name: name.into(), policy, expects_failover: false })
     }
 
     async fn connect(&self, port: &str) -> anyhow::Result<jetstream::Context> {
@@ -89,30 +130,25 @@ fn tls_options(files: &Certificates) -> ConnectOptions {
 #[async_trait]
 impl system::System for Server {
     async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
-        let context = jetstream::new(self.client.clone());
-        let (storage, retention) = (StorageType::File, RetentionPolicy::WorkQueue);
-        let subjects = vec![name.into()];
-        let num_replicas = self.servers.len();
-        let config = Config {
-            name: name.into(),
-            subjects,
-            storage,
-            retention,
-            num_replicas,
-            ..Config::default()
-        };
-        // A new cluster elects a leader first.
-        let stream = server::connect(|| context.create_stream(config.clone())).await?;
-        // The clients save a hop at the stream's leader. A server's name is its port.
-        let leader = stream.cached_info().cluster.clone().and_then(|cluster| cluster.leader);
-        let port = leader.unwrap_or_else(|| self.client.server_info().server_name);
-        let context = self.connect(&port).await?;
-        let stream = self.connect(&port).await?.get_stream(name).await?;
-        Ok(Arc::new(Queue { context, stream, name: name.into(), policy }))
+        // The clients save a hop at the stream's leader.
+        let leader = self.create_stream(name).await?;
+        Ok(Arc::new(self.open(name, policy, &leader).await?))
+    }
+
+    async fn queue_and_leader(&self, name: &str) -> anyhow::Result<(Arc<dyn system::Queue>, u32)> {
+        let leader = self.create_stream(name).await?;
+        let follower = self.servers.keys().find(|server| **server != leader);
+        let queue = self
+            .open(name, Policy::Plain, follower.context("there is no follower")?)
+            .await?;
+
+        let process = self.servers.get(&leader).and_then(Child::id);
+        let queue = Queue { expects_failover: true, ..queue };
+        Ok((Arc::new(queue), process.context("the leader has ended")?))
     }
 
     async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {
-        for server in &mut self.servers {
+        for server in self.servers.values_mut() {
             server.kill().await?;
         }
         Ok(())
@@ -125,6 +161,7 @@ struct Queue {
     stream: Stream,
     name: String,
     policy: Policy,
+    expects_failover: bool,
 }
 
 impl Queue {
@@ -137,19 +174,32 @@ impl Queue {
             Policy::Ordered => config.max_ack_pending = 1,
         }
         let consumer = self.stream.create_consumer(config).await?;
-        // The first pull fails until this server knows the leader of the new consumer.
-        let pull = || async {
-            let mut jobs =
-                consumer.stream().max_messages_per_batch(slots.into()).messages().await?;
-            let first = jobs.try_next().await?;
-            anyhow::Ok(futures::stream::iter(first.map(Ok)).chain(jobs))
-        };
-        let mut jobs = server::connect(pull).await?;
-        while let Some(job) = jobs.try_next().await? {
-            tally.record(number_of(&job.payload)?);
-            job.ack().await.map_err(anyhow::Error::from_boxed)?;
+
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        loop {
+            let mut pulls = consumer.stream().max_messages_per_batch(slots.into());
+            if self.expects_failover {
+                pulls = pulls.heartbeat(FAILOVER_HEARTBEAT);
+            }
+
+            let mut jobs = pulls.messages().await?;
+            let error = loop {
+                match jobs.next().await.context("the consumer has ended")? {
+                    Ok(job) => {
+                        tally.record(number_of(&job.payload)?);
+                        job.ack().await.map_err(anyhow::Error::from_boxed)?;
+                    }
+                    Err(error) => break error,
+                }
+            };
+
+            // A pull also fails until this server knows the leader of the new consumer.
+            let is_early = tally.times().is_empty() && Instant::now() < deadline;
+            if !is_early && !self.expects_failover {
+                return Err(error.into());
+            }
+            sleep(Duration::from_millis(10)).await;
         }
-        Ok(())
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Broker {
     server: RabbitMqServer,
     pushing: Connection,
     working: Connection,
+    /// Two connections to another server than the first, if there is one.
+    at_follower: Option<[Connection; 2]>,
     /// The type of its queues.
     kind: &'static str,
 }
@@ -52,11 +54,14 @@ impl Broker {
         let (mut server, at) = RabbitMqServer::start(files)?;
         let pushing = connect(&at, tls).await?;
         let working = connect(&at, tls).await?;
+
+        let mut at_follower = None;
         for _ in 1..members {
             // A server takes connections once it has joined.
-            connect(&server.add_node()?, tls).await?.close(200, "joined".into()).await?;
+            let at = server.add_node()?;
+            at_follower = Some([connect(&at, tls).await?, connect(&at, tls).await?]);
         }
-        Ok(Self { server, pushing, working, kind })
+        Ok(Self { server, pushing, working, at_follower, kind })
     }
 }
 
@@ -106,6 +111,17 @@ impl system::System for Broker {
         }
         pushing.queue_declare(name.into(), options, arguments).await?;
         Ok(Arc::new(Queue { pushing, working, name: name.into(), policy }))
+    }
+
+    async fn queue_and_leader(&self, name: &str) -> anyhow::Result<(Arc<dyn system::Queue>, u32)> {
+        // The server at which a queue is declared leads it.
+        self.queue(name, Policy::Plain).await?;
+
+        let [pushing, working] = self.at_follower.as_ref().context("there is no follower")?;
+        let pushing = confirming_channel(pushing).await?;
+        let working = confirming_channel(working).await?;
+        let queue = Queue { pushing, working, name: name.into(), policy: Policy::Plain };
+        Ok((Arc::new(queue), self.server.first_process()?))
     }
 
     async fn topic(

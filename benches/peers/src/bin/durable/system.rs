@@ -30,9 +30,9 @@ pub(crate) trait System: Send + Sync {
     /// system [has](Name::has).
     async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn Queue>>;
 
-    /// Stores so many jobs in a queue of their own, where they stay.
-    async fn add_backlog(&self, jobs: u64) -> anyhow::Result<()> {
-        self.queue("backlog", Policy::Plain).await?.push_all(jobs).await
+    /// Makes a queue whose clients can do without its leader, and returns it with the id of the leader's process.
+    async fn queue_and_leader(&self, _name: &str) -> anyhow::Result<(Arc<dyn Queue>, u32)> {
+        anyhow::bail!("the system is not set up for a failover")
     }
 
     /// Makes a topic, and subscribes existing queues to a pattern that matches it.
@@ -46,6 +46,15 @@ pub(crate) trait System: Send + Sync {
     }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()>;
+}
+
+/// When a system confirms a push, if it has the choice.
+#[derive(Clone, Copy)]
+pub(crate) enum Durability {
+    /// After the fsync of a majority.
+    Synced,
+    /// As its default has it, which is before any fsync.
+    Default,
 }
 
 /// How the jobs of a backlog are run.
@@ -143,6 +152,13 @@ pub(crate) enum Name {
     /// A work queue stream with three replicas, `sync_interval: always`
     #[value(name = "nats-3")]
     Nats3,
+    /// The same with the default `sync_interval`
+    NatsDefault,
+    /// A stream with two replicas, `appendfsync always` and `WAITAOF`
+    #[value(name = "redis-3")]
+    Redis3,
+    /// The same with `appendfsync everysec`, and without waiting
+    RedisDefault,
     /// apalis on one PostgreSQL server
     Apalis,
     /// The same without `NOTIFY`, so that pushes can share an fsync
@@ -161,10 +177,16 @@ impl Name {
                 matches!(self, Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3)
             }
             _ if workload == Workload::Outcome => false,
-            Self::RabbitmqQuorum | Self::Rabbitmq3 | Self::Nats | Self::Nats3 => true,
+            Self::RabbitmqQuorum
+            | Self::Rabbitmq3
+            | Self::Nats
+            | Self::Nats3
+            | Self::NatsDefault => true,
             Self::Rabbitmq => workload.policy() != Policy::OneAttempt,
             Self::Apalis | Self::ApalisPolling => workload.policy() != Policy::Ordered,
-            Self::Dchan | Self::Redis => workload.policy() == Policy::Plain,
+            Self::Dchan | Self::Redis | Self::Redis3 | Self::RedisDefault => {
+                workload.policy() == Policy::Plain
+            }
             // Each push needs a connection of its own.
             Self::DchanHttp => matches!(
                 workload,
@@ -182,15 +204,15 @@ impl Name {
         let missing =
             |server| (!is_on_path(server)).then(|| format!("there is no {server} on the PATH"));
         match self {
-            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Redis if needs_tls => {
+            Self::Dchan | Self::Dchan1 | Self::DchanHttp if needs_tls => {
                 Some("it is not set up for TLS".into())
             }
             Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 | Self::DchanSubscribed => {
                 None
             }
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
-            Self::Nats | Self::Nats3 => missing(nats::SERVER),
-            Self::Redis => missing(redis::SERVER),
+            Self::Nats | Self::Nats3 | Self::NatsDefault => missing(nats::SERVER),
+            Self::Redis | Self::Redis3 | Self::RedisDefault => missing(redis::SERVER),
             Self::Apalis | Self::ApalisPolling => {
                 missing(postgres::SERVER).or_else(|| missing(postgres::INIT))
             }
@@ -203,13 +225,18 @@ impl Name {
             Self::Rabbitmq => Box::new(rabbitmq::Broker::start("classic", 1, tls).await?),
             Self::RabbitmqQuorum => Box::new(rabbitmq::Broker::start("quorum", 1, tls).await?),
             Self::Rabbitmq3 => Box::new(rabbitmq::Broker::start("quorum", 3, tls).await?),
-            Self::Nats => Box::new(nats::Server::start(1, tls).await?),
-            Self::Nats3 => Box::new(nats::Server::start(3, tls).await?),
+            Self::Nats => Box::new(nats::Server::start(1, Durability::Synced, tls).await?),
+            Self::Nats3 => Box::new(nats::Server::start(3, Durability::Synced, tls).await?),
+            Self::NatsDefault => Box::new(nats::Server::start(3, Durability::Default, tls).await?),
             Self::Dchan1 => Box::new(Founders::one(None).await?),
             Self::DchanHttp => Box::new(Founders::one(Some(http::TOKEN)).await?),
             Self::Dchan3 => Box::new(Founders::three(tls).await?),
             Self::DchanSubscribed => Box::new(Founders::three_with_subscriptions(tls).await?),
-            Self::Redis => Box::new(redis::Server::start().await?),
+            Self::Redis => Box::new(redis::Server::start(1, Durability::Synced, tls).await?),
+            Self::Redis3 => Box::new(redis::Server::start(3, Durability::Synced, tls).await?),
+            Self::RedisDefault => {
+                Box::new(redis::Server::start(3, Durability::Default, tls).await?)
+            }
             Self::Apalis => Box::new(apalis::Database::start(tls).await?),
             Self::ApalisPolling => Box::new(apalis::Database::without_notify(tls).await?),
         })

@@ -52,7 +52,17 @@ impl Tally {
         self.state.borrow().count >= self.jobs
     }
 
-    /// Returns when each job has reached its handler, by their numbers. The tally must be complete.
+    pub(crate) fn has(&self, number: u64) -> bool {
+        self.state.borrow().times.get(number as usize).is_some_and(Option::is_some)
+    }
+
+    /// How many times a handler was called for a job that had been there before.
+    pub(crate) fn repeats(&self) -> u64 {
+        let state = self.state.borrow();
+        state.count - state.times.iter().flatten().count() as u64
+    }
+
+    /// Returns when the jobs have first reached a handler, in the order of their numbers.
     pub(crate) fn times(&self) -> Vec<Instant> {
         self.state.borrow().times.iter().flatten().copied().collect()
     }
