@@ -29,7 +29,7 @@ COLUMNS = 2
 OWN = [DCHAN, "grpc", "grpc-tls", "quic"]
 CHARTED_WORKLOADS = ["push-1", "push-64", "push-all", "drain-1000"]
 
-PLOT_WIDTH = 350
+PLOT_WIDTH = 340
 PLOT_HEIGHT = 250
 RATE_TICKS = [100, 300, 1000, 3000, 10_000, 50_000]
 MILLIS_TICKS = [1, 3, 10, TAIL_LIMIT_MS, 200, 1000]
