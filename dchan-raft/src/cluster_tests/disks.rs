@@ -86,6 +86,28 @@ async fn of_two_founders_with_the_same_identity_only_the_later_one_votes() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]
+async fn a_founder_with_older_files_is_accepted_at_its_second_start() {
+    let cluster = Cluster::new(config(3));
+    let mut nodes = cluster.start_founders().await;
+    nodes.pop().unwrap().kill();
+    copy(&cluster.path(3), &cluster.path(13));
+    for _ in 0..5 {
+        cluster.start(3).await.kill();
+    }
+
+    drop(open_when_free(&cluster.path(3)).await);
+    copy(&cluster.path(13), &cluster.path(3));
+    let mut refused = cluster.spawn(3).await;
+    let started = WAIT.soon("a refusal", &mut refused.started).await.unwrap();
+    assert!(matches!(started, Err(MembershipError::Refused(_))), "{started:?}");
+    refused.kill();
+
+    let accepted = cluster.start(3).await;
+    accepted.raft.apply(vec![accepted.receiver(1)]).await.unwrap();
+}
+
 /// Both are started from the same files, and so have the same incarnation.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(windows, ignore = "Windows lets nobody else read a locked file")]

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{Change, NodeEntry, RequestError};
+use dchan_core::{Change, Incarnation, NodeEntry, RequestError};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -54,7 +54,8 @@ enum Action {
     /// The view has another process with this node's id, in the same or a later incarnation: give up.
     GiveUp,
     /// Like `GiveUp`, but that process has this one's address, and so has ended. This node was started from older files.
-    Restart,
+    /// It has the incarnation of that process.
+    Restart(Incarnation),
     /// The leader's view is older than that of this node: ask again.
     Retry,
 }
@@ -113,8 +114,11 @@ async fn keep_registered(shared: &Shared) {
                 is_done
             }
             Ok(Action::GiveUp) => return give_up(shared, has_registered).await,
-            Ok(Action::Restart) => {
-                // Each start raises the incarnation, so one of the next starts is accepted.
+            Ok(Action::Restart(registered)) => {
+                // Each start raises the incarnation by one, so the next start is accepted.
+                if let Err(error) = shared.store.dir().skip_to(registered) {
+                    tracing::error!(target: targets::LEASE, %error, "the next start may be refused too");
+                }
                 shared.state.has_raft_failed.store(true, Relaxed);
                 return give_up(shared, false).await;
             }
@@ -245,7 +249,11 @@ fn decide(
         && registered.incarnation >= instance.incarnation
     {
         let has_this_addr = addr.is_some() && status.replication_addr.as_deref() == addr;
-        return if has_this_addr { Action::Restart } else { Action::GiveUp };
+        return if has_this_addr {
+            Action::Restart(registered.incarnation)
+        } else {
+            Action::GiveUp
+        };
     }
 
     let runs_raft = addr.is_some();
@@ -349,8 +357,7 @@ async fn give_up(shared: &Shared, is_displaced: bool) {
     let causes = if is_displaced {
         ":"
     } else {
-        ". If that process has ended, this node was started from older files: repeat its start until it is accepted. \
-         If it still runs,"
+        ". If that process has ended, this node was started from older files: repeat its start. If it still runs,"
     };
     let reason = format!(
         "a later process of node {} has registered{causes} was its data directory copied? Give each node an empty \
@@ -407,7 +414,7 @@ async fn wait_for_renewal(shared: &Shared) {
 
 #[cfg(test)]
 mod tests {
-    use dchan_core::{Boot, Incarnation, Version};
+    use dchan_core::{Boot, Version};
 
     use super::*;
 
@@ -434,7 +441,11 @@ mod tests {
         assert_eq!(action(Some((1, 4)), Some("a:1")), Action::Register, "an older incarnation");
         assert_eq!(action(Some((2, 4)), Some("a:1")), Action::Register, "an older process");
         assert_eq!(action(Some((2, 5)), Some("b:1")), Action::GiveUp, "a copied directory");
-        assert_eq!(action(Some((2, 5)), Some("a:1")), Action::Restart, "older files");
+        assert_eq!(
+            action(Some((2, 5)), Some("a:1")),
+            Action::Restart(Incarnation(5)),
+            "older files"
+        );
         let replication_addr = Some("a:1".into());
         let old = LeaseStatus { version: Version(6), registered: None, replication_addr };
         assert_eq!(decide(&old, ME, Some("a:1"), 7), Action::Retry);

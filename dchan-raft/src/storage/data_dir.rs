@@ -116,6 +116,15 @@ impl DataDir {
         Ok(next)
     }
 
+    /// Makes the next start continue after an incarnation that a process with newer files has had. That of this process
+    /// stays as it is, and it must not [raise](Self::raise) it afterwards.
+    pub(crate) fn skip_to(&self, incarnation: Incarnation) -> Result<(), DataDirError> {
+        match &self.location {
+            Location::Disk { path, .. } => write_identity(path, self.node, incarnation),
+            Location::Memory => Ok(()),
+        }
+    }
+
     /// Returns the path of the directory, which is empty if the state is kept in memory.
     pub fn path(&self) -> &Path {
         match &self.location {

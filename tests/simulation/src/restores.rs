@@ -320,8 +320,8 @@ impl Founders {
     }
 }
 
-/// Starts the node of a process. A restored founder is refused while another one remembers a later run of it. Each attempt
-/// counts as a further run, so an init system gets it started.
+/// Starts the node of a process. A restored founder is refused while another one remembers a later run of it. The next attempt
+/// continues after that run, so an init system gets it started.
 async fn start_node(world: Arc<World>, process: Arc<Process>) {
     loop {
         // The port of the last process closes first.
