@@ -89,6 +89,10 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
 
     let mut workers = parts.workers.iter();
     let why = match workers.find_map(|(node, worker)| Some((node, worker.unreadable.as_ref()?))) {
+        // `dchan jobs` shows this beside each of the jobs, whose faults can differ.
+        Some((node, reason)) if jobs > 1 => {
+            format!("The worker on {node} reports {} for the latest such job.", quoted(reason))
+        }
         Some((node, reason)) => format!("The worker on {node} reports {}.", quoted(reason)),
         None => "The jobs do not match the workers' type, or exceed their `limits.message`.".into(),
     };
