@@ -126,7 +126,14 @@ impl Supervisor {
             Origin::Service(name) => command.env("DCHAN_SERVICE", name.as_str()),
         };
 
-        Child::spawn(&mut command)
+        // The watchdog is another process, which terminates the command if `dchan` is killed.
+        let watchdog = self.runner.watchdog();
+        let child = watchdog.watch(|| Child::spawn(&mut command), |child| child.process.group())?;
+        child.ok_or_else(|| {
+            // The watchdog is ending all commands, so no further process may start.
+            self.phases.closed.cancel();
+            io::Error::other("the process that runs it ends")
+        })
     }
 
     /// Runs one process after the other, until the command is to end.
@@ -198,15 +205,7 @@ impl Supervisor {
         let group = child.process.group();
         let name = self.runner.command().name();
 
-        // The watchdog is another process, which terminates this group if `dchan` is killed.
-        let is_watched = self.runner.watchdog().add(group);
-        let mut ending = if is_watched {
-            self.exchange(&mut child, &mut run, stdout).await
-        } else {
-            // The watchdog is ending all commands, so no further process may start.
-            self.phases.closed.cancel();
-            Ending::Failed("was ended: the process that runs it ends".into())
-        };
+        let mut ending = self.exchange(&mut child, &mut run, stdout).await;
 
         // No process may still work on a job that is given back, so the group is ended before its tasks are settled.
         self.terminate(&mut child, &mut run).await;

@@ -206,7 +206,7 @@ impl JobRunner {
     fn spawn(&self, command: &mut Command, job: &[u8]) -> io::Result<Option<Started>> {
         let child_exits = signal(SignalKind::child())?;
         let stdin = stdin_for(job)?;
-        let child = self.watchdog.watch(|| command.stdin(stdin).spawn())?;
+        let child = self.watchdog.watch(|| command.stdin(stdin).spawn(), ProcessGroup::led_by)?;
         Ok(child.map(|child| Started { child, child_exits }))
     }
 

@@ -94,10 +94,11 @@ impl Watchdog {
 
     /// Starts a command with `spawn`, and tells the watchdog of its group. Returns `None`, and starts nothing, if the
     /// commands are being ended.
-    pub(crate) fn watch(
+    pub(crate) fn watch<T>(
         &self,
-        spawn: impl FnOnce() -> io::Result<Child>,
-    ) -> io::Result<Option<Child>> {
+        spawn: impl FnOnce() -> io::Result<T>,
+        group_of: impl FnOnce(&T) -> ProcessGroup,
+    ) -> io::Result<Option<T>> {
         // The lock keeps this process from ending its commands while the watchdog does not know the new one.
         let watchdog = self.0.read();
         let Some(watchdog) = &*watchdog else {
@@ -105,7 +106,7 @@ impl Watchdog {
         };
 
         let child = spawn()?;
-        write_number(watchdog, ProcessGroup::led_by(&child).number());
+        write_number(watchdog, group_of(&child).number());
         Ok(Some(child))
     }
 
