@@ -82,11 +82,6 @@ use crate::{
     stop::Stop,
 };
 
-/// With the allocator of musl, a founder would need a third more CPU time.
-#[cfg(target_env = "musl")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// How long the end of the process waits for the runtime's blocking threads.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
