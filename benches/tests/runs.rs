@@ -6,6 +6,7 @@
 
 use std::process::{Command, Output};
 
+use dchan_test_support::left_out_for_few_files;
 use serde_json::Value;
 
 fn run(args: &[&str]) -> Output {
@@ -81,6 +82,14 @@ fn clusters() {
     for row in rows("times", "tcp", 1, &times) {
         assert!(times.iter().all(|time| row["figures"][*time]["least"].as_f64() > Some(0.0)));
     }
+}
+
+#[test]
+fn idle_links_and_channels() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let memory = ["kib_per_link", "kib_per_namespace", "kib_per_lane", "wake_ups_per_s"];
     rows("memory", "tcp", 1, &memory);
 }
