@@ -367,6 +367,10 @@ async fn start_many(cluster: &Cluster, count: u16) -> Vec<Node> {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_works_for_changes_and_not_for_nodes() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let mut requests = Vec::new();
     for count in [10, 100] {
         let cluster = Cluster::new(config(3));
@@ -389,6 +393,10 @@ async fn the_leader_works_for_changes_and_not_for_nodes() {
 /// `DCHAN_NODES=1000` has a thousand nodes.
 #[tokio::test(start_paused = true)]
 async fn many_nodes_survive_restarts_of_all_founders_and_partitions() {
+    if left_out_for_few_files() {
+        return;
+    }
+
     let count = std::env::var("DCHAN_NODES").map_or(100, |count| count.parse().unwrap());
     let mut rng = fastrand::Rng::with_seed(1);
     let cluster = Cluster::new(config(3));
