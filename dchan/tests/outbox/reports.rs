@@ -119,7 +119,8 @@ async fn the_log_never_ends_with_good_news_while_the_relay_is_stopped() {
         return;
     };
     let mut commands = Commands::start();
-    let relay = commands.relay(&server.url(), &[]);
+    // With `prefer`, each attempt would log in twice.
+    let relay = commands.relay(&format!("{}?sslmode=disable", server.url()), &[]);
 
     // That is more often than the log takes lines of one kind.
     for round in 1..=7 {
