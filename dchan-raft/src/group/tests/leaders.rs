@@ -7,7 +7,7 @@ use dchan_core::{Faults, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    cluster::{Cluster, WAIT, secs},
+    cluster::{Cluster, WAIT, addr, secs},
     toy::{Command, payload},
 };
 use crate::group::{Deposed, MAX_ENTRY};
@@ -30,6 +30,24 @@ async fn a_killed_leader_has_a_successor_as_soon_as_its_lease_has_ended() {
     times.sort();
     assert!(times[10] < Duration::from_millis(850), "{times:?}");
     cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_alone_is_disconnected_deposes_no_leader() {
+    for which in 0..2 {
+        let mut cluster = Cluster::running(3).await;
+        let ((leader, term), follower) = (cluster.leader().await, cluster.followers().await[which]);
+
+        // As behind a firewall, the follower learns at once that its connection has broken, and gets no other.
+        cluster.network.partition(&addr(leader), &addr(follower));
+        cluster.network.cut(&addr(leader), &addr(follower));
+        sleep(secs(5)).await;
+        cluster.add(10..12, 100).await;
+
+        cluster.network.heal_all();
+        cluster.check().await;
+        assert_eq!(cluster.leader().await.1.fence(), term.fence());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,9 +113,7 @@ async fn a_follower_that_restarts_keeps_the_promise_of_its_lease() {
         fastrand::seed(seed);
         let ((leader, _), followers) = (cluster.leader().await, cluster.followers().await);
         // The first follower has long been ready to vote, and only the second one gives the leader its lease.
-        cluster
-            .network
-            .partition(&super::cluster::addr(leader), &super::cluster::addr(followers[0]));
+        cluster.network.partition(&addr(leader), &addr(followers[0]));
         sleep(secs(3) + Duration::from_millis(25 * seed)).await;
         cluster.isolate(leader);
         cluster.kill(followers[1]).await;
