@@ -18,6 +18,9 @@ use crate::{
 /// The promised 2 s, and the time for a redelivery.
 pub(super) const FAILOVER: Duration = Duration::from_millis(2500);
 
+/// In a plan with overload, the founders have so little memory that one running job of this size uses up its queue's share.
+const HUGE_JOB: usize = 512 << 10;
+
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for message in run.facts.messages.values() {
         let channel = run.plan.channel(message.channel).filter(|channel| channel.is_prompt);
@@ -114,11 +117,29 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
     let is_calm = is_calm_but_for_kill(run, first.process, first.began.at..due);
     let late = next.began.at - killed;
     require!(
-        !(is_due && is_calm) || has_waited_for_turn,
+        !(is_due && is_calm) || has_waited_for_turn || lacks_memory(run, message, due),
         "{:?} begins again {late:?} after its worker was killed",
         message.id
     );
     Ok(())
+}
+
+/// Whether the queue of a replicated job has used up its share of the leader's memory at this time, so that it lends no job
+/// (`docs/jobs.md#large-jobs`).
+fn lacks_memory(run: &Run<'_>, message: &Message<'_>, at: Duration) -> bool {
+    if !run.plan.has_overload || !matches!(message.offer, Offer::Replicate(_)) {
+        return false;
+    }
+
+    let is_running = |handout: &Handout| {
+        let ended = handout.ended.map_or(run.timeline.end_of(handout.process), |ended| ended.at);
+        (handout.began.at..ended).contains(&at)
+    };
+    run.facts
+        .replicated()
+        .filter(|job| job.channel == message.channel && job.content.len > HUGE_JOB)
+        .flat_map(|job| &job.handouts)
+        .any(is_running)
 }
 
 /// A known limit: the last attempts of a replicated queue wait for a commit, and for those before them
