@@ -137,6 +137,17 @@ pub(crate) struct SavedJob {
 }
 
 impl Record {
+    /// Returns the batch of a member or a follow-up, if it had not ended at the time of the backup.
+    pub(crate) fn unfinished_batch(&self) -> Option<JobId> {
+        let Self::JobWithRole(_, _, saved) = self else {
+            return None;
+        };
+        let (Role::Member(id) | Role::FollowUp(id)) = saved.role else {
+            return None;
+        };
+        saved.batch.as_ref()?.ended_at.is_none().then_some(id)
+    }
+
     /// Returns an upper bound for its encoded length.
     pub(crate) fn weight(&self) -> usize {
         let variable = match self {

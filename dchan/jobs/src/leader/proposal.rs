@@ -161,6 +161,7 @@ impl Proposal {
         builder.revoke_expired_leases();
         let request_bytes = builder.add_selected_page();
         builder.return_before_fewer_attempts();
+        builder.return_before_restores();
         builder.add_outcomes();
         builder.add_ticks();
         builder.add_requests(request_bytes);
@@ -218,6 +219,25 @@ impl Builder<'_> {
         for queue in queues {
             self.return_held_jobs(queue);
             self.suspend(queue);
+        }
+    }
+
+    /// Takes back the held follow-ups of the batches that are about to get members from a backup. They must then wait again,
+    /// and a restore stops at one that is lent.
+    fn return_before_restores(&mut self) {
+        // This saves decoding the records twice.
+        if self.state.batches().len() == 0 {
+            return;
+        }
+
+        let commands = self.agenda.requests.iter().flat_map(|(request, _)| request.commands());
+        let queues: BTreeSet<_> = commands
+            .flat_map(reopened_batches)
+            .filter_map(|batch| queue_of_lent_follow_up(self.state, batch))
+            .collect();
+
+        for queue in queues {
+            self.return_held_jobs(queue);
         }
     }
 
@@ -1147,4 +1167,21 @@ fn loses_attempts(state: &State, command: &Command) -> Option<QueueNumber> {
     } else {
         None
     }
+}
+
+/// Returns the batches that a command restores as unfinished, with repeats.
+fn reopened_batches(command: &Command) -> Vec<JobId> {
+    let Action::Restore(_, records) = &command.action else {
+        return Vec::new();
+    };
+
+    // Records that cannot be decoded are refused when the command is resolved.
+    let records = dchan_core::decode::<Vec<Record>>(records).unwrap_or_default();
+    records.iter().filter_map(Record::unfinished_batch).collect()
+}
+
+fn queue_of_lent_follow_up(state: &State, batch: JobId) -> Option<QueueNumber> {
+    let number = state.batches().get(batch)?.ready_follow_up()?;
+    let job = state.jobs().get(number)?;
+    (job.phase == Phase::Lent).then_some(job.queue)
 }

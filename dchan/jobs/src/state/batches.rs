@@ -345,6 +345,14 @@ impl Batch {
         }
     }
 
+    /// Returns the follow-up if it is still in its queue after the batch has ended.
+    pub(crate) fn ready_follow_up(&self) -> Option<JobNumber> {
+        match self.follow_up {
+            FollowUp::Stored(number) if self.has_ended => Some(number),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_abandoned(&self, now: Millis) -> bool {
         self.stage() == Stage::Idle && now.saturating_sub(self.since) >= ABANDONED_AFTER
     }

@@ -183,17 +183,17 @@ async fn a_restore_into_the_same_cluster_takes_the_counts_and_the_follow_up_back
     let mails = mails(&node).await;
     let follow_up = mails.push(99).after_batch(BATCH).await.unwrap().id();
     client.delete(rows.name()).await.unwrap();
+    node.restore(&file).await.unwrap();
+    assert_eq!(counts(&node).await, [4, 1, 0, 0]);
+    assert_eq!(mails.state(follow_up).await, Ok(JobStatus::Delayed));
+
+    // A follow-up that runs cannot be taken back.
+    client.delete(rows.name()).await.unwrap();
+    let mut mailer = node.worker::<u32>("mails").await.unwrap();
+    let _running = next(&mut mailer).await;
     let error = node.restore(&file).await.unwrap_err().to_string();
     assert!(error.contains("pause the queue \"mails\""), "{error}");
     assert_eq!(counts(&node).await, [4, 1, 0, 3]);
-
-    mails.pause().await.unwrap();
-    let is_restored = async || node.restore(&file).await.is_ok();
-    Wait::at_most(LONG)
-        .until_async("the follow-up is given back", is_restored)
-        .await;
-    assert_eq!(counts(&node).await, [4, 1, 0, 0]);
-    assert_eq!(mails.state(follow_up).await, Ok(JobStatus::Delayed));
 }
 
 #[tokio::test(start_paused = true)]
