@@ -146,7 +146,11 @@ impl Browser {
 
     /// What the console of the page has shown since the last call: errors of its script, and what its policy forbids.
     pub(crate) fn console(&self) -> Value {
-        self.post("se/log", &json!({ "type": "browser" }))
+        let log = self.post("se/log", &json!({ "type": "browser" }));
+
+        // On a machine without a network, the browser's own start page reports on its fonts.
+        let is_ours = |line: &&Value| !line["message"].as_str().unwrap().starts_with("chrome://");
+        log.as_array().unwrap().iter().filter(is_ours).cloned().collect()
     }
 
     /// A picture of the window as PNG.
