@@ -7,7 +7,7 @@ use apalis::prelude::{
 };
 use apalis_postgres::{Config, PostgresStorage, queries::push_tasks};
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream;
 use sqlx::PgPool;
 
 use crate::{
@@ -24,9 +24,6 @@ const PUSHING_CONNECTIONS: u32 = 8;
 /// One for each of the 64 tasks that push.
 const PUSHING_CONNECTIONS_WITHOUT_NOTIFY: u32 = 64;
 const WORKING_CONNECTIONS: u32 = 4;
-/// The jobs in one `INSERT` of a bulk push.
-const BATCH: u64 = 1000;
-const BATCHES_AT_ONCE: usize = 4;
 /// `NOTIFY` wakes the worker. It also polls, as it can miss a notification while it fetches.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -131,9 +128,7 @@ impl system::Queue for Queue {
     }
 
     async fn push_all(&self, jobs: u64) -> anyhow::Result<()> {
-        let firsts = stream::iter((0..jobs).step_by(BATCH as usize));
-        let batches = firsts.map(|first| self.push_batch(first..jobs.min(first + BATCH)));
-        batches.buffer_unordered(BATCHES_AT_ONCE).try_collect().await
+        system::push_in_batches(jobs, |numbers| self.push_batch(numbers)).await
     }
 
     async fn len(&self) -> anyhow::Result<u64> {

@@ -13,7 +13,7 @@ use nix::{
 };
 use tokio::{
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep},
     try_join,
 };
 
@@ -32,6 +32,8 @@ const SLOTS: u16 = 64;
 const WARM_UP: Duration = Duration::from_secs(1);
 /// How long after the leader's end a job must be pushed and run for the failover to count as complete.
 const SETTLED: Duration = Duration::from_secs(1);
+/// How long the last jobs may take to reach the worker. JetStream delivers a job again after 30 s.
+const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// The most pushes of a run, which take three minutes.
 const MAX_PUSHES: u64 = 18_000;
 
@@ -97,6 +99,7 @@ async fn run(
     let (queue, leader) = system.queue_and_leader("failover").await?;
     let mut flow = Flow::start(queue).await?;
 
+    #[expect(clippy::disallowed_methods, reason = "a benchmark does not run in the simulation")]
     let fault_at = Instant::now() + WARM_UP + WARM_UP.mul_f64(fastrand::f64());
     flow.push_until(|_| Ok(Instant::now() >= fault_at)).await?;
     kill(Pid::from_raw(leader.try_into()?), fault.signal())?;
@@ -105,10 +108,12 @@ async fn run(
     }
 
     let settled_number = flow.next_number + SETTLED.div_duration_f64(PUSH_INTERVAL) as u64;
-    flow.push_until(|flow| Ok(flow.is_complete_beyond(settled_number))).await?;
+    flow.push_until(|flow| Ok(flow.has_run_any_after(settled_number))).await?;
+    flow.push_until(|flow| Ok(flow.has_run_all_up_to(settled_number))).await?;
 
     let pushes = longest_gap(flow.confirmed.iter().map(|(_, at)| *at).collect());
     let handlers = longest_gap(flow.tally.times());
+    flow.expect_no_loss().await?;
     eprintln!("{name}, {fault}: pushes paused for {pushes:.2} s, and handlers for {handlers:.2} s");
 
     let name = name.to_string();
@@ -181,12 +186,26 @@ impl Flow {
         Ok(())
     }
 
-    /// Whether a job after this number has been confirmed and has run, and so have all confirmed jobs before it.
-    fn is_complete_beyond(&self, limit: u64) -> bool {
-        let numbers = self.confirmed.iter().map(|(number, _)| *number);
-        let has_run = |number| self.tally.has(number);
-        numbers.clone().filter(|number| *number > limit).any(has_run)
-            && numbers.filter(|number| *number <= limit).all(has_run)
+    /// Waits until all jobs that are confirmed by now have run.
+    async fn expect_no_loss(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + REDELIVERY_TIMEOUT;
+        while !self.has_run_all_up_to(self.next_number) {
+            anyhow::ensure!(Instant::now() < deadline, "it has lost a confirmed job");
+            sleep(PUSH_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn has_run_any_after(&self, last: u64) -> bool {
+        self.confirmed_numbers().any(|number| number > last && self.tally.has(number))
+    }
+
+    fn has_run_all_up_to(&self, last: u64) -> bool {
+        self.confirmed_numbers().all(|number| number > last || self.tally.has(number))
+    }
+
+    fn confirmed_numbers(&self) -> impl Iterator<Item = u64> {
+        self.confirmed.iter().map(|(number, _)| *number)
     }
 }
 

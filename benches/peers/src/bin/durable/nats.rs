@@ -198,6 +198,7 @@ impl Queue {
             if !is_early && !self.expects_failover {
                 return Err(error.into());
             }
+            eprintln!("JetStream's worker pulls again: {error}");
             sleep(Duration::from_millis(10)).await;
         }
     }

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     time::Duration,
 };
 
 use anyhow::Context;
+use nix::errno::Errno;
 
 /// The unit of the times in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
@@ -62,12 +63,19 @@ fn all_processes() -> anyhow::Result<BTreeMap<u32, Process>> {
 
 /// Returns `None` if the process is gone.
 fn read(id: u32) -> anyhow::Result<Option<Process>> {
-    let Ok(stat) = fs::read_to_string(format!("/proc/{id}/stat")) else {
-        return Ok(None);
+    let stat = match fs::read_to_string(format!("/proc/{id}/stat")) {
+        Ok(stat) => stat,
+        Err(error) if is_gone(&error) => return Ok(None),
+        Err(error) => return Err(error).context(format!("cannot read the status of process {id}")),
     };
     parse(&stat)
         .map(Some)
         .with_context(|| format!("a process has the status {stat:?}"))
+}
+
+/// A process can end before its file is opened, or before that is read.
+fn is_gone(error: &io::Error) -> bool {
+    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::ENOENT | Errno::ESRCH))
 }
 
 /// The fields are numbered as in `proc_pid_stat(5)`. The second is the program's name, which can have spaces.

@@ -31,9 +31,6 @@ const JOB: &str = "job";
 const POOL_SIZE: usize = 512;
 /// The timeout of each `WAITAOF`.
 const WAIT_MILLIS: u32 = 10;
-/// The jobs in one pipeline of a bulk push.
-const BATCH: u64 = 1000;
-const BATCHES_AT_ONCE: usize = 4;
 
 /// A primary and its replicas.
 pub(crate) struct Server {
@@ -208,7 +205,10 @@ impl Queue {
         for number in numbers {
             writes.cmd("XADD").arg(&self.name).arg("*").arg(JOB).arg(to_bytes(number, size));
         }
+        self.write(writes).await
+    }
 
+    async fn write(&self, writes: Pipeline) -> anyhow::Result<()> {
         match &self.pool {
             Some(pool) => pool.write(writes).await,
             None => Ok(writes.exec_async(&mut self.connection.clone()).await?),
@@ -223,9 +223,7 @@ impl system::Queue for Queue {
     }
 
     async fn push_all(&self, jobs: u64) -> anyhow::Result<()> {
-        let firsts = stream::iter((0..jobs).step_by(BATCH as usize));
-        let batches = firsts.map(|first| self.add(first..jobs.min(first + BATCH), SMALL));
-        batches.buffer_unordered(BATCHES_AT_ONCE).try_collect().await
+        system::push_in_batches(jobs, |numbers| self.add(numbers, SMALL)).await
     }
 
     async fn len(&self) -> anyhow::Result<u64> {
@@ -257,10 +255,7 @@ impl system::Queue for Queue {
             commands.cmd("XDEL").arg(&self.name).arg(&ids).ignore();
         }
 
-        match &self.pool {
-            Some(pool) => pool.write(commands).await,
-            None => Ok(commands.exec_async(&mut connection).await?),
-        }
+        self.write(commands).await
     }
 
     async fn clear(&self) -> anyhow::Result<()> {

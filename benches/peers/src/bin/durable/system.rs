@@ -1,6 +1,6 @@
 //! What all systems have in common.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, ops::Range, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use clap::ValueEnum;
@@ -22,6 +22,9 @@ use crate::{
 
 /// How many pushes are unconfirmed at most, where a system has no call for many jobs.
 const PIPELINE: usize = 4096;
+/// The jobs in one request, where a system has such a call.
+const BATCH: u64 = 1000;
+const BATCHES_AT_ONCE: usize = 4;
 
 /// A server that runs, or a node with a disk.
 #[async_trait]
@@ -100,6 +103,16 @@ pub(crate) trait Topic: Send + Sync {
 
     /// The topic is not used again.
     async fn unsubscribe_all(&self) -> anyhow::Result<()>;
+}
+
+/// Pushes the jobs with the numbers from 0 on, for a system that takes many in one request.
+pub(crate) async fn push_in_batches<F: Future<Output = anyhow::Result<()>>>(
+    jobs: u64,
+    push: impl Fn(Range<u64>) -> F,
+) -> anyhow::Result<()> {
+    let firsts = stream::iter((0..jobs).step_by(BATCH as usize));
+    let batches = firsts.map(|first| push(first..jobs.min(first + BATCH)));
+    batches.buffer_unordered(BATCHES_AT_ONCE).try_collect().await
 }
 
 /// Runs an endless worker until it has had all jobs and the queue has none left.
