@@ -19,6 +19,8 @@ use crate::{DeadLetter, Job, MemoryNetwork, StaticMembership, Worker};
 const PRODUCERS: u64 = 3;
 const WORKERS: u64 = 3;
 const JOBS: u64 = 40;
+/// How often the workers let one job fail. Without a limit, mere chance would now and then use up all its attempts.
+const MAX_FAILURES: u32 = 8;
 /// In virtual time.
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -28,7 +30,8 @@ type DoneJobs = Arc<Mutex<BTreeMap<u64, u32>>>;
 /// Processes a job. One in three fails.
 async fn deal_with(job: Job<u64>, mut rng: Rng, done: DoneJobs) {
     let time = Duration::from_millis(rng.u64(0..60));
-    match rng.u8(0..30) {
+    let ways = if job.attempt() <= MAX_FAILURES { 0..30 } else { 9..30 };
+    match rng.u8(ways) {
         0..3 => sleep(time).await,
         3..5 => panic!("this is one of the ways"),
         5..7 => job.retry(),
@@ -102,8 +105,9 @@ async fn storm(seed: u64, crashes: bool) -> usize {
             for job in 0..JOBS {
                 sender.send(producer * JOBS + job).await.unwrap();
             }
-            sender.flush().await.unwrap();
+            let flushed = sender.flush().await;
             let ledger = sender.ledger();
+            assert_eq!(flushed, Ok(()), "seed {seed}: {ledger:?}");
             assert!(ledger.balances() && ledger.taken == JOBS, "{ledger}");
             drop(sender);
             from.shutdown().await.unwrap();
