@@ -137,15 +137,12 @@ pub(crate) struct SavedJob {
 }
 
 impl Record {
-    /// Returns the batch of a member or a follow-up, if it had not ended at the time of the backup.
+    /// Returns the [unfinished batch](SavedRole::unfinished_batch) of a job.
     pub(crate) fn unfinished_batch(&self) -> Option<JobId> {
-        let Self::JobWithRole(_, _, saved) = self else {
-            return None;
-        };
-        let (Role::Member(id) | Role::FollowUp(id)) = saved.role else {
-            return None;
-        };
-        saved.batch.as_ref()?.ended_at.is_none().then_some(id)
+        match self {
+            Self::JobWithRole(_, _, role) => role.unfinished_batch(),
+            _ => None,
+        }
     }
 
     /// Returns an upper bound for its encoded length.
@@ -175,6 +172,22 @@ impl Record {
             }
             _ => None,
         }
+    }
+}
+
+impl SavedRole {
+    /// Returns the batch of a member or a follow-up, with its id.
+    pub(crate) fn batch_with_id(&self) -> Option<(JobId, &SavedBatch)> {
+        let (Role::Member(id) | Role::FollowUp(id)) = self.role else {
+            return None;
+        };
+        Some((id, self.batch.as_ref()?))
+    }
+
+    /// Returns the id of that batch, if it had not ended at the time of the backup. A restore reopens it.
+    pub(crate) fn unfinished_batch(&self) -> Option<JobId> {
+        let (id, batch) = self.batch_with_id()?;
+        batch.ended_at.is_none().then_some(id)
     }
 }
 

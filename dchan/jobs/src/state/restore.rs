@@ -294,16 +294,11 @@ impl Filler<'_, '_> {
             return Ok(());
         }
 
-        if let Some(SavedRole {
-            role: Role::Member(id) | Role::FollowUp(id),
-            batch: Some(batch),
-            ..
-        }) = &role
-        {
-            self.add_batch(*id, batch);
-            if batch.ended_at.is_none() {
-                batch_rules::reopen(self.applier, *id)?;
-            }
+        if let Some((id, batch)) = role.as_ref().and_then(SavedRole::batch_with_id) {
+            self.add_batch(id, batch);
+        }
+        if let Some(id) = role.as_ref().and_then(SavedRole::unfinished_batch) {
+            batch_rules::reopen(self.applier, id)?;
         }
 
         let number = self.keep(payload)?;

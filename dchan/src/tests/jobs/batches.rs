@@ -190,10 +190,18 @@ async fn a_restore_into_the_same_cluster_takes_the_counts_and_the_follow_up_back
     // A follow-up that runs cannot be taken back.
     client.delete(rows.name()).await.unwrap();
     let mut mailer = node.worker::<u32>("mails").await.unwrap();
-    let _running = next(&mut mailer).await;
+    let running = next(&mut mailer).await;
     let error = node.restore(&file).await.unwrap_err().to_string();
     assert!(error.contains("pause the queue \"mails\""), "{error}");
     assert_eq!(counts(&node).await, [4, 1, 0, 3]);
+
+    // The same restore succeeds once that attempt is over.
+    mails.pause().await.unwrap();
+    running.retry_in(Duration::ZERO);
+    reaches(&mails, follow_up, JobStatus::Waiting).await;
+    node.restore(&file).await.unwrap();
+    assert_eq!(counts(&node).await, [4, 1, 0, 0]);
+    assert_eq!(mails.state(follow_up).await, Ok(JobStatus::Delayed));
 }
 
 #[tokio::test(start_paused = true)]
