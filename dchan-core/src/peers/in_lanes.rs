@@ -58,6 +58,8 @@ pub(super) struct InLanes {
     removed: VecDeque<LaneId>,
     /// Jobs that workers here have finished after their lane was given up.
     pub(super) late: LateOutcomes,
+    /// The peer's process has announced that it understands the reports of such jobs, in any of its connections.
+    pub(super) understands_late: bool,
     /// Workers have jobs in lanes that the peer must resume in this connection.
     pub(super) has_detached_jobs: bool,
 }

@@ -21,7 +21,7 @@ use rangemap::RangeSet;
 use super::{Outbound, Phase};
 use crate::{
     lane::{Epoch, LaneFault, Message, Outcome, Returned, send_buffer::SentFrame},
-    wire::{NackReason, Report},
+    wire::{Closed, NackReason, Report},
 };
 
 /// The maximum number of jobs that a lane remembers as finished first by another worker.
@@ -45,6 +45,9 @@ pub(super) struct Jobs {
     /// The most recent jobs that this worker finished after another worker already had. These duplicates are not
     /// counted.
     done_elsewhere: BTreeSet<u64>,
+    /// Jobs that the worker has reported as done before it answered the lane's `Attach`. They are settled if the answer
+    /// is that the lane has ended.
+    done_early: BTreeSet<u64>,
 }
 
 /// Orders frames as they were sent, and finds them by the number of a message.
@@ -392,10 +395,35 @@ impl Outbound {
         epoch: Epoch,
         numbers: &BTreeSet<u64>,
     ) -> Option<BTreeSet<u64>> {
-        if !self.is_attached_to(epoch) {
-            return None;
+        if self.is_attached_to(epoch) {
+            return Some(self.settle_late(numbers));
         }
 
+        // Only the worker's answer says which jobs have arrived.
+        if let Some(jobs) = &mut self.jobs {
+            let mut done = std::mem::take(&mut jobs.done_early);
+            done.extend(numbers.range(..self.sent.messages));
+            done.retain(|number| !jobs.is_settled(*number));
+            jobs.done_early = done;
+        }
+        None
+    }
+
+    /// Settles the jobs that the worker has [reported](Self::on_late_done) ahead of `closed`, so that the end of the
+    /// lane does not return them for another attempt.
+    pub(crate) fn settle_done_early(&mut self, closed: &Closed) -> Result<(), LaneFault> {
+        let Some(jobs) = self.jobs.as_mut().filter(|jobs| !jobs.done_early.is_empty()) else {
+            return Ok(());
+        };
+        let done = std::mem::take(&mut jobs.done_early);
+
+        self.settle_below(closed.settled, &closed.skipped)?;
+        self.settle_late(&done);
+        Ok(())
+    }
+
+    /// Settles jobs that the worker has reported outside the lane. Returns those whose completion counts.
+    fn settle_late(&mut self, numbers: &BTreeSet<u64>) -> BTreeSet<u64> {
         // As in a report, only jobs count whose arrival the worker has acknowledged.
         let arrived = numbers.range(..self.settled).copied();
         for number in arrived.clone() {
@@ -403,9 +431,9 @@ impl Outbound {
         }
 
         let Some(jobs) = &self.jobs else {
-            return Some(BTreeSet::new());
+            return BTreeSet::new();
         };
-        Some(arrived.filter(|number| !jobs.done_elsewhere.contains(number)).collect())
+        arrived.filter(|number| !jobs.done_elsewhere.contains(number)).collect()
     }
 
     /// Records that the worker has finished jobs which another worker had finished before.

@@ -101,6 +101,36 @@ async fn a_job_that_waits_for_another_attempt_is_done() {
     }
 }
 
+/// A firewall that rejects the worker's connections has this effect after a second. The job has only one attempt, so it
+/// would fail if the sender saw the end of the lane first.
+#[tokio::test(start_paused = true)]
+async fn a_job_is_done_whose_lane_only_the_worker_has_given_up() {
+    let hasty = |config: &mut Config| config.times.lane = 10 * SECOND;
+    for is_arrival_acknowledged in [true, false] {
+        let cluster = Cluster::start_with([|_| {}, hasty, |_| {}]).await;
+        let (a, b) = (cluster.a.addr(), cluster.b.addr());
+        let mut worker = cluster.b.worker::<u64>("jobs").await.unwrap();
+        let sender = cluster.a.sender::<u64>("jobs").at_least_once().attempts(1).await.unwrap();
+        let permit = soon("a worker", sender.reserve()).await.unwrap();
+        if !is_arrival_acknowledged {
+            cluster.network.black_hole(b, a);
+        }
+        permit.send(7).unwrap();
+        let job = next(&mut worker).await;
+        sleep(SECOND / 2).await;
+
+        cluster.network.partition(a, b);
+        let done = job.done();
+        sleep(20 * SECOND).await;
+        cluster.network.heal_all();
+
+        let flushed = soon("flush", sender.flush()).await;
+        assert_eq!(flushed, Ok(()), "acknowledged: {is_arrival_acknowledged}");
+        assert!(soon("the sender's word", done).await);
+        no_job(&mut worker).await;
+    }
+}
+
 /// The other worker fails after that, or in vain is done, too: in the sender's process or in another one.
 #[tokio::test(start_paused = true)]
 async fn of_two_workers_the_first_that_is_done_counts() {

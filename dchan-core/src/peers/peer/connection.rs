@@ -17,7 +17,7 @@ use crate::{
     lane::Epoch,
     link::{DisconnectReason, InlineTask, Outbox, Rank, Session, Side, welcome},
     log::ErrorChain,
-    wire::{Control, Hello, Refusal},
+    wire::{Hello, Refusal},
 };
 
 /// An accepted connection that is ready to be served.
@@ -156,10 +156,8 @@ impl Peer {
             }
         }
 
-        let tombstones = self.incoming.lock().tombstones();
-        let incoming_ends = tombstones.into_iter().map(Control::Closed).collect();
         let outgoing_ends = given_up.into_iter().flat_map(GivenUpLane::into_frames).collect();
-        outbox.begin(incoming_ends, outgoing_ends);
+        outbox.begin(self.late_jobs_and_ends(), outgoing_ends);
     }
 
     /// Sends the requests that have waited for a connection which this node has dialled, and starts to serve it.

@@ -14,6 +14,7 @@ use crate::{
     link::Endpoint,
     node::tests::{listed, two},
     router::Router,
+    wire::Control,
 };
 
 const SOON: Duration = Duration::from_secs(5);

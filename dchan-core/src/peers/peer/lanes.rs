@@ -232,7 +232,8 @@ impl Peer {
                 lane.notify_giving_up();
             }
 
-            let mut fault = None;
+            // This comes first, as the lane's end records which jobs have counted.
+            let mut fault = lane.update(|out| out.lane.settle_done_early(closed)).err();
             self.take_back_all(&lane, |outbound| {
                 match outbound.on_closed(closed.settled, &closed.skipped) {
                     Ok(messages) => messages,

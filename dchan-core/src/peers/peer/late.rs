@@ -16,6 +16,7 @@ use super::{Peer, PeerState};
 use crate::{
     LaneId,
     lane::Epoch,
+    peers::in_lanes::InLanes,
     wire::{Control, Counted, Features, LateDone},
 };
 
@@ -68,6 +69,11 @@ impl LateOutcomes {
             }
         }
         reports_of(lane, &pending)
+    }
+
+    /// The messages that report the jobs of all lanes which have no verdict yet.
+    fn all_unanswered(&self) -> Vec<LateDone> {
+        self.lanes().into_iter().flat_map(|lane| self.unanswered(lane)).collect()
     }
 
     /// The lanes that have late jobs.
@@ -191,7 +197,7 @@ impl Peer {
         if can_count && incoming.is_current(epoch) {
             let reports = incoming.late.add(lane, jobs);
             // Sent under the lock, so that the peer's next process gets no message about these lanes.
-            self.report_late(reports);
+            self.report_late(&incoming, reports);
         }
     }
 
@@ -200,8 +206,20 @@ impl Peer {
     pub(in crate::peers) fn repeat_late(&self, epoch: Epoch, lane: LaneId) {
         let incoming = self.incoming.lock();
         if incoming.is_current(epoch) {
-            self.report_late(incoming.late.unanswered(lane));
+            self.report_late(&incoming, incoming.late.unanswered(lane));
         }
+    }
+
+    /// Returns the messages about incoming lanes with which a connection begins. The late jobs precede the ends of
+    /// their lanes, at which the peer would otherwise give them another attempt.
+    pub(super) fn late_jobs_and_ends(&self) -> Vec<Control> {
+        let incoming = self.incoming.lock();
+        let mut controls = Vec::new();
+        if incoming.understands_late {
+            controls.extend(incoming.late.all_unanswered().into_iter().map(Control::LateDone));
+        }
+        controls.extend(incoming.tombstones().into_iter().map(Control::Closed));
+        controls
     }
 
     /// Reports all late jobs in the connection `epoch`, in which the peer has just announced its features. If the peer
@@ -213,9 +231,8 @@ impl Peer {
         }
 
         if self.features_in(epoch).has(Features::LATE_OUTCOMES) {
-            for lane in incoming.late.lanes() {
-                self.report_late(incoming.late.unanswered(lane));
-            }
+            incoming.understands_late = true;
+            self.report_late(&incoming, incoming.late.all_unanswered());
         } else {
             incoming.late.clear();
         }
@@ -225,9 +242,9 @@ impl Peer {
     }
 
     /// Sends the reports if the peer has announced that it understands them.
-    fn report_late(&self, reports: Vec<LateDone>) {
+    fn report_late(&self, incoming: &InLanes, reports: Vec<LateDone>) {
         if let Some(outbox) = self.outbox()
-            && outbox.features().has(Features::LATE_OUTCOMES)
+            && incoming.understands_late
         {
             for report in reports {
                 outbox.control(Control::LateDone(report));

@@ -153,7 +153,7 @@ impl Peer {
 
     /// Settles jobs that a worker has finished after either node had given up their lane, and answers which of them
     /// count. Does not answer if this node still has the lane and has not resumed it in this connection: the worker's
-    /// node reports the jobs again when it answers the lane's `Attach`.
+    /// node reports the jobs again after it has resumed the lane, or has said that it has ended.
     pub(super) fn on_late_done(&self, epoch: Epoch, late: &LateDone) -> Result<(), ProtocolError> {
         // Held so that the lane is not given up meanwhile, when its jobs are neither in the lane nor in `lost_jobs`.
         let _transition = self.transition_lock.lock();
