@@ -3,19 +3,28 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
 use dchan::JobId;
 
-use super::{Run, Verdict, require, timeline::FOREVER};
+use super::{
+    Run, Verdict,
+    facts::Message,
+    require,
+    timeline::{FOREVER, RECOVERY},
+};
 use crate::{
-    history::{Admitted, Event},
+    history::{Admitted, Event, Outcome},
     plan::overload::{BOUND, BOUNDED, KEY_LEN, MAX_MEMORY, RUNAWAY},
 };
 
 /// The number of the runaway producer's jobs whose keys alone would take all the memory that is for the queues.
-const MEMORY_IN_JOBS: usize = MAX_MEMORY as usize / 8 / (2 * KEY_LEN);
+const MEMORY_IN_JOBS: usize = MEMORY_FOR_QUEUES / (2 * KEY_LEN);
+const MEMORY_FOR_QUEUES: usize = MAX_MEMORY as usize / 8;
+/// The memory of a delayed job without a key or a group (`docs/performance.md#size-the-founders`).
+const MEMORY_OF_JOB: usize = 115;
 
 /// What is known of the jobs of one queue, at some place in the history.
 #[derive(Default)]
@@ -57,6 +66,21 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     Ok(())
 }
 
+/// Whether so many jobs may wait during this period that their queue is refused together with the runaway producer's. That
+/// takes a sixteenth of the memory.
+pub(super) fn may_have_large_backlog(run: &Run<'_>, period: &Range<Duration>) -> bool {
+    let is_done = |job: &Message<'_>| {
+        job.handouts.iter().any(|one| {
+            one.outcome == Some(Outcome::Done) && one.ended_at() + RECOVERY < period.start
+        })
+    };
+    let waiting = run
+        .facts
+        .replicated()
+        .filter(|job| job.offered.at <= period.end && !is_done(job));
+    run.plan.has_overload && waiting.count() * MEMORY_OF_JOB > MEMORY_FOR_QUEUES / 16
+}
+
 /// Returns the most memory that the running jobs of other queues can take at this time (`docs/jobs.md#large-jobs`).
 fn largest_contents(run: &Run<'_>, at: Duration) -> usize {
     let mut all = 0;
@@ -71,7 +95,7 @@ fn largest_contents(run: &Run<'_>, at: Duration) -> usize {
     }
 
     // Running jobs get half of the memory, which the last of them may exceed.
-    all.min(MAX_MEMORY as usize / 8 / 2 + largest)
+    all.min(MEMORY_FOR_QUEUES / 2 + largest)
 }
 
 impl Jobs {

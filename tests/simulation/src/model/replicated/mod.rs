@@ -11,7 +11,9 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use self::queue::{Job, Queue};
 use super::{
-    Run, Verdict, require,
+    Run, Verdict,
+    overload::may_have_large_backlog,
+    require,
     timeline::{FOREVER, RECOVERY, TRANSIT, meet},
 };
 use crate::{
@@ -178,7 +180,7 @@ fn waits_for_room(run: &Run<'_>, period: &Period) -> bool {
         .is_some_and(|(from, to)| meet(&(from.at..to.at + RECOVERY), period))
 }
 
-/// Whether a disk was really about as full as the refusal `why` says.
+/// Whether a disk or the memory was really about as full as the refusal `why` says.
 pub(super) fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
     let recently = period.start.saturating_sub(RECOVERY)..period.end + TRANSIT;
     // The leader goes by the last report of a member that it cannot reach.
@@ -198,7 +200,8 @@ pub(super) fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
     // A snapshot needs room for all jobs once more.
     let may_lack_snapshot = why.contains("for a snapshot")
         && run.facts.bytes_pushed(period.end) > Machine::DISK_BYTES / 3;
-    !low.is_empty() || may_lack_snapshot || !run.timeline.is_timed()
+    let may_lack_memory = why.contains("--max-memory") && may_have_large_backlog(run, period);
+    !low.is_empty() || may_lack_snapshot || may_lack_memory || !run.timeline.is_timed()
 }
 
 /// Whether the clock of the group may have run ahead by this time. A wall clock measures the time during which the
