@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout, timeout_at},
@@ -137,6 +138,25 @@ impl Peer {
         if let Some(through) = forwarder {
             self.log_call_back_result(&through).await;
         }
+    }
+
+    /// Asks connected nodes to have the peer dial this node. Returns whether the peer has answered one of them, which shows
+    /// that it runs. They are asked at once, because one that has lost the peer too may take long to say so.
+    pub(super) async fn is_reached_by_another_node(&self) -> bool {
+        let Some(peers) = self.others.upgrade() else {
+            return false;
+        };
+
+        let witnesses = peers.possible_relays(self.id, MAX_FORWARDERS);
+        let request = CallBackRequest::Forward(self.id);
+        let mut answers: FuturesUnordered<_> =
+            witnesses.iter().map(|witness| witness.request_call_back(request)).collect();
+        while let Some(is_reached) = answers.next().await {
+            if is_reached {
+                return true;
+            }
+        }
+        false
     }
 
     /// Dials the unconnected founders for a limited time. A node is normally connected to two founders at most, and

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -10,13 +13,13 @@ use async_trait::async_trait;
 use tokio::time::{sleep, timeout};
 
 use crate::node::{
-    tests::jobs::soon,
-    tests::{node, node_with},
+    tests::jobs::{next, soon},
+    tests::{cluster::kill, node, node_with},
     *,
 };
 use crate::{
-    Client, Faults, Listener, MemoryNetwork, Receiver, RecvError, Sender, StaticMembership,
-    TransportError,
+    Client, Faults, Job, Listener, MemoryNetwork, Receiver, RecvError, Sender, StaticMembership,
+    TransportError, Worker,
 };
 
 /// A transport that cannot dial one address, as a firewall blocks it.
@@ -26,6 +29,7 @@ struct Firewall {
     blocked: Addr,
     /// Blocked dials are refused. Otherwise they get no answer.
     refuses: bool,
+    is_on: Arc<AtomicBool>,
 }
 
 #[async_trait]
@@ -39,7 +43,7 @@ impl Transport for Firewall {
     }
 
     async fn dial(&self, to: &Addr) -> Result<crate::Connection, TransportError> {
-        if *to != self.blocked {
+        if *to != self.blocked || !self.is_on.load(Ordering::Relaxed) {
             self.inner.dial(to).await
         } else if self.refuses {
             Err(TransportError::io("dial", to, io::ErrorKind::ConnectionRefused.into()))
@@ -59,7 +63,8 @@ async fn behind_firewall(
 ) -> Node {
     let (listen, blocked): (Addr, _) = (name.parse().unwrap(), blocked.addr().clone());
     let inner = network.transport(&listen);
-    let transport = Arc::new(Firewall { inner, blocked, refuses });
+    let is_on = Arc::new(AtomicBool::new(true));
+    let transport = Arc::new(Firewall { inner, blocked, refuses, is_on });
     Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap()
 }
 
@@ -129,20 +134,30 @@ async fn a_receiver_that_cannot_be_dialled_dials_who_sends_to_it() {
     }
 }
 
+/// Starts two nodes of which neither can dial the other while the firewall `is_on`.
+async fn divided(
+    network: &MemoryNetwork,
+    list: &Arc<StaticMembership>,
+    is_on: &Arc<AtomicBool>,
+    refuses: bool,
+) -> [Node; 2] {
+    let mut both = Vec::new();
+    for (name, blocked) in [("b:1", "c:1"), ("c:1", "b:1")] {
+        let (listen, blocked): (Addr, _) = (name.parse().unwrap(), blocked.parse().unwrap());
+        let inner = network.transport(&listen);
+        let transport = Arc::new(Firewall { inner, blocked, refuses, is_on: is_on.clone() });
+        let node = Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap();
+        both.push(node);
+    }
+    both.try_into().unwrap()
+}
+
 /// A node that every other one can dial, and two of which neither can dial the other. Senders keep both connected to the
 /// first one, as leases do in a cluster with a leader.
 async fn apart(refuses: bool) -> (MemoryNetwork, [Node; 3], (Receiver<u8>, Vec<Sender<u8>>)) {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let common = node(&network, &list, "a:1").await;
-    let mut both = Vec::new();
-    for (name, blocked) in [("b:1", "c:1"), ("c:1", "b:1")] {
-        let (listen, blocked): (Addr, _) = (name.parse().unwrap(), blocked.parse().unwrap());
-        let inner = network.transport(&listen);
-        let transport = Arc::new(Firewall { inner, blocked, refuses });
-        let node = Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap();
-        both.push(node);
-    }
-    let [b, c] = both.try_into().unwrap();
+    let [b, c] = divided(&network, &list, &Arc::new(AtomicBool::new(true)), refuses).await;
     let mut at_common = common.receiver::<u8>("all").await.unwrap();
     let mut senders = Vec::new();
     for node in [&b, &c] {
@@ -191,6 +206,111 @@ async fn two_nodes_that_cannot_dial_each_other_talk_through_a_third_one() {
             node.shutdown().await.unwrap();
         }
     }
+}
+
+/// A job of `sending` runs at `working`. Two further nodes are connected to both, and one of them has an idle worker.
+struct RunningJob {
+    network: MemoryNetwork,
+    /// Switches on a firewall that refuses all dials between `sending` and `working`.
+    is_firewall_on: Arc<AtomicBool>,
+    sending: Node,
+    working: Node,
+    witnesses: [Node; 2],
+    sender: Sender<u64>,
+    job: Job<u64>,
+    idle_worker: Worker<u64>,
+    _ends: (Worker<u64>, Vec<Receiver<u8>>, Vec<Sender<u8>>),
+}
+
+impl RunningJob {
+    async fn start() -> Self {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let is_firewall_on = Arc::new(AtomicBool::new(false));
+        let [sending, working] = divided(&network, &list, &is_firewall_on, true).await;
+        let witnesses = [node(&network, &list, "a:1").await, node(&network, &list, "d:1").await];
+
+        let mut receivers = Vec::new();
+        let mut senders = Vec::new();
+        for (witness, channel) in witnesses.iter().zip(["a", "d"]) {
+            receivers.push(witness.receiver(channel).await.unwrap());
+            for node in [&sending, &working] {
+                let sender = node.sender(channel).await.unwrap();
+                sender.send(0).await.unwrap();
+                senders.push(sender);
+            }
+        }
+
+        let mut worker = working.worker("jobs").await.unwrap();
+        let sender = sending.sender("jobs").at_least_once().await.unwrap();
+        sender.send(7).await.unwrap();
+        let job = next(&mut worker).await;
+        let idle_worker = witnesses[0].worker("jobs").await.unwrap();
+
+        // With this delay, a relayed connection comes too late to prevent the presumption.
+        let delay = Duration::from_millis(40);
+        network.set_faults(Faults { delay: delay..delay, cut_every: 0 });
+        sleep(Duration::from_secs(2)).await;
+
+        let _ends = (worker, receivers, senders);
+        Self {
+            network,
+            is_firewall_on,
+            sending,
+            working,
+            witnesses,
+            sender,
+            job,
+            idle_worker,
+            _ends,
+        }
+    }
+
+    /// Switches the firewall on. It resets the connection, or else lets it fall silent.
+    fn reject(&self, resets: bool) {
+        self.is_firewall_on.store(true, Ordering::Relaxed);
+        if resets {
+            self.network.cut(self.sending.addr(), self.working.addr());
+        } else {
+            self.network.partition(self.sending.addr(), self.working.addr());
+        }
+    }
+
+    async fn expect_one_run(mut self) {
+        let repeated = timeout(Duration::from_secs(20), self.idle_worker.recv()).await;
+        assert!(repeated.is_err(), "the job runs twice");
+        assert!(soon("the sender's word", self.job.done()).await);
+        assert_eq!(soon("flush", self.sender.flush()).await, Ok(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_stays_with_a_worker_whose_connection_a_firewall_resets() {
+    let running = RunningJob::start().await;
+    running.reject(true);
+    running.expect_one_run().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_stays_with_a_silent_worker_that_one_other_node_reaches() {
+    for cut_off in 0..2 {
+        let running = RunningJob::start().await;
+        running.reject(false);
+        running
+            .network
+            .partition(running.witnesses[cut_off].addr(), running.working.addr());
+        running.expect_one_run().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_moves_on_if_its_worker_is_killed_after_another_node_has_reached_it() {
+    let mut running = RunningJob::start().await;
+    running.reject(true);
+    sleep(Duration::from_millis(300)).await;
+    kill(&running.working).await;
+
+    let moved = timeout(Duration::from_secs(2), next(&mut running.idle_worker)).await;
+    assert_eq!(*moved.expect("the kill is detected"), 7);
 }
 
 #[tokio::test(start_paused = true)]

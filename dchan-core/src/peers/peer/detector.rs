@@ -5,6 +5,7 @@
 //!
 //! A dial is *refused* if no process listens on the port. A peer is *presumed gone* once it has been silent for
 //! `MIN_SILENCE` and a dial was refused in that time. It is *lost* if this node could also dial that process before.
+//! A *witness* is another node that still reaches the peer. No peer is presumed gone soon after a witness has reached it.
 
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub(in crate::peers) struct FailureDetector {
     /// A task is dialling the peer although a connection exists, to find out whether its process is alive, or whether
     /// its port is open to this node.
     pub(super) is_probing: bool,
+    /// A task is asking other nodes whether they reach the peer.
+    pub(super) is_asking_witnesses: bool,
 }
 
 /// Whether this node can connect to the port of the peer's current process.
@@ -54,6 +57,8 @@ pub(super) struct Presumption {
     silent_since: Option<Instant>,
     /// A dial was refused during this silence.
     was_refused: bool,
+    /// When a witness has last reached the peer.
+    witnessed_at: Option<Instant>,
     is_gone: bool,
 }
 
@@ -126,6 +131,11 @@ impl Presumption {
         self.was_refused = false;
     }
 
+    /// Records that a witness has reached the peer, which puts the presumption off.
+    pub(super) fn on_witnessed(&mut self, now: Instant) {
+        self.witnessed_at = Some(now);
+    }
+
     /// Drops all evidence, and the presumption with it, as the peer itself was heard.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
@@ -134,7 +144,7 @@ impl Presumption {
     /// Presumes the peer gone if a dial was refused and the peer has been silent for long enough. Returns `true` only
     /// the first time.
     pub(super) fn presume(&mut self, now: Instant) -> bool {
-        let is_long_silent = self.silent_since.is_some_and(|since| now >= since + MIN_SILENCE);
+        let is_long_silent = self.deadline().is_some_and(|deadline| now >= deadline);
         if self.is_gone || !is_long_silent || !self.was_refused {
             return false;
         }
@@ -150,8 +160,15 @@ impl Presumption {
             return None;
         }
 
-        let wait = (self.silent_since? + MIN_SILENCE).duration_since(now);
+        let wait = self.deadline()?.duration_since(now);
         (!wait.is_zero()).then_some(wait)
+    }
+
+    /// When the silence becomes long enough. `None` if the peer is not silent.
+    fn deadline(&self) -> Option<Instant> {
+        let silent_since = self.silent_since?;
+        let last_sign_of_life = self.witnessed_at.map_or(silent_since, |at| at.max(silent_since));
+        Some(last_sign_of_life + MIN_SILENCE)
     }
 
     /// How long the peer has been silent. `None` if it is not silent, or was never connected or dialled.

@@ -8,11 +8,14 @@
 //! A new node that answers at the peer's address counts as a closed port. If several processes share that address, as
 //! behind a load balancer, neither a refusal nor another node's answer proves anything about one of them.
 //!
+//! A firewall that rejects connections looks like a closed port. So this node asks others to reach a silent peer, and presumes
+//! nothing while such a *witness* succeeds. That leaves the time for a call-back or a relay.
+//!
 //! A *refusal* is a dial that finds the port closed. A peer is *heard* while it is connected and not *suspect*, which
 //! it becomes after `times.suspect` of silence. A *probe* is a dial of a peer that still has a connection, and an
 //! *epoch* is the number of a connection. A node is *listed* while the membership view has it.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -30,6 +33,8 @@ use crate::{
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two dials of a silent peer whose connection still exists.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
+/// The pause after a witness has reached a silent peer, before one is asked again.
+const WITNESS_PAUSE: Duration = Duration::from_millis(250);
 
 impl Peer {
     /// Whether the peer has been silent for a second, and its port was closed. Stays `false` if its host does not
@@ -97,6 +102,7 @@ impl Peer {
         drop(state);
 
         self.presume_gone();
+        self.ask_witnesses();
 
         // The silence is still too short. A later dial may get no refusal, so a timer completes the presumption.
         if is_first_refusal && let Some(due) = due {
@@ -106,6 +112,41 @@ impl Peer {
                 peer.presume_gone();
             });
         }
+    }
+
+    /// Starts a task that puts the presumption off for as long as other nodes reach the silent peer. A peer that has ended is
+    /// detected no later for it, because nothing waits for their answers.
+    fn ask_witnesses(self: &Arc<Self>) {
+        if !self.needs_witness() {
+            return;
+        }
+        let was_asking = mem::replace(&mut self.state.lock().detector.is_asking_witnesses, true);
+        if was_asking {
+            return;
+        }
+
+        let peer = self.clone();
+        self.shared.spawn_until_stopped(async move {
+            while peer.needs_witness() && peer.is_reached_by_another_node().await {
+                peer.state.lock().detector.presumption.on_witnessed(Instant::now());
+                sleep(WITNESS_PAUSE).await;
+            }
+            peer.state.lock().detector.is_asking_witnesses = false;
+        });
+    }
+
+    /// Whether the peer may soon be presumed gone, and lanes would be affected.
+    fn needs_witness(&self) -> bool {
+        let state = self.state.lock();
+        let is_in_doubt = !state.link.is_heard() && !state.detector.presumption.is_gone();
+        // A witness asks the peer to dial this node. One that was never dialled would take that for a sign of a firewall.
+        let was_dialled = state.detector.port != Port::Untried;
+        is_in_doubt && was_dialled && self.depends_on_process(&state)
+    }
+
+    /// Whether this node has lanes to the peer, or must notice its loss.
+    fn depends_on_process(&self, state: &PeerState) -> bool {
+        !state.outgoing.is_empty() || self.must_notice_loss(state)
     }
 
     /// Whether the node that has answered a dial of the peer has taken over the peer's address. Behind a load balancer
@@ -255,7 +296,7 @@ impl Peer {
         let mut state = self.state.lock();
         let is_silent = state.link.is_suspect;
         let is_needed = if is_silent {
-            !state.outgoing.is_empty() || self.must_notice_loss(&state)
+            self.depends_on_process(&state)
         } else {
             state.detector.should_try_port()
         };
@@ -297,6 +338,9 @@ impl Peer {
     /// Dials the suspect peer again and again until it is presumed gone or heard again, or the connection `epoch` has
     /// ended.
     async fn probe_while_silent(self: &Arc<Self>, epoch: Epoch) {
+        // After the first refusal, it would be too late for that.
+        self.ask_witnesses();
+
         // A refusal before the silence is long enough would not suffice, and hosts limit the rate of their refusals.
         let due = self.state.lock().detector.presumption.due(Instant::now());
         sleep(due.unwrap_or_default()).await;
