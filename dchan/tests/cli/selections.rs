@@ -222,6 +222,17 @@ fn a_change_without_a_selection_names_the_follow_up_that_it_releases() {
 }
 
 #[test]
+fn the_deletion_of_a_queue_names_the_follow_up_that_it_releases() {
+    let (cluster, _node) = one();
+    ok(&cluster, &format!("push q --batch {ID}"), "1\n2\n");
+    ok(&cluster, &format!("push report --after-batch {ID}"), "end\n");
+
+    let deleted = jobs(&cluster, "--delete");
+    assert_eq!(deleted.out, "queue deleted, 2 jobs discarded\n");
+    assert_said(&deleted, 0, &format!("in 'report' of the batch {ID}"));
+}
+
+#[test]
 fn a_short_id_from_a_list_names_the_job_to_change() {
     let (cluster, _node) = one();
     ok(&cluster, &format!("push q --replicated --after 1h --id {ID}"), "meant\n");

@@ -105,6 +105,21 @@ pub(super) async fn cancel_group(
     tally.report(client, stop).await
 }
 
+/// Returns the follow-ups in other queues that wait for jobs of this one. A leader without selections tells of none.
+pub(super) async fn follow_ups_of_queue(
+    client: &Client,
+    queue: &Namespace,
+) -> Result<Vec<WaitingFollowUp>, ClientError> {
+    let scan = Scan::new(client, Selection::new(queue.clone()));
+    if !scan.is_supported().await? {
+        return Ok(Vec::new());
+    }
+
+    let mut follow_ups = find_follow_ups(scan).await?;
+    follow_ups.retain(|job| job.queue != *queue);
+    Ok(follow_ups)
+}
+
 async fn find_follow_ups(mut scan: Scan<'_>) -> Result<Vec<WaitingFollowUp>, ClientError> {
     let progress = Progress::of_scan(&scan);
     while !scan.is_over() {

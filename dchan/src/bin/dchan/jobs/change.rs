@@ -1,10 +1,11 @@
 //! Makes the changes that queues of any kind and release know, and deletes queues.
 
 use anyhow::anyhow;
-use dchan::{Namespace, QueueChange, QueueError};
+use dchan::{Namespace, QueueChange, QueueError, internal};
+use dchan_jobs::internal::WaitingFollowUp;
 use tracing::warn;
 
-use super::{count_jobs, errors::Errors, queues::Queues};
+use super::{action, count_jobs, errors::Errors, queues::Queues};
 use crate::{
     exit::{Exit, Failure},
     log::TARGET,
@@ -100,6 +101,8 @@ impl Changer<'_> {
 
     /// Deletes the queues that were found, and says what was done. The text is empty if no queue has confirmed.
     pub(super) async fn delete(&mut self, name: &Namespace) -> String {
+        let follow_ups = self.find_follow_ups(name).await;
+
         let mut discarded = 0;
         let mut is_any_deleted = false;
         for queue in &self.queues.found {
@@ -113,7 +116,21 @@ impl Changer<'_> {
         if !is_any_deleted {
             return String::new();
         }
+        action::warn_of_follow_ups(&follow_ups);
         self.errors
             .summary(&format!("queue deleted, {} discarded", count_jobs(discarded)))
+    }
+
+    /// Returns the follow-ups that the deletion of a queue may release. A failed search does not prevent the deletion.
+    async fn find_follow_ups(&self, name: &Namespace) -> Vec<WaitingFollowUp> {
+        if !self.queues.includes_replicated() {
+            return Vec::new();
+        }
+
+        let client = internal::queue_client(self.queues.node);
+        action::follow_ups_of_queue(client, name).await.unwrap_or_else(|error| {
+            warn!(target: TARGET, "it is unknown whether the deletion releases a follow-up: {error}");
+            Vec::new()
+        })
     }
 }
