@@ -43,7 +43,10 @@ async fn a_committed_job_has_run_when_drain_returns() {
             _ => cluster.drain_ready().await,
         };
         assert_eq!(drained, Ok(Vec::new()));
-        assert_eq!(done.load(SeqCst), round.unsigned_abs());
+
+        // A fault of a relay does not fail a drain.
+        let faults = [0, 1].map(|at| metrics(&cluster.node(at)).fault);
+        assert_eq!(done.load(SeqCst), round.unsigned_abs(), "the relays' faults: {faults:?}");
     }
 }
 
