@@ -253,7 +253,8 @@ impl Core {
         }
     }
 
-    /// Grants no lane more than half of the capacity. Call this before any lane is opened.
+    /// Grants no lane more than half of the capacity. Call this before any lane is opened, and for a worker after
+    /// [`set_worker`](Self::set_worker).
     pub(crate) fn keep_half_free(&mut self) {
         self.window.keep_half_free();
     }

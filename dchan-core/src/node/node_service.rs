@@ -155,7 +155,11 @@ impl Inner {
             return Ok(());
         }
         let inbox = Inbox::new(id, name, CAPACITY, max_message, false, Arc::default());
-        inbox.with(|core| core.set_worker(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes)));
+        inbox.with(|core| {
+            core.set_worker(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes));
+            // A frozen leader would otherwise keep the slots that its successor needs at the followers.
+            core.keep_half_free();
+        });
         inboxes.insert(id, inbox.clone());
         drop(inboxes);
 

@@ -37,7 +37,8 @@ impl Window {
         used.messages * 2 <= share.messages || used.bytes * 2 <= share.bytes
     }
 
-    /// Grants no lane more than half of the capacity. A frozen node returns no credit, and would hold up a new lane.
+    /// Grants no lane more than half of the capacity. A frozen node returns no credit, and would hold up a new lane. At
+    /// a worker, this limits only the unused slots of a lane, so its jobs can still fill all slots.
     pub(crate) fn keep_half_free(&mut self) {
         self.min_shares = 2;
     }

@@ -78,7 +78,7 @@ impl Window {
 
     /// Returns the fair share of slots for each lane that wants some.
     fn fair_slots(&self) -> u64 {
-        (self.capacity.messages / self.wanting.max(1)).max(1)
+        (self.capacity.messages / self.wanting.max(self.min_shares)).max(1)
     }
 
     /// Queues a lane that wants slots, if it has few unused ones or too few bytes for its next message.
@@ -144,7 +144,10 @@ impl Window {
             free.messages.min((free.messages / waiters).max(1))
         };
 
+        // Only unused slots count against this limit, because those of jobs become free without the sending node.
         let unused = account.unused();
+        let max_unused = (self.capacity.messages / self.min_shares).max(1);
+        let slots = slots.min(max_unused.saturating_sub(unused.messages));
         if slots == 0 && unused.messages == 0 {
             // A lane whose only slot has a job is queued again when that job is settled.
             return if account.holds_its_only_slot() {

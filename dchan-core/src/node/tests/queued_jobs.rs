@@ -356,6 +356,22 @@ async fn a_lane_that_the_other_node_has_given_up_does_not_prove_that_it_lacks_a_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_caller_that_falls_silent_holds_up_no_other_caller_of_a_service() {
+    // How many slots the first caller holds depends on how many it has used.
+    for earlier_calls in 1..=40 {
+        let Cluster { network, a: silent, b: serving, c: asking, .. } = Cluster::start().await;
+        serving.serve_nodes(16, async |number: u32| number + 1).unwrap();
+        for _ in 0..earlier_calls {
+            silent.ask_node::<u32, u32>(serving.id(), 16, 1, SECOND).await.unwrap();
+        }
+        network.partition(silent.addr(), serving.addr());
+
+        let answer = asking.ask_node::<u32, u32>(serving.id(), 16, 1, SECOND).await;
+        assert!(matches!(answer, Ok(2)), "after {earlier_calls} calls: {answer:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slot_that_a_queue_no_longer_needs_goes_to_a_keyed_job_of_the_same_process() {
     let Cluster { a: node, .. } = Cluster::start().await;
     let mut worker = node.worker::<u64>("jobs").await.unwrap();
