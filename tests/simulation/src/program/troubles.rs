@@ -18,6 +18,8 @@ use crate::{
 
 /// How long the overview may take to show a problem, or to drop it.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// A worker's failures count for this long, unless it completes a job. The last jobs of a run may fail by chance.
+const FAILURES_WINDOW: Duration = Duration::from_secs(60);
 /// These problems describe the recent past rather than the present, so they rightly outlast the faults.
 const PAST_TROUBLES: [&str; 3] = ["failed", "field-names", "no-subscriber"];
 const SEND_INTERVAL: Duration = Duration::from_millis(50);
@@ -74,7 +76,13 @@ async fn expect_none(app: &App) {
         if Instant::now() >= deadline - TIMEOUT / 2 {
             make_room(app, why);
         }
-        if Instant::now() >= deadline {
+        let is_about_failures = matches!(&**kind, "worker-fails" | "all-fail");
+        let extension = if is_about_failures {
+            FAILURES_WINDOW
+        } else {
+            Duration::ZERO
+        };
+        if Instant::now() >= deadline + extension {
             let text = format!("the overview shows {kind}: {what}. {why}");
             return app.record(Event::Unexpected(text));
         }
