@@ -64,6 +64,17 @@ fn a_check_needs_no_cluster() {
 }
 
 #[test]
+fn a_compressed_backup_is_refused_with_the_way_to_restore_it() {
+    let (cluster, _node) = one();
+    let file = cluster.path("backup.gz");
+    // What gzip makes of an empty file.
+    fs::write(&file, b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x03\0\0\0\0\0\0\0\0\0").unwrap();
+
+    let refused = run(&cluster, &format!("restore {}", file.display()), "");
+    assert!(refused.code == 1 && refused.err.contains("gunzip"), "{refused:?}");
+}
+
+#[test]
 fn a_backup_goes_through_a_pipe() {
     let (old, _node, _) = backed_up();
     let (new, _node) = one();

@@ -22,6 +22,8 @@ use crate::{
 };
 
 const MAGIC: &[u8] = b"dchan backup\n";
+/// How a file of gzip begins (RFC 1952). The manual suggests compressing a backup with it.
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 /// Exceeds the length of any frame.
 const MAX_FRAME_LEN: u32 = 4 << 20;
@@ -129,6 +131,11 @@ impl Reader {
 
         let mut magic = Vec::new();
         (&self.file).take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+        if magic.starts_with(GZIP_MAGIC) {
+            return Err(BackupError::Invalid(
+                "the file is compressed: unpack it with `gunzip` first".into(),
+            ));
+        }
         if magic != MAGIC {
             return Err(BackupError::Invalid(
                 "the file is no backup of dchan, or was converted as text".into(),
