@@ -87,6 +87,11 @@ impl Core {
         Some(CreditRoute { upstream: upstream.clone(), epoch: lane.inbound.epoch(), lane: *id })
     }
 
+    /// Whether another lane waits for credit that this one has not used.
+    pub(crate) fn withholds_credit(&self, account: AccountId) -> bool {
+        self.window.withholds_credit(account)
+    }
+
     /// Distributes free credit among the lanes that wait for it, and notifies their senders. If there is too little,
     /// other senders are asked to return some.
     ///

@@ -43,6 +43,18 @@ impl Window {
         self.min_shares = 2;
     }
 
+    /// Whether another lane waits for credit that this one has not used. One lane cannot be the cause of that in a window
+    /// that [keeps half free](Self::keep_half_free).
+    pub(crate) fn withholds_credit(&self, id: AccountId) -> bool {
+        if self.min_shares > 1 {
+            return false;
+        }
+
+        let has_unused =
+            self.accounts.get(&id).is_some_and(|account| account.unused().messages > 0);
+        has_unused && self.credit_waiters.iter().any(|waiter| *waiter != id)
+    }
+
     /// Returns the fair share of each lane that wants credit.
     pub(super) fn share(&self) -> Volume {
         let lanes = self.wanting.max(self.min_shares);

@@ -52,13 +52,6 @@ impl Window {
         !self.credit_waiters.is_empty()
     }
 
-    /// Whether a lane has unused slots while another lane waits for some.
-    pub(crate) fn withholds_slots(&self, id: AccountId) -> bool {
-        let has_unused =
-            self.accounts.get(&id).is_some_and(|account| account.unused().messages > 0);
-        has_unused && self.credit_waiters.iter().any(|waiter| *waiter != id)
-    }
-
     /// Whether lanes are waiting for credit that can be reclaimed only after another heartbeat: a slot that is unused
     /// by a lane [limited to one](Self::limit_to_one_slot), or credit that a lane has kept when it was asked.
     pub(crate) fn waits_for_heartbeat(&self) -> bool {

@@ -12,7 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::node_with;
+use super::{cluster::Cluster, node_with};
 use crate::node::{
     tests::jobs::{next, soon},
     tests::{node, two},
@@ -232,4 +232,48 @@ async fn a_job_that_a_cut_has_lost_does_not_wait_for_a_long_one() {
     sleep(Duration::from_secs(5)).await;
     network.heal_all();
     assert_eq!(*next(&mut other).await, 2);
+}
+
+/// Longer than it takes to suspect a silent node, and shorter than `times.silence`.
+const BEFORE_THE_CONNECTION_IS_DEAD: Duration = Duration::from_millis(1500);
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_that_falls_silent_with_the_slots_holds_up_no_other() {
+    let Cluster { network, a: silent, b: working, c: healthy, .. } = Cluster::start().await;
+    let mut worker = working.worker::<u64>("jobs").at_once(4).await.unwrap();
+    let first = silent.sender::<u64>("jobs").await.unwrap();
+    soon("a worker", first.send(1)).await.unwrap();
+    let job = next(&mut worker).await;
+    network.partition(silent.addr(), working.addr());
+
+    let second = healthy.sender::<u64>("jobs").await.unwrap();
+    let sent = timeout(BEFORE_THE_CONNECTION_IS_DEAD, second.send(2)).await;
+    assert!(matches!(sent, Ok(Ok(_))), "{sent:?}");
+    next(&mut worker).await.done();
+
+    // The silent sender has lost nothing.
+    network.heal_all();
+    job.done();
+    soon("flush", first.flush()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_that_falls_silent_with_all_credit_of_a_receiver_holds_up_no_other() {
+    let Cluster { network, a: silent, b: receiving, c: healthy, .. } = Cluster::start().await;
+    let mut receiver = receiving.receiver::<u64>("lines").capacity(1).await.unwrap();
+    let first = silent.sender::<u64>("lines").await.unwrap();
+    soon("a receiver", first.send(1)).await.unwrap();
+    assert_eq!(soon("a message", receiver.recv()).await, Ok(Some(1)));
+    let permit = soon("credit", first.reserve()).await.unwrap();
+    network.partition(silent.addr(), receiving.addr());
+    permit.send(3).unwrap();
+
+    let second = healthy.sender::<u64>("lines").await.unwrap();
+    let sent = timeout(BEFORE_THE_CONNECTION_IS_DEAD, second.send(2)).await;
+    assert!(matches!(sent, Ok(Ok(_))), "{sent:?}");
+    assert_eq!(soon("a message", receiver.recv()).await, Ok(Some(2)));
+
+    // The silent sender has lost nothing.
+    network.heal_all();
+    assert_eq!(soon("a message", receiver.recv()).await, Ok(Some(3)));
 }

@@ -175,13 +175,13 @@ impl Peer {
         self.publish();
     }
 
-    /// Closes the connection of a silent peer if that frees slots for the leader of the replicated queues. The peer is
-    /// usually the previous leader, and would otherwise keep them until it counts as dead.
-    fn free_withheld_slots(&self, epoch: Epoch) {
+    /// Closes the connection of a silent peer if that frees credit for which another sender waits, such as a new leader of
+    /// the queues. The peer would otherwise keep it until `times.silence` has passed. Its lanes resume if it returns.
+    fn free_withheld_credit(&self, epoch: Epoch) {
         let lanes = self.incoming.lock().open_lanes();
         if lanes
             .iter()
-            .any(|(inbox, account)| inbox.read(|core| core.holds_up_queue(*account)))
+            .any(|(inbox, account)| inbox.read(|core| core.withholds_credit(*account)))
         {
             self.disconnect(epoch);
         }
@@ -218,7 +218,7 @@ impl Endpoint for Arc<Peer> {
         // This may dial the peer, to see whether its process still listens.
         self.probe_if_needed(epoch);
         if health == PeerHealth::Suspect {
-            self.free_withheld_slots(epoch);
+            self.free_withheld_credit(epoch);
         }
 
         self.flush_inboxes();

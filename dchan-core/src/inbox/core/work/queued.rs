@@ -18,7 +18,7 @@ use crate::{
     inbox::{
         Batch, Body, Fence, FencedJob, QueueOutcomes, Source, StampedJob, fence::CancelledJobs,
     },
-    lane::{AccountId, Meta},
+    lane::Meta,
     wire::{Flags, NackReason},
 };
 
@@ -37,14 +37,12 @@ pub(super) enum StoredJob {
 pub(in crate::inbox::core) struct OutcomeHistory {
     own: QueueOutcomes,
     fence: Arc<Fence>,
-    /// The worker has begun a job of a replicated queue.
-    has_had_fenced_job: bool,
 }
 
 impl Core {
     /// Sets where the outcomes of stored jobs are recorded. Call this before any lane is opened.
     pub(crate) fn remember_in(&mut self, own: QueueOutcomes, fence: Arc<Fence>) {
-        self.history = Some(OutcomeHistory { own, fence, has_had_fenced_job: false });
+        self.history = Some(OutcomeHistory { own, fence });
     }
 
     /// The jobs of nodes' own queues that wait here or are being processed.
@@ -110,16 +108,6 @@ impl Core {
         if is_remote || stored.fenced().is_some() {
             lane.work.stored.insert(job.number, stored);
         }
-
-        if let Some(history) = &mut self.history {
-            history.has_had_fenced_job |= stored.fenced().is_some();
-        }
-    }
-
-    /// Whether this is a worker of a replicated queue, and the lane has slots for which another lane waits.
-    pub(crate) fn holds_up_queue(&self, account: AccountId) -> bool {
-        self.history.as_ref().is_some_and(|history| history.has_had_fenced_job)
-            && self.window.withholds_slots(account)
     }
 
     /// Checks a job that leaves the inbox against the fence of this process, and raises that fence if the job's is
