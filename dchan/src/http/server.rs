@@ -55,6 +55,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEAD_SIZE: usize = 32 << 10;
 /// How many bytes the operating system keeps for a client that does not read. By default it would keep megabytes.
 const SEND_BUFFER: usize = 64 << 10;
+/// How many connections may wait to be accepted. The operating system drops further ones, whose clients try again after a
+/// second or see a reset. A burst easily exceeds tokio's default of 128.
+const BACKLOG: i32 = 4096;
 /// The pause after an error of the operating system, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the server looks whether its node has stopped without a shutdown.
@@ -87,6 +90,7 @@ impl Server {
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Http { addr: at.clone(), source };
         let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
+        SockRef::from(&listener).listen(BACKLOG).map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
 
         let site = Arc::new(Site::new(addr, tls, cluster, auth, only));
@@ -294,6 +298,22 @@ mod tests {
         client.read_to_string(&mut answer).await.unwrap();
         connections.tasks.join_next().await.unwrap().unwrap();
         answer
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_burst_of_connections_waits_for_a_busy_server() {
+        let at = "127.0.0.1:0".parse().unwrap();
+        let server = Server::listen(&at, None, "test".into(), None, None, None).await.unwrap();
+        let most = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let most: usize = most.trim().parse().unwrap();
+
+        // The server accepts nothing meanwhile, because this blocks its only thread.
+        for number in 0..most.min(500) {
+            let connected = std::net::TcpStream::connect_timeout(&server.addr(), HEAD_TIMEOUT);
+            assert!(connected.is_ok(), "connection {number}: {connected:?}");
+        }
+        server.stop().await;
     }
 
     #[tokio::test(start_paused = true)]
