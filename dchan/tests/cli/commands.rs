@@ -66,6 +66,55 @@ fn a_command_that_asks_the_terminal_does_without() {
     work.ends_with(0);
 }
 
+/// Returns the state of a process, which is `T` if it is stopped, and the id of its parent.
+#[cfg(target_os = "linux")]
+fn state_and_parent(process: &str) -> (String, String) {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+    let (_name, fields) = stat.rsplit_once(')').unwrap();
+    let mut fields = fields.split_whitespace().map(str::to_owned);
+    (fields.next().unwrap(), fields.next().unwrap())
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn ctrl_z_suspends_the_commands_with_their_worker() {
+    use std::io::Write;
+
+    let cluster = Cluster::start();
+    let id_file = cluster.path("id");
+    let command = format!("sh -c 'sleep 100 & echo $! > \"$0\"; wait' '{}'", id_file.display());
+    // The `true` keeps the shell in between, because `script` stops itself when its own child stops.
+    let script = format!(
+        "\"$PROGRAM\" work jobs --cluster test --peers {} -- {command}; true",
+        cluster.founder
+    );
+    let Some(mut terminal) = cluster.on_terminal(&script) else {
+        return;
+    };
+    let mut sender = send(&cluster, &[], "1\n");
+
+    let read_id = || fs::read_to_string(&id_file).unwrap_or_default();
+    until("the command runs", || read_id().ends_with('\n'));
+    let sleeper = read_id().trim().to_owned();
+    // The ancestors are the command, the worker and the process that has the terminal.
+    let foreground = (0..3).fold(sleeper.clone(), |process, _| state_and_parent(&process).1);
+    let is_stopped = |process: &str| state_and_parent(process).0 == "T";
+
+    // Ctrl-Z
+    terminal.child.stdin.as_mut().unwrap().write_all(b"\x1a").unwrap();
+    until("the worker is suspended", || is_stopped(&foreground));
+    until("the command is suspended", || is_stopped(&sleeper));
+
+    // This is what `fg` does.
+    kill_process(parse_pid(&foreground), Signal::CONT).unwrap();
+    until("the command goes on", || !is_stopped(&sleeper));
+
+    kill_process(parse_pid(&sleeper), Signal::TERM).unwrap();
+    sender.ends_with(0);
+    kill_process(parse_pid(&foreground), Signal::TERM).unwrap();
+    terminal.ends_with(0);
+}
+
 /// As `docker kill` does it.
 #[cfg(target_os = "linux")]
 #[test]

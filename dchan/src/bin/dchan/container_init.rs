@@ -24,7 +24,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{own_program::OwnProgram, stop::handles_hangup};
+use crate::{own_program::OwnProgram, stop::handles_hangup, subprocess::ProcessGroup};
 
 /// The hidden subcommand with which the init process starts its child. The id of the init process and the arguments of
 /// `dchan` follow it.
@@ -100,11 +100,8 @@ async fn supervise(args: &[OsString]) -> io::Result<ExitCode> {
             _ = interrupt.recv() => Some(Signal::INT),
             Some(()) = async { hang_up.as_mut()?.recv().await } => Some(Signal::HUP),
             _ = suspend.recv() => {
-                // Both processes stop, the child first, so that to the shell they behave as one job.
-                kill_process(child, Signal::STOP)?;
-                // This call returns when the shell continues the init process.
-                kill_process(getpid(), Signal::STOP)?;
-                Some(Signal::CONT)
+                suspend_with(child)?;
+                None
             }
         };
         if let Some(signal) = to_forward {
@@ -124,6 +121,19 @@ async fn supervise(args: &[OsString]) -> io::Result<ExitCode> {
             return Ok(exit_code(status));
         }
     }
+}
+
+/// Stops the child, its commands and this process, so that to the shell they behave as one job. Returns when the shell has
+/// continued them.
+fn suspend_with(child: Pid) -> io::Result<()> {
+    // The child stops first, so that it starts no further command.
+    kill_process(child, Signal::STOP)?;
+    ProcessGroup::signal_session(child, Signal::STOP);
+
+    kill_process(getpid(), Signal::STOP)?;
+
+    ProcessGroup::signal_session(child, Signal::CONT);
+    Ok(kill_process(child, Signal::CONT)?)
 }
 
 /// Waits until no child is left.

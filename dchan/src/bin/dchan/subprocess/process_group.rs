@@ -5,7 +5,7 @@ use std::{process::Child, time::Duration};
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::time::{Instant, sleep};
 
-use super::process_state::only_zombies_left;
+use super::process_state::{groups_of_session, only_zombies_left};
 
 /// The signals that end a group, and how long the processes may take after each.
 const SIGNALS: [(Signal, Duration); 2] =
@@ -29,6 +29,15 @@ impl ProcessGroup {
     /// group.
     pub(super) fn from_number(number: i32) -> Option<Self> {
         Pid::from_raw(number).filter(|_| number > 1).map(Self)
+    }
+
+    /// Sends a signal to all groups in the session of this leader, as far as `/proc` shows them.
+    pub(crate) fn signal_session(leader: Pid, signal: Signal) {
+        let groups = groups_of_session(leader.as_raw_nonzero().get());
+        for group in groups.into_iter().filter_map(Self::from_number) {
+            // This fails if the group has ended meanwhile, or belongs to another user.
+            let _result = kill_process_group(group.0, signal);
+        }
     }
 
     pub(super) fn number(self) -> i32 {

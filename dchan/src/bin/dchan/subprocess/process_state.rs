@@ -1,8 +1,23 @@
-//! Distinguishes running processes from zombies, which have exited but have not been reaped. The kernel counts both as
-//! members of their process group. A parent that never reaps, such as an application that is PID 1 of its container,
-//! keeps zombies forever.
+//! Reads the state of processes from `/proc`.
+//!
+//! A *zombie* has exited, but has not been reaped. The kernel still counts it as a member of its process group. A parent
+//! that never reaps, such as an application that is PID 1 of its container, keeps zombies forever.
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
+
+/// Returns the process groups of a session. There are none if the system has no `/proc`.
+pub(super) fn groups_of_session(session: i32) -> BTreeSet<i32> {
+    let Ok(entries) = fs::read_dir("/proc") else {
+        return BTreeSet::new();
+    };
+
+    entries
+        .flatten()
+        .filter_map(|entry| ProcessState::read(&entry))
+        .filter(|process| process.session == session)
+        .map(|process| process.group)
+        .collect()
+}
 
 /// Whether a group has processes, and all of them have ended. Reads `/proc`: `false` if the system has none, or does not
 /// show the processes of the group.
@@ -30,6 +45,7 @@ pub(super) fn only_zombies_left(group: i32) -> bool {
 #[derive(Debug, PartialEq, Eq)]
 struct ProcessState {
     group: i32,
+    session: i32,
     is_zombie: bool,
 }
 
@@ -50,14 +66,15 @@ impl ProcessState {
         let behind_name = memchr::memrchr(b')', stat)? + 1;
         let mut fields = str::from_utf8(&stat[behind_name..]).ok()?.split_ascii_whitespace();
 
-        // In proc(5), these are the fields 3 (`state`), 5 (`pgrp`) and 20 (`num_threads`).
+        // In proc(5), these are the fields 3 (`state`), 5 (`pgrp`), 6 (`session`) and 20 (`num_threads`).
         let state = fields.next()?;
         let group = fields.nth(1)?.parse().ok()?;
-        let threads: u32 = fields.nth(14)?.parse().ok()?;
+        let session = fields.next()?.parse().ok()?;
+        let threads: u32 = fields.nth(13)?.parse().ok()?;
 
         // The state is that of the first thread, which may end before others.
         let is_zombie = matches!(state, "Z" | "X") && threads <= 1;
-        Some(Self { group, is_zombie })
+        Some(Self { group, session, is_zombie })
     }
 }
 
