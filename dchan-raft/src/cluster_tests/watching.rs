@@ -1,6 +1,6 @@
 //! Nodes that watch the membership view, and have no log.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use dchan_core::{Boot, Change, LinkState, Membership, Version};
 use dchan_test_support::left_out_for_few_files;
@@ -121,6 +121,29 @@ async fn a_new_watcher_does_not_wait_for_a_follower_that_hangs() {
         let start = Instant::now();
         cluster.start(4).await;
         assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
+    }
+}
+
+/// Which founder a node asks next depends on the addresses, so each of them must have its turn as the leader.
+#[tokio::test(start_paused = true)]
+async fn a_new_watcher_waits_only_once_for_a_leader_that_hangs() {
+    let cluster = Cluster::new(config(3));
+    let founders = cluster.start_founders().await;
+    let limit = config(3).times.request.mul_f64(1.5);
+
+    let mut have_led = HashSet::new();
+    let mut ports = 4..40;
+    while have_led.len() < founders.len() {
+        let leading = leader(&founders, None).await;
+        have_led.insert(leading);
+        cluster.net.isolate(&founders[leading]);
+
+        let start = Instant::now();
+        cluster.start(ports.next().expect("each founder leads once")).await.kill();
+        assert!(start.elapsed() < limit, "{:?} without founder {leading}", start.elapsed());
+
+        cluster.net.heal();
+        sleep(Duration::from_secs(3)).await;
     }
 }
 

@@ -41,6 +41,7 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
     match &response {
         Ok(Response::NotLeader(named)) => hint.record_failure(id, named.clone()),
         Ok(_) => hint.record_leader(id, addr),
+        Err(CallError::Request(RequestError::TimedOut)) => hint.record_timeout(id, addr),
         Err(_) => hint.record_failure(id, None),
     }
     response
@@ -91,20 +92,20 @@ async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Respons
 /// other founder.
 async fn next_founder(shared: &Shared) -> Result<(NodeId, Addr), CallError> {
     let others = shared.contacts();
-    let attempt = shared.state.leader_hint.lock().count_founder_asked();
-    if others.is_empty() {
-        return Err(CallError::NoLeader);
-    }
+    let (is_first_attempt, picked) = {
+        let mut hint = shared.state.leader_hint.lock();
+        (!hint.has_picked_founder(), hint.pick_founder(&others))
+    };
+    let addr = picked.ok_or(CallError::NoLeader)?;
 
     // A new watcher begins with the founder that has just answered it. Any other needs a connection, and may hang.
-    if attempt == 1
+    if is_first_attempt
         && shared.watches()
         && let Some(founder) = shared.state.watching.first_source()
     {
         return Ok(founder.clone());
     }
 
-    let addr = &others[attempt % others.len()];
     let info = shared.peers.requests.identify(addr, shared.config.times.request).await?;
     Ok((info.id, addr.clone()))
 }

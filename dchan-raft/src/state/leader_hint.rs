@@ -12,8 +12,10 @@ pub(crate) struct LeaderHint {
     leader: Option<(NodeId, Addr)>,
     /// The last node that did not respond, or responded that it is not the leader.
     unresponsive: Option<NodeId>,
-    /// Counts how often a founder was asked because no leader was known.
-    founders_asked: usize,
+    /// The address at which a request has timed out, unless a leader has answered or a founder was picked since.
+    timed_out: Option<Addr>,
+    /// Counts the turns of the founders, which are asked while no leader is known.
+    founder_turn: usize,
 }
 
 impl LeaderHint {
@@ -40,26 +42,49 @@ impl LeaderHint {
         self.leader.clone()
     }
 
-    /// Counts an attempt to ask a founder because no leader is known, and returns the new count, which the caller uses
-    /// to pick founders round-robin. Also forgets which node was unresponsive.
-    pub(crate) fn count_founder_asked(&mut self) -> usize {
-        // The unresponsive node may recover before the next attempt.
-        self.unresponsive = None;
+    /// Whether a founder has ever been [picked](Self::pick_founder).
+    pub(crate) fn has_picked_founder(&self) -> bool {
+        self.founder_turn > 0
+    }
 
-        self.founders_asked = self.founders_asked.wrapping_add(1);
-        self.founders_asked
+    /// Picks the founder to ask because no leader is known, round-robin. Returns `None` if there is none. Also forgets
+    /// which node has failed.
+    pub(crate) fn pick_founder<'a>(&mut self, founders: &'a [Addr]) -> Option<&'a Addr> {
+        // That node may recover before the next attempt.
+        self.unresponsive = None;
+        let timed_out = self.timed_out.take();
+
+        let mut take_turn = || {
+            self.founder_turn = self.founder_turn.wrapping_add(1);
+            founders.get(self.founder_turn.checked_rem(founders.len())?)
+        };
+
+        // A leader that hangs would cost a second timeout.
+        let founder = take_turn()?;
+        if Some(founder) == timed_out.as_ref() {
+            take_turn()
+        } else {
+            Some(founder)
+        }
     }
 
     /// Records that the node `id` answered as the leader.
     pub(crate) fn record_leader(&mut self, id: NodeId, addr: Addr) {
         self.leader = Some((id, addr));
         self.unresponsive = None;
+        self.timed_out = None;
     }
 
     /// Records that the node `id` does not lead or did not answer, and the leader that it named.
     pub(crate) fn record_failure(&mut self, id: NodeId, named: Option<(NodeId, Addr)>) {
         self.leader = named.filter(|(leader, _)| *leader != id);
         self.unresponsive = Some(id);
+    }
+
+    /// Records that a request to the node `id` has timed out.
+    pub(crate) fn record_timeout(&mut self, id: NodeId, addr: Addr) {
+        self.record_failure(id, None);
+        self.timed_out = Some(addr);
     }
 }
 
