@@ -83,9 +83,9 @@ fn ctrl_z_suspends_the_commands_with_their_worker() {
     let cluster = Cluster::start();
     let id_file = cluster.path("id");
     let command = format!("sh -c 'sleep 100 & echo $! > \"$0\"; wait' '{}'", id_file.display());
-    // The `true` keeps the shell in between, because `script` stops itself when its own child stops.
+    // With `set -m`, the shell controls its jobs as an interactive one does.
     let script = format!(
-        "\"$PROGRAM\" work jobs --cluster test --peers {} -- {command}; true",
+        "set -m; \"$PROGRAM\" work jobs --cluster test --peers {} -- {command}; read line; fg",
         cluster.founder
     );
     let Some(mut terminal) = cluster.on_terminal(&script) else {
@@ -105,14 +105,59 @@ fn ctrl_z_suspends_the_commands_with_their_worker() {
     until("the worker is suspended", || is_stopped(&foreground));
     until("the command is suspended", || is_stopped(&sleeper));
 
-    // This is what `fg` does.
-    kill_process(parse_pid(&foreground), Signal::CONT).unwrap();
+    terminal.child.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
     until("the command goes on", || !is_stopped(&sleeper));
 
     kill_process(parse_pid(&sleeper), Signal::TERM).unwrap();
     sender.ends_with(0);
     kill_process(parse_pid(&foreground), Signal::TERM).unwrap();
     terminal.ends_with(0);
+}
+
+/// As under `ssh -t`, where nothing could resume the worker.
+#[cfg(target_os = "linux")]
+#[test]
+fn ctrl_z_is_ignored_without_a_shell_that_controls_jobs() {
+    use std::io::Write;
+
+    let cluster = Cluster::start();
+    let Some(mut work) = work_on_terminal(&cluster, "env", "true") else {
+        return;
+    };
+
+    work.child.stdin.as_mut().unwrap().write_all(b"\x1a").unwrap();
+    until("the terminal has seen the key", || work.stderr().contains("^Z"));
+    send(&cluster, &[], "1\n").ends_with(0);
+
+    // Ctrl-C
+    work.child.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+    work.ends_with(0);
+}
+
+/// A shell whose terminal closes sends both signals to a suspended job.
+#[cfg(target_os = "linux")]
+#[test]
+fn sighup_and_sigterm_together_let_the_commands_finish() {
+    let cluster = Cluster::start();
+    // Which of the two signals is handled first is a matter of chance.
+    for round in 0..8 {
+        let go = cluster.path(&format!("go{round}"));
+        let script =
+            format!("echo $PPID; until test -e go{round}; do sleep 0.05; done; echo finished");
+        let mut work = work_script(&cluster, &[], &script);
+        let mut sender = send(&cluster, &[], "1\n");
+        let worker = parse_pid(&first_line(&mut work));
+
+        for signal in [Signal::STOP, Signal::HUP, Signal::TERM, Signal::CONT] {
+            kill_process(worker, signal).unwrap();
+        }
+        until("it stops", || work.stderr().contains("stopping"));
+        fs::write(go, "").unwrap();
+
+        work.ends_with(0);
+        assert_eq!(first_line(&mut work), "finished\n");
+        sender.ends_with(0);
+    }
 }
 
 /// As `docker kill` does it.

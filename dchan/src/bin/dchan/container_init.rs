@@ -24,7 +24,11 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{own_program::OwnProgram, stop::handles_hangup, subprocess::ProcessGroup};
+use crate::{
+    own_program::OwnProgram,
+    stop::handles_hangup,
+    subprocess::{ProcessGroup, is_in_leading_group},
+};
 
 /// The hidden subcommand with which the init process starts its child. The id of the init process and the arguments of
 /// `dchan` follow it.
@@ -126,6 +130,11 @@ async fn supervise(args: &[OsString]) -> io::Result<ExitCode> {
 /// Stops the child, its commands and this process, so that to the shell they behave as one job. Returns when the shell has
 /// continued them.
 fn suspend_with(child: Pid) -> io::Result<()> {
+    // No shell would continue them. The kernel ignores Ctrl-Z for other programs then, too.
+    if is_in_leading_group() {
+        return Ok(());
+    }
+
     // The child stops first, so that it starts no further command.
     kill_process(child, Signal::STOP)?;
     ProcessGroup::signal_session(child, Signal::STOP);

@@ -14,6 +14,10 @@ use crate::{
 /// How long a command may take to stop gracefully after its `--timeout`.
 const GRACE: Duration = Duration::from_secs(3);
 
+/// A SIGTERM so soon after a SIGHUP is no second signal. A shell whose terminal closes sends both to a suspended job.
+#[cfg(unix)]
+const HANG_UP_DURATION: Duration = Duration::from_secs(1);
+
 /// The error of a command that is stopped while it may be changing the cluster.
 pub(crate) const STOPPED_WITHOUT_ANSWER: &str =
     "stopped before the answer came: a change may still take effect";
@@ -144,6 +148,8 @@ struct Signals {
     terminate: tokio::signal::unix::Signal,
     /// `None` if SIGHUP stays ignored.
     hang_up: Option<tokio::signal::unix::Signal>,
+    /// When the first signal has arrived, if it was SIGHUP.
+    hung_up_at: Option<std::time::Instant>,
 }
 
 #[cfg(unix)]
@@ -159,7 +165,7 @@ impl Signals {
         } else {
             None
         };
-        Ok(Self { interrupt, terminate, hang_up })
+        Ok(Self { interrupt, terminate, hang_up, hung_up_at: None })
     }
 
     /// Waits for any of the signals.
@@ -173,15 +179,23 @@ impl Signals {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
-            () = hung_up => {}
+            () = hung_up => self.hung_up_at = Some(std::time::Instant::now()),
         }
     }
 
-    /// Waits for SIGINT or SIGTERM.
+    /// Waits for SIGINT, or for a SIGTERM that does not [belong to a SIGHUP](HANG_UP_DURATION).
     async fn wait_for_next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => return,
+                _ = self.terminate.recv() => {}
+            }
+
+            let belongs_to_hang_up =
+                self.hung_up_at.take().is_some_and(|at| at.elapsed() < HANG_UP_DURATION);
+            if !belongs_to_hang_up {
+                return;
+            }
         }
     }
 }

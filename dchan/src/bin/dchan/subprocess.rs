@@ -17,6 +17,7 @@ pub(crate) use self::{
     command::JobCommand,
     output::ForwardedStderr,
     process_group::ProcessGroup,
+    process_state::is_in_leading_group,
     runner::{JobRunner, MAX_JOB_REASON, Outcome, describe_exit, wait_for_exit},
     watchdog::Watchdog,
 };

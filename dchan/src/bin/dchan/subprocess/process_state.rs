@@ -19,6 +19,14 @@ pub(super) fn groups_of_session(session: i32) -> BTreeSet<i32> {
         .collect()
 }
 
+/// Whether this process is in the group that leads its session. A shell that controls jobs gives each job another group.
+/// `false` if `/proc` does not tell.
+pub(crate) fn is_in_leading_group() -> bool {
+    let stat = fs::read("/proc/self/stat").unwrap_or_default();
+    // A group or session that began outside of this PID namespace has the number 0.
+    ProcessState::parse(&stat).is_some_and(|own| own.group == own.session && own.group != 0)
+}
+
 /// Whether a group has processes, and all of them have ended. Reads `/proc`: `false` if the system has none, or does not
 /// show the processes of the group.
 pub(super) fn only_zombies_left(group: i32) -> bool {
