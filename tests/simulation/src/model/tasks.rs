@@ -507,7 +507,12 @@ impl<'a> Tasks<'a> {
         let count = ticks.values().filter(|tick| matches!(tick, Tick::Interval(_))).count();
         let has_room = TaskPlan::TICK * count as u32 <= end;
         require!(has_room || may_skip_time(self.run, end), "the schedule has ticked {count} times");
+
+        // The time of an interval's tick is that of one leader's wall clock. If clocks differ by a multiple of the
+        // interval, two ticks get the same.
         let mut times: Vec<_> = ticks.into_values().collect();
+        let has_wrong_clocks = self.run.plan.has_skewed_clocks() || self.has_jumps();
+        times.retain(|tick| matches!(tick, Tick::Cron(_)) || !has_wrong_clocks);
         times.sort_unstable();
         require!(
             times.windows(2).all(|pair| pair[0] != pair[1]),
