@@ -149,7 +149,7 @@ struct Signals {
     /// `None` if SIGHUP stays ignored.
     hang_up: Option<tokio::signal::unix::Signal>,
     /// When the first signal has arrived, if it was SIGHUP.
-    hung_up_at: Option<std::time::Instant>,
+    hung_up_at: Option<tokio::time::Instant>,
 }
 
 #[cfg(unix)]
@@ -179,7 +179,7 @@ impl Signals {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
-            () = hung_up => self.hung_up_at = Some(std::time::Instant::now()),
+            () = hung_up => self.hung_up_at = Some(tokio::time::Instant::now()),
         }
     }
 
