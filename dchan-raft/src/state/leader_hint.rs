@@ -54,18 +54,19 @@ impl LeaderHint {
         self.unresponsive = None;
         let timed_out = self.timed_out.take();
 
-        let mut take_turn = || {
-            self.founder_turn = self.founder_turn.wrapping_add(1);
-            founders.get(self.founder_turn.checked_rem(founders.len())?)
-        };
-
         // A leader that hangs would cost a second timeout.
-        let founder = take_turn()?;
+        let founder = self.take_turn(founders)?;
         if Some(founder) == timed_out.as_ref() {
-            take_turn()
-        } else {
-            Some(founder)
+            return self.take_turn(founders);
         }
+        Some(founder)
+    }
+
+    /// Returns the founder whose turn is next, if there is any.
+    fn take_turn<'a>(&mut self, founders: &'a [Addr]) -> Option<&'a Addr> {
+        self.founder_turn = self.founder_turn.wrapping_add(1);
+        let index = self.founder_turn.checked_rem(founders.len())?;
+        founders.get(index)
     }
 
     /// Records that the node `id` answered as the leader.

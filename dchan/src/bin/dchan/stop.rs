@@ -39,6 +39,7 @@ impl Stop {
     /// Handles signals from now on. The first SIGINT, SIGTERM or SIGHUP requests a stop; under `nohup`, SIGHUP stays
     /// ignored. A second SIGINT or SIGTERM ends the process at once, or as soon as nothing [delays](Self::delay_exit)
     /// that, and a third one does not wait. A second SIGHUP does nothing, as a terminal that closes may send two.
+    /// For the same reason, a SIGTERM just after a SIGHUP does not count.
     pub(crate) fn on_signals() -> std::io::Result<Self> {
         let mut signals = Signals::new()?;
         let stop = Self::default();

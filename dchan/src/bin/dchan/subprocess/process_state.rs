@@ -7,13 +7,7 @@ use std::{collections::BTreeSet, fs};
 
 /// Returns the process groups of a session. There are none if the system has no `/proc`.
 pub(super) fn groups_of_session(session: i32) -> BTreeSet<i32> {
-    let Ok(entries) = fs::read_dir("/proc") else {
-        return BTreeSet::new();
-    };
-
-    entries
-        .flatten()
-        .filter_map(|entry| ProcessState::read(&entry))
+    ProcessState::all()
         .filter(|process| process.session == session)
         .map(|process| process.group)
         .collect()
@@ -30,20 +24,12 @@ pub(crate) fn is_in_leading_group() -> bool {
 /// Whether a group has processes, and all of them have ended. Reads `/proc`: `false` if the system has none, or does not
 /// show the processes of the group.
 pub(super) fn only_zombies_left(group: i32) -> bool {
-    let Ok(entries) = fs::read_dir("/proc") else {
-        return false;
-    };
-
     let mut has_zombies = false;
-    for entry in entries.flatten() {
-        if let Some(process) = ProcessState::read(&entry)
-            && process.group == group
-        {
-            if !process.is_zombie {
-                return false;
-            }
-            has_zombies = true;
+    for process in ProcessState::all().filter(|process| process.group == group) {
+        if !process.is_zombie {
+            return false;
         }
+        has_zombies = true;
     }
 
     has_zombies
@@ -58,6 +44,12 @@ struct ProcessState {
 }
 
 impl ProcessState {
+    /// Reads all processes that `/proc` shows, which are none if the system has no `/proc`.
+    fn all() -> impl Iterator<Item = Self> {
+        let entries = fs::read_dir("/proc").into_iter().flatten();
+        entries.flatten().filter_map(|entry| Self::read(&entry))
+    }
+
     /// Reads an entry of `/proc`. `None` if the entry is no process, or if the process has vanished meanwhile.
     fn read(entry: &fs::DirEntry) -> Option<Self> {
         let is_process = entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
