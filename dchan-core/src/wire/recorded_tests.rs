@@ -2,8 +2,8 @@
 //! compiled in that release. If a test fails here, nodes of that release cannot talk to this one: fix the code, not the
 //! bytes.
 
-mod second;
-mod third;
+mod v0_2;
+mod v0_3;
 
 use std::fmt::{Debug, Write};
 

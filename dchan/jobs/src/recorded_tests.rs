@@ -86,8 +86,7 @@ fn recorded_additions_of_0_6_are_read_and_keep_their_services() {
 /// A client of any release writes the leader's frames into its file as they are. `tests/compat` restores this one.
 #[test]
 fn the_frames_of_a_recorded_backup_of_format_2_are_read_and_written() {
-    let path =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/directories/format-3/backup");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/directories/0.6.0/backup");
     let file = std::fs::read(path).unwrap();
     let mut rest = file.strip_prefix(b"dchan backup\n\x02\0\0\0").unwrap();
 

@@ -59,17 +59,17 @@ mod process;
 #[cfg(target_os = "linux")]
 mod progress;
 #[cfg(unix)]
-mod promised;
+mod promised_v0_1;
 #[cfg(unix)]
-mod promised_fifth;
+mod promised_v0_2;
 #[cfg(unix)]
-mod promised_fourth;
+mod promised_v0_3;
 #[cfg(unix)]
-mod promised_second;
+mod promised_v0_4;
 #[cfg(unix)]
-mod promised_sixth;
+mod promised_v0_5;
 #[cfg(unix)]
-mod promised_third;
+mod promised_v0_6;
 #[cfg(unix)]
 mod queue_files;
 #[cfg(unix)]

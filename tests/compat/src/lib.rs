@@ -11,25 +11,25 @@
     reason = "it is never edited: no later lint, or deprecation, may ask for that"
 )]
 
-pub mod by_hand;
-pub mod channel;
-pub mod facade;
-pub mod fifth;
-pub mod fourth;
-pub mod membership;
-pub mod metrics;
-pub mod node;
-pub mod overview;
-pub mod own;
-pub mod queues;
-pub mod raft;
-pub mod second;
-pub mod seventh;
-pub mod sixth;
-pub mod third;
-pub mod tls;
-pub mod transport;
-pub mod values;
+pub mod v0_1_by_hand;
+pub mod v0_1_channel;
+pub mod v0_1_facade;
+pub mod v0_1_membership;
+pub mod v0_1_metrics;
+pub mod v0_1_node;
+pub mod v0_1_own;
+pub mod v0_1_raft;
+pub mod v0_1_tls;
+pub mod v0_1_transport;
+pub mod v0_1_values;
+pub mod v0_2;
+pub mod v0_2_calls;
+pub mod v0_3;
+pub mod v0_3_overview;
+pub mod v0_3_queues;
+pub mod v0_4;
+pub mod v0_5;
+pub mod v0_6;
 
 /// Whether a value has that type.
 fn is<T>(_: T) {}

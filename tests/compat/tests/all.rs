@@ -1,15 +1,15 @@
 //! The programs and data directories of all releases, in one executable, which builds faster than one for each.
 
-mod directories;
-mod fifth_program;
-mod fifth_serde;
-mod fourth_program;
 mod log_targets;
-mod program;
-mod second_program;
-mod seventh_program;
-mod sixth_program;
-mod third_program;
+mod v0_1;
+mod v0_1_directories;
+mod v0_2;
+mod v0_2_calls;
+mod v0_3;
+mod v0_4;
+mod v0_4_serde;
+mod v0_5;
+mod v0_6;
 
 /// Cargo does not look for tests here, so a file that is missing above would never run.
 #[test]

@@ -172,7 +172,8 @@ fn drift(record: &str, lines: &BTreeSet<Line>) -> Vec<String> {
 
 #[test]
 fn released_lines_keep_their_targets() {
-    let records = [include_str!("../log-targets.txt"), include_str!("../log-targets-0.5.0.txt")];
+    let records =
+        [include_str!("../log-targets-0.4.0.txt"), include_str!("../log-targets-0.5.0.txt")];
     let faults = drift(&records.concat(), &published_lines());
     assert!(faults.is_empty(), "give these lines a `target:`\n{}", faults.join("\n"));
 }

@@ -1,7 +1,7 @@
 //! A program, data directories and a backup of release 0.5.0 (commit 6080d1ce) do today what they did then. This file
 //! is never edited.
 //!
-//! `cargo test -p dchan-compat --test all -- --ignored sixth_program` wrote `directories/format-2` at that commit. The
+//! `cargo test -p dchan-compat --test all -- --ignored sixth_program` wrote `directories/0.5.0` at that commit. The
 //! founders were not shut down, so their directories are what a crash leaves behind.
 
 #![allow(warnings, clippy::all, reason = "it is never edited")]
@@ -105,7 +105,7 @@ async fn hold(node: &Node, name: &str) -> (Lease, JoinHandle<Result<(), Singleto
 }
 
 fn recorded() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/format-2")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/0.5.0")
 }
 
 fn copy(from: &Path, to: &Path) {

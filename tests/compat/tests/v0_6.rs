@@ -1,7 +1,7 @@
 //! A program, data directories and a backup of release 0.6.0 (commit f4d3f41a) do today what they did then. This file
 //! is never edited.
 //!
-//! The command of that release wrote `directories/format-3`, as `write-format-3.sh` shows.
+//! The command of that release wrote `directories/0.6.0`, as `write-0.6.0.sh` shows.
 
 #![allow(warnings, clippy::all, reason = "it is never edited")]
 
@@ -84,7 +84,7 @@ async fn progress(node: &Node, batch: JobId) -> (&'static str, [u64; 4]) {
 }
 
 fn recorded() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/format-3")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/0.6.0")
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -1,6 +1,6 @@
 //! A program and data directories of release 0.3.0 (commit 493c4c1) do today what they did then. This file is never edited.
 //!
-//! `cargo test -p dchan-compat --test fourth_program -- --ignored` wrote `directories/keeper` and `directories/copies` at that
+//! `cargo test -p dchan-compat --test fourth_program -- --ignored` wrote `directories/0.3.0/keeper` and `directories/0.3.0/copies` at that
 //! commit. They are copies of the directories of running nodes, so they are what a crash leaves behind.
 
 #![allow(warnings, clippy::all, reason = "it is never edited")]
@@ -84,7 +84,7 @@ fn is_empty<T>(queue: &Queue<T>) -> bool {
 }
 
 fn recorded(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/0.3.0").join(name)
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Has written `directories/format-3`, with the `dchan` of release 0.6.0 as its argument. This file is never edited.
+# Has written `directories/0.6.0`, with the `dchan` of release 0.6.0 as its argument. This file is never edited.
 set -euo pipefail
 
 dchan=$(realpath "$1")
 [[ $("$dchan" --version) == "dchan 0.6.0"* ]]
 cd "$(dirname "${BASH_SOURCE[0]}")/directories"
-mkdir format-3
-cd format-3
+mkdir 0.6.0
+cd 0.6.0
 
 FOUNDERS=(one two three)
 # The time for which the founders are stopped counts, so whatever must not be due yet takes this long.

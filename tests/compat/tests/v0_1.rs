@@ -11,7 +11,7 @@ use dchan::{
     raft::{DataDir, RaftConfig, RaftMembership},
     tls::{Authority, Tls},
 };
-use dchan_compat::own::{Over, Through};
+use dchan_compat::v0_1_own::{Over, Through};
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -140,9 +140,9 @@ async fn nodes_with_certificates_and_raft_over_both_transports() {
     }
 }
 
-/// `metrics.txt` has the names of that release, each with its labels.
+/// `metrics-0.1.0.txt` has the names of that release, each with its labels.
 fn metrics_have_their_names(metrics: &str) {
-    for line in include_str!("../metrics.txt").lines() {
+    for line in include_str!("../metrics-0.1.0.txt").lines() {
         let (name, labels) = line.split_once(' ').unwrap_or((line, ""));
         assert!(metrics.contains(&format!("# TYPE {name} ")), "{name} is gone");
         let sample = |line: &&str| line.starts_with(&format!("{name}{{"));

@@ -1,6 +1,6 @@
 //! A program and data directories of release 0.4.0 (commit f675b896) do today what they did then. This file is never edited.
 //!
-//! `cargo test -p dchan-compat --test all -- --ignored fifth_program` wrote `directories/replicated` at that commit. The
+//! `cargo test -p dchan-compat --test all -- --ignored fifth_program` wrote `directories/0.4.0` at that commit. The
 //! founders were not shut down, so their directories are what a crash leaves behind.
 
 #![allow(warnings, clippy::all, reason = "it is never edited")]
@@ -83,7 +83,7 @@ async fn status(nodes: &[Node], name: &str) -> QueueStatus {
 }
 
 fn recorded() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/replicated")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/0.4.0")
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -341,7 +341,7 @@ async fn handlers_run_jobs_that_are_pushed_replaced_snoozed_and_scheduled() {
     assert_eq!(soon(queue.outcome(ids[1])).await.unwrap(), JobEnd::Failed("odd".into()));
 }
 
-/// `metrics-0.4.0.txt` has the metrics that `metrics.txt` lacks, each with its type and the labels of one of its series.
+/// `metrics-0.4.0.txt` has the metrics that `metrics-0.1.0.txt` lacks, each with its type and the labels of one of its series.
 #[tokio::test]
 async fn metrics_have_their_names_types_and_labels() {
     let dir = tempfile::tempdir().unwrap();

@@ -49,7 +49,7 @@ fn known(node: &Node) -> String {
 
 /// Copies a directory and what it is known by: opening it changes it.
 fn copy(name: &str, to: &Path) -> [String; 3] {
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("directories").join(name);
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/0.1.0").join(name);
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), to.join(file.file_name())).unwrap();
     }
@@ -114,7 +114,7 @@ async fn three_founders_go_on() {
 #[tokio::test]
 #[ignore = "writes the directories: only the first release may"]
 async fn write_the_directories() {
-    let to = Path::new(env!("CARGO_MANIFEST_DIR")).join("directories");
+    let to = Path::new(env!("CARGO_MANIFEST_DIR")).join("directories/0.1.0");
     let network = MemoryNetwork::new(1);
     let note =
         |node: &Node, name: &str| fs::write(to.join(name).join("known"), known(node)).unwrap();
