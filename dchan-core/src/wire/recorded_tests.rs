@@ -4,6 +4,7 @@
 
 mod v0_2;
 mod v0_3;
+mod v0_7;
 
 use std::fmt::{Debug, Write};
 

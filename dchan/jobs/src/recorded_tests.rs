@@ -1,5 +1,5 @@
-//! The requests and answers of the node services 40 to 42 and 47, and a leader's report to the overview, as the
-//! releases write them. The files of 0.5.0 and 0.6.0 have what those releases added.
+//! The requests and answers of the node services 40 to 42, 47 and 49, and a leader's report to the overview, as the
+//! releases write them. The files of each release after 0.4.0 have what it added.
 //!
 //! Each line of the files in `recorded-*` has bytes in hexadecimal, and then their value as JSON. Fields and variants
 //! are matched by name, so they may be added, but not renamed or removed. If a test fails, fix the code and not the files.
@@ -78,6 +78,23 @@ fn recorded_additions_of_0_6_are_read_and_keep_their_services() {
             "Bundle3" | "BundleAhead" => 40,
             "Backup" => 41,
             _ => 42,
+        };
+        assert_eq!(serde_json::from_value::<Request>(value).unwrap().service(), service);
+    }
+}
+
+#[test]
+fn recorded_additions_of_0_7_are_read_and_keep_their_services() {
+    let requests = include_str!("recorded-0.7.0/requests.txt");
+    assert_readable::<Request>(requests);
+    assert_readable::<Answer>(include_str!("recorded-0.7.0/answers.txt"));
+    assert_readable::<Report>(include_str!("recorded-0.7.0/report.txt"));
+
+    for (_, value) in recordings(requests) {
+        let service = match value.as_object().unwrap().keys().next().unwrap().as_str() {
+            "Query" => 41,
+            "Room" => 49,
+            _ => 40,
         };
         assert_eq!(serde_json::from_value::<Request>(value).unwrap().service(), service);
     }

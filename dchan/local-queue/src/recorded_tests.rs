@@ -20,6 +20,13 @@ fn requests_are_compatible_with_0_3_0() {
 }
 
 #[test]
+fn the_request_that_0_7_0_added_is_read() {
+    for (bytes, value) in recordings(include_str!("recorded-0.7.0/requests.txt")) {
+        assert_includes(&dchan_core::replay::<Request>(&bytes).unwrap(), &value);
+    }
+}
+
+#[test]
 fn answers_are_compatible_with_0_3_0() {
     assert_compatible::<Answer, released::Answer>(include_str!("recorded-0.3.0/answers.txt"));
 }

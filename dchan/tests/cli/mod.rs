@@ -71,6 +71,8 @@ mod promised_v0_5;
 #[cfg(unix)]
 mod promised_v0_6;
 #[cfg(unix)]
+mod promised_v0_7;
+#[cfg(unix)]
 mod queue_files;
 #[cfg(unix)]
 mod queues;

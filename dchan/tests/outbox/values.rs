@@ -104,6 +104,27 @@ async fn the_log_tells_of_rounded_numbers_and_of_rows_that_add_no_job() {
 }
 
 #[tokio::test]
+async fn the_table_of_0_7_is_relayed() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (_cluster, node) = start_node().await;
+    for statement in [
+        "DROP TABLE dchan_outbox",
+        include_str!("../../../tests/compat/outbox-0.7.0.sql"),
+        "GRANT SELECT, UPDATE, DELETE ON dchan_outbox TO shop",
+        "INSERT INTO dchan_outbox (queue, unique_key, until_begun, job) VALUES ('q', 'k', true, '7')",
+    ] {
+        database.batch_execute(statement).await.unwrap();
+    }
+
+    tokio::spawn(node.outbox(server.url()).run());
+    until_left(&database, 0).await;
+    let mut worker = node.worker::<u32>("q").await.unwrap();
+    assert_eq!(*soon("the job", worker.recv()).await.unwrap().unwrap(), 7);
+}
+
+#[tokio::test]
 async fn until_begun_holds_as_soon_as_the_table_has_its_column() {
     let Some((server, database)) = Postgres::start().await else {
         return;

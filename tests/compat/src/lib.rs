@@ -30,6 +30,7 @@ pub mod v0_3_queues;
 pub mod v0_4;
 pub mod v0_5;
 pub mod v0_6;
+pub mod v0_7;
 
 /// Whether a value has that type.
 fn is<T>(_: T) {}

@@ -10,6 +10,7 @@ mod v0_4;
 mod v0_4_serde;
 mod v0_5;
 mod v0_6;
+mod v0_7;
 
 /// Cargo does not look for tests here, so a file that is missing above would never run.
 #[test]

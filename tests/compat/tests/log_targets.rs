@@ -185,6 +185,12 @@ fn the_lines_of_0_6_keep_their_targets() {
 }
 
 #[test]
+fn the_lines_of_0_7_keep_their_targets() {
+    let faults = drift(include_str!("../log-targets-0.7.0.txt"), &published_lines());
+    assert!(faults.is_empty(), "give these lines a `target:`\n{}", faults.join("\n"));
+}
+
+#[test]
 fn a_moved_line_is_noticed_unless_its_target_is_pinned() {
     let record = "a_b::old\n  \"stays\"\n  \"moves, (far)\"\n  \"is removed\"\n";
     let check = |file: &str, text: &str| {
