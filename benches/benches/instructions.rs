@@ -19,12 +19,13 @@ use shared::{BATCH, Msg, Nodes, SIZES, batch, check, pair, receive, runtime, sen
 type Piece = fn(usize, u64);
 
 /// What is counted, and with how many messages.
-const PIECES: [(&str, Piece, u64); 6] = [
+const PIECES: [(&str, Piece, u64); 7] = [
     ("lane send", lane_send, MANY),
     ("lane send and receive", lane_both, MANY),
     ("path in one process", |size, count| path(1, size, count), MANY),
     ("path over memory", |size, count| path(2, size, count), MANY),
     ("round trip over gRPC", round_trip, MANY),
+    ("call over gRPC", call, MANY),
     // The cost of opening its channels varies, which would be a large part of the count for `MANY` messages.
     ("in turn over gRPC", in_turn, 10 * MANY),
 ];
@@ -154,6 +155,26 @@ fn round_trip(size: usize, count: u64) {
         check(&there).await;
         echo.await.expect("all came back");
         drop((there, returned));
+        nodes.stop().await;
+    });
+}
+
+/// One call at a time from node to node, in one thread: the count is that of both sides.
+fn call(size: usize, count: u64) {
+    runtime().block_on(async {
+        let nodes = Nodes::start_over_grpc(2).await;
+        let echo = |message: Msg| async move { message };
+        let server = nodes.last().serve("echo", echo).await.expect("a server");
+        let client = nodes.first().client::<Msg, Msg>("echo").await.expect("a client");
+        client.wait_for_servers(1).await.expect("it is on the list");
+
+        let message = Msg::new(size);
+        for _ in 0..count {
+            client.call(message.clone()).await.expect("an answer");
+        }
+
+        drop(client);
+        server.close().await;
         nodes.stop().await;
     });
 }
