@@ -41,6 +41,8 @@ TAIL_LIMIT_MS = 50
 
 CHANNEL_PEERS = ["tonic-item", "tonic-batch", "zmq", "nats"]
 SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
+# How many nodes take turns.
+SENDER_COUNTS = [1, 10, 50]
 
 NAMES = {
     "dchan-3": "dchan",

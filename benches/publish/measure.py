@@ -5,11 +5,13 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from figures import CURVE_SYSTEMS, FAILOVER_SYSTEMS, QUEUE_SYSTEMS, SYNCING
+from figures import CURVE_SYSTEMS, FAILOVER_SYSTEMS, QUEUE_SYSTEMS, SENDER_COUNTS, SYNCING
 from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, run
 
 FSYNC_DELAY_MS = 2
 ROUND_TRIP_DELAY_MS = 1
+HOP_DELAY_US = ROUND_TRIP_DELAY_MS * 1000 // 2
+WITH_SLOW_NETWORK = (SLOW_NETWORK, HOP_DELAY_US)
 
 
 @dataclass(frozen=True)
@@ -42,9 +44,8 @@ class Part:
 
 def in_production(*arguments):
     """Runs `durable` with mutual TLS, and with the network and the disks of a cloud."""
-    slow_network = [SLOW_NETWORK, ROUND_TRIP_DELAY_MS * 1000 // 2]
     slow_fsync = [SLOW_FSYNC, FSYNC_DELAY_MS * 1000]
-    return durable_figures(run(*slow_network, *slow_fsync, DURABLE, "--tls", *arguments))
+    return durable_figures(run(*WITH_SLOW_NETWORK, *slow_fsync, DURABLE, "--tls", *arguments))
 
 
 def contenders(systems):
@@ -115,6 +116,24 @@ def calls(effort):
     return channel_figures(effort, "calls", "grpc,tonic-unary,tarpc,nats")
 
 
+def senders(effort):
+    """Returns the figures of each workload, by its name."""
+    return {
+        "light-senders": turns(effort, "light-senders", {"grpc": 1, "nats": 2}),
+        "light-callers": turns(effort, "light-callers", {"grpc": 2, "nats": 4}),
+        "beside-idle": channel_figures(effort, "beside-idle", "grpc"),
+    }
+
+
+def turns(effort, workload, hops_by_contender):
+    figures = channel_figures(effort, workload, ",".join(hops_by_contender), wrapper=WITH_SLOW_NETWORK)
+    for contender, hops in hops_by_contender.items():
+        micros = min(min(figures[f"p50_us 16 {count}"][contender]) for count in SENDER_COUNTS)
+        if micros < hops * HOP_DELAY_US:
+            sys.exit(f"{contender} takes {micros:.0f} µs in {workload}, so a hop is not delayed")
+    return figures
+
+
 def nodes(effort):
     return channel_figures(effort, "times,memory", "grpc,quic")
 
@@ -126,10 +145,10 @@ def durable_figures(output):
     return figures
 
 
-def channel_figures(effort, workloads, contenders, *options, **variables):
+def channel_figures(effort, workloads, contenders, *options, wrapper=(), **variables):
     """The name of a figure is followed by its size and its case, if it has them: `p50_us 16 64`."""
     selection = ["--workloads", workloads, "--contenders", contenders]
-    output = run(CHANNELS, *effort.options(), *selection, *options, **variables)
+    output = run(*wrapper, CHANNELS, *effort.options(), *selection, *options, **variables)
     figures = {}
     for row in json.loads(output)["rows"]:
         for name, figure in row["figures"].items():
@@ -156,5 +175,7 @@ PARTS = {
     "throughput": Part(throughput, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "round-trips": Part(round_trips, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "calls": Part(calls, ("NATS", "tonic", "tarpc"), features=CHANNEL_FEATURES),
+    # The first half second of the turns is not counted.
+    "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
     "nodes": Part(nodes, features=CHANNEL_FEATURES),
 }

@@ -20,6 +20,7 @@ TABLES = {
     "throughput": {"throughput": tables.throughput},
     "round-trips": {"round-trips": tables.round_trips},
     "calls": {"calls": tables.calls},
+    "senders": {"senders": tables.senders},
     "nodes": {"membership": tables.membership, "idle": tables.idle_costs},
 }
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PEERS = ROOT / "benches/peers"
-TARGET = PEERS / "target"
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", PEERS / "target")).resolve()
 DURABLE = TARGET / "release/durable"
 CHANNELS = TARGET / "release/dchan-peers"
 SLOW_FSYNC = TARGET / "slow_fsync"

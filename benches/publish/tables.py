@@ -11,6 +11,7 @@ from figures import (
     LOSSES,
     NAMES,
     QUEUE_SYSTEMS,
+    SENDER_COUNTS,
     SIZES,
     TAIL_LIMIT_MS,
     WORKLOADS,
@@ -188,6 +189,30 @@ def round_trips(figures):
 def calls(figures):
     rows = {"One at a time, p50, µs": figures["p50_us 16 1"], "64 at once, calls/s": figures["messages_per_s 16 64"]}
     return beside_others("Calls", rows, "grpc", ["tonic-unary", "tarpc", "nats"])
+
+
+def senders(workloads):
+    messages = turns("A message, µs", workloads["light-senders"])
+    answers = turns("A call, µs", workloads["light-callers"])
+    return "\n\n".join([messages, answers, beside_idle(workloads["beside-idle"])])
+
+
+def turns(heading, figures):
+    rows = {}
+    for percentile in ["p50", "p99"]:
+        for count in SENDER_COUNTS:
+            nodes = "one node" if count == 1 else f"{count} nodes"
+            rows[f"{percentile} with {nodes}"] = figures[f"{percentile}_us 16 {count}"]
+    return beside_others(heading, rows, "grpc", ["nats"])
+
+
+def beside_idle(figures):
+    rows = []
+    for size in [16, 1024]:
+        crowded = figures[f"messages_per_s {size} 50"]["grpc"]
+        alone = figures[f"messages_per_s {size} 0"]["grpc"]
+        rows.append([SIZES[size], spread(crowded), compared(crowded, alone)])
+    return table(["One busy sender, messages per second", "Beside 50 idle nodes", "Alone"], rows)
 
 
 def membership(figures):

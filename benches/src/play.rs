@@ -72,6 +72,7 @@ async fn send(
     }
     match point.workload {
         Workload::Namespaces => workload::namespaces::send(point, known.channel()?, to).await,
+        Workload::BesideIdle => workload::beside_idle::send(point, known.channel()?, to).await,
         Workload::Tracked => {
             let side = known.channel()?.connect(&point.setup(), to).await?;
             workload::tracked::send(point, side).await
@@ -82,7 +83,7 @@ async fn send(
 
 /// The calls of a contender, if those are what is measured.
 fn calls_for(point: &Point, known: &Known) -> Option<Arc<dyn CallPlayer>> {
-    known.calls().filter(|_| point.workload == Workload::Calls)
+    known.calls().filter(|_| point.workload.makes_calls())
 }
 
 /// Waits until the driver has nothing more to say.
@@ -164,7 +165,15 @@ impl<C: Calls> CallPlayer for C {
     }
 
     async fn ask(&self, point: &Point, to: &str) -> anyhow::Result<Report> {
-        workload::calls::ask(point, self.caller(to).await?).await
+        if !point.workload.takes_turns() {
+            return workload::calls::ask(point, self.caller(to).await?).await;
+        }
+
+        let mut callers = Vec::new();
+        for _ in 0..point.setup().senders {
+            callers.push(self.caller(to).await?);
+        }
+        workload::turns::ask(point, callers).await
     }
 }
 
@@ -174,7 +183,10 @@ pub(crate) struct OnlyCalls;
 #[async_trait]
 impl Player for OnlyCalls {
     fn lacks(&self, point: &Point) -> Option<String> {
-        (point.workload != Workload::Calls).then(|| "it has only calls".to_owned())
+        if !point.workload.makes_calls() {
+            return Some("it has only calls".to_owned());
+        }
+        (point.setup().senders > 1).then(|| "it has one caller".to_owned())
     }
 
     async fn receive(&self, _: &Point, _: &[String], _: Ready) -> anyhow::Result<Report> {
@@ -206,7 +218,16 @@ impl<C: Contender> Player for C {
     }
 
     async fn send(&self, point: &Point, to: &[String], number: u64) -> anyhow::Result<Report> {
-        workload::send(point, self.connect(&point.setup(), to).await?, number).await
+        let setup = point.setup();
+        if !point.workload.takes_turns() {
+            return workload::send(point, self.connect(&setup, to).await?, number).await;
+        }
+
+        let mut sides = Vec::new();
+        for _ in 0..setup.senders {
+            sides.push(self.connect(&setup, to).await?);
+        }
+        workload::turns::send(point, sides).await
     }
 
     async fn try_shapes(self: Arc<Self>) -> anyhow::Result<()> {

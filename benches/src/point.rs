@@ -22,7 +22,7 @@ pub(crate) struct Point {
 impl Point {
     /// What its contender is to be ready for.
     pub(crate) fn setup(&self) -> Setup {
-        self.workload.setup(self.size)
+        self.workload.setup(&self.case, self.size)
     }
 
     /// The command line that it is read from again.

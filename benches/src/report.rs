@@ -21,8 +21,10 @@ pub(crate) struct Report {
     pub(crate) began: f64,
     /// The sum of the numbers of all messages: for runs with several receivers.
     pub(crate) sum: u64,
-    /// Of the round trips, in microseconds: half, 99 of 100 and 999 of 1,000 are not longer.
+    /// Of the round trips or latencies, in microseconds: half, 99 of 100 and 999 of 1,000 are not longer.
     pub(crate) percentiles: [f64; 3],
+    /// 99 of 100 turns have begun within so many microseconds of when they were due.
+    pub(crate) late: f64,
     /// Seconds of processor time.
     pub(crate) cpu: f64,
     /// The most that was resident, in MiB.

@@ -27,8 +27,15 @@ const TRIAL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn carry(contender: Arc<impl Contender>) -> anyhow::Result<()> {
     for (senders, receivers, to_all) in [(1, 1, false), (1, 4, false), (1, 4, true), (4, 1, false)]
     {
-        let (both_ways, last_may_miss) = (false, false);
-        let setup = Setup { senders, receivers, both_ways, to_all, last_may_miss, size: 100 };
+        let setup = Setup {
+            senders,
+            receivers,
+            both_ways: false,
+            to_all,
+            last_may_miss: false,
+            is_paced: false,
+            size: 100,
+        };
         let alone = contender.in_one_process() && (senders, receivers) != (1, 1);
         if !alone && contender::lacks(&*contender, &setup).is_none() {
             let done = timeout(TRIAL_TIMEOUT, shape(contender.clone(), setup)).await;

@@ -57,6 +57,28 @@ fn many_processes_at_one_time() {
 }
 
 #[test]
+fn nodes_take_turns() {
+    let times = ["p50_us", "p99_us", "late_p99_us"];
+    let rows = rows("light-senders,light-callers", "tcp", 1, &times);
+    let cases: Vec<_> = rows.iter().map(|row| row["case"].as_str().unwrap()).collect();
+    assert_eq!(cases, ["1", "10", "50", "1", "10", "50"]);
+
+    for row in &rows {
+        let p50 = &row["figures"]["p50_us"];
+        assert!(p50["median"].as_f64() > Some(0.0), "{row}");
+        // Each is compared with the first contender, and not with the first case.
+        assert_eq!(p50["of_the_first"]["median"], 1.0, "{row}");
+    }
+}
+
+#[test]
+fn a_busy_sender_beside_idle_ones() {
+    let rows = rows("beside-idle", "tcp", 1, &FLOW);
+    let cases: Vec<_> = rows.iter().map(|row| row["case"].as_str().unwrap()).collect();
+    assert_eq!(cases, ["0", "50", "0", "50"]);
+}
+
+#[test]
 fn messages_for_all() {
     let rows = rows("broadcast,broadcast-stopped", "tcp", 1, &FLOW);
     let cases: Vec<_> = rows.iter().map(|row| row["case"].as_str().unwrap_or_default()).collect();

@@ -19,7 +19,7 @@ pub(crate) enum Credit {
     Given { receiver: usize, taken: u64, step: u64 },
     /// The sender may send so many more: to each receiver, or in all if each message goes to one of them.
     Used { left: Vec<u64>, step: u64 },
-    /// One message at a time, there and back, or what loses nothing.
+    /// One message at a time, there and back, paced messages, or what loses nothing.
     None,
 }
 
@@ -85,6 +85,7 @@ mod tests {
             both_ways: false,
             to_all: true,
             last_may_miss: false,
+            is_paced: false,
             size: 1 << 20,
         };
         let (mut sender, mut fast) = (Credit::used(&setup), Credit::given(&setup, 1));

@@ -2,9 +2,9 @@
 //!
 //! It is `dchan-benches` with more contenders, and has the same command line.
 
-#[cfg(any(feature = "calls", feature = "broadcast"))]
+#[cfg(feature = "nats")]
 mod credit;
-#[cfg(any(feature = "calls", feature = "broadcast"))]
+#[cfg(feature = "nats")]
 mod nats;
 #[cfg(feature = "queues")]
 mod rabbitmq;
@@ -29,7 +29,7 @@ fn main() -> anyhow::Result<()> {
 
 fn contenders() -> Contenders {
     let mut all = Contenders::new();
-    #[cfg(any(feature = "calls", feature = "broadcast"))]
+    #[cfg(feature = "nats")]
     all.add_with_calls(nats::Nats);
     #[cfg(feature = "calls")]
     all.add_calls("tarpc", "tarpc over TCP, with bincode", tarpc::Tarpc);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     /// Without its server on the PATH this tries nothing.
-    #[cfg(any(feature = "calls", feature = "broadcast"))]
+    #[cfg(feature = "nats")]
     #[tokio::test(flavor = "multi_thread")]
     async fn nats() {
         try_out("nats").await;

@@ -42,7 +42,7 @@ impl Contender for Nats {
         if !is_on_path(SERVER) {
             return Some(format!("there is no {SERVER} on the PATH"));
         }
-        (setup.senders > 1).then(|| "its credit is for one sender".to_owned())
+        (setup.senders > 1 && !setup.is_paced).then(|| "its credit is for one sender".to_owned())
     }
 
     fn broadcasts(&self) -> bool {
@@ -61,7 +61,7 @@ impl Contender for Nats {
         };
         round_trip(&client).await?;
         ready.say(at);
-        let credit = match setup.both_ways {
+        let credit = match setup.both_ways || setup.is_paced {
             true => Credit::None,
             false => Credit::given(setup, before.len()),
         };
@@ -70,7 +70,7 @@ impl Contender for Nats {
 
     async fn connect(&self, setup: &Setup, to: &[String]) -> anyhow::Result<End> {
         let client = server::connect(|| async_nats::connect(&to[0])).await?;
-        let (from, credit) = match setup.both_ways {
+        let (from, credit) = match setup.both_ways || setup.is_paced {
             true => (RETURN_SUBJECT, Credit::None),
             false => (TAKEN, Credit::used(setup)),
         };

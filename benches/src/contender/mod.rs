@@ -82,7 +82,7 @@ pub(crate) fn lacks(contender: &impl Contender, setup: &Setup) -> Option<String>
 /// What a contender is to be ready for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// Processes that send.
+    /// Ends that send, each with its own connection. Several may be in one process.
     pub senders: usize,
     /// Processes that receive.
     pub receivers: usize,
@@ -92,6 +92,8 @@ pub struct Setup {
     pub to_all: bool,
     /// Whether the last receiver may miss messages that go to all. Only channels of dchan are asked for that.
     pub last_may_miss: bool,
+    /// Whether so few messages are sent that receivers keep up without flow control.
+    pub is_paced: bool,
     /// The size of messages, in bytes.
     pub size: usize,
 }

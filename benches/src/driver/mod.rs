@@ -60,6 +60,9 @@ fn measure(known: &Known, point: &Point) -> anyhow::Result<Run> {
         Workload::Throughput
         | Workload::Ping
         | Workload::Calls
+        | Workload::LightSenders
+        | Workload::LightCallers
+        | Workload::BesideIdle
         | Workload::Namespaces
         | Workload::Tracked => pair::measure(stage, known, point),
         Workload::FanOut

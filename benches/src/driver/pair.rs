@@ -1,4 +1,4 @@
-//! One sender and one receiver.
+//! One process that sends, and one that receives.
 
 use super::process::Stage;
 use crate::{
@@ -35,11 +35,17 @@ pub(super) fn first_message(stage: &Stage, point: &Point) -> anyhow::Result<f64>
 }
 
 fn figures(point: &Point, sent: &Report, received: &Report) -> Run {
-    let counted = if point.workload.counts_round_trips() {
+    let counted = if point.workload.counts_round_trips() || point.workload.makes_calls() {
         sent
     } else {
         received
     };
+    if point.workload.takes_turns() {
+        let [p50, p99, _] = counted.percentiles;
+        let run = Run::default().with(Figure::P50, p50).with(Figure::P99, p99);
+        return run.with(Figure::Late, sent.late);
+    }
+
     let (count, rate) = (counted.count as f64, counted.count as f64 / counted.secs);
     let run = Run::default()
         .with(Figure::Cpu, (sent.cpu + received.cpu) / count * 1e6)

@@ -104,8 +104,8 @@ impl Plan {
                 None => points.push(point),
                 Some(lacks) if said.as_ref() == Some(&lacks) => {}
                 Some(lacks) => {
-                    // Calls may lack one of their cases; elsewhere the first one speaks for all.
-                    let case = if workload == Workload::Calls { &*point.case } else { "" };
+                    // Where contenders are compared in each case, one may lack only some. Elsewhere the first speaks for all.
+                    let case = if workload.compares_cases() { "" } else { &*point.case };
                     let what = format!("{} {case}", workload.word());
                     eprintln!(
                         "{contender} is left out of {}, {size} bytes: {lacks}",
@@ -123,6 +123,9 @@ impl Plan {
 fn lacks(known: &Known, point: &Point) -> Option<String> {
     if point.workload == Workload::Calls && point.case != ONE_CALL && known.calls().is_none() {
         return Some("it has no calls, and sends one message at a time instead".to_owned());
+    }
+    if point.workload == Workload::LightCallers && known.calls().is_none() {
+        return Some("it has no calls".to_owned());
     }
     let Setup { senders, receivers, .. } = point.setup();
     if known.in_one_process && senders + receivers > 2 {

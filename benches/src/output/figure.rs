@@ -7,12 +7,14 @@ pub(crate) enum Figure {
     Rate,
     /// Megabytes of messages a second.
     Megabytes,
-    /// Half of the round trips are not longer, in microseconds.
+    /// Half of the round trips or latencies are not longer, in microseconds.
     P50,
     /// 99 of 100.
     P99,
     /// 999 of 1,000.
     P999,
+    /// 99 of 100 turns have begun within so many microseconds of when they were due.
+    Late,
     /// How far the receiver that is furthest from it is from an equal share, in percent of that.
     Uneven,
     /// Receivers that came on the list, a second.
@@ -65,6 +67,7 @@ impl Figure {
             Self::P50 => ("p50_us", "p50 µs"),
             Self::P99 => ("p99_us", "p99 µs"),
             Self::P999 => ("p999_us", "p99.9 µs"),
+            Self::Late => ("late_p99_us", "p99 late by µs"),
             Self::Uneven => ("uneven_percent", "uneven by %"),
             Self::Registrations => ("registrations_per_s", "registrations/s"),
             Self::LeaderChanges => ("leader_changes", "leader changes"),

@@ -1,5 +1,6 @@
 //! What is measured: what the processes of a run do.
 
+pub(crate) mod beside_idle;
 pub(crate) mod calls;
 pub(crate) mod memory;
 mod msg;
@@ -10,6 +11,7 @@ pub(crate) mod shape;
 mod source;
 mod throughput;
 pub(crate) mod tracked;
+pub(crate) mod turns;
 
 use anyhow::Context;
 use clap::ValueEnum;
@@ -42,6 +44,12 @@ pub(crate) enum Workload {
     BroadcastStopped,
     /// Sixteen senders, one receiver.
     FanIn,
+    /// 1, 10 and 50 nodes take turns at one receiver, with 1,000 messages a second in all: how long a message takes.
+    LightSenders,
+    /// The same with calls to one server: how long an answer takes.
+    LightCallers,
+    /// As many messages as go from one sender, alone and beside 50 nodes with an idle sender.
+    BesideIdle,
     /// As `fan-out`, and then the process of one receiver is stopped: what the other three get together.
     Stopped,
     /// As many messages as go, in turn over one, 100 and 10,000 channels between two nodes.
@@ -72,6 +80,8 @@ impl Workload {
         match self {
             Self::Calls => &[ONE_CALL, "64"],
             Self::Stopped | Self::BroadcastStopped => &["all run", shape::ONE_STOPPED],
+            Self::LightSenders | Self::LightCallers => &["1", "10", "50"],
+            Self::BesideIdle => &["0", "50"],
             Self::Namespaces => &["1", "100", "10000"],
             Self::Tracked => &["0", "1", "1000"],
             _ => &[""],
@@ -80,7 +90,17 @@ impl Workload {
 
     /// Whether its cases are those of one contender, which are compared with each other.
     pub(crate) fn compares_cases(self) -> bool {
-        self != Self::Calls && self.cases().len() > 1
+        self != Self::Calls && !self.takes_turns() && self.cases().len() > 1
+    }
+
+    /// Whether its senders take turns on a fixed schedule.
+    pub(crate) fn takes_turns(self) -> bool {
+        matches!(self, Self::LightSenders | Self::LightCallers)
+    }
+
+    /// Whether calls are made, by a contender that has them.
+    pub(crate) fn makes_calls(self) -> bool {
+        matches!(self, Self::Calls | Self::LightCallers)
     }
 
     /// Whether the sender counts round trips.
@@ -92,7 +112,8 @@ impl Workload {
     pub(crate) fn sizes(self) -> &'static [usize] {
         match self {
             Self::Throughput => &[16, 1 << 10, 64 << 10, 1 << 20],
-            Self::Ping | Self::Calls => &[16],
+            Self::Ping | Self::Calls | Self::LightSenders | Self::LightCallers => &[16],
+            Self::BesideIdle => &[16, 1 << 10],
             Self::FanOut
             | Self::Broadcast
             | Self::BroadcastStopped
@@ -118,8 +139,11 @@ impl Workload {
             | Self::FanOut
             | Self::Broadcast
             | Self::FanIn
+            | Self::LightSenders
+            | Self::LightCallers
             | Self::Stopped => false,
             Self::BroadcastStopped
+            | Self::BesideIdle
             | Self::Namespaces
             | Self::Tracked
             | Self::Registrations
@@ -129,10 +153,13 @@ impl Workload {
     }
 
     /// What a contender is to be ready for.
-    pub(crate) fn setup(self, size: usize) -> Setup {
+    pub(crate) fn setup(self, case: &str, size: usize) -> Setup {
+        let nodes = || case.parse::<usize>().expect("its cases are numbers");
         let (senders, receivers) = match self {
             Self::FanOut | Self::Stopped | Self::Broadcast | Self::BroadcastStopped => (1, 4),
             Self::FanIn => (16, 1),
+            Self::LightSenders | Self::LightCallers => (nodes(), 1),
+            Self::BesideIdle => (nodes() + 1, 1),
             _ => (1, 1),
         };
         Setup {
@@ -141,14 +168,17 @@ impl Workload {
             both_ways: self.counts_round_trips(),
             to_all: matches!(self, Self::Broadcast | Self::BroadcastStopped),
             last_may_miss: self == Self::BroadcastStopped,
+            is_paced: self.takes_turns(),
             size,
         }
     }
 
-    /// Whether there are several senders, or several receivers.
+    /// Whether there are several processes that send, or several that receive.
     pub(crate) fn has_shape(self) -> bool {
-        let Setup { senders, receivers, .. } = self.setup(0);
-        senders + receivers > 2
+        matches!(
+            self,
+            Self::FanOut | Self::Broadcast | Self::BroadcastStopped | Self::FanIn | Self::Stopped
+        )
     }
 }
 
@@ -177,6 +207,8 @@ pub(crate) async fn receive(point: &Point, mut side: impl Side) -> anyhow::Resul
     }
     let report = match point.workload {
         Workload::Ping | Workload::Calls => ping::receive(&mut side).await?,
+        Workload::LightSenders => turns::receive(point, &mut side).await?,
+        Workload::BesideIdle => beside_idle::receive(point, &mut side).await?,
         _ => throughput::receive(&mut side).await?,
     };
     side.end().await?;
