@@ -71,7 +71,6 @@ impl Upstream for Nobody {
     fn credit(&self, _: Epoch, _: Credit) {}
     fn send_credit(&self, _: Epoch, _: LaneId) {}
     fn piggyback_credit(&self, _: Epoch, _: LaneId) {}
-    fn reclaim(&self, _: Epoch, _: LaneId) {}
     fn stop(&self, _: Epoch, _: LaneId) {}
     fn settles_by_number(&self, _: Epoch) -> Option<bool> {
         None

@@ -97,6 +97,8 @@ pub(crate) struct Core {
     stopping_jobs: u64,
     /// Finished jobs that do not count for their sending nodes, for example because another worker was faster.
     uncounted: work::Uncounted,
+    /// Set for a server that grows with its lanes.
+    large_requests: Option<Box<work::LargeRequests>>,
     activity: activity::Activity,
     /// Remembers the outcomes of jobs that durable queues store. `None` for plain receivers and node services.
     history: Option<work::OutcomeHistory>,
@@ -163,7 +165,6 @@ pub(crate) enum Effect {
     Credit(Arc<dyn Upstream>, Epoch, Credit),
     SendCredit(Arc<dyn Upstream>, Epoch, LaneId),
     PiggybackCredit(Arc<dyn Upstream>, Epoch, LaneId),
-    Reclaim(Arc<dyn Upstream>, Epoch, LaneId),
     Stop(Arc<dyn Upstream>, Epoch, LaneId),
     Closed(Arc<dyn Upstream>, Epoch, Closed),
     Granted(Arc<dyn LocalSender>),
@@ -190,7 +191,6 @@ impl Effect {
             Self::Credit(upstream, epoch, credit) => upstream.credit(epoch, credit),
             Self::SendCredit(upstream, epoch, lane) => upstream.send_credit(epoch, lane),
             Self::PiggybackCredit(upstream, epoch, lane) => upstream.piggyback_credit(epoch, lane),
-            Self::Reclaim(upstream, epoch, lane) => upstream.reclaim(epoch, lane),
             Self::Stop(upstream, epoch, lane) => upstream.stop(epoch, lane),
             Self::Closed(upstream, epoch, closed) => upstream.closed(epoch, closed),
             Self::Granted(sender) => sender.granted(),
@@ -248,6 +248,7 @@ impl Core {
             answers_calls: false,
             stopping_jobs: 0,
             uncounted: work::Uncounted::default(),
+            large_requests: None,
             activity: activity::Activity::default(),
             history: None,
         }
@@ -266,6 +267,18 @@ impl Core {
         self.window = Window::new(capacity).largest(largest).lends_slots();
         self.activity.track_start_times(capacity.messages);
         self.is_worker = true;
+    }
+
+    /// Makes the inbox of a worker that of a server, which lends some slots in advance. Call this before any lane is
+    /// opened.
+    pub(crate) fn keep_standing_slots(&mut self) {
+        self.window.keep_standing_slots();
+    }
+
+    /// Gives a server two further slots for each lane. Its running requests are then limited by their size instead.
+    pub(crate) fn grow_with_lanes(&mut self) {
+        self.window.grow_with_lanes();
+        self.large_requests = Some(Box::default());
     }
 
     /// Whether the receiver is a worker, whose messages are settled one by one.

@@ -23,13 +23,11 @@ pub(crate) trait Upstream: Send + Sync {
     fn resumed(&self, epoch: Epoch, resumed: Resumed);
     /// Reports taken messages of a lane that is about to be removed.
     fn credit(&self, epoch: Epoch, credit: Credit);
-    /// Reports taken messages and outcomes of jobs, and grants credit, as soon as possible. All of this is read from
-    /// the inbox when the frame is created.
+    /// Reports taken messages and outcomes of jobs, and grants and reclaims credit, as soon as possible. All of this is
+    /// read from the inbox when the frame is created.
     fn send_credit(&self, epoch: Epoch, lane: LaneId);
     /// As [`send_credit`](Self::send_credit), but with the next frame to that node.
     fn piggyback_credit(&self, epoch: Epoch, lane: LaneId);
-    /// Asks the sending node to return credit that it does not need.
-    fn reclaim(&self, epoch: Epoch, lane: LaneId);
     /// Asks the sending node to send no more messages. `epoch`: the last connection of the lane.
     fn stop(&self, epoch: Epoch, lane: LaneId);
     /// Whether the sending node settles jobs by number, which means that it understands reports with the outcomes of

@@ -45,7 +45,7 @@ pub(crate) use send_buffer::{EncodeFault, EncodedOnce, RecordWriter, SharedEncod
 pub(crate) use shared::{Carriage, Carrier, Piece, SharedMessage, Slice};
 #[cfg(test)]
 pub(crate) use window::Grants;
-pub(crate) use window::{AccountId, Window};
+pub(crate) use window::{AccountId, DEFAULT_CAPACITY, Window};
 
 use crate::wire::CHUNK;
 
@@ -91,6 +91,11 @@ impl Volume {
         self.messages < limit.messages && self.bytes < limit.bytes
     }
 
+    /// Whether this volume is at most half of `whole`, in messages or in bytes.
+    pub(crate) fn is_at_most_half_of(self, whole: Self) -> bool {
+        self.messages * 2 <= whole.messages || self.bytes * 2 <= whole.bytes
+    }
+
     /// The smaller number of messages, and the smaller number of bytes.
     pub(crate) fn min(self, other: Self) -> Self {
         Self::new(self.messages.min(other.messages), self.bytes.min(other.bytes))
@@ -106,6 +111,20 @@ impl std::ops::Add for Volume {
     type Output = Self;
     fn add(self, other: Self) -> Self {
         Self::new(self.messages + other.messages, self.bytes + other.bytes)
+    }
+}
+
+impl std::ops::Mul<u64> for Volume {
+    type Output = Self;
+    fn mul(self, factor: u64) -> Self {
+        Self::new(self.messages * factor, self.bytes * factor)
+    }
+}
+
+impl std::ops::Div<u64> for Volume {
+    type Output = Self;
+    fn div(self, divisor: u64) -> Self {
+        Self::new(self.messages / divisor, self.bytes / divisor)
     }
 }
 

@@ -1,29 +1,33 @@
 //! The receiver's half of credit-based flow control: divides the buffer capacity of one receiver among the lanes that
 //! lead to it (protocol rules 13 to 16).
 //!
-//! Each lane that wants credit has a fair share of `capacity / lanes that want credit`, and at least one message. A
-//! lane is topped up to its share when it has used half of it, or at the next heartbeat. If there is not enough free
-//! credit, the window reclaims unused credit from lanes above their share, and from lanes that are idle while others
-//! are busy. Waiting lanes are served in FIFO order, so none starves.
+//! Each attached lane has a little *standing* credit without asking for it, so that a light sender never waits for a
+//! round trip. The lanes that want more have equal *shares* of the rest: see [`division`]. A lane is topped up when it
+//! has used half of what it is entitled to. If there is not enough free credit, the window reclaims unused credit from
+//! lanes that have more than that, and from lanes that are idle while others are busy. Waiting lanes are served in FIFO
+//! order, so none starves.
 //!
 //! Each lane has an [`Account`]. The methods in this file record events in the accounts, and queue the lanes that are
-//! short of credit. Only [`Window::balance`] grants and reclaims credit: by the rules in [`share`] for a plain
-//! receiver, and by those in [`worker`] for a worker.
+//! short of credit. [`Window::balance`] grants and reclaims credit: by the rules in [`share`] for a plain receiver, by
+//! those in [`worker`] for a worker, and also by those in [`server`] if that worker answers calls.
 //!
 //! # Words
 //!
 //! - A *plain* receiver is one that is not a worker. A worker's credit in messages is its *slots*.
 //! - The *queue* is `credit_waiters`. It holds lanes, not messages.
 //! - To *reclaim* credit is only to ask for it. It is free once the sender *returns* it, in a `Want` frame or, in this
-//!   process, by `return_credit`. *Spare* credit is unused, and above the share of a lane that still wants credit.
+//!   process, by `return_credit`. *Spare* credit is unused, and more than its lane is entitled to.
 //! - A *permit* is credit for one message that a sender has reserved for later. It is not returned while the permit
 //!   exists.
 //! - A message is *stored* from its arrival until the application *takes* it. A worker takes a job in two steps: its
 //!   bytes when the job begins, and its slot when the job is settled.
 //! - A *large* message arrives in chunks, and needs the credit for all of them in advance. It is *oversize* if that is
-//!   more than is free.
+//!   more than is free: see [`large`].
 
 mod account;
+mod division;
+mod large;
+mod server;
 mod share;
 mod worker;
 
@@ -31,7 +35,12 @@ use std::collections::VecDeque;
 
 use litemap::LiteMap;
 
-use self::account::Account;
+use self::{
+    account::{Account, Reclaim},
+    division::Division,
+    large::LargeMessages,
+    server::Server,
+};
 use super::{LaneFault, Volume};
 use crate::{
     Frame,
@@ -45,42 +54,47 @@ pub(crate) type AccountId = u64;
 ///
 /// A lane *uses* granted credit until the message sent with it is taken, or until it returns the credit. All lanes
 /// together never use more than `max(capacity, lanes)` messages. In bytes, they may exceed the capacity by one chunk
-/// per lane, and by one message that is larger than the free capacity.
+/// per lane, and by large messages of up to twice the size limit in all.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Window {
     capacity: Volume,
     /// The credit in use by all lanes together.
     used: Volume,
-    /// The bytes that have arrived and are not taken.
-    stored: u64,
+    /// The complete messages that have arrived and are not taken.
+    stored: Volume,
     /// The map is a sorted vector, because there are usually few lanes. A B-tree would allocate eleven entries in each
     /// of ten thousand receivers.
     accounts: LiteMap<AccountId, Account>,
-    /// How many lanes want credit.
-    wanting: u64,
+    /// How many lanes are attached.
+    attached: u64,
+    /// The lanes that have a share. Most events concern only these, however many idle lanes there are.
+    wanting: Vec<AccountId>,
+    /// The lane that has its share only because it has attached lately: see [`Window::check_newcomer`].
+    newcomer: Option<AccountId>,
+    division: Division,
     /// The capacity is divided into at least this many shares.
     min_shares: u64,
     /// Lanes that wait for credit, in the order in which they are served.
     credit_waiters: VecDeque<AccountId>,
-    /// The lane that was granted credit for an *oversize* message, which is larger than the free capacity, until that
-    /// message has arrived.
-    oversize: Option<AccountId>,
-    /// Counts how many waiting lanes were served. Used as a clock to find idle lanes.
+    large: LargeMessages,
+    /// Counts the shares that were topped up, or the requests of a server. Used as a clock to find idle lanes.
     tick: u64,
     /// All lanes above their share were asked to return credit. They would give the same answer, so they are not asked
     /// again before the shares change or some credit becomes free.
     asked_all: bool,
-    /// A lane that was asked for credit has kept some that it can spare. The request may have overtaken that credit, so
-    /// it is repeated at the next heartbeat.
-    has_kept_spare: bool,
     next_id: AccountId,
     /// The size of the largest message that a sending node may request credit for.
     largest: u64,
     /// The receiver is a worker. It grants message credit only to lanes in which a message is waiting: see [`worker`].
     is_worker: bool,
+    /// Set if the worker answers calls.
+    server: Option<Box<Server>>,
 }
 
+/// The default buffer capacity of a receiver. The byte limit bounds memory use. The message limit is high enough that
+/// task scheduling does not limit the throughput of small messages.
+pub(crate) const DEFAULT_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
 /// The upper bound on capacities and requests, in bytes. It prevents sums from overflowing.
 const MAX_CAPACITY_BYTES: u64 = 1 << 40;
 /// The largest capacity in messages. With more, the list of undecodable messages might not fit into a frame.
@@ -108,18 +122,21 @@ impl Window {
                 capacity.bytes.clamp(1, MAX_CAPACITY_BYTES),
             ),
             used: Volume::default(),
-            stored: 0,
+            stored: Volume::default(),
             accounts: LiteMap::new(),
-            wanting: 0,
+            attached: 0,
+            wanting: Vec::new(),
+            newcomer: None,
+            division: Division::default(),
             min_shares: 1,
             credit_waiters: VecDeque::new(),
-            oversize: None,
+            large: LargeMessages::default(),
             tick: 0,
             asked_all: false,
-            has_kept_spare: false,
             next_id: 0,
             largest: MAX_CAPACITY_BYTES,
             is_worker: false,
+            server: None,
         }
     }
 
@@ -143,10 +160,15 @@ impl Window {
     }
 
     /// Begins a lane, or resumes it in a new connection. Credit that it did not use in the last one is free for all
-    /// lanes, and it waits for new credit if it is `wanting`.
+    /// lanes. It waits for its standing credit, and for a share if it is `wanting`.
     pub(crate) fn attach(&mut self, id: AccountId, wanting: bool) {
         self.detach(id);
-        self.change(id, |account| account.is_attached = true);
+        if self.change(id, |account| account.is_attached = true).is_none() {
+            return;
+        }
+
+        self.attached += 1;
+        self.divide();
         self.set_wanting(id, wanting);
         self.enqueue_if_short(id);
     }
@@ -154,11 +176,18 @@ impl Window {
     /// Frees the unused credit of a lane that is over, or whose connection is gone. Messages that have arrived still
     /// count, but the chunks of an incomplete large message do not, as they were discarded.
     pub(crate) fn detach(&mut self, id: AccountId) {
-        self.set_wanting(id, false);
-        self.forget_oversize(id);
+        if !self.accounts.get(&id).is_some_and(|account| account.is_attached) {
+            self.set_wanting(id, false);
+            return;
+        }
 
-        let discarded = self.change(id, Account::detach).unwrap_or(0);
-        self.stored -= discarded;
+        self.set_wanting(id, false);
+        self.set_holder(id, false);
+        self.large.remove(id);
+        self.change(id, Account::detach);
+
+        self.attached -= 1;
+        self.divide();
         self.enqueue_all_short();
     }
 
@@ -167,11 +196,18 @@ impl Window {
         self.detach(id);
 
         // The messages that nobody will take count as taken, which frees their credit.
-        let untaken = self.change(id, Account::take_all).unwrap_or(0);
-        self.stored -= untaken;
+        let untaken = self.accounts.get(&id).map(Account::untaken).unwrap_or_default();
+        self.on_taken(id, untaken);
 
         self.accounts.remove(&id);
-        self.drop_stale_waiters();
+        self.credit_waiters.retain(|waiter| *waiter != id);
+        self.asked_all = false;
+    }
+
+    /// Stops granting credit to a lane, or resumes that. The credit that it has can still be used and reclaimed.
+    pub(crate) fn hold_back(&mut self, id: AccountId, is_held_back: bool) {
+        self.change_share(id, |account| account.is_held_back = is_held_back);
+        self.enqueue_if_short(id);
     }
 
     /// Counts the messages that end in an arrived frame, and the bytes of messages in it. Returns an error, and changes
@@ -179,20 +215,27 @@ impl Window {
     pub(crate) fn on_received(&mut self, id: AccountId, volume: Volume) -> Result<(), LaneFault> {
         let tick = self.tick;
         let counted = self.change(id, |account| account.on_received(volume, tick));
-        if let Some(Err(fault)) = counted {
-            return Err(fault);
-        }
-        self.stored += volume.bytes;
-
-        // Once an oversize message has arrived, its bytes count like any others.
-        if let Some(account) = self.accounts.get(&id)
-            && account.received.bytes >= account.need_bytes
-        {
-            self.forget_oversize(id);
+        let completed = counted.transpose()?.unwrap_or_default();
+        if completed.messages == 0 {
+            return Ok(());
         }
 
+        // Once a large message has arrived, its bytes count like any others.
+        self.large.remove(id);
+        self.stored += completed;
+        if self.is_filled_by_only_lane() {
+            self.enqueue(id);
+        }
         self.on_jobs_arrived(id);
         Ok(())
+    }
+
+    /// Records that a part of a large message of `bytes` has arrived. A lane announces such a message only if its credit
+    /// does not cover it.
+    pub(crate) fn on_large_part(&mut self, id: AccountId, bytes: u64) {
+        if !self.large.contains(id) {
+            self.large.add(id, bytes, false);
+        }
     }
 
     /// Counts messages of a sender in this process. The sender has checked that there is credit for them. It may exceed
@@ -207,21 +250,29 @@ impl Window {
         self.used += (account.received + volume).saturating_sub(account.reach());
         account.received += volume;
         account.last_active = self.tick;
-        self.stored += volume.bytes;
+        self.stored += volume;
         self.on_jobs_arrived(id);
     }
 
     /// Frees the capacity of taken messages, and queues the lanes that are short of credit.
     pub(crate) fn on_taken(&mut self, id: AccountId, volume: Volume) {
-        self.change(id, |account| account.taken += volume);
-        self.stored = self.stored.saturating_sub(volume.bytes);
+        let standing = self.division.standing;
+        let for_others = self.change(id, |account| {
+            // A lane without a share does not get more than its standing credit again, so other lanes may have that.
+            let for_others = if account.has_share() {
+                Volume::default()
+            } else if account.can_use_credit() {
+                volume.min(account.used().saturating_sub(standing))
+            } else {
+                volume
+            };
+            account.taken += volume;
+            for_others
+        });
+        self.stored = self.stored.saturating_sub(volume);
 
-        if self.accounts.get(&id).is_some_and(|account| account.wanting) {
-            self.enqueue_if_short(id);
-        } else {
-            // The lane does not want this credit again, so other lanes may get it.
-            self.enqueue_for_returned(volume);
-        }
+        self.enqueue_for_returned(for_others.unwrap_or_default());
+        self.enqueue_if_short(id);
     }
 
     /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early report of taken messages.
@@ -235,21 +286,20 @@ impl Window {
         // A `Want` has the total that the lane has returned in this connection.
         let returned = Volume::new(want.returned_messages, want.returned_bytes);
         let newly_returned = returned.saturating_sub(account.returned);
-        let was_asked = account.reclaiming;
+        let was_asked = account.reclaim == Reclaim::Sent;
         // A lane that keeps the slots it was asked to return is about to use them, and must not be asked again at once.
         let returns_no_slot = self.is_worker && was_asked && newly_returned.messages == 0;
 
         self.change(id, |account| {
             account.returned = account.returned.max(returned);
-            account.reclaiming = false;
+            if was_asked {
+                account.reclaim = Reclaim::None;
+            }
             account.keeps_slots = returns_no_slot && account.unused().messages > 0;
             account.need_bytes = want.need_bytes;
             account.flush_below = account.flush_below.max(want.flush_below);
         });
         self.set_wanting(id, want.wanting);
-        if was_asked && !self.is_worker && self.has_spare(id) {
-            self.has_kept_spare = true;
-        }
 
         self.enqueue_for_returned(newly_returned);
         self.enqueue_if_short(id);
@@ -257,14 +307,17 @@ impl Window {
     }
 
     /// Takes back the credit that a sender in this process has not used, except the `reserved` messages that permits
-    /// hold. If the sender waits for credit (`wanting`), it keeps its share. Returns whether any credit was returned.
+    /// hold. It keeps its share if it waits for credit (`wanting`), and otherwise its standing credit at a plain receiver.
+    /// Returns whether any credit was returned.
     pub(crate) fn return_credit(&mut self, id: AccountId, reserved: u64, wanting: bool) -> bool {
-        let share = self.share();
+        let Division { standing, share, .. } = self.division;
         let is_worker = self.is_worker;
         let returned = self.change(id, |account| {
             let mut returned = account.unused().saturating_sub(Volume::for_permits(reserved));
             if wanting {
                 returned = returned.min(account.to_spare(share));
+            } else if !is_worker {
+                returned = returned.min(account.to_spare(standing));
             }
 
             // A waiting job is about to use one slot and its bytes. If two lanes gave these up, the worker would move
@@ -278,7 +331,8 @@ impl Window {
             }
 
             account.returned += returned;
-            account.reclaiming = false;
+            account.reclaim = Reclaim::None;
+            account.was_ever_asked = true;
             returned
         });
         let Some(returned) = returned else {
@@ -305,13 +359,13 @@ impl Window {
 
         // If none of the lane's messages are stored, permits hold all its credit, and no taken message would bring
         // more. So the lane is queued for the rest of its share, even if it uses more than half of that.
-        if self.accounts.get(&id).is_some_and(Account::is_drained) {
+        if self.accounts.get(&id).is_some_and(Account::is_drained) || self.is_filled_by_only_lane() {
             self.enqueue(id);
         }
         self.enqueue_if_short(id);
     }
 
-    /// Whether a lane wants no credit.
+    /// Whether a lane wants no more than its standing credit.
     pub(crate) fn wants_no_credit(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(|account| !account.wanting)
     }
@@ -364,37 +418,95 @@ impl Window {
     /// Returns the number of jobs that a worker holds in excess of its slots. These jobs must wait. A sender in this
     /// process causes that, when it sends a job ahead of its credit.
     pub(crate) fn excess(&self) -> u64 {
-        self.used.messages.saturating_sub(self.capacity.messages)
+        self.counted_use().messages.saturating_sub(self.capacity.messages)
     }
 
-    /// Records whether a lane wants credit, which changes the shares of all lanes.
+    /// Returns the credit in use that counts against the capacity, which is all but that of some [`large`] messages.
+    #[inline]
+    fn counted_use(&self) -> Volume {
+        // A server lends the slot of a slow request again, and lets that request wait for another one when it is
+        // complete. A job must not wait at a busy worker, because it may wait for long while other workers are idle.
+        let slots = if self.server.is_some() { self.large.slow() } else { 0 };
+        self.used.saturating_sub(Volume::new(slots, self.large.uncounted_bytes()))
+    }
+
+    /// Returns the credit that no lane uses.
+    fn free_credit(&self) -> Volume {
+        // Each lane of a plain receiver can have one message, even if there are more lanes than the capacity allows
+        // (protocol rule 14).
+        let lanes = if self.is_worker { 0 } else { self.accounts.len() as u64 };
+        self.capacity.max(Volume::new(lanes, lanes)).saturating_sub(self.counted_use())
+    }
+
+    /// Whether an oversize message may be granted now. The buffer must be empty, so that backpressure holds.
+    fn admits_oversize(&self) -> bool {
+        self.stored.bytes == 0 && self.large.admits_oversize(self.largest)
+    }
+
+    /// Grants credit to a lane, and notes the large message that it covers, if any.
+    fn grant(&mut self, id: AccountId, grant: Volume, is_oversize: bool, grants: &mut Grants) {
+        if let Some(account) = self.accounts.get(&id)
+            && account.is_short_of_bytes()
+        {
+            self.large.add(id, account.large_message_bytes(), is_oversize);
+        }
+
+        self.change(id, |account| account.grant(grant));
+        grants.granted.push(id);
+    }
+
+    /// Has the sender of a lane asked to return its unused credit.
+    fn reclaim(&mut self, id: AccountId, grants: &mut Grants) {
+        self.change(id, |account| account.reclaim = Reclaim::Due);
+        grants.reclaim.push(id);
+    }
+
+    /// Records whether a lane wants more than its standing credit.
     fn set_wanting(&mut self, id: AccountId, wanting: bool) {
+        self.change_share(id, |account| account.wanting = wanting);
+    }
+
+    /// Changes the account of a lane in a way that may give it a share or take that away, which changes all shares.
+    fn change_share(&mut self, id: AccountId, change: impl FnOnce(&mut Account)) {
         let Some(account) = self.accounts.get_mut(&id) else {
             return;
         };
-        if account.wanting == wanting {
+        let had_share = account.has_share();
+        change(account);
+        if account.has_share() == had_share {
             return;
         }
 
-        account.wanting = wanting;
         account.last_active = self.tick;
-        self.asked_all = false;
-
-        if wanting {
-            self.wanting += 1;
-        } else {
-            self.wanting -= 1;
+        if had_share {
+            self.wanting.retain(|other| *other != id);
+            self.divide();
             // The shares of the other lanes have grown.
             self.enqueue_all_short();
+        } else {
+            self.wanting.push(id);
+            self.divide();
         }
     }
 
-    /// Ends the lane's grant for a message larger than the free capacity, if it has one: the message has arrived, or
-    /// never will.
-    fn forget_oversize(&mut self, id: AccountId) {
-        if self.oversize == Some(id) {
-            self.oversize = None;
-        }
+    /// Divides the capacity again, after the lanes or their wishes have changed.
+    fn divide(&mut self) {
+        let lanes = match &self.server {
+            Some(server) => server.holders,
+            None => self.attached,
+        };
+        let shares = self.min_shares.max(self.wanting.len() as u64);
+
+        // A program may count on filling a capacity that it has chosen, with permits or without ever waiting.
+        let is_large = self.capacity.min(DEFAULT_CAPACITY) == DEFAULT_CAPACITY;
+        let has_headroom = self.attached > 1 || (is_large && !self.is_worker);
+
+        self.division = if self.is_worker && self.server.is_none() {
+            Division::without_standing(self.capacity, shares)
+        } else {
+            Division::new(self.capacity, lanes, shares, has_headroom)
+        };
+        self.asked_all = false;
     }
 
     /// Changes the account of a lane, and keeps the sum of what all lanes use up to date. Returns the result of
@@ -413,21 +525,13 @@ impl Window {
         Some(result)
     }
 
-    /// Removes lanes that no longer exist from the queue for credit. Lanes above their share may be asked for credit
-    /// again from now on.
-    fn drop_stale_waiters(&mut self) {
-        self.asked_all = false;
-        let accounts = &self.accounts;
-        self.credit_waiters.retain(|id| accounts.contains_key(id));
-    }
-
     /// Returns the credit in use by all lanes together.
     #[cfg(test)]
     pub(crate) fn used(&self) -> Volume {
         self.used
     }
 
-    // ---- delayed acknowledgements ----
+    // ---- what the sending nodes are told ----
 
     /// Returns the credit that a lane was granted since its beginning, including what it has returned in this
     /// connection. The caller must send it together with an acknowledgement of the taken messages, because these count
@@ -438,6 +542,27 @@ impl Window {
         };
         account.acked = account.taken;
         account.granted
+    }
+
+    /// Returns how many `Reclaim`s the caller must send, behind the limit that it has just announced. If there are any,
+    /// the limit may have grown, and must be announced again behind them.
+    pub(crate) fn take_reclaims(&mut self, id: AccountId) -> usize {
+        let Some(account) = self.accounts.get_mut(&id) else {
+            return 0;
+        };
+        if account.reclaim != Reclaim::Due {
+            return 0;
+        }
+        account.reclaim = Reclaim::Sent;
+        let was_ever_asked = std::mem::replace(&mut account.was_ever_asked, true);
+        if self.is_worker {
+            return 1;
+        }
+
+        self.bridge(id);
+        // A sender goes on wanting its share if it has sent anything since the last `Reclaim`, however little. After two
+        // in a row, a newcomer wants it only if it has run out of credit.
+        if was_ever_asked { 1 } else { 2 }
     }
 
     /// Whether some taken messages have not been acknowledged to the sending node.
@@ -472,13 +597,14 @@ impl Window {
 impl std::hash::Hash for Window {
     /// Hashes all that decides how credit is granted, apart from the time for which lanes have been idle.
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        (self.used, self.stored, self.wanting, self.oversize, self.asked_all).hash(state);
-        (self.has_kept_spare, &self.credit_waiters).hash(state);
+        (self.used, self.stored, &self.wanting, &self.large, self.asked_all).hash(state);
+        (&self.server, &self.credit_waiters, self.newcomer).hash(state);
         for (id, account) in self.accounts.iter() {
             (id, account.is_attached, account.granted, account.returned).hash(state);
             (account.received, account.taken, account.partial_bytes).hash(state);
-            (account.wanting, account.is_queued, account.reclaiming).hash(state);
+            (account.wanting, account.is_queued, account.reclaim).hash(state);
             (account.keeps_slots, account.need_bytes, account.acked).hash(state);
+            (account.was_ever_asked, account.is_holder, account.is_held_back).hash(state);
             account.flush_below.hash(state);
         }
     }

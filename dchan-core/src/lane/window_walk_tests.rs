@@ -133,7 +133,7 @@ impl World {
     /// Distributes credit like an inbox: senders in its process return theirs at once.
     fn distribute(&mut self) {
         for _ in 0..10 * self.senders.len() {
-            let grants = self.window.balance();
+            let grants = self.window.balance_and_ask();
             if grants == Grants::default() {
                 return self.send_waiting();
             }
@@ -219,7 +219,8 @@ proptest! {
             world.apply(at.index(are_local.len()), step);
         }
         world.rest();
-        let (room, share) = (world.window.free_credit(), world.window.share());
+        let (room, share) = (world.window.free_credit(), world.window.division.share);
+        let room = room.saturating_sub(world.window.division.headroom);
         for (at, sender) in world.senders.iter().enumerate() {
             let lacking = share.saturating_sub(world.window.accounts[&sender.id].used()).messages;
             // The first lane in the queue may wait for bytes that permits hold.

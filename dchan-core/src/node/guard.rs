@@ -24,7 +24,7 @@ use tokio::{runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{Inner, open::CAPACITY};
+use super::Inner;
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
     base::Erased,
@@ -32,6 +32,7 @@ use crate::{
     channel::{HostNode, OpenError, PassedSender},
     codec::FieldMatching,
     inbox::{Inbox, Round, State},
+    lane::DEFAULT_CAPACITY,
     lane::{Outcome, Passed},
     router::Router,
 };
@@ -236,7 +237,7 @@ impl NodeGuard {
     /// Opens a private channel. Fails if the node no longer accepts messages.
     fn try_open_private(&self, name: &Namespace) -> Result<(Arc<Router>, Arc<Inbox>), OpenError> {
         let inner = &self.inner;
-        let inbox = inner.add_inbox(name.clone(), CAPACITY, true)?;
+        let inbox = inner.add_inbox(name.clone(), DEFAULT_CAPACITY, true)?;
         let router = inner.acquire_router(name.clone())?;
 
         // The channel ends when its last sender in any process is dropped.
@@ -249,7 +250,7 @@ impl NodeGuard {
     /// limit are placeholders.
     fn closed_private(&self, name: Namespace) -> (Arc<Router>, Arc<Inbox>) {
         let id = ReceiverId { boot: self.inner.shared.me.boot, counter: 0 };
-        let inbox = Inbox::new(id, name.clone(), CAPACITY, 1, true, Arc::default());
+        let inbox = Inbox::new(id, name.clone(), DEFAULT_CAPACITY, 1, true, Arc::default());
         inbox.hand_back_all();
 
         (self.inner.closed_router(name), inbox)

@@ -11,14 +11,14 @@ use std::{any::Any, sync::Arc, time::Duration};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use super::{Inner, Node, guard::NodeGuard, open::CAPACITY};
+use super::{Inner, Node, guard::NodeGuard};
 use crate::{
     Boot, CallError, Client, Namespace, NodeId, ReceiverId,
     base::Erased,
     call::{Order, Request, Serving, service, size_limit_of},
     channel::{OpenError, Sender, Worker},
     inbox::Inbox,
-    lane::Volume,
+    lane::{DEFAULT_CAPACITY, Volume},
     router::{Choice, Router},
 };
 
@@ -30,7 +30,7 @@ pub(super) const JOBS_OF_QUEUE: u8 = 1;
 /// Raises the fence of a process, and reports its jobs of replicated queues. Nodes of release 0.3 do not offer it.
 pub(super) const FENCE: u8 = 2;
 
-/// The number of calls that each of these services processes concurrently.
+/// The number of calls that each of these services processes concurrently, besides two for each calling node.
 const SERVICE_CONCURRENCY: u64 = 64;
 
 impl Node {
@@ -154,9 +154,12 @@ impl Inner {
         if inboxes.contains_key(&id) {
             return Ok(());
         }
-        let inbox = Inbox::new(id, name, CAPACITY, max_message, false, Arc::default());
+        let inbox = Inbox::new(id, name, DEFAULT_CAPACITY, max_message, false, Arc::default());
         inbox.with(|core| {
-            core.set_worker(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes));
+            core.set_worker(Volume::new(SERVICE_CONCURRENCY, DEFAULT_CAPACITY.bytes));
+            // Callers have no other server to go to, and the leader commits the pushes of all nodes together.
+            core.keep_standing_slots();
+            core.grow_with_lanes();
             // A frozen leader would otherwise keep the slots that its successor needs at the followers.
             core.keep_half_free();
         });

@@ -12,7 +12,6 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(super) use self::receiver::CAPACITY;
 pub use self::{receiver::OpenReceiver, sender::OpenSender};
 use super::{Inner, Node};
 use crate::{

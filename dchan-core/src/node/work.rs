@@ -13,16 +13,12 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::{
-    Inner, Node,
-    guard::NodeGuard,
-    open::{CAPACITY, Opening},
-};
+use super::{Inner, Node, guard::NodeGuard, open::Opening};
 use crate::{
     Namespace, NamespaceError,
     channel::{FailedAttempt, FailureHook, Job, OpenError, Worker},
     inbox::Inbox,
-    lane::Volume,
+    lane::{DEFAULT_CAPACITY, Volume},
     log::clamp_setting,
     router::{AttemptRules, Policy, Router},
 };
@@ -79,7 +75,7 @@ impl Node {
         OpenWorker {
             guard: self.guard.clone(),
             name: Namespace::new(name),
-            capacity: Volume::new(1, CAPACITY.bytes),
+            capacity: Volume::new(1, DEFAULT_CAPACITY.bytes),
             on_failure: None,
             message: PhantomData,
         }
@@ -240,6 +236,9 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
             let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
             inbox.with(|core| {
                 core.set_worker(self.capacity);
+                if inbox.namespace.is_service() {
+                    core.keep_standing_slots();
+                }
                 let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
                 core.remember_in(finished, inner.shared.fence.clone());
             });

@@ -399,12 +399,6 @@ impl Upstream for Peer {
         }
     }
 
-    /// Asks the sending node for unused credit, and records the request, as that node must answer it in time.
-    fn reclaim(&self, epoch: Epoch, lane: LaneId) {
-        self.incoming.lock().add_request(epoch, lane, PendingRequest::Credit);
-        self.control_in(epoch, Control::Reclaim(lane));
-    }
-
     /// Asks the sending node to end the lane, and records the request, as that node must do so in time. Does nothing if
     /// the process that opened the lane is gone.
     fn stop(&self, epoch: Epoch, lane: LaneId) {

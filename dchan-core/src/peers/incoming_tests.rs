@@ -162,10 +162,9 @@ async fn what_a_lane_owes_is_told_in_its_own_connection() {
     let waiting = || [0, 1].map(|at| outboxes[at].metrics().control);
     // The lane has not been attached to the second connection, whose peer would ignore the message.
     let upstream: &dyn Upstream = &*peer;
-    for (outbox, expected) in outboxes.iter().zip([[0, 0], [0, 3]]) {
+    for (outbox, expected) in outboxes.iter().zip([[0, 0], [0, 2]]) {
         upstream.send_credit(outbox.epoch, LANE);
         upstream.piggyback_credit(outbox.epoch, LANE);
-        upstream.reclaim(outbox.epoch, LANE);
         assert_eq!(waiting(), expected);
     }
     node.shutdown().await.unwrap();
@@ -224,8 +223,7 @@ async fn a_sender_that_has_said_its_last_word_owes_no_answer() {
     peer.on_lane_frame(1, LANE, LaneFrame::Fin.encode_plain().unwrap()).unwrap();
     // The message is still here when the receiver closes.
     receiver.close();
-    let upstream: &dyn Upstream = &*peer;
-    upstream.reclaim(1, LANE);
+    peer.incoming.lock().add_request(1, LANE, PendingRequest::Credit);
     tokio::time::advance(2 * node.inner().shared.config.times.lane).await;
     peer.check_answers_in_time(1).unwrap();
     assert_eq!(receiver.recv().await, Ok(Some(1)));

@@ -207,10 +207,10 @@ impl LocalLane {
                 }
                 admits
             }
-            Claim::Beyond(_) if credit == 0 => {
-                // This sender moves on to another lane. The request is for later messages.
+            Claim::Beyond(others) if credit == 0 => {
+                // The inbox may grant the request at once. If not, this sender moves on to another lane.
                 core.request_local_credit_if_idle(self.id);
-                false
+                self.credit_in(core) > others
             }
             Claim::Beyond(others) => credit > others,
         }

@@ -10,5 +10,6 @@ mod paced_views;
 mod queue;
 mod quic;
 mod relays;
+mod round_trips;
 mod slow_handshakes;
 mod testing;

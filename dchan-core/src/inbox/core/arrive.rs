@@ -62,7 +62,11 @@ impl Core {
         let admit = |volume| self.window.on_received(account, volume);
         match lane.inbound.on_chunk(epoch, header, chunk, max, admit)? {
             ChunkOutcome::Completed(arrival) => self.enqueue(account, arrival, total),
-            ChunkOutcome::Stored | ChunkOutcome::Ignored => Ok(()),
+            ChunkOutcome::Stored => {
+                self.window.on_large_part(account, total);
+                Ok(())
+            }
+            ChunkOutcome::Ignored => Ok(()),
         }
     }
 
@@ -94,6 +98,10 @@ impl Core {
             .push_back(Batch { account, from, first, count, bytes, body, announced_type });
 
         let reports_confirmed = self.on_jobs(account, count);
+        if !self.is_worker && self.window.has_credit_waiters() {
+            // The messages may have filled the share of their lane, which then gets the headroom.
+            self.balance(None);
+        }
         if self.takes_no_jobs {
             // The jobs were in transit when the worker closed, and the worker may be gone by now.
             self.return_unbegun();

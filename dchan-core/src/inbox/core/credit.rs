@@ -33,14 +33,15 @@ impl Core {
         let repeated = self.repeated_reports(account, id, epoch);
         let mut due: Vec<_> = repeated.into_iter().map(Control::Report).collect();
 
-        if let Some(lane) = self.lanes.get_mut(&account)
-            && lane.inbound.is_attached(epoch)
-        {
-            let must_reclaim = lane.work.take_reclaim();
+        if self.lanes.get(&account).is_some_and(|lane| lane.inbound.is_attached(epoch)) {
             // The credit acknowledges the arrival of jobs, and new reports may name only acknowledged jobs.
             due.push(Control::Credit(self.credit_of(account, id)));
-            if must_reclaim {
-                due.push(Control::Reclaim(id));
+
+            // The sending node returns the credit in front of a `Reclaim`, and keeps that behind it.
+            let reclaims = self.window.take_reclaims(account);
+            if reclaims > 0 {
+                due.extend(std::iter::repeat_n(Control::Reclaim(id), reclaims));
+                due.push(Control::Credit(self.credit_of(account, id)));
             }
         }
 
@@ -112,7 +113,6 @@ impl Core {
         }
         self.last_excess = excess;
 
-        // A lane has kept credit that it can spare, and is asked for it again with the next heartbeat.
         if self.window.waits_for_heartbeat() {
             self.schedule_flush();
         }
@@ -140,19 +140,14 @@ impl Core {
 
         let mut has_reclaimed = false;
         for account in grants.reclaim {
-            let Some(lane) = self.lanes.get_mut(&account) else {
+            let Some(lane) = self.lanes.get(&account) else {
                 continue;
             };
             let epoch = lane.inbound.epoch();
             match lane.source.clone() {
-                Source::Remote { lane: id, upstream, .. } if self.is_worker => {
-                    // A slot that was just lent must not arrive after the request to return it. So the writer sends
-                    // that request behind the credit.
-                    lane.work.reclaim_after_credit();
-                    self.effects.push(Effect::SendCredit(upstream, epoch, id));
-                }
+                // The writer sends the request behind the lane's credit, which it must not overtake.
                 Source::Remote { lane: id, upstream, .. } => {
-                    self.effects.push(Effect::Reclaim(upstream, epoch, id));
+                    self.effects.push(Effect::SendCredit(upstream, epoch, id));
                 }
                 Source::Local { sender, .. } => {
                     has_reclaimed |= self.reclaim_local(account, &sender);

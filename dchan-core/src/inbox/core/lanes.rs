@@ -116,6 +116,9 @@ impl Core {
         // A worker lends no slot before it knows the features of the sending node: see `attach_worker`.
         let wants_credit = attach.wanting && is_open;
         self.window.attach(account, wants_credit && !self.is_worker);
+        if !is_open {
+            self.window.hold_back(account, true);
+        }
         self.balance(Some(account));
         let credit = self.credit_of(account, id);
 
@@ -148,6 +151,7 @@ impl Core {
         let account = self.add_lane(Source::Local { node, sender });
         // A plain receiver grants credit in advance. A worker lends a slot only to a lane in which a job is waiting.
         self.window.attach(account, !self.is_worker);
+        self.window.offer_standing_slots(account);
         self.balance(None);
         Some(account)
     }

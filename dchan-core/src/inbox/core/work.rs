@@ -23,6 +23,7 @@
 
 mod body;
 mod counted;
+mod large_requests;
 mod queued;
 
 use std::{collections::VecDeque, sync::Arc, task::Waker};
@@ -31,7 +32,7 @@ use rangemap::RangeSet;
 
 use self::body::PoppedJob;
 pub(crate) use self::{body::JobBody, counted::Verdict};
-pub(super) use self::{counted::Uncounted, queued::OutcomeHistory};
+pub(super) use self::{counted::Uncounted, large_requests::LargeRequests, queued::OutcomeHistory};
 use super::{Core, Effect, State};
 use crate::{
     LaneId, NodeId,
@@ -63,8 +64,6 @@ pub(super) struct Work {
     /// Unconfirmed reports must be repeated in this connection. A later report must not overtake them, because its
     /// confirmation covers all reports before it.
     must_repeat: bool,
-    /// Unused slots must be reclaimed from the sending node, after its next credit.
-    must_reclaim: bool,
     /// The sending node wanted credit in its `Attach`.
     wants_credit: bool,
     /// How many jobs have arrived and are not settled.
@@ -140,16 +139,6 @@ impl Work {
     pub(super) fn has_unsent(&self) -> bool {
         self.must_repeat || self.reports.has_unsent()
     }
-
-    /// Schedules a request for the sending node's unused slots, to follow its next credit.
-    pub(super) fn reclaim_after_credit(&mut self) {
-        self.must_reclaim = true;
-    }
-
-    /// Whether unused slots must be reclaimed from the sending node now. The caller sends the request.
-    pub(super) fn take_reclaim(&mut self) -> bool {
-        std::mem::take(&mut self.must_reclaim)
-    }
 }
 
 impl Core {
@@ -213,6 +202,10 @@ impl Core {
     /// Whether the next job has a slot. A local sender may put a job into the inbox without one, if the job can go to
     /// no other worker, as with a key. For each job in excess of the slots, one job must stay in the inbox.
     fn next_job_has_slot(&self) -> bool {
+        if self.large_requests.as_deref().is_some_and(LargeRequests::is_full) {
+            return false;
+        }
+
         let excess = self.window.excess();
         excess == 0 || self.buffered_jobs() > excess
     }
@@ -275,6 +268,9 @@ impl Core {
         }
         // Only the bytes are freed here. The job keeps its slot until it is settled (protocol rule 28).
         self.window.on_taken(id.account, Volume::new(0, bytes));
+        if let Some(large_requests) = &mut self.large_requests {
+            large_requests.on_begun(id, bytes);
+        }
 
         let lane = self.lanes.get(&id.account);
         let is_local = lane.is_some_and(|lane| matches!(lane.source, Source::Local { .. }));
@@ -318,6 +314,14 @@ impl Core {
     ) -> Option<u64> {
         let InboxJobId { account, number } = job;
         self.activity.on_settled(job, nack.as_ref());
+        if self
+            .large_requests
+            .as_mut()
+            .is_some_and(|large_requests| large_requests.remove(job))
+        {
+            // The next request may have waited for these bytes.
+            self.wake();
+        }
 
         let lane = self.lanes.get_mut(&account)?;
         lane.work.unsettled = lane.work.unsettled.saturating_sub(1);
@@ -540,7 +544,6 @@ impl Core {
         lane.work.report_queued = false;
         lane.work.may_report = false;
         lane.work.must_repeat = false;
-        lane.work.must_reclaim = false;
 
         if let Some(by_number) = upstream.settles_by_number(epoch) {
             self.on_features(account, epoch, by_number);
@@ -574,6 +577,9 @@ impl Core {
             // report that this is a worker, and then requests a slot if a message is waiting.
             let wants_slot = lane.work.wants_credit && !by_number;
             self.window.want_slots(account, wants_slot);
+            if by_number {
+                self.window.offer_standing_slots(account);
+            }
             self.balance(None);
         }
 

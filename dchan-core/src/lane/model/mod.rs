@@ -64,6 +64,8 @@ struct Rules {
     hello_names_boot: bool,
     /// Receivers are workers, which settle in any order.
     workers: bool,
+    /// The workers are servers, which lend standing slots.
+    servers: bool,
     faults: Faults,
 }
 
@@ -77,6 +79,7 @@ impl Rules {
             mutation: Mutation::None,
             hello_names_boot: true,
             workers: false,
+            servers: false,
             faults: Faults::default(),
         }
     }
@@ -169,6 +172,10 @@ enum Step {
         r: usize,
         last: bool,
         fails: bool,
+    },
+    /// A receiver's window gets the heartbeat that it waits for.
+    Heartbeat {
+        r: usize,
     },
     /// A connection breaks, and there is a new one, which neither side is in yet.
     Cut {
@@ -274,6 +281,7 @@ impl World {
             Step::Control { s, r, epoch } => self.control_arrives(rules, s, r, epoch),
             Step::Take { r } => self.take(rules, r),
             Step::Settle { r, last, fails } => self.end_job(rules, r, last, fails),
+            Step::Heartbeat { r } => self.receivers[r].window.on_heartbeat(),
             Step::Cut { s, r } => self.cut(s, r),
             Step::SenderMoves { s, r } => self.sender_moves(rules, s, r),
             Step::ReceiverMoves { s, r } => self.receiver_moves(s, r),
@@ -335,6 +343,12 @@ impl World {
             }
         }
         for (r, receiver) in self.receivers.iter().enumerate() {
+            // A rush lasts until the application has settled requests, and its heartbeats would never end.
+            if receiver.window.waits_for_heartbeat()
+                && (!rules.servers || receiver.inbox.is_empty())
+            {
+                steps.push(Step::Heartbeat { r });
+            }
             match receiver.inbox.len() {
                 0 => {}
                 _ if !rules.workers => steps.push(Step::Take { r }),

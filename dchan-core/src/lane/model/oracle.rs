@@ -64,8 +64,12 @@ impl World {
     fn check_room(&self, rules: &Rules, r: usize) -> Result<(), String> {
         let receiver = &self.receivers[r];
         let (used, lanes) = (receiver.window.used(), receiver.most_lanes);
-        let messages = rules.capacity.messages.max(if rules.workers { 0 } else { lanes });
-        let bytes = rules.capacity.bytes.max(lanes) + lanes * CHUNK as u64 + rules.largest();
+        let mut messages = rules.capacity.messages.max(if rules.workers { 0 } else { lanes });
+        if rules.servers && rules.largest() > CHUNK as u64 {
+            // Each lane may have a slow request, whose slot is lent again.
+            messages += lanes;
+        }
+        let bytes = rules.capacity.bytes.max(lanes) + lanes * CHUNK as u64 + 2 * rules.largest();
         if used.messages > messages || used.bytes > bytes {
             return Err(format!("receiver {r} promises {used:?} of {:?}", rules.capacity));
         }
@@ -77,8 +81,30 @@ impl World {
         Ok(())
     }
 
+    /// Checks that each attached lane can send at once, as its receiver is empty and nothing is under way.
+    fn check_standing_credit(&mut self, rules: &Rules) {
+        let mut without_credit = Vec::new();
+        for (s, sender) in self.senders.iter().enumerate().filter(|(_, sender)| sender.alive) {
+            for (id, lane) in &sender.lanes {
+                let receiver = &self.receivers[lane.r];
+                let has_two_slots_each = rules.capacity.messages >= 2 * receiver.most_lanes;
+                let is_promised = !rules.workers || (rules.servers && has_two_slots_each);
+                let is_attached = lane.out.is_attached() && lane.out.is_open();
+                if is_promised && is_attached && receiver.is_open() && lane.out.credit() == 0 {
+                    without_credit.push((s, *id));
+                }
+            }
+        }
+
+        if !without_credit.is_empty() {
+            self.fail(format!("the lanes {without_credit:?} have no standing credit"));
+        }
+    }
+
     /// Checks the state in which no step is possible any more.
     pub(super) fn check_rest(&mut self, rules: &Rules) {
+        self.check_standing_credit(rules);
+
         let some_open = self.receivers.iter().any(super::Receiver::is_open);
         for s in 0..self.senders.len() {
             let sender = &self.senders[s];

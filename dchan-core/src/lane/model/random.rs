@@ -18,14 +18,16 @@ fn rules(rng: &mut Rng, harm: bool) -> Rules {
     let some = |rng: &mut Rng, most: u8| if rng.bool() { rng.u8(0..=most) } else { 0 };
     let script = (0..rng.usize(1..60)).map(|_| kind(rng)).collect();
     let bytes = [1, 20, 300, 5_000, 100_000, 1 << 20][rng.usize(0..6)];
+    let workers = rng.bool();
     Rules {
-        capacity: Volume::new([1, 2, 3, 8, 50][rng.usize(0..5)], bytes),
+        capacity: Volume::new([1, 2, 3, 8, 50, 1000][rng.usize(0..6)], bytes),
         senders: [1, 1, 2, 3, 5][rng.usize(0..5)],
         receivers: rng.usize(1..=2),
         script,
         mutation: Mutation::None,
         hello_names_boot: rng.bool(),
-        workers: rng.bool(),
+        workers,
+        servers: workers && rng.bool(),
         faults: Faults {
             cuts: some(rng, 8),
             closes: some(rng, 1),
@@ -196,11 +198,12 @@ fn some_are_done(world: &mut World, rng: &mut Rng) {
 }
 
 /// Runs many sending nodes with one small receiver. Some of them keep permits, or have nothing more to send.
-fn crowd(seed: u64, workers: bool) -> Result<(), String> {
+fn crowd(seed: u64, workers: bool, servers: bool) -> Result<(), String> {
     let rng = &mut Rng::with_seed(seed);
     let bytes = [1, 100, 70_000][rng.usize(0..3)];
     let rules = Rules {
         workers,
+        servers,
         capacity: Volume::new(rng.u64(1..10), bytes),
         senders: rng.usize(2..9),
         script: (0..30).map(|_| kind(rng)).collect(),
@@ -257,10 +260,10 @@ fn crowd(seed: u64, workers: bool) -> Result<(), String> {
 
 #[test]
 fn in_a_crowd_everybody_has_a_turn() {
-    for workers in [false, true] {
+    for (workers, servers) in [(false, false), (true, false), (true, true)] {
         (0..40).for_each(|seed| {
-            if let Err(what) = crowd(seed, workers) {
-                panic!("seed {seed}, workers: {workers}: {what}");
+            if let Err(what) = crowd(seed, workers, servers) {
+                panic!("seed {seed}, workers: {workers}, servers: {servers}: {what}");
             }
         });
     }

@@ -67,11 +67,18 @@ pub(super) struct Entry {
 
 impl Receiver {
     pub(super) fn new(rules: &Rules, boot: u64) -> Self {
-        let window = Window::new(rules.capacity).largest(rules.largest());
+        let mut window = Window::new(rules.capacity).largest(rules.largest());
+        if rules.workers {
+            window = window.lends_slots();
+        }
+        if rules.servers {
+            window.keep_standing_slots();
+        }
+
         Self {
             boot,
             state: State::Open,
-            window: if rules.workers { window.lends_slots() } else { window },
+            window,
             is_worker: rules.workers,
             lanes: BTreeMap::new(),
             tombstones: BTreeMap::new(),
@@ -184,6 +191,7 @@ impl World {
         );
         if is_worker {
             self.introduce_worker(r, key);
+            self.receivers[r].window.offer_standing_slots(account);
         }
         self.tell_grants(r, &grants, Some(account));
         if draining {
@@ -301,8 +309,19 @@ impl World {
         let granted: Vec<Key> = granted.filter_map(key_of).collect();
         granted.into_iter().for_each(|key| self.tell_credit(r, key));
         for key in reclaim {
+            self.tell_reclaim(r, key);
+        }
+    }
+
+    fn tell_reclaim(&mut self, r: usize, key: Key) {
+        self.tell_credit(r, key);
+
+        let receiver = &mut self.receivers[r];
+        let account = receiver.lanes[&key].account.expect("the window has named it");
+        for _ in 0..receiver.window.take_reclaims(account) {
             self.say(r, key.0, &Control::Reclaim(LaneId(key.1)));
         }
+        self.tell_credit(r, key);
     }
 
     fn tell_credit(&mut self, r: usize, key: Key) {
@@ -333,10 +352,15 @@ impl Receiver {
                 }
             }
             LaneFrame::Chunk(header, chunk) => {
+                let total = chunk.total;
                 let outcome =
                     lane.inbound.on_chunk(epoch, &header, chunk, MAX_MESSAGE_BYTES, admit)?;
-                if let ChunkOutcome::Completed(arrival) = outcome {
-                    self.deliver(key, arrival);
+                match (outcome, account) {
+                    (ChunkOutcome::Completed(arrival), _) => self.deliver(key, arrival),
+                    (ChunkOutcome::Stored, Some(account)) => {
+                        self.window.on_large_part(account, total)
+                    }
+                    _ => {}
                 }
             }
             LaneFrame::Want(want) if lane.inbound.is_attached(epoch) => {

@@ -179,6 +179,18 @@ fn at_least_once_and_undecodable_messages() {
     holds("mixed, time-out", &Rules { faults, script, ..Rules::new(3) }, 15_000);
 }
 
+#[test]
+fn each_lane_of_an_empty_receiver_can_send() {
+    for messages in [1, 3, 64] {
+        let capacity = Volume::new(messages, 1 << 20);
+        holds("standing credit", &Rules { capacity, senders: 2, ..Rules::new(1) }, 10_000);
+    }
+
+    let capacity = Volume::new(4, 1 << 20);
+    let rules = Rules { capacity, senders: 2, servers: true, ..work(1, Faults::default()) };
+    holds("standing slots", &rules, 10_000);
+}
+
 /// Rules for workers, which settle jobs in any order.
 fn work(messages: usize, faults: Faults) -> Rules {
     let again = Kind { at_least_once: true, ..PLAIN };

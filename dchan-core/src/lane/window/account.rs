@@ -30,12 +30,15 @@ pub(super) struct Account {
     pub(super) taken: Volume,
     /// The bytes that have arrived of a large message that is not complete.
     pub(super) partial_bytes: u64,
-    /// The lane wants credit.
+    /// The lane wants more than its standing credit.
     pub(super) wanting: bool,
+    /// The lane gets no further credit for now.
+    pub(super) is_held_back: bool,
     /// The lane is in the queue for credit.
     pub(super) is_queued: bool,
-    /// The sending node was asked to return credit, and has not answered.
-    pub(super) reclaiming: bool,
+    pub(super) reclaim: Reclaim,
+    /// The sending node has been asked to return credit in this connection.
+    pub(super) was_ever_asked: bool,
     /// The limit in bytes that the lane needs for a large message: the total at which that message ends. 0 if it has
     /// none.
     pub(super) need_bytes: u64,
@@ -52,6 +55,21 @@ pub(super) struct Account {
     pub(super) keeps_slots: bool,
     /// The number of heartbeats for which the lane has had unused slots.
     pub(super) idle_heartbeats: u8,
+    /// The lane leads to a server, and gets standing slots.
+    pub(super) is_holder: bool,
+    /// The lane is in the server's queue for standing slots.
+    pub(super) is_short_holder: bool,
+}
+
+/// The state of a request to return unused credit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Reclaim {
+    /// There is none, or the sender has answered it.
+    #[default]
+    None,
+    /// It must be sent behind the lane's next credit.
+    Due,
+    Sent,
 }
 
 impl Account {
@@ -74,9 +92,9 @@ impl Account {
         self.granted = base + more + self.returned;
     }
 
-    /// Counts the content of a frame that has arrived at the window's time `tick`. Returns an error, and changes
-    /// nothing, if the lane had no credit for it.
-    pub(super) fn on_received(&mut self, volume: Volume, tick: u64) -> Result<(), LaneFault> {
+    /// Counts the content of a frame that has arrived at the window's time `tick`, and returns the volume of the messages
+    /// that it completes. Returns an error, and changes nothing, if the lane had no credit for it.
+    pub(super) fn on_received(&mut self, volume: Volume, tick: u64) -> Result<Volume, LaneFault> {
         let limit = self.limit();
         let received = self.received + volume;
         if received.messages > limit.messages {
@@ -102,10 +120,9 @@ impl Account {
         // A frame in which no message ends is a chunk of a large message, and not its last.
         if volume.messages == 0 {
             self.partial_bytes += volume.bytes;
-        } else {
-            self.partial_bytes = 0;
+            return Ok(Volume::default());
         }
-        Ok(())
+        Ok(volume + Volume::new(0, std::mem::take(&mut self.partial_bytes)))
     }
 
     /// Returns an error if no correct node can have sent `want`. `largest` is the size of the largest message that it
@@ -140,27 +157,24 @@ impl Account {
         Ok(())
     }
 
-    /// Ends the lane's connection, and voids its unused credit. Returns the bytes of an incomplete large message, which
-    /// count as never received.
-    pub(super) fn detach(&mut self) -> u64 {
-        let discarded = std::mem::take(&mut self.partial_bytes);
-        self.received.bytes -= discarded;
+    /// Ends the lane's connection, and voids its unused credit. The bytes of an incomplete large message count as never
+    /// received.
+    pub(super) fn detach(&mut self) {
+        self.received.bytes -= std::mem::take(&mut self.partial_bytes);
 
         // A lane that has exceeded its limit in bytes stays above it.
         self.granted = self.received.min(self.limit());
         self.returned = Volume::default();
 
         self.need_bytes = 0;
-        self.reclaiming = false;
+        self.reclaim = Reclaim::None;
+        self.was_ever_asked = false;
         self.is_attached = false;
-        discarded
     }
 
-    /// Counts all messages that have arrived as taken. Returns the bytes of those that were not taken before.
-    pub(super) fn take_all(&mut self) -> u64 {
-        let untaken = self.received.bytes - self.taken.bytes;
-        self.taken = self.received;
-        untaken
+    /// The messages that have arrived and are not taken, and the bytes of an incomplete one.
+    pub(super) fn untaken(&self) -> Volume {
+        self.received.saturating_sub(self.taken)
     }
 
     /// How far the lane has got or may get, counted from its beginning: its [limit](Self::limit), or what has arrived
@@ -206,26 +220,43 @@ impl Account {
         self.limit().saturating_sub(self.received)
     }
 
-    /// The unused credit that the lane can return. A lane that wants credit keeps its share: it would otherwise get the
-    /// same credit again, and be asked for it again, without end.
-    pub(super) fn to_spare(&self, share: Volume) -> Volume {
-        if !self.wanting {
-            return self.unused();
-        }
-
-        let above_share = self.used().saturating_sub(share);
-        self.unused().min(above_share)
+    /// The unused credit that the lane can return. It keeps what it is `entitled` to: it would otherwise get the same
+    /// credit again, and be asked for it again, without end.
+    pub(super) fn to_spare(&self, entitled: Volume) -> Volume {
+        self.unused().min(self.used().saturating_sub(entitled))
     }
 
-    /// Whether the lane wants credit, and is attached so that it can be granted some.
+    /// Whether the lane can be granted credit.
     pub(super) fn can_use_credit(&self) -> bool {
-        self.is_attached && self.wanting
+        self.is_attached && !self.is_held_back
     }
 
-    /// Whether the lane wants credit and is not queued for it yet. A lane that was asked to return credit must answer
-    /// before it is queued.
+    /// Whether the lane has a share of the capacity, and not only its standing credit.
+    pub(super) fn has_share(&self) -> bool {
+        self.wanting && !self.is_held_back
+    }
+
+    /// Whether the sender was asked to return credit, or is about to be, and has not answered.
+    pub(super) fn is_asked(&self) -> bool {
+        self.reclaim != Reclaim::None
+    }
+
+    /// Whether the lane may be granted credit now. A lane that was asked to return some must answer first.
+    pub(super) fn may_get_credit(&self) -> bool {
+        self.can_use_credit() && !self.is_asked()
+    }
+
+    /// Whether the lane may be granted credit, and is not queued for it yet.
     pub(super) fn may_join_queue(&self) -> bool {
-        self.can_use_credit() && !self.is_queued && !self.reclaiming
+        self.may_get_credit() && !self.is_queued
+    }
+
+    /// Whether the lane has unused slots of a worker, and was neither asked for them nor may keep them for now.
+    pub(super) fn may_be_asked_for_slots(&self) -> bool {
+        let is_idle = self.is_attached && !self.is_queued && self.unused().messages > 0;
+        // The second heartbeat shows that a slot has been unused for a whole interval.
+        let may_keep = self.keeps_slots || (self.has_one_slot && self.idle_heartbeats < 2);
+        is_idle && !may_keep && !self.is_asked()
     }
 
     /// Whether the lane is limited to one slot of a worker, and has that slot, with or without a job in it.

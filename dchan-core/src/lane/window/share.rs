@@ -1,8 +1,8 @@
 //! Fair sharing of a receiver's credit: granting it to waiting lanes, and reclaiming it from others.
 //!
-//! A lane that is short of credit joins a queue. [`Window::balance`] *tops up* the lanes in that queue to their
-//! *share*, which is the capacity divided by the number of lanes that want credit. If too little is free, it *reclaims*
-//! credit: it asks other lanes to return what they have not used.
+//! A lane that is short of credit joins a queue. [`Window::balance`] *tops up* the lanes in that queue to what they are
+//! *entitled* to: their standing credit, or their share if they want more. If too little is free, it *reclaims* credit:
+//! it asks other lanes to return what they have not used.
 //!
 //! # Words
 //!
@@ -10,11 +10,10 @@
 //!   which have arrived and are not taken.
 //! - Credit has two *units*, messages and bytes, and a lane needs both to send.
 //! - A *large* message needs the credit for all its bytes before it is sent. If that is more than is free, the message
-//!   is *oversize*. It is then granted beyond the capacity, but only while nothing is stored, and to one lane at a
-//!   time.
-//! - A *tick* passes whenever a waiting lane is served. Idleness is measured in ticks, as the window has no clock.
+//!   is *oversize*, and is granted [beyond the capacity](super::large).
+//! - A *tick* passes whenever a share is topped up. Idleness is measured in ticks, as the window has no clock.
 
-use super::{Account, AccountId, Grants, Window};
+use super::{Account, AccountId, Division, Grants, Reclaim, Window};
 use crate::lane::Volume;
 
 /// The fewest ticks of the window without a message after which a lane counts as idle.
@@ -30,55 +29,45 @@ enum TopUp {
 }
 
 impl Window {
-    /// Whether a lane uses at most half of its share in messages, or at most half in bytes.
-    fn uses_at_most_half(&self, account: &Account) -> bool {
-        let share = self.share();
-        let used = account.used();
-        used.messages * 2 <= share.messages || used.bytes * 2 <= share.bytes
-    }
-
     /// Grants no lane more than half of the capacity. A frozen node returns no credit, and would hold up a new lane. At
     /// a worker, this limits only the unused slots of a lane, so its jobs can still fill all slots.
     pub(crate) fn keep_half_free(&mut self) {
         self.min_shares = 2;
+        self.divide();
     }
 
-    /// Whether another lane waits for credit that this one has not used. One lane cannot be the cause of that in a window
-    /// that [keeps half free](Self::keep_half_free).
+    /// Whether another lane needs credit that this one has not used. One lane cannot be the cause of that in a window that
+    /// [keeps half free](Self::keep_half_free).
     pub(crate) fn withholds_credit(&self, id: AccountId) -> bool {
-        if self.min_shares > 1 {
+        let Some(account) = self.accounts.get(&id).filter(|_| self.min_shares == 1) else {
             return false;
+        };
+
+        let unused = account.unused().messages;
+        if account.is_asked() {
+            return unused > 0;
         }
-
-        let has_unused =
-            self.accounts.get(&id).is_some_and(|account| account.unused().messages > 0);
-        has_unused && self.credit_waiters.iter().any(|waiter| *waiter != id)
+        let has_other_waiter = self.credit_waiters.iter().any(|waiter| *waiter != id);
+        has_other_waiter && unused > self.division.standing.messages
     }
 
-    /// Returns the fair share of each lane that wants credit.
-    pub(super) fn share(&self) -> Volume {
-        let lanes = self.wanting.max(self.min_shares);
-        Volume::new(self.capacity.messages / lanes, self.capacity.bytes / lanes)
-            .max(Volume::new(1, 1))
-    }
-
-    /// Returns the credit that no lane uses.
-    pub(super) fn free_credit(&self) -> Volume {
-        // An oversize message that is still arriving is not counted, because it may take long and must not block the
-        // other lanes.
-        let mut used = self.used;
-        if let Some(account) = self.oversize.and_then(|id| self.accounts.get(&id)) {
-            used.bytes = used.bytes.saturating_sub(account.large_message_bytes());
+    /// Returns the credit that a lane should have.
+    fn entitlement(&self, account: &Account) -> Volume {
+        if account.has_share() {
+            self.division.share
+        } else {
+            self.division.standing
         }
-
-        // Each lane can have one message, even if there are more lanes than the capacity allows (protocol rule 14).
-        let lanes = self.accounts.len() as u64;
-        let capacity = self.capacity.max(Volume::new(lanes, lanes));
-        capacity.saturating_sub(used)
     }
 
-    /// Queues a lane that wants credit, if it uses at most half of its share or lacks credit for a large message. For a
-    /// worker, the test is whether the lane has few unused slots.
+    /// Whether the receiver has one lane, whose messages fill all but the headroom. It then gets that too.
+    pub(super) fn is_filled_by_only_lane(&self) -> bool {
+        let has_headroom = self.division.headroom.messages > 0;
+        self.attached == 1 && has_headroom && !self.stored.is_within(self.division.share)
+    }
+
+    /// Queues a lane that uses at most half of what it is entitled to, or lacks credit for a large message. For a worker,
+    /// the test is whether the lane has few unused slots.
     pub(super) fn enqueue_if_short(&mut self, id: AccountId) {
         if self.is_worker {
             self.enqueue_if_short_of_slots(id);
@@ -88,45 +77,40 @@ impl Window {
         let Some(account) = self.accounts.get(&id) else {
             return;
         };
-        if self.uses_at_most_half(account) || account.is_short_of_bytes() {
+        let is_short = account.used().is_at_most_half_of(self.entitlement(account));
+        if is_short || account.is_short_of_bytes() {
             self.enqueue(id);
         }
     }
 
-    /// Queues all lanes that want credit and use less than their share of the unit (messages or bytes) that was
-    /// `returned`. For a worker, the test is whether a lane has few unused slots.
+    /// Queues all lanes that have a share, and use less than that of the unit (messages or bytes) that was `returned`.
+    /// For a worker, the test is whether a lane has few unused slots.
     pub(super) fn enqueue_for_returned(&mut self, returned: Volume) {
         if returned == Volume::default() {
             return;
         }
 
-        if self.is_worker {
-            let ids: Vec<AccountId> = self.accounts.keys().copied().collect();
-            for id in ids {
+        // The loop goes by index, because `enqueue` changes the window.
+        for index in 0..self.wanting.len() {
+            let id = self.wanting[index];
+            if self.is_worker {
                 self.enqueue_if_short_of_slots(id);
-            }
-            return;
-        }
-
-        // The loop goes by index, because `enqueue` changes the accounts.
-        let share = self.share();
-        for index in 0..self.accounts.len() {
-            let Some((&id, account)) = self.accounts.get_indexed(index) else {
-                return;
-            };
-            let lacking = share.saturating_sub(account.used());
-            let can_use_returned = lacking.min(returned) != Volume::default();
-            if can_use_returned {
-                self.enqueue(id);
+            } else if let Some(account) = self.accounts.get(&id) {
+                let lacking = self.division.share.saturating_sub(account.used());
+                if lacking.min(returned) != Volume::default() {
+                    self.enqueue(id);
+                }
             }
         }
     }
 
-    /// Puts a lane into the queue for credit, unless it wants none, is there already, or was asked to return some.
+    /// Puts a lane into the queue for credit, unless it can use none, is there already, or was asked to return some.
     pub(super) fn enqueue(&mut self, id: AccountId) {
-        if self.accounts.get(&id).is_some_and(Account::may_join_queue) {
+        if let Some(account) = self.accounts.get_mut(&id)
+            && account.may_join_queue()
+        {
+            account.is_queued = true;
             self.credit_waiters.push_back(id);
-            self.change(id, |account| account.is_queued = true);
         }
     }
 
@@ -142,9 +126,12 @@ impl Window {
             let id = self.credit_waiters.remove(position).unwrap_or_default();
             self.change(id, |account| account.is_queued = false);
 
-            // Each lane that is served is a tick of the clock by which the other lanes become idle.
-            self.tick += 1;
-            self.reclaim_one_idle(&mut grants);
+            // Each share that is topped up is a tick of the clock by which the other lanes become idle.
+            if self.accounts.get(&id).is_some_and(Account::has_share) {
+                self.tick += 1;
+                self.reclaim_one_idle(&mut grants);
+                self.check_newcomer(id, &mut grants);
+            }
         }
         grants
     }
@@ -157,11 +144,11 @@ impl Window {
             return Some(0);
         }
 
-        // The first lane must wait. The others wait behind it if a message that is stored or arriving will free
-        // capacity, unless the first lane waits for the end of another lane's oversize message.
-        let waits_for_oversize = self.oversize.is_some() && self.is_short_of_bytes(first);
-        let will_free_capacity = self.stored > 0 || self.oversize.is_some();
-        if will_free_capacity && !waits_for_oversize {
+        // The first lane must wait. The others wait behind it if a stored message will free capacity, unless the first
+        // lane waits for the end of another lane's oversize message.
+        let waits_for_oversize =
+            self.is_short_of_bytes(first) && !self.large.admits_oversize(self.largest);
+        if self.stored.bytes > 0 && !waits_for_oversize {
             return None;
         }
 
@@ -185,19 +172,12 @@ impl Window {
         None
     }
 
-    /// Whether a lane has unused credit that it should return if asked.
-    pub(super) fn has_spare(&self, id: AccountId) -> bool {
-        self.accounts
-            .get(&id)
-            .is_some_and(|account| account.to_spare(self.share()) != Volume::default())
-    }
-
     /// Whether a lane is waiting for credit for a large message.
     fn is_short_of_bytes(&self, id: AccountId) -> bool {
         self.accounts.get(&id).is_some_and(Account::is_short_of_bytes)
     }
 
-    /// Raises the limit of a lane towards its share, and as far as its large message needs. Reclaims credit from other
+    /// Raises the limit of a lane towards its entitlement, and as far as its large message needs. Reclaims credit from other
     /// lanes if too little is free.
     fn top_up(&mut self, id: AccountId, grants: &mut Grants) -> TopUp {
         let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
@@ -205,34 +185,40 @@ impl Window {
             return TopUp::Served;
         };
 
+        // The headroom is for standing credit.
         let free = self.free_credit();
-        let lacking = self.share().saturating_sub(account.used());
-        let messages = lacking.messages.min(free.messages);
-        let missing_bytes = account.missing_bytes();
+        let mut free_for_shares = free.saturating_sub(self.division.headroom);
+        let mut entitlement = self.entitlement(account);
+        if self.is_filled_by_only_lane() && account.has_share() {
+            free_for_shares = free;
+            entitlement = self.capacity;
+        }
 
-        let bytes = if missing_bytes <= free.bytes {
-            lacking.bytes.max(missing_bytes).min(free.bytes)
-        } else {
-            // The lane's large message is oversize. It is granted alone, when the lane can send it and the buffer is
-            // empty.
-            if account.unused().messages + messages == 0 {
+        let lacking = entitlement.saturating_sub(account.used());
+        let lacking_standing = self.division.standing.saturating_sub(account.used());
+        let mut grant = lacking.min(free_for_shares).max(lacking_standing.min(free));
+
+        let missing_bytes = account.missing_bytes();
+        let is_oversize = missing_bytes > free_for_shares.bytes;
+        if is_oversize {
+            // It is granted only when the lane can send it.
+            if account.unused().messages + grant.messages == 0 {
                 // Idle lanes may hold all credit in messages, and no taken message would free any.
                 self.reclaim_for(id, grants);
                 return TopUp::MustWait;
             }
-            if self.stored > 0 || self.oversize.is_some() {
+            if !self.admits_oversize() {
                 return TopUp::MustWait;
             }
-            self.oversize = Some(id);
-            missing_bytes
-        };
+            grant.bytes = missing_bytes;
+        } else {
+            grant.bytes = grant.bytes.max(missing_bytes);
+        }
 
-        let grant = Volume::new(messages, bytes);
         let unused = account.unused() + grant;
         let has_stored_messages = !account.is_drained();
         if grant != Volume::default() {
-            self.change(id, |account| account.grant(grant));
-            grants.granted.push(id);
+            self.grant(id, grant, is_oversize, grants);
         }
 
         // If the lane gets less than half of what it lacks, the lanes above their share must return unused credit.
@@ -250,7 +236,7 @@ impl Window {
         }
     }
 
-    /// Asks the lanes with spare credit to return it, because the lane `waiter` cannot have its share. Does nothing if
+    /// Asks the lanes with spare credit to return it, because the lane `waiter` cannot have its due. Does nothing if
     /// they were asked before, and nothing has changed since.
     fn reclaim_for(&mut self, waiter: AccountId, grants: &mut Grants) {
         if self.asked_all {
@@ -258,13 +244,55 @@ impl Window {
         }
         self.asked_all = true;
 
-        let share = self.share();
+        let Division { standing, share, .. } = self.division;
         for (&id, account) in self.accounts.iter_mut() {
-            let has_spare = account.to_spare(share) != Volume::default();
-            if id != waiter && account.is_attached && has_spare && !account.reclaiming {
-                account.reclaiming = true;
+            let entitled = if account.has_share() { share } else { standing };
+            let has_spare = account.to_spare(entitled) != Volume::default();
+            if id != waiter && account.is_attached && has_spare && !account.is_asked() {
+                account.reclaim = Reclaim::Due;
                 grants.reclaim.push(id);
             }
+        }
+    }
+
+    /// Grants a lane a part of the headroom, which it gets behind a `Reclaim`. A lane that is asked returns all that it
+    /// has, and could not send until its answer had arrived here and brought new credit.
+    pub(super) fn bridge(&mut self, id: AccountId) {
+        let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
+        else {
+            return;
+        };
+
+        // All lanes with a share may be asked at once.
+        let part = self.division.headroom / (self.wanting.len() as u64).max(1);
+        let lacking = self.division.standing.saturating_sub(account.untaken());
+        let grant = lacking.min(part.max(Volume::new(1, 1))).min(self.free_credit());
+        if grant.messages > 0 && grant.bytes > 0 {
+            self.change(id, |account| account.grant(grant));
+        }
+    }
+
+    /// Asks the last newcomer for its credit, because the share of the lane `served` was topped up.
+    ///
+    /// Every lane wants a share when it attaches, also a light or idle one. If they all kept it, a busy lane would have
+    /// little, and each new lane would have to ask all the others. So each is asked once, as soon as it is not alone.
+    fn check_newcomer(&mut self, served: AccountId, grants: &mut Grants) {
+        if self.division.share.messages == self.division.standing.messages {
+            return;
+        }
+
+        let is_newcomer = |account: &Account| account.has_share() && !account.was_ever_asked;
+        let last = self.newcomer.take();
+        if self.accounts.get(&served).is_some_and(is_newcomer) {
+            self.newcomer = Some(served);
+        }
+
+        if let Some(last) = last.filter(|last| *last != served)
+            && let Some(account) = self.accounts.get(&last)
+            && is_newcomer(account)
+            && !account.is_asked()
+        {
+            self.reclaim(last, grants);
         }
     }
 
@@ -272,27 +300,25 @@ impl Window {
     /// served.
     fn reclaim_one_idle(&mut self, grants: &mut Grants) {
         // Only another lane that wants credit would gain from it.
-        if self.wanting < 2 {
+        let wanting = self.wanting.len() as u64;
+        if wanting < 2 {
             return;
         }
 
-        // Each id has its turn. If its lane was removed, the lane with the next higher id is checked.
-        let turn = self.tick % self.next_id.max(1);
-        let (Ok(index) | Err(index)) = self.accounts.find_index(&turn);
-        let Some((&id, account)) = self.accounts.get_indexed(index) else {
+        let id = self.wanting[(self.tick % wanting) as usize];
+        let Some(account) = self.accounts.get(&id) else {
             return;
         };
 
         // The more lanes take turns, the more ticks pass between two messages of a busy lane.
-        let idle_ticks = MIN_IDLE_TICKS + 2 * self.wanting;
+        let idle_ticks = MIN_IDLE_TICKS + 2 * wanting;
         let is_silent = account.last_active + idle_ticks < self.tick;
         // `used` is the unused credit plus the stored messages.
         let has_nothing_stored = account.used() == account.unused();
         // A lane that is queued is short of credit, and one that was asked must not be asked twice.
         let is_idle = account.may_join_queue() && is_silent && has_nothing_stored;
-        if is_idle && let Some(account) = self.accounts.get_mut(&id) {
-            account.reclaiming = true;
-            grants.reclaim.push(id);
+        if is_idle {
+            self.reclaim(id, grants);
         }
     }
 }

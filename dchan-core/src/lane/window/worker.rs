@@ -3,16 +3,17 @@
 //!
 //! A plain receiver grants credit in advance. A worker lends its slots only to lanes in which a message is waiting, in
 //! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
-//! returns it unless a message is about to use it.
+//! returns it unless a message is about to use it. A [server](super::server) also lends a few slots in advance.
 //!
 //! A lane's *unused* slots are lent to it, and have no job yet. A job also needs credit in bytes, which is lent
 //! together with the slots. It is *oversize* if it needs more bytes than are free. The *queue* is that of the lanes
 //! which wait for credit, and a lane's *share* is `fair_slots`.
 
-use super::{AccountId, Grants, Window};
+use super::{AccountId, Grants, Reclaim, Server, Window};
 use crate::{lane::Volume, wire::CHUNK};
 
 /// The result of lending a worker's slots to a waiting lane.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Lent {
     /// The lane can send, or no longer wants a slot. It leaves the queue.
     Served,
@@ -20,6 +21,8 @@ enum Lent {
     TooLarge,
     /// No slot is free.
     NoSlot,
+    /// The lane has got a slot of a server's headroom, because no other was free. It leaves the queue.
+    LastResort,
     /// The lane has slots, and gets more when several are free at once.
     Later,
 }
@@ -52,33 +55,46 @@ impl Window {
         !self.credit_waiters.is_empty()
     }
 
-    /// Whether lanes are waiting for credit that can be reclaimed only after another heartbeat: a slot that is unused
-    /// by a lane [limited to one](Self::limit_to_one_slot), or credit that a lane has kept when it was asked.
+    /// Whether a heartbeat may free credit for a lane that lacks some. It ends the rush of a server, finds large messages
+    /// slow, and lets the slot of a lane that is [limited to one](Self::limit_to_one_slot) be reclaimed.
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
+        if self.is_in_rush() {
+            return true;
+        }
         if !self.has_credit_waiters() {
             return false;
         }
-        if self.has_kept_spare {
+        if self.large.may_become_slow(self.largest) {
             return true;
         }
 
+        // Nodes that are limited to one slot make no calls.
         self.is_worker
+            && self.server.is_none()
             && self
                 .accounts
                 .iter()
                 .any(|(_, account)| account.has_one_slot && account.unused().messages > 0)
     }
 
-    /// Returns the fair share of slots for each lane that wants some.
-    fn fair_slots(&self) -> u64 {
-        (self.capacity.messages / self.wanting.max(self.min_shares)).max(1)
+    fn is_in_rush(&self) -> bool {
+        self.server.as_deref().is_some_and(Server::is_in_rush)
     }
 
-    /// Queues a lane that wants slots, if it has few unused ones or too few bytes for its next message.
+    /// Returns the fair share of slots for each lane that wants some.
+    fn fair_slots(&self) -> u64 {
+        (self.capacity.messages / self.min_shares.max(self.wanting.len() as u64)).max(1)
+    }
+
+    /// Queues a lane that has few unused slots, or too few bytes for its next message.
     pub(super) fn enqueue_if_short_of_slots(&mut self, id: AccountId) {
         let Some(account) = self.accounts.get(&id) else {
             return;
         };
+        if !account.has_share() {
+            self.enqueue_if_short_holder(id);
+            return;
+        }
 
         // A lane is short when it is down to half of its share. A lane whose jobs are all settled is short at three
         // quarters, because a queue may have promised its unused slots to jobs that it sends only after a commit.
@@ -95,39 +111,62 @@ impl Window {
     /// also lists the lanes to reclaim unused slots from.
     pub(super) fn lend_slots(&mut self) -> Grants {
         let mut grants = Grants::default();
-        let mut lacks_slots = false;
+        let mut lacks_slots = self.renew_standing_slots(&mut grants);
+        let mut without_slot = 0;
+
         let mut position = 0;
         while let Some(id) = self.credit_waiters.get(position).copied() {
-            match self.lend(id, &mut grants) {
-                Lent::Served => {
+            let lent = self.lend(id, &mut grants);
+            match lent {
+                Lent::Served | Lent::LastResort => {
+                    lacks_slots |= lent == Lent::LastResort;
                     self.credit_waiters.remove(position);
                     self.change(id, |account| account.is_queued = false);
                 }
                 // The loop goes on, because the lanes behind this one may have a slot, and be waiting for bytes.
                 Lent::NoSlot => {
-                    lacks_slots = true;
+                    without_slot += 1;
                     position += 1;
                 }
                 Lent::TooLarge | Lent::Later => position += 1,
             }
         }
 
-        // A job from this process may have been admitted without a slot, and needs one too.
-        if lacks_slots || self.excess() > 0 {
+        // A job from this process may have been admitted without a slot, and needs one too. So does a slow request.
+        if self.excess() > 0 {
+            without_slot += 1;
+        }
+        if lacks_slots || without_slot > 0 {
             self.reclaim_slots(&mut grants);
+        }
+        if without_slot > 0 {
+            self.reclaim_standing_slots(without_slot, &mut grants);
         }
         grants
     }
 
     /// Lends free slots to one waiting lane, with the bytes for their jobs.
     fn lend(&mut self, id: AccountId, grants: &mut Grants) -> Lent {
-        let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
-        else {
+        let Some(account) = self.accounts.get(&id) else {
             return Lent::Served;
         };
+        if !account.is_attached || !account.has_share() {
+            return Lent::Served;
+        }
+
+        // Outside of a rush, a lane gets nothing of a server's headroom but its first slot.
+        let all_free = self.free_credit();
+        let mut free = all_free;
+        if !self.is_in_rush() {
+            free = free.saturating_sub(self.division.headroom);
+        }
+        let unused = account.unused();
+        let is_last_resort = unused.messages == 0 && free.messages == 0 && all_free.messages > 0;
+        if is_last_resort {
+            free.messages = 1;
+        }
 
         // The waiting lanes divide what is free evenly. If there are fewer slots than lanes, the first get one each.
-        let free = self.capacity.saturating_sub(self.used);
         let waiters = self.credit_waiters.len() as u64;
         let slots = if account.holds_its_only_slot() {
             0
@@ -138,7 +177,6 @@ impl Window {
         };
 
         // Only unused slots count against this limit, because those of jobs become free without the sending node.
-        let unused = account.unused();
         let max_unused = (self.capacity.messages / self.min_shares).max(1);
         let slots = slots.min(max_unused.saturating_sub(unused.messages));
         if slots == 0 && unused.messages == 0 {
@@ -161,34 +199,28 @@ impl Window {
             return Lent::Later;
         }
 
-        // An oversize job is granted alone, when the buffer is empty.
         let is_oversize = missing_bytes > free.bytes;
-        if is_oversize && (self.stored > 0 || self.oversize.is_some()) {
+        if is_oversize && !self.admits_oversize() {
             return Lent::TooLarge;
         }
 
         // One byte is enough to send a message, which may exceed the limit by a chunk.
         let fair_bytes = (free.bytes / waiters).clamp(1, slots.max(1) * CHUNK as u64);
         let grant = Volume::new(slots, missing_bytes.max(fair_bytes));
-        self.change(id, |account| account.grant(grant));
-        if is_oversize {
-            self.oversize = Some(id);
-        }
-        grants.granted.push(id);
-        Lent::Served
+        self.grant(id, grant, is_oversize, grants);
+        if is_last_resort { Lent::LastResort } else { Lent::Served }
     }
 
-    /// Adds lanes with unused slots to the reclaim list, except lanes that were already asked or may keep theirs for
-    /// now.
+    /// Reclaims the unused slots of all lanes that have more than their standing ones, except lanes that were already
+    /// asked or may keep theirs for now.
     fn reclaim_slots(&mut self, grants: &mut Grants) {
-        for (&id, account) in self.accounts.iter_mut() {
-            // The second heartbeat shows that a slot has been unused for a whole interval.
-            let may_reclaim = account.idle_heartbeats > 1 || !account.has_one_slot;
-            let is_idle =
-                account.is_attached && !account.is_queued && account.unused().messages > 0;
-            if is_idle && may_reclaim && !account.reclaiming && !account.keeps_slots {
-                account.reclaiming = true;
-                grants.reclaim.push(id);
+        // The loop goes by index, because `reclaim` changes the accounts.
+        for index in 0..self.accounts.len() {
+            if let Some((&id, account)) = self.accounts.get_indexed(index)
+                && account.unused().messages > self.standing_slots(account).messages
+                && account.may_be_asked_for_slots()
+            {
+                self.reclaim(id, grants);
             }
         }
     }
@@ -205,13 +237,14 @@ impl Window {
         if let Some(account) = self.accounts.get_mut(&id)
             && account.unused().messages == 0
         {
-            account.reclaiming = false;
+            account.reclaim = Reclaim::None;
             account.keeps_slots = false;
         }
+        self.on_request_arrived(id);
         self.enqueue_if_short_of_slots(id);
     }
 
-    /// Ages the unused slots by one heartbeat, and queues the lanes that lack credit.
+    /// Ages the unused slots and the large messages by one heartbeat, and queues the lanes that lack credit.
     pub(crate) fn on_heartbeat(&mut self) {
         if self.is_worker {
             for (_, account) in self.accounts.iter_mut() {
@@ -223,10 +256,9 @@ impl Window {
             }
         }
 
-        // A lane that has kept spare credit is asked again (protocol rule 15).
-        if self.has_kept_spare {
-            self.has_kept_spare = false;
-            self.asked_all = false;
+        self.large.age(self.largest);
+        if let Some(server) = &mut self.server {
+            server.on_heartbeat();
         }
         self.enqueue_all_short();
     }

@@ -17,14 +17,10 @@ use crate::{
     base::Erased,
     channel::{HostNode, OpenError, RawReceiver, Receiver, Settings},
     inbox::Inbox,
-    lane::Volume,
+    lane::{DEFAULT_CAPACITY, Volume},
     log::clamp_setting,
     node::{Inner, guard::NodeGuard, tap::TapHost},
 };
-
-/// The default buffer capacity of a receiver. The byte limit bounds memory use. The message limit is high enough that
-/// task scheduling does not limit the throughput of small messages.
-pub(in crate::node) const CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
 
 /// Configures a [`Receiver`]. Created by [`Node::receiver`]; await it to open the receiver.
 #[must_use = "a receiver is opened when this is awaited"]
@@ -73,7 +69,7 @@ impl Node {
         let options = ReceiverOptions {
             guard: self.guard.clone(),
             name: Namespace::new(name),
-            capacity: CAPACITY,
+            capacity: DEFAULT_CAPACITY,
             settle_on_next: false,
             report_lost: false,
             skip_unreadable: false,
@@ -89,6 +85,9 @@ impl<T> OpenReceiver<T> {
     ///
     /// The value is clamped to the range 1 to 100,000. The default is 65,536. Regardless of this limit, each sending
     /// node can always have one message here.
+    ///
+    /// Each sending node keeps a little of the capacity, so that it can send at once, and the busy ones share the rest.
+    /// While there are several, a thirty-second is kept for nodes that begin to send.
     pub fn capacity(mut self, messages: usize) -> Self {
         self.options.capacity.messages = clamp_setting("capacity", messages, 1..=usize::MAX) as u64;
         self
@@ -99,7 +98,7 @@ impl<T> OpenReceiver<T> {
     /// The minimum is 1, and the default is 4 MiB. A smaller capacity reduces the throughput of messages of 64 KiB and
     /// more, because the sender and the receiver have to wait for each other.
     ///
-    /// In the worst case, memory use is the sum of this limit, 64 KiB for each sending node, one larger message, and 2
+    /// In the worst case, memory use is the sum of this limit, 64 KiB for each sending node, two larger messages, and 2
     /// MiB for reassembling such messages.
     pub fn capacity_bytes(mut self, bytes: usize) -> Self {
         self.options.capacity.bytes = clamp_setting("capacity_bytes", bytes, 1..=usize::MAX) as u64;

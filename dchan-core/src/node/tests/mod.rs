@@ -33,6 +33,7 @@ mod log_file;
 mod lost_processes;
 mod lost_workers;
 mod many_at_once;
+mod many_senders;
 mod message_types;
 mod missed_broadcasts;
 mod new_receivers;
