@@ -5,6 +5,7 @@ mod applications;
 mod coverage;
 mod faults;
 mod history;
+mod light_senders;
 mod log;
 mod model;
 mod operator;
@@ -19,5 +20,7 @@ mod world;
 
 pub use coverage::Coverage;
 pub use log::record_log;
-pub use run::{Report, intervene, misbehave, operate, replicate, restore, simulate, stress};
+pub use run::{
+    Report, intervene, misbehave, operate, replicate, restore, simulate, stress, take_turns,
+};
 pub use sweep::sweep;

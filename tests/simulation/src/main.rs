@@ -13,6 +13,7 @@ use std::{
 use clap::{Parser, value_parser};
 use dchan_simulation::{
     Report, intervene, misbehave, operate, record_log, replicate, restore, simulate, stress, sweep,
+    take_turns,
 };
 use tokio::time::Instant;
 use tracing::Level;
@@ -69,6 +70,9 @@ struct Args {
     /// Run only the scenario of an operator who changes selections of jobs
     #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores", "applications"])]
     incidents: bool,
+    /// Run only the scenario of many nodes that take turns at one receiver, server and queue
+    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores", "applications", "incidents"])]
+    light_senders: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -83,6 +87,7 @@ impl Args {
             Self { restores: true, .. } => restore,
             Self { applications: true, .. } => misbehave,
             Self { incidents: true, .. } => intervene,
+            Self { light_senders: true, .. } => take_turns,
             _ => simulate,
         }
     }

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use dchan::{Config, MemoryNetwork, raft::RaftConfig};
 
+use crate::light_senders;
 use crate::random::{chance, pick};
 
 /// Declares an enum without fields, and the list `ALL` of its variants.
@@ -293,6 +294,8 @@ pub(crate) enum Focus {
     /// An application behaves badly. The scenario of [`applications`](crate::applications) replaces the program and the
     /// faults.
     Application(Application),
+    /// Many nodes take turns at an idle one. The scenario of [`light_senders`] replaces the program and the faults.
+    LightSenders,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -506,6 +509,7 @@ impl Plan {
             }
             Focus::Replicated => {}
             Focus::Application(application) => self.focus_on_application(application),
+            Focus::LightSenders => self.focus_on_light_senders(),
             Focus::Restores => {
                 let machine =
                     |_| MachinePlan { has_disk: true, is_keeper: false, has_strict_names: false };
@@ -664,6 +668,27 @@ impl Plan {
         self.features.clear();
         self.channels.clear();
         self.faults.clear();
+    }
+
+    fn focus_on_light_senders(&mut self) {
+        let count = light_senders::FIRST_LIGHT + fastrand::usize(5..=40);
+        let machine =
+            |at| MachinePlan { has_disk: at == 0, is_keeper: false, has_strict_names: false };
+        self.founders = 1;
+        self.machines = (0..count).map(machine).collect();
+        self.features.clear();
+        self.channels.clear();
+        self.faults.clear();
+    }
+
+    /// Draws the longest time that a write and its fsync take on a machine, in milliseconds.
+    pub(crate) fn draw_disk_latency(&self) -> u64 {
+        // A slow commit could not be told from a further round trip.
+        if self.focus == Some(Focus::LightSenders) {
+            1
+        } else {
+            pick(&[1, 5, 40])
+        }
     }
 
     /// A recovery could undo the jobs of rows that are deleted already.

@@ -19,7 +19,7 @@ use crate::{
     applications,
     coverage::Coverage,
     history::{Entry, Event},
-    model, operator,
+    light_senders, model, operator,
     plan::{Application, Clock, Focus, Plan},
     restores, scenario,
     world::{Scheduler, World},
@@ -80,6 +80,11 @@ pub fn intervene(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Application(Application::Incident)))
 }
 
+/// Like [`simulate`], but the run is always that of many nodes that take turns at one receiver, server and queue.
+pub fn take_turns(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::LightSenders))
+}
+
 fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
     supervised(seed, move |_| {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -90,8 +95,10 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
             while focus == Some(Focus::Restores) && plan.focus == Some(Focus::Operator) {
                 plan = Plan::draw(Clock::Virtual);
             }
-            // An application brings its own queues, and none of another focus.
-            while matches!(focus, Some(Focus::Application(_))) && plan.focus.is_some() {
+            // These scenarios bring their own queues, and none of another focus.
+            while matches!(focus, Some(Focus::Application(_) | Focus::LightSenders))
+                && plan.focus.is_some()
+            {
                 plan = Plan::draw(Clock::Virtual);
             }
             if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
@@ -138,6 +145,7 @@ async fn play(world: &Arc<World>) -> Result<(), String> {
     let result = match world.plan.focus {
         Some(Focus::Operator) => world.simulator.run(operator::play(world.clone())).await,
         Some(Focus::Restores) => world.simulator.run(restores::play(world.clone())).await,
+        Some(Focus::LightSenders) => world.simulator.run(light_senders::play(world.clone())).await,
         Some(Focus::Application(application)) => {
             world.simulator.run(applications::play(world.clone(), application)).await
         }
@@ -190,6 +198,7 @@ impl Report {
         let promise = match world.plan.focus {
             Some(Focus::Operator | Focus::Restores) => "the cluster forgives its operator",
             Some(Focus::Application(_)) => "the cluster forgives its applications",
+            Some(Focus::LightSenders) => "one hop for any number of senders",
             _ => "all work ends",
         };
         failures.extend(result.err().map(|left| format!("{promise}: {left}")));

@@ -4,6 +4,7 @@ use std::{ops::Range, process::Command};
 
 use dchan_simulation::{
     Coverage, Report, intervene, misbehave, operate, replicate, restore, simulate, stress, sweep,
+    take_turns,
 };
 
 /// These seeds always run.
@@ -26,6 +27,8 @@ const APPLICATION_SEEDS: Range<u64> = 0..5;
 const LARGE_JOB_SEEDS: Range<u64> = 23..24;
 /// These seeds always run with the scenario of incidents.
 const INCIDENT_SEEDS: Range<u64> = 0..6;
+/// These seeds always run with the scenario of light senders.
+const LIGHT_SENDER_SEEDS: Range<u64> = 0..8;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
@@ -56,12 +59,17 @@ fn selections_change_the_jobs_that_match_and_no_others() {
     run(INCIDENT_SEEDS, intervene);
 }
 
+#[test]
+fn light_senders_are_neither_refused_nor_delayed() {
+    run(LIGHT_SENDER_SEEDS, take_turns);
+}
+
 fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
     let mut failures = Vec::new();
     let coverage = sweep(seeds, 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents | --light-senders] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }

@@ -99,12 +99,12 @@ impl World {
         let watch = Arc::<Watch>::default();
         let simulator = Process::new(
             outside,
-            Machine::new(count, root),
+            Machine::new(count, root, &plan),
             history.clone(),
             watch.clone(),
             scheduler.clone(),
         );
-        let machines: Vec<_> = (0..count).map(|number| Machine::new(number, root)).collect();
+        let machines: Vec<_> = (0..count).map(|number| Machine::new(number, root, &plan)).collect();
         for machine in &machines {
             machine.clock_error.store(plan.clock_error(machine.number), Relaxed);
         }
@@ -227,13 +227,13 @@ impl Machine {
     /// The size of a disk. It is small, so that queues have small segments and can fill it.
     pub(crate) const DISK_BYTES: u64 = 8 << 20;
 
-    fn new(number: usize, root: &Path) -> Arc<Self> {
+    fn new(number: usize, root: &Path, plan: &Plan) -> Arc<Self> {
         Arc::new(Self {
             number,
             addr: format!("n{number}:7001").parse().expect("a valid address"),
             data_dir: root.join(format!("n{number}")),
             disk: Disk::new(Self::DISK_BYTES),
-            disk_latency: pick(&[1, 5, 40]),
+            disk_latency: plan.draw_disk_latency(),
             stalled_until: Mutex::new(Instant::now()),
             slowness: Mutex::default(),
             slow_writes_end: Mutex::new(Instant::now()),
