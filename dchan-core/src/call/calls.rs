@@ -372,43 +372,12 @@ impl Calls {
         }
     }
 
-    // ---- calls of other processes ----
-
-    /// Sends the answer to a call or, if that cannot be encoded, an error. Gives up at the `deadline` of the call, if
-    /// it has one, or when the caller's process counts as gone.
-    pub(super) async fn answer<T: Serialize + Send + 'static>(
-        &self,
-        caller: NodeId,
-        process: Boot,
-        limit: SizeLimit,
-        response: Response<T>,
-        deadline: Option<Instant>,
-    ) {
-        let Response { id, status, body } = response;
-
-        // A caller in this process gets the value itself, without encoding.
-        if process == self.peers.shared.me.boot {
-            let make_answer = || {
-                let value = body.map(|value| Box::new(value) as Box<dyn AnswerValue>);
-                Answer::Local(status, value)
-            };
-            self.waiting.answer(id, make_answer, None);
-            return;
-        }
-
-        let response = Response { id, status, body };
-        let told = self.tell(caller, process, limit, response, deadline).await;
-        // Any other error means that the caller no longer waits, or that this node is stopping.
-        if told == Err(Unassigned::Faulty) {
-            let response = Response::<()> { id, status: Status::Unencodable, body: None };
-            let _gone = self.tell(caller, process, limit, response, deadline).await;
-        }
-    }
+    // ---- responses to other processes ----
 
     /// Sends a response to the answer receiver of a process. If that receiver has no capacity, waits until `deadline`,
     /// if there is one, or until the process is considered gone. Returns [`Unassigned::Faulty`] if the response cannot
     /// be encoded, and [`Unassigned::Closed`] if the wait was abandoned.
-    async fn tell<T: Serialize + Send + 'static>(
+    pub(super) async fn tell<T: Serialize + Send + 'static>(
         &self,
         node: NodeId,
         process: Boot,
@@ -430,7 +399,7 @@ impl Calls {
 
     /// Waits until the answer receiver of a process has capacity for a response, and sends it. Gives up under the same
     /// conditions as [`tell`](Self::tell).
-    async fn tell_in_line(
+    pub(super) async fn tell_in_line(
         &self,
         router: &Arc<Router>,
         message: &mut Outgoing,
@@ -461,7 +430,12 @@ impl Calls {
 
     /// Returns the router to the answer receiver of a process, and creates one if there is none with a lane. Returns
     /// `None` instead of creating one if the node is stopping, because the shutdown would wait for its lane in vain.
-    fn router_to(&self, node: NodeId, process: Boot, limit: SizeLimit) -> Option<Arc<Router>> {
+    pub(super) fn router_to(
+        &self,
+        node: NodeId,
+        process: Boot,
+        limit: SizeLimit,
+    ) -> Option<Arc<Router>> {
         let mut routers = self.routers.lock();
         if let Some(router) = routers.get(&(process, limit))
             && router.has_lanes()

@@ -22,7 +22,8 @@ pub(super) type CallKey = (NodeId, u64);
 /// The maximum number of remembered cancellations that arrived without their request.
 const MAX_EARLY_CANCELLATIONS: usize = 1024;
 
-/// The handlers of a node that did not complete at their first poll.
+/// The handlers of a node that did not complete at their first poll. An answer that waits for room is registered in the
+/// same way.
 #[derive(Default)]
 pub(super) struct Running {
     state: Mutex<State>,

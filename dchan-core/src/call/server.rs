@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     CallContext, Calls, Request,
-    envelope::{Response, size_limit_of},
+    answerer::{Answerer, Caller},
     handling::{Handling, SpawnPolicy},
     turns::Turns,
 };
@@ -125,7 +125,8 @@ where
         let spawn_policy = Arc::new(SpawnPolicy::new());
         let shared = calls.peers.shared.clone();
         let turns = Turns::new(shared.clone());
-        let dispatcher = Arc::new(Dispatcher { server, handler, calls, times });
+        let answerer = Arc::new(Answerer::new(calls.clone(), server));
+        let dispatcher = Arc::new(Dispatcher { server, handler, calls, answerer, times });
 
         let mut is_open = true;
         loop {
@@ -173,6 +174,7 @@ struct Dispatcher<F> {
     server: ReceiverId,
     handler: F,
     calls: Arc<Calls>,
+    answerer: Arc<Answerer>,
     times: Arc<CallTimes>,
 }
 
@@ -193,7 +195,7 @@ impl<F> Dispatcher<F> {
     {
         let from = job.from();
         let is_withdrawn = job.is_withdrawn();
-        let (Request { caller, id, within, trace, body }, job) = job.take_message();
+        let (Request { caller, id, within, trace, body }, mut job) = job.take_message();
         let calls = self.calls.clone();
         let call = (from, id);
 
@@ -225,19 +227,21 @@ impl<F> Dispatcher<F> {
             .map(|future| Box::pin(context.run(span, AssertUnwindSafe(future).catch_unwind())));
 
         let times = self.times.clone();
-        let limit = size_limit_of(self.server);
-        let handling =
-            Handling { calls: calls.clone(), call, caller, began, deadline, spawn_policy, times };
+        let answerer = self.answerer.clone();
+        let handling = Handling { calls, call, caller, began, deadline, spawn_policy, times };
 
-        // The job occupies a slot of the server until the answer is sent. It is done even without an answer.
+        // The job is done once the answer is sent or given up. It frees its slot earlier if the answer has to wait.
         let answering = async move {
             let handled = match handler_future {
                 Ok(future) => handling.run(future).await,
                 Err(_panic) => Some(handling.panicked()),
             };
             if let Some((status, body)) = handled {
-                // Give up at the deadline: the caller no longer waits then, and the job would occupy a slot.
-                calls.answer(from, caller, limit, Response { id, status, body }, deadline).await;
+                let caller = Caller { node: from, process: caller, id, deadline };
+                // The reference is unique, because a shared one would need a request that is `Sync`.
+                let job = &mut job;
+                let mut on_waiting = move |bytes| job.on_answer_waiting(bytes);
+                answerer.answer(caller, status, body, &mut on_waiting).await;
             }
             job.done();
         };

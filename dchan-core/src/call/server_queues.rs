@@ -119,7 +119,7 @@ impl ServerQueues {
         let router = call.router;
         let key = key_of(router, server);
 
-        let encoded_bytes = router.measure_request(&mut message);
+        let encoded_bytes = router.measure(&mut message);
         let encoded_bytes = encoded_bytes.map_err(|why| error_of(name, why, &message))?;
         let bytes = encoded_bytes + size_of_val(&*message) as u64 + REQUEST_OVERHEAD;
 

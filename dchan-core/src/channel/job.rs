@@ -114,6 +114,13 @@ impl<T: Send + 'static> OpenJob<T> {
         self.0.headers()
     }
 
+    /// Frees the slot of a request, because its handler has ended and its answer of `bytes` bytes has to wait. Call this
+    /// at most once.
+    pub(crate) fn on_answer_waiting(&self, bytes: u64) {
+        let id = self.0.guard.id;
+        self.0.worker().inbox.with(|core| core.on_answer_waiting(id, bytes));
+    }
+
     /// Reports that the job is done.
     pub(crate) fn done(mut self) {
         self.0.guard.settle_job(None, None);

@@ -93,6 +93,7 @@ pub(crate) struct Core {
     takes_no_jobs: bool,
     /// The jobs are requests: see [`answer_calls`](Self::answer_calls).
     answers_calls: bool,
+    waiting_answers: work::WaitingAnswers,
     /// How many jobs wait for the node to stop: see [`stop_within_job`](Self::stop_within_job).
     stopping_jobs: u64,
     /// Finished jobs that do not count for their sending nodes, for example because another worker was faster.
@@ -246,6 +247,7 @@ impl Core {
             may_miss: false,
             takes_no_jobs: false,
             answers_calls: false,
+            waiting_answers: work::WaitingAnswers::default(),
             stopping_jobs: 0,
             uncounted: work::Uncounted::default(),
             large_requests: None,

@@ -359,7 +359,8 @@ impl Window {
 
         // If none of the lane's messages are stored, permits hold all its credit, and no taken message would bring
         // more. So the lane is queued for the rest of its share, even if it uses more than half of that.
-        if self.accounts.get(&id).is_some_and(Account::is_drained) || self.is_filled_by_only_lane() {
+        if self.accounts.get(&id).is_some_and(Account::is_drained) || self.is_filled_by_only_lane()
+        {
             self.enqueue(id);
         }
         self.enqueue_if_short(id);

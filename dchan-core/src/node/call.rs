@@ -126,6 +126,10 @@ impl<Req, F> OpenServer<Req, F> {
     ///
     /// The value is clamped to the range 1 to 100,000. The default is 256. Additional calls wait on the calling node
     /// until any server has a free slot.
+    ///
+    /// A call occupies a slot while its handler runs. Answers that wait for a slow caller occupy none. That caller gets
+    /// no further slots while 1,024 answers or 8 MiB wait for it. While 16,384 answers or 64 MiB wait in total, neither
+    /// does any caller for which an answer waits. Each caller can exceed these bounds by one answer for each slot.
     pub fn at_once(mut self, calls: usize) -> Self {
         self.at_once = calls;
         self

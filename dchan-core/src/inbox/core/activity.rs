@@ -155,9 +155,11 @@ impl Core {
         self.activity.unreadable = Some(reason);
     }
 
-    /// Returns the number of jobs that the application is running. Buffered jobs are not included.
+    /// Returns the number of jobs that the application is running. Buffered jobs are not included, nor are requests
+    /// whose answers wait.
     pub(crate) fn begun_jobs(&self) -> u64 {
-        self.unsettled_jobs().saturating_sub(self.buffered_jobs())
+        self.unsettled_jobs()
+            .saturating_sub(self.buffered_jobs() + self.waiting_answers.count())
     }
 
     /// How many messages the receiver has taken through the lanes that it has now.

@@ -9,7 +9,8 @@
 //! counts as taken when it begins or, if it is at-least-once, when it is finished.
 //!
 //! - A *slot* is the credit for one job. The worker *lends* its free slots to lanes, and *reclaims* unused ones. A job
-//!   occupies its slot until it is *settled*, which here means that it has an outcome.
+//!   occupies its slot until it is *settled*, which here means that it has an outcome. Only a request whose answer has
+//!   to wait frees its slot before that: see `waiting_answers`.
 //! - `lane.inbound.take` raises the number of taken messages that the lane's next credit acknowledges.
 //!   `window.on_taken` is independent of that, and frees capacity: the bytes of a job when it leaves the inbox, and its
 //!   slot when it is settled.
@@ -25,6 +26,7 @@ mod body;
 mod counted;
 mod large_requests;
 mod queued;
+mod waiting_answers;
 
 use std::{collections::VecDeque, sync::Arc, task::Waker};
 
@@ -32,7 +34,10 @@ use rangemap::RangeSet;
 
 use self::body::PoppedJob;
 pub(crate) use self::{body::JobBody, counted::Verdict};
-pub(super) use self::{counted::Uncounted, large_requests::LargeRequests, queued::OutcomeHistory};
+pub(super) use self::{
+    counted::Uncounted, large_requests::LargeRequests, queued::OutcomeHistory,
+    waiting_answers::WaitingAnswers,
+};
 use super::{Core, Effect, State};
 use crate::{
     LaneId, NodeId,
@@ -355,8 +360,12 @@ impl Core {
             },
         }
 
-        // The job's slot is free again. Its bytes were freed when it left the inbox.
-        self.window.on_taken(account, Volume::new(1, 0));
+        match self.waiting_answers.remove(job) {
+            // The request has freed its slot already.
+            Some(lanes) => self.update_held_back(lanes),
+            // The job's slot is free again. Its bytes were freed when it left the inbox.
+            None => self.window.on_taken(account, Volume::new(1, 0)),
+        }
         self.report_outcome(account, is_urgent);
         self.balance(None);
 
@@ -444,6 +453,27 @@ impl Core {
     pub(crate) fn answer_calls(&mut self) {
         self.answers_calls = true;
         self.activity.ignore_start_times();
+    }
+
+    /// Frees the slot of a request whose answer, of this size, has to wait. The request stays unsettled until the answer
+    /// is sent. So a closing server waits for it, and its caller still learns if the server stops or is lost.
+    pub(crate) fn on_answer_waiting(&mut self, request: InboxJobId, bytes: u64) {
+        // A node that has stopped has removed its lanes.
+        if !self.lanes.contains_key(&request.account) {
+            return;
+        }
+
+        let lanes = self.waiting_answers.add(request, bytes);
+        self.update_held_back(lanes);
+        self.window.on_taken(request.account, Volume::new(1, 0));
+        self.balance(None);
+    }
+
+    /// Holds back those of these lanes for which too many answers wait, and releases the others.
+    fn update_held_back(&mut self, lanes: Vec<AccountId>) {
+        for lane in lanes {
+            self.window.hold_back(lane, self.waiting_answers.holds_back(lane));
+        }
     }
 
     /// How many jobs the worker holds at most.

@@ -4,6 +4,7 @@ mod busy_handlers;
 mod order;
 mod quorums;
 mod retries;
+mod slow_callers;
 mod slow_handlers;
 
 use std::{

@@ -54,8 +54,8 @@ impl Router {
         message.result(found)
     }
 
-    /// Returns the encoded size of a request, or an error if no lane could ever accept it.
-    pub(crate) fn measure_request(&self, message: &mut Outgoing) -> Result<u64, Unassigned> {
+    /// Returns the encoded size of a request or an answer, or an error if no lane could ever accept it.
+    pub(crate) fn measure(&self, message: &mut Outgoing) -> Result<u64, Unassigned> {
         message.check_not_encoding()?;
         let bytes = message.measure(self.max_message);
         message.result(bytes.map(u64::from))
