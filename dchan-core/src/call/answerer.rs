@@ -7,15 +7,18 @@ use tokio::time::Instant;
 
 use super::{
     Calls,
+    answer_lanes::{AnswerLane, LaneLease},
     calls::{Answer, AnswerValue},
     envelope::{Response, Status, size_limit_of},
 };
 use crate::{
-    Boot, NodeId, ReceiverId,
-    config::SizeLimit,
+    Boot, Namespace, NodeId, ReceiverId,
     router::{Outgoing, Router, Unassigned},
     wire::Flags,
 };
+
+/// The largest answer that may use the common lane while its own is being opened. Larger ones could hold up others.
+const MAX_BYTES_IN_COMMON_LANE: u64 = 1024;
 
 /// A call that waits for its answer.
 #[derive(Clone, Copy)]
@@ -34,12 +37,25 @@ type OnWaiting<'a> = &'a mut (dyn FnMut(u64) + Send);
 /// Sends the answers of one server.
 pub(super) struct Answerer {
     calls: Arc<Calls>,
-    limit: SizeLimit,
+    lane: AnswerLane,
+    /// `None` for a node service, which uses the common lane.
+    _lease: Option<LaneLease>,
 }
 
 impl Answerer {
-    pub(super) fn new(calls: Arc<Calls>, server: ReceiverId) -> Self {
-        Self { calls, limit: size_limit_of(server) }
+    /// Creates the answerer of a server, whose requests arrive on `channel`.
+    pub(super) fn new(calls: Arc<Calls>, server: ReceiverId, channel: &Namespace) -> Self {
+        let is_node_service = channel.is_unlisted();
+        let lease = if is_node_service {
+            None
+        } else {
+            Some(calls.lanes.lease())
+        };
+        let lane = match &lease {
+            Some(lease) => lease.lane,
+            None => AnswerLane::common(size_limit_of(server)),
+        };
+        Self { calls, lane, _lease: lease }
     }
 
     /// Sends the answer to a call or, if that cannot be encoded, an error. Calls `on_waiting` once before it waits for
@@ -62,7 +78,7 @@ impl Answerer {
         }
 
         // There is no router if this node is stopping.
-        let Some(router) = self.calls.router_to(caller.node, caller.process, self.limit) else {
+        let Some(router) = self.calls.router_to(caller.node, caller.process, self.lane) else {
             return;
         };
         let response = Response { id: caller.id, status, body };
@@ -89,6 +105,10 @@ impl Answerer {
 
         // An answer that cannot be sent is dropped, and only the error waits.
         let bytes = router.measure(&mut message).unwrap_or(0);
+        let is_small = message.fault.is_none() && bytes <= MAX_BYTES_IN_COMMON_LANE;
+        if is_small && router.is_opening() && self.try_common_lane(caller, &mut message) {
+            return;
+        }
         on_waiting(bytes);
 
         tokio::select! {
@@ -96,6 +116,14 @@ impl Answerer {
             _ = &mut running.cancelled => {}
             () = self.send_or_report(caller, router, message) => {}
         }
+    }
+
+    /// Puts an answer into the common lane if that has room, which saves the round trip that opens the server's own
+    /// lane. Returns whether it has. The attempt opens the common lane, for the first answers of other servers.
+    fn try_common_lane(&self, caller: Caller, message: &mut Outgoing) -> bool {
+        let common = AnswerLane::common(self.lane.limit);
+        let router = self.calls.router_to(caller.node, caller.process, common);
+        router.is_some_and(|router| router.assign(message).is_ok())
     }
 
     /// Waits for room and sends an answer. If it has a fault, or turns out to have one, sends an error instead.
@@ -117,6 +145,6 @@ impl Answerer {
         drop(message);
 
         let response = Response::<()> { id, status: Status::Unencodable, body: None };
-        let _gone = self.calls.tell(node, process, self.limit, response, deadline).await;
+        let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
     }
 }

@@ -22,6 +22,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    answer_lanes::{AnswerLane, AnswerLanes, LANES_OF_NODE},
     answers::AnswerReceiver,
     envelope::{EncodedResponse, Response, Status, answer_receiver},
     given_up::GivenUp,
@@ -37,12 +38,14 @@ use crate::{
     lane::{Encodable, Volume},
     peers::Peers,
     router::{Choice, Outgoing, Router, Unassigned},
-    wire::Flags,
+    wire::{Features, Flags},
 };
 
 /// The capacity of the receiver for answers. Answers are taken as soon as they arrive, so this limits the answers in
-/// flight. One node gets at most half of it.
-const ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 8 << 20 };
+/// flight. One node gets at most half of it, and so each of its lanes 4 MiB.
+const ANSWER_CAPACITY: Volume = Volume { messages: 100_000, bytes: 128 << 20 };
+/// The capacity of the receiver for [large](SizeLimit::Large) answers, to which a node has only one lane.
+const LARGE_ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 8 << 20 };
 
 /// The calls of a node.
 pub(crate) struct Calls {
@@ -53,8 +56,9 @@ pub(crate) struct Calls {
     pub(super) running: Arc<Running>,
     pub(crate) queues: ServerQueues,
     pub(crate) given_up: Arc<GivenUp>,
-    /// The routers to the answer receivers of other processes.
-    routers: Mutex<BTreeMap<(Boot, SizeLimit), Arc<Router>>>,
+    pub(super) lanes: Arc<AnswerLanes>,
+    /// The routers to the answer receivers of other processes. Each has one lane.
+    routers: Mutex<BTreeMap<(Boot, AnswerLane), Arc<Router>>>,
     /// The node is stopping, so no more routers are created. Changed while `routers` is locked.
     is_closed: AtomicBool,
     /// Completed once the receiver for answers is open.
@@ -126,6 +130,7 @@ impl Calls {
             running: Arc::default(),
             queues: ServerQueues::default(),
             given_up: Arc::default(),
+            lanes: Arc::default(),
             routers: Mutex::default(),
             is_closed: AtomicBool::new(false),
             listening: Once::new(),
@@ -167,8 +172,12 @@ impl Calls {
         };
 
         let max_message = limit.bytes(shared.config.limits.message);
-        let inbox = Inbox::new(id, name, ANSWER_CAPACITY, max_message, false, Arc::default());
-        inbox.with(|core| core.keep_half_free());
+        let (capacity, lanes_of_node) = match limit {
+            SizeLimit::Configured => (ANSWER_CAPACITY, LANES_OF_NODE as u64),
+            SizeLimit::Large => (LARGE_ANSWER_CAPACITY, 1),
+        };
+        let inbox = Inbox::new(id, name, capacity, max_message, false, Arc::default());
+        inbox.with(|core| core.keep_half_free(lanes_of_node));
 
         shared.inboxes.lock().insert(id, inbox.clone());
         AnswerReceiver::start(&inbox, self);
@@ -251,7 +260,7 @@ impl Calls {
             return;
         }
 
-        let Some(router) = self.router_to(server, process, SizeLimit::Configured) else {
+        let Some(router) = self.router_to(server, process, AnswerLane::COMMON) else {
             return;
         };
         let response = Response::<()> { id, status: Status::Cancelled, body: None };
@@ -332,7 +341,7 @@ impl Calls {
         } else {
             let response = Response::<()> { id, status: Status::SenderArrived, body: None };
             // An error means that the process is gone, and keeps nothing.
-            let _gone = self.tell(node, process, SizeLimit::Configured, response, None).await;
+            let _gone = self.tell(node, process, AnswerLane::COMMON, response, None).await;
         }
     }
 
@@ -348,13 +357,13 @@ impl Calls {
 
         let response =
             Response::<()> { id: receiver.counter, status: Status::SenderLost, body: None };
-        let told = self.tell(node, process, SizeLimit::Configured, response, None).await;
+        let told = self.tell(node, process, AnswerLane::COMMON, response, None).await;
         if told.is_err() {
             return;
         }
 
         // The notification is only in its lane so far. It must arrive before the caller drops the kept sender.
-        if let Some(router) = self.router_to(node, process, SizeLimit::Configured) {
+        if let Some(router) = self.router_to(node, process, AnswerLane::COMMON) {
             tokio::select! {
                 biased;
                 () = router.flush() => {}
@@ -381,11 +390,11 @@ impl Calls {
         &self,
         node: NodeId,
         process: Boot,
-        limit: SizeLimit,
+        lane: AnswerLane,
         response: Response<T>,
         deadline: Option<Instant>,
     ) -> Result<(), Unassigned> {
-        let router = self.router_to(node, process, limit).ok_or(Unassigned::Closed)?;
+        let router = self.router_to(node, process, lane).ok_or(Unassigned::Closed)?;
         let mut message = Outgoing::new(response, Flags::default(), None);
 
         match router.assign(&mut message) {
@@ -428,16 +437,32 @@ impl Calls {
         }
     }
 
-    /// Returns the router to the answer receiver of a process, and creates one if there is none with a lane. Returns
-    /// `None` instead of creating one if the node is stopping, because the shutdown would wait for its lane in vain.
+    /// Returns the router of a lane to the answer receiver of a process, or of the common lane if the process supports
+    /// no other. Creates one if there is none with a lane. Returns `None` instead of creating one if the node is
+    /// stopping, because the shutdown would wait for its lane in vain.
     pub(super) fn router_to(
         &self,
         node: NodeId,
         process: Boot,
-        limit: SizeLimit,
+        lane: AnswerLane,
     ) -> Option<Arc<Router>> {
+        if let Some(router) = self.routers.lock().get(&(process, lane))
+            && router.has_lanes()
+        {
+            return Some(router.clone());
+        }
+
+        if lane.is_common() || self.peers.has_feature(node, process, Features::ANSWERS) {
+            self.open_router(node, process, lane)
+        } else {
+            self.router_to(node, process, AnswerLane::common(lane.limit))
+        }
+    }
+
+    /// Creates the router of a lane, unless another thread has just done so or the node is stopping.
+    fn open_router(&self, node: NodeId, process: Boot, lane: AnswerLane) -> Option<Arc<Router>> {
         let mut routers = self.routers.lock();
-        if let Some(router) = routers.get(&(process, limit))
+        if let Some(router) = routers.get(&(process, lane))
             && router.has_lanes()
         {
             return Some(router.clone());
@@ -452,10 +477,10 @@ impl Calls {
             .partition(|(_, router)| router.has_lanes());
         *routers = in_use;
 
-        let (name, receiver) = answer_receiver(process, limit)?;
-        let router = Router::with_choice(name, Choice::for_service(limit), self.peers.clone());
+        let (name, receiver) = answer_receiver(process, lane.limit)?;
+        let router = Router::with_choice(name, Choice::for_service(lane.limit), self.peers.clone());
         router.connect(receiver, node);
-        routers.insert((process, limit), router.clone());
+        routers.insert((process, lane), router.clone());
         drop(routers);
 
         for (_, router) in gone {

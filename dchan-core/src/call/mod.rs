@@ -19,9 +19,11 @@
 //!    for one particular server may wait in `server_queues`, and `given_up` reports it if it is lost after a quorum.
 //! 3. `server` receives the request and calls the handler, and `handling` polls the handler to its end. Meanwhile,
 //!    `running` lets the caller cancel the handler. An ordered server begins its handlers in `turns`.
-//! 4. `answerer` sends the answer. In the calling process, `answers` receives it and passes it to the waiting call.
+//! 4. `answerer` sends the answer, in the server's lane of `answer_lanes`. In the calling process, `answers` receives it
+//!    and passes it to the waiting call.
 //! 5. `outcome` turns the answer, the timeout or the loss of the server into the result of the call.
 
+mod answer_lanes;
 mod answerer;
 mod answers;
 mod attempt;

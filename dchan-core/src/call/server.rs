@@ -125,7 +125,7 @@ where
         let spawn_policy = Arc::new(SpawnPolicy::new());
         let shared = calls.peers.shared.clone();
         let turns = Turns::new(shared.clone());
-        let answerer = Arc::new(Answerer::new(calls.clone(), server));
+        let answerer = Arc::new(Answerer::new(calls.clone(), server, worker.namespace()));
         let dispatcher = Arc::new(Dispatcher { server, handler, calls, answerer, times });
 
         let mut is_open = true;

@@ -256,10 +256,10 @@ impl Core {
         }
     }
 
-    /// Grants no lane more than half of the capacity. Call this before any lane is opened, and for a worker after
-    /// [`set_worker`](Self::set_worker).
-    pub(crate) fn keep_half_free(&mut self) {
-        self.window.keep_half_free();
+    /// Grants no node more than half of the capacity, if it has at most `lanes_of_node` lanes. Call this before any lane
+    /// is opened, and for a worker after [`set_worker`](Self::set_worker).
+    pub(crate) fn keep_half_free(&mut self, lanes_of_node: u64) {
+        self.window.keep_half_free(lanes_of_node);
     }
 
     /// Makes this the inbox of a worker. `capacity` limits the number of jobs that are buffered, running or in transit,

@@ -161,7 +161,7 @@ impl Inner {
             core.keep_standing_slots();
             core.grow_with_lanes();
             // A frozen leader would otherwise keep the slots that its successor needs at the followers.
-            core.keep_half_free();
+            core.keep_half_free(1);
         });
         inboxes.insert(id, inbox.clone());
         drop(inboxes);

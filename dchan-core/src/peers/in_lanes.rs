@@ -24,7 +24,8 @@ use crate::{
     wire::{Closed, LaneFrame},
 };
 
-/// The maximum number of lanes from one peer to one receiver. A correct peer has one, plus a few that are closing.
+/// The maximum number of lanes from one peer to one receiver. A correct peer has one, or up to 16 for answers, plus a
+/// few that are closing.
 const MAX_LANES_PER_RECEIVER: usize = 256;
 /// The maximum size, in bytes, of the skipped-message lists kept for the closed lanes of one peer. The lists are short
 /// and are acknowledged quickly, unless the peer misbehaves.

@@ -125,6 +125,11 @@ impl Router {
         self.routes.with_snapshot(|routes| !routes.is_empty())
     }
 
+    /// Whether the receiver of any lane has yet to answer for the first time.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.routes.load().iter().any(|route| !route.has_ever_answered())
+    }
+
     /// Returns the present lanes, without locking any of them.
     pub(crate) fn lane_snapshot(&self) -> LaneSnapshot {
         LaneSnapshot(self.routes.load())

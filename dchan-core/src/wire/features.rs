@@ -48,6 +48,10 @@ impl Features {
     /// Answers requests about senders that have no lane to a receiver (protocol rule 19).
     pub(crate) const SENDERS: Self = Self(1 << 11);
 
+    /// Takes the answers of one node in several lanes, and still keeps half of its capacity for other nodes (protocol
+    /// rule 34).
+    pub(crate) const ANSWERS: Self = Self(1 << 12);
+
     /// No channel uses this connection. Unlike the other bits, this one can change with each heartbeat. While both
     /// nodes set it, heartbeats are less frequent.
     pub(crate) const IDLE: Self = Self(1 << 14);
@@ -65,7 +69,8 @@ impl Features {
             | Self::RELAY.0
             | Self::NOTICES.0
             | Self::TREE.0
-            | Self::SENDERS.0,
+            | Self::SENDERS.0
+            | Self::ANSWERS.0,
     );
 
     /// The features that a peer has announced as these bits. Unknown ones are kept.

@@ -29,10 +29,11 @@ enum TopUp {
 }
 
 impl Window {
-    /// Grants no lane more than half of the capacity. A frozen node returns no credit, and would hold up a new lane. At
-    /// a worker, this limits only the unused slots of a lane, so its jobs can still fill all slots.
-    pub(crate) fn keep_half_free(&mut self) {
-        self.min_shares = 2;
+    /// Grants no node more than half of the capacity, if it has at most `lanes_of_node` lanes. A frozen node returns no
+    /// credit, and would hold up a new lane. At a worker, this limits only the unused slots of a lane, so its jobs can
+    /// still fill all slots.
+    pub(crate) fn keep_half_free(&mut self, lanes_of_node: u64) {
+        self.min_shares = 2 * lanes_of_node;
         self.divide();
     }
 

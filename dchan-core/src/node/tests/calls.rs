@@ -1,5 +1,6 @@
 //! Calls from end to end, in virtual time.
 
+mod answer_lanes;
 mod busy_handlers;
 mod order;
 mod quorums;
