@@ -102,14 +102,18 @@ async fn many_services_share_lanes_and_an_old_caller_gets_only_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_frozen_node_with_many_services_holds_up_no_answer_of_another_node() {
-    let cluster = Cluster::start().await;
-    let _frozen = use_services(&cluster.b, &cluster.a, 40).await;
-    let _server = serve(&cluster.c, "other").await;
-    let other = client(&cluster.a, "other").await;
+    for services in [2, 4, 40] {
+        let cluster = Cluster::start().await;
+        let _frozen = use_services(&cluster.b, &cluster.a, services).await;
+        let _server = serve(&cluster.c, "other").await;
+        let other = client(&cluster.a, "other").await;
 
-    cluster.network.partition(cluster.a.addr(), cluster.b.addr());
-    let calls: JoinSet<_> = (0..100).map(|_| other.call(100_000).within(SECOND / 2)).collect();
-    for answer in calls.join_all().await {
-        answer.unwrap();
+        // The heartbeats top up the credit of all lanes.
+        sleep(SECOND).await;
+        cluster.network.partition(cluster.a.addr(), cluster.b.addr());
+        let calls: JoinSet<_> = (0..100).map(|_| other.call(100_000).within(SECOND / 2)).collect();
+        for answer in calls.join_all().await {
+            answer.unwrap();
+        }
     }
 }
