@@ -1,24 +1,31 @@
 //! Sends the answers of one server to their callers (protocol rule 34).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::{
     Calls,
     answer_lanes::{AnswerLane, LaneLease},
     calls::{Answer, AnswerValue},
-    envelope::{Response, Status, size_limit_of},
+    envelope::{NoBody, Response, Status, size_limit_of},
+    error::reason_of,
 };
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
+    lane::EncodeFault,
     router::{Outgoing, Router, Unassigned},
-    wire::Flags,
+    wire::{Features, Flags},
 };
 
 /// The largest answer that may use the common lane while its own is being opened. Larger ones could hold up others.
 const MAX_BYTES_IN_COMMON_LANE: u64 = 1024;
+
+/// The shortest time between two warnings about the answers of one server.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A call that waits for its answer.
 #[derive(Clone, Copy)]
@@ -40,6 +47,9 @@ pub(super) struct Answerer {
     lane: AnswerLane,
     /// `None` for a node service, which uses the common lane.
     _lease: Option<LaneLease>,
+    /// The channel of the requests.
+    channel: Namespace,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 impl Answerer {
@@ -55,7 +65,13 @@ impl Answerer {
             Some(lease) => lease.lane,
             None => AnswerLane::common(size_limit_of(server)),
         };
-        Self { calls, lane, _lease: lease }
+        Self {
+            calls,
+            lane,
+            _lease: lease,
+            channel: channel.clone(),
+            last_warning: Mutex::default(),
+        }
     }
 
     /// Sends the answer to a call or, if that cannot be encoded, an error. Calls `on_waiting` once before it waits for
@@ -139,12 +155,34 @@ impl Answerer {
             let _gone =
                 self.calls.tell_in_line(router, &mut message, node, process, deadline).await;
         }
-        if message.fault.is_none() {
+        let Some(fault) = message.fault.take() else {
+            return;
+        };
+        drop(message);
+        self.warn(node, &fault);
+
+        if let EncodeFault::TooLarge { len, max } = fault
+            && self.calls.peers.has_feature(node, process, Features::ANSWERS)
+        {
+            let status = Status::TooLarge { len, max };
+            let response = Response::<NoBody> { id, status, body: None };
+            let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
+        } else {
+            let response = Response::<()> { id, status: Status::Unencodable, body: None };
+            let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
+        }
+    }
+
+    /// Logs why an answer cannot be sent, at most once in each [interval](WARNING_INTERVAL).
+    fn warn(&self, caller: NodeId, fault: &EncodeFault) {
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return;
         }
-        drop(message);
+        *last_warning = Some(Instant::now());
+        drop(last_warning);
 
-        let response = Response::<()> { id, status: Status::Unencodable, body: None };
-        let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
+        let reason = reason_of(fault);
+        warn!(namespace = %self.channel, peer = %caller, reason, "an answer cannot be sent, so its call fails");
     }
 }

@@ -242,6 +242,10 @@ impl Calls {
             Status::Cancelled => self.running.cancel((from, id)),
             Status::SenderArrived => self.on_sender_arrived(id),
             Status::SenderLost => self.on_sender_lost(from, id),
+            // There is no body whose type could be wrong.
+            Status::TooLarge { .. } => {
+                self.waiting.answer(id, || Answer::Encoded(status, body), None);
+            }
             Status::Answered | Status::Panicked | Status::Unencodable => {
                 let make_answer = || match announced_type {
                     Some(announced_type) => Answer::Announced(status, body, announced_type),

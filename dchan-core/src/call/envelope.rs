@@ -99,7 +99,14 @@ pub(super) enum Status {
     /// A sender that the origin of this response passed on in a message is lost. The id is the number of the private
     /// channel's receiver. Older versions ignore this status.
     SenderLost,
+    /// The answer has `len` bytes, and may have `max`. Callers without the feature `ANSWERS` get `Unencodable` instead.
+    TooLarge { len: u64, max: u64 },
 }
+
+/// The type of the missing body of [`Status::TooLarge`]. A schema is learned from all values of its type, so with `()`
+/// this status would also be described to nodes that do not know it.
+#[derive(Serialize)]
+pub(super) struct NoBody;
 
 /// A [`Response`] whose body is not decoded.
 #[derive(Debug)]
@@ -201,6 +208,7 @@ mod tests {
         for (status, byte) in statuses.into_iter().zip(0..) {
             assert_eq!(response(status, None::<u8>).unwrap(), [1, byte, 0]);
         }
+        assert_eq!(response(Status::TooLarge { len: 9, max: 8 }, None).unwrap(), [1, 6, 9, 8, 0]);
         let (name, receiver) = answers_of(Boot(255)).unwrap();
         assert_eq!(name.as_str(), "\u{1}answers/00000000000000ff");
         assert_eq!(receiver, ReceiverId { boot: Boot(255), counter: u64::MAX });

@@ -54,7 +54,8 @@ pub enum CallError {
     /// The server expects requests of an incompatible type.
     #[error("the server takes requests of another type")]
     WrongRequest,
-    /// The answer's type is incompatible with the client's, or the answer cannot be encoded or is too large.
+    /// The answer's type is incompatible with the client's, or the answer cannot be encoded. Servers of release 0.7 and
+    /// earlier also report an answer that is [too large](Self::AnswerTooLarge) in this way.
     #[error("the answer cannot be {}", if *.is_encoded { "decoded: it has another type" } else { "encoded, or is too large" })]
     WrongAnswer {
         /// `true` if the server encoded the answer but the client could not decode it. `false` if the server could not
@@ -66,6 +67,14 @@ pub enum CallError {
     NodeStopped {
         /// Whether a handler may have started.
         may_have_run: bool,
+    },
+    /// The answer exceeds [`Limits::message`](crate::Limits::message) of the server's node or of this one.
+    #[error("the answer is too large: {len} bytes, expected at most {max}")]
+    AnswerTooLarge {
+        /// The encoded size in bytes, including the few that identify the call.
+        len: u64,
+        /// The limit in bytes.
+        max: u64,
     },
 }
 
@@ -83,7 +92,8 @@ impl CallError {
             | Self::ServerLost
             | Self::ServerStopped
             | Self::Panicked
-            | Self::WrongAnswer { .. } => true,
+            | Self::WrongAnswer { .. }
+            | Self::AnswerTooLarge { .. } => true,
             Self::NodeStopped { may_have_run } => *may_have_run,
         }
     }
@@ -101,6 +111,7 @@ impl CallError {
             Self::WrongRequest => "WrongRequest",
             Self::WrongAnswer { .. } => "WrongAnswer",
             Self::NodeStopped { .. } => "NodeStopped",
+            Self::AnswerTooLarge { .. } => "AnswerTooLarge",
         }
     }
 
@@ -125,6 +136,7 @@ impl CallError {
                 | Self::ServerStopped
                 | Self::Panicked
                 | Self::WrongAnswer { is_encoded: false }
+                | Self::AnswerTooLarge { .. }
         )
     }
 
@@ -148,8 +160,8 @@ pub(super) fn error_of(name: &str, why: Unassigned, message: &Outgoing) -> CallE
     }
 }
 
-/// Describes why a request could not be sent.
-fn reason_of(fault: &EncodeFault) -> String {
+/// Describes why a request or an answer could not be sent.
+pub(super) fn reason_of(fault: &EncodeFault) -> String {
     match fault {
         EncodeFault::Encode(error) => error.to_string(),
         EncodeFault::TooLarge { len, max } => format!("{len} bytes: expected at most {max}"),

@@ -53,6 +53,7 @@ where
             (Status::Answered, Some(answer)) => Ok(answer),
             (Status::Answered, None) => Err(CallError::WrongAnswer { is_encoded: true }),
             (Status::Panicked, _) => Err(CallError::Panicked),
+            (Status::TooLarge { len, max }, _) => Err(CallError::AnswerTooLarge { len, max }),
             // The status is `Unencodable`, because notifications never reach this point.
             _ => Err(CallError::WrongAnswer { is_encoded: false }),
         }

@@ -49,7 +49,7 @@ impl Features {
     pub(crate) const SENDERS: Self = Self(1 << 11);
 
     /// Takes the answers of one node in several lanes, and still keeps half of its capacity for other nodes (protocol
-    /// rule 34).
+    /// rule 34). Also understands the response that names the size of an answer which is too large.
     pub(crate) const ANSWERS: Self = Self(1 << 12);
 
     /// No channel uses this connection. Unlike the other bits, this one can change with each heartbeat. While both

@@ -2,6 +2,7 @@
 
 mod answer_lanes;
 mod busy_handlers;
+mod large_answers;
 mod order;
 mod quorums;
 mod retries;
