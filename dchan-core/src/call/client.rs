@@ -134,7 +134,8 @@ where
     /// The servers are chosen immediately, and the request is sent when the returned [`Answers`] is first polled.
     /// Answers are returned in the order in which they arrive. A server that is lost counts as an error immediately.
     ///
-    /// All servers get the requests of a client's `call_all`s in the same order, even if several tasks make them. An
+    /// All servers get the requests of a client's `call_all`s in the same order, even if several tasks make them.
+    /// They neither overtake the client's earlier [`call`](Self::call)s, nor are overtaken by later ones. An
     /// [ordered](crate::OpenServer::ordered) server also begins its handlers in that order.
     ///
     /// ```

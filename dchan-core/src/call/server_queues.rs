@@ -31,7 +31,7 @@ use crate::{
     CallError, ReceiverId,
     changes::Changes,
     lane::{Destination, Outcome, ReceiptCell, Target},
-    router::{OpenCall, Outgoing, Router, Unassigned},
+    router::{OpenCall, Outgoing, PlaceForOne, Router, Unassigned},
 };
 
 /// The approximate memory of a queued request besides its message, in bytes.
@@ -71,6 +71,8 @@ struct Entry {
 
 struct QueuedRequest {
     message: Box<Outgoing>,
+    /// The place among the client's requests for any server.
+    order: PlaceForOne,
     id: u64,
     settings: CallSettings,
     unsent: Unsent,
@@ -126,6 +128,7 @@ impl ServerQueues {
         let (sender, result) = oneshot::channel();
         let request = Box::new(QueuedRequest {
             message,
+            order: PlaceForOne::take(router, server.receiver),
             id: call.waiting.id,
             settings: call.settings.clone(),
             unsent: Unsent(Some(call.receipt.clone())),
@@ -290,12 +293,12 @@ struct QueueTask {
 
 impl QueueTask {
     async fn run(mut self) {
-        // Otherwise the lane would return its slots to the server between two requests.
+        // This lasts as long as the queue, or the lane would return its slots to the server between two requests.
         let destination = Destination::Only(self.server.receiver);
         let _demand = self.router.keep_slots_for(&destination);
 
         while let Some((number, request)) = self.calls.queues.begin_next(self.key) {
-            self.send(*request, &destination).await;
+            self.send(*request).await;
             self.calls.queues.finish(self.key, number);
             consume_budget().await;
         }
@@ -303,8 +306,8 @@ impl QueueTask {
     }
 
     /// Sends a request or gives it up, and tells its caller if that still waits.
-    async fn send(&self, request: QueuedRequest, destination: &Destination) {
-        let QueuedRequest { mut message, id, settings, mut unsent, mut result } = request;
+    async fn send(&self, request: QueuedRequest) {
+        let QueuedRequest { mut message, order, id, settings, mut unsent, mut result } = request;
         let cancelled = async {
             result.closed().await;
             if settings.may_finish() {
@@ -314,7 +317,7 @@ impl QueueTask {
         let assigned = tokio::select! {
             biased;
             () = cancelled => return,
-            assigned = self.assign(&mut message, &settings, destination) => assigned,
+            assigned = self.assign(&mut message, &settings, &order) => assigned,
         };
 
         // A lane settles the receipts of its requests itself.
@@ -333,7 +336,7 @@ impl QueueTask {
         &self,
         message: &mut Outgoing,
         settings: &CallSettings,
-        destination: &Destination,
+        order: &PlaceForOne,
     ) -> Result<OpenCall, CallError> {
         if Instant::now() >= settings.deadline {
             return Err(settings.busy(&self.name));
@@ -342,7 +345,7 @@ impl QueueTask {
         let Target { node, receiver } = self.server;
         let assigned = tokio::select! {
             biased;
-            assigned = self.router.assign_to_in_line(destination, message) => assigned,
+            assigned = self.router.assign_only_in_order(order, message) => assigned,
             () = sleep_until(settings.deadline) => return Err(settings.busy(&self.name)),
             () = self.calls.peers.wait_until_replaced_or_gone(node, receiver.boot) => Err(Unassigned::Full),
         };

@@ -11,11 +11,13 @@
 //!
 //! # Messages that are bound to one receiver
 //!
-//! Such a message may overdraw the credit of its lane by one message. It cannot wait in the line, because it would
-//! block the messages behind it (head-of-line blocking). If it waited for its lane's credit outside the line, it would
-//! starve, because the line is always faster. So it enters the lane without credit, and is sent with the next grant. A
-//! second message for the same receiver waits until then and, if there is a line, until the first in line has had a
-//! turn.
+//! A keyed message or a broadcast may overdraw the credit of its lane by one message. It cannot wait in the line,
+//! because it would block the messages behind it (head-of-line blocking). If it waited for its lane's credit outside the
+//! line, it would starve, because the line is always faster. So it enters the lane without credit, and is sent with the
+//! next grant. A second message for the same receiver waits until then and, if there is a line, until the first in line
+//! has had a turn.
+//!
+//! A request for one server needs none of that, because the line leaves that server to it: see [`request_order`].
 //!
 //! # Words
 //!
@@ -28,6 +30,7 @@
 //!   and reclaims unused ones when another lane needs them.
 
 mod demand;
+mod request_order;
 mod restricted;
 mod yield_budget;
 
@@ -36,8 +39,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use self::restricted::RestrictedRequest;
-pub(crate) use self::yield_budget::must_yield;
-pub(super) use self::{demand::Demand, yield_budget::on_filled_frame};
+pub(super) use self::{
+    demand::Demand,
+    request_order::{PlaceForAny, RequestOrder},
+    yield_budget::on_filled_frame,
+};
+pub(crate) use self::{request_order::PlaceForOne, yield_budget::must_yield};
 use super::{Route, Router, gate::Gate};
 use crate::{
     ReceiverId,
@@ -108,12 +115,13 @@ impl Router {
     /// Waits until this sender is the first in line, and then calls `attempt` until it returns something. Returns
     /// `None` if the router is closed. When `attempt` returns `None`, it must have
     /// [requested](OutLaneState::admit_or_ask) what each lane lacks, or nothing would wake the sender.
+    ///
+    /// The sender is counted before it checks the lanes, so that a lane which gets credit later wakes the line.
     pub(super) async fn wait_in_line<R>(
         &self,
+        _waiting: WaitingSender<'_>,
         mut attempt: impl FnMut() -> Option<R>,
     ) -> Option<R> {
-        // The sender is counted before it checks the lanes, so that a lane which gets credit later wakes the line.
-        let _waiting = WaitingSender::begin(self);
         let permit = self.line.first.acquire().await.ok()?;
         let _first = FirstInLine { router: self, permit: Some(permit) };
 
@@ -191,46 +199,6 @@ impl Router {
             }
         }
     }
-
-    // ---- messages that are bound to one receiver ----
-
-    /// Waits until a message may go ahead of the credit to this receiver, and then calls `put` with its lane until
-    /// `put` returns something. Returns `None` if there is no lane to the receiver, or the router is closed.
-    pub(super) async fn put_ahead<R>(
-        &self,
-        receiver: ReceiverId,
-        mut put: impl FnMut(&Route) -> Option<R>,
-    ) -> Option<R> {
-        let destination = Destination::Only(receiver);
-        let _waiting = self.begin_waiting_for(&destination);
-
-        // The messages for this receiver go in the order in which they came. The semaphore is never closed.
-        let first_route = self.routes.find(receiver)?;
-        let _next = first_route.ahead().next.acquire().await.ok()?;
-
-        let mut found = None;
-        self.changes
-            .wait_until(|| {
-                // The lane is looked up each time, because the receiver may have another one by now.
-                let Some(route) = self.routes.find(receiver) else {
-                    return true;
-                };
-                if self.is_closed() {
-                    return true;
-                }
-                if !self.line.lets_go_ahead(route.ahead(), &self.gate) {
-                    return false;
-                }
-
-                found = put(&route);
-                if found.is_some() {
-                    self.line.on_gone_ahead(route.ahead());
-                }
-                found.is_some()
-            })
-            .await;
-        found
-    }
 }
 
 /// Returns whether a lane to another process may accept a message now, with the credit that `claim` allows. If not, the
@@ -278,7 +246,7 @@ impl Drop for FirstInLine<'_> {
         // The permit is released first, so that the messages which alternate with the line find that it is their turn.
         self.permit = None;
 
-        // Keyed messages wait for that turn in the backlog. Broadcasts and requests for one server wait for `changes`.
+        // Keyed messages wait for that turn in the backlog. Broadcasts wait for `changes`.
         if self.router.keys.have_work() {
             self.router.dispatch_if_needed();
         }

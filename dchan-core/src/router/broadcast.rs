@@ -152,7 +152,7 @@ impl Router {
         // Lane ids only grow, so all lanes that are opened from here on have at least this id.
         let mut first_new_lane = shared.peek_lane();
 
-        let _turn = self.broadcast_turn.next.acquire().await.map_err(|_| Unassigned::Closed)?;
+        let _turn = self.next_broadcast.acquire().await.map_err(|_| Unassigned::Closed)?;
         if let Some(awaited) = awaited {
             // This node knows of a newer view than its routers have, and the receivers of that view count too.
             in_runtime(&shared.runtime, self.wait_for_view(awaited)).await;

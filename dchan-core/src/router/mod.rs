@@ -87,9 +87,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use self::{
-    admission::{Demand, Line},
+    admission::{Demand, Line, RequestOrder},
     backlog::Backlog,
     breaker::Breaker,
     broadcast::Broadcasts,
@@ -112,7 +113,7 @@ use crate::{
 
 pub use self::choice::Pick;
 pub(crate) use self::{
-    admission::must_yield,
+    admission::{PlaceForOne, must_yield},
     choice::Choice,
     dead_letter::Policy,
     encode::{is_encoding, is_sending, on_private_sender, pass},
@@ -161,8 +162,10 @@ pub(crate) struct Router {
 
     // ---- waiting ----
     line: Line,
-    /// Lets broadcasts go one at a time, and alternate with the senders in `line`. Only the fields `next` and
-    /// `line_served` of this `Ahead` are used.
+    request_order: RequestOrder,
+    /// Its one permit lets broadcasts go one at a time, in the order in which they came.
+    next_broadcast: Semaphore,
+    /// Lets broadcasts alternate with the senders in `line`. Only the field `line_served` of this `Ahead` is used.
     broadcast_turn: Ahead,
     /// Held while a call to all servers places its requests, so that all servers get such calls in one order. It is
     /// locked before anything else.
@@ -261,6 +264,8 @@ impl Router {
             has_dropped_letters: AtomicBool::new(false),
             has_given_up: AtomicBool::new(false),
             line: Line::new(),
+            request_order: RequestOrder::default(),
+            next_broadcast: Semaphore::new(1),
             broadcast_turn: Ahead::default(),
             scattering: Mutex::new(()),
             changes: Changes::default(),

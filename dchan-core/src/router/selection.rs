@@ -21,7 +21,10 @@ pub(super) use self::{
     outgoing::{Put, is_named, try_begin_type},
 };
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
-use super::{Route, Router, admission::Claim};
+use super::{
+    Route, Router,
+    admission::{Claim, PlaceForAny, PlaceForOne, WaitingSender},
+};
 use crate::lane::{Destination, Target};
 
 /// Why no lane has accepted a message.
@@ -76,7 +79,7 @@ impl Router {
         if self.is_closed() {
             return Err(Unassigned::Closed);
         }
-        if self.demand.total() > 0 {
+        if self.demand.total() > 0 || !self.request_order.is_empty() {
             return Err(Unassigned::Full);
         }
 
@@ -101,39 +104,58 @@ impl Router {
     }
 
     /// Waits until a receiver of `destination` has credit, and puts a request into its lane. The call counts as open
-    /// there until the result is dropped. Only a request for any receiver waits in line. One for a single receiver may
-    /// go [ahead of the credit](Self::put_ahead). Returns [`Unassigned::Full`] if there is no lane to that receiver.
+    /// there until the result is dropped. Only a request for any receiver waits in line, and has a place among the
+    /// others.
     pub(crate) async fn assign_to_in_line(
         &self,
         destination: &Destination,
         message: &mut Outgoing,
     ) -> Result<OpenCall, Unassigned> {
-        let mut put = |route: &Route, claim| self.put_request(destination, route, message, claim);
-        let found = match destination {
-            Destination::Any => self.first_lane_in_line(put).await,
-            Destination::Only(receiver) => {
-                self.put_ahead(*receiver, |route| {
-                    // Only the receiver's first answer tells whether it understands schemas and headers.
-                    if !route.has_ever_answered() {
-                        return None;
-                    }
-
-                    // The remaining time in a request does not count down in the lane, so the request waits there only
-                    // if the line would otherwise take all credit.
-                    let claim = if self.line.is_empty() {
-                        Claim::FirstInLine
-                    } else {
-                        Claim::OneAhead
-                    };
-                    put(route, claim)
-                })
-                .await
-            }
-            Destination::Except(_) | Destination::Unreadable(_) => {
-                self.first_lane_beside_line(destination, put).await
-            }
+        let put = |route: &Route, claim| self.put_request(destination, route, message, claim);
+        let found = if *destination == Destination::Any {
+            self.first_lane_in_order(put).await
+        } else {
+            self.first_lane_beside_line(destination, put).await
         };
+        self.result_of_wait(found, message)
+    }
 
+    /// Waits until the request with this place is the next for its server and has a slot, and puts it into the lane.
+    /// The caller must [keep slots](Self::keep_slots_for) for it. Returns [`Unassigned::Full`] if there is no lane to
+    /// that server.
+    pub(crate) async fn assign_only_in_order(
+        &self,
+        place: &PlaceForOne,
+        message: &mut Outgoing,
+    ) -> Result<OpenCall, Unassigned> {
+        let destination = Destination::Only(place.server);
+        let mut found = None;
+        self.changes
+            .wait_until(|| {
+                // The lane is looked up each time, because the server may have another one by now.
+                let Some(route) = self.routes.find(place.server) else {
+                    return true;
+                };
+                if self.is_closed() {
+                    return true;
+                }
+
+                // Only the server's first answer tells whether it understands schemas and headers.
+                if route.has_ever_answered() && place.is_next() {
+                    found = self.put_request(&destination, &route, message, Claim::FirstInLine);
+                }
+                found.is_some()
+            })
+            .await;
+        self.result_of_wait(found, message)
+    }
+
+    /// Turns the end of a request's wait for a lane into a result.
+    fn result_of_wait(
+        &self,
+        found: Option<OpenCall>,
+        message: &Outgoing,
+    ) -> Result<OpenCall, Unassigned> {
         if found.is_none() && self.is_closed() {
             return Err(Unassigned::Closed);
         }
@@ -191,7 +213,29 @@ impl Router {
         &self,
         mut visit: impl FnMut(&Route, Claim) -> Option<R>,
     ) -> Option<R> {
-        self.wait_in_line(|| self.first_lane_or_ask(&mut visit)).await
+        let waiting = WaitingSender::begin(self);
+        self.wait_in_line(waiting, || self.first_lane_or_ask(&mut visit)).await
+    }
+
+    /// As [`first_lane_in_line`](Self::first_lane_in_line), for a request. Leaves out the servers for which an older
+    /// request waits.
+    async fn first_lane_in_order<R>(
+        &self,
+        mut visit: impl FnMut(&Route, Claim) -> Option<R>,
+    ) -> Option<R> {
+        let waiting = WaitingSender::begin(self);
+        let place = PlaceForAny::take(self);
+        // Two threads could enter the line in another order than that of their places, and then wait for each other.
+        place.wait_until_oldest().await;
+
+        let mut visit_if_next = |route: &Route, claim| {
+            if place.is_next_at(route.receiver()) {
+                visit(route, claim)
+            } else {
+                None
+            }
+        };
+        self.wait_in_line(waiting, || self.first_lane_or_ask(&mut visit_if_next)).await
     }
 
     /// Waits beside the line, and calls `visit` with each lane until it returns something. Returns `None` if the router

@@ -3,6 +3,7 @@
 mod answer_lanes;
 mod busy_handlers;
 mod large_answers;
+mod mixed_order;
 mod order;
 mod quorums;
 mod retries;

@@ -306,8 +306,8 @@ async fn a_server_that_is_replaced_at_once_is_no_missing_one() {
     busy.abort();
 }
 
-/// Sixty-four callers keep all servers busy, wherever these are. Who asks all of them waits for a turn at each, and so
-/// does one of the others.
+/// Sixty-four callers keep all servers busy, wherever these are. Who asks all of them waits only for the calls that
+/// were begun before, of which each server has sixteen.
 #[tokio::test(start_paused = true)]
 async fn a_call_to_all_has_its_turn_beside_any_load() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
@@ -351,7 +351,7 @@ async fn a_call_to_all_has_its_turn_beside_any_load() {
         let began = Instant::now();
         let answers = client.call_all(n).all().await.unwrap();
         assert_eq!(answers.len(), 4);
-        assert!(began.elapsed() <= 4 * TIME, "{:?}", began.elapsed());
+        assert!(began.elapsed() <= 18 * TIME, "{:?}", began.elapsed());
     }
     for caller in callers {
         let slowest = soon("the others", caller).await.unwrap();

@@ -1,35 +1,20 @@
 //! Lets messages that are bound to one receiver overdraw the credit of its lane.
 //!
-//! Such a message, for example a request for one server, cannot go to another lane that has credit. It is accepted
+//! Such a message, for example one with a key, cannot go to another lane that has credit. It is accepted
 //! *ahead* of the credit, and waits in the lane. Messages for any receiver wait in the router's *line* instead.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use tokio::sync::Semaphore;
-
 /// The state for messages that only this lane's receiver may get, and that may be accepted ahead of the lane's credit.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Ahead {
-    /// The single permit belongs to the next such message, so that these messages are accepted in FIFO order.
-    pub(crate) next: Semaphore,
     /// How many senders the line had served when the last message went ahead, or 0 if none has gone ahead. While
     /// senders wait in line, the next one goes only after that count has changed, so that neither kind of message
-    /// starves the other (protocol rule 33).
+    /// starves the other.
     pub(crate) line_served: AtomicU64,
     /// One more than the number of the last broadcast that entered the lane, or 0 if there was none. It is changed
     /// under the lock of the router's state.
     pub(crate) next_copy: AtomicU64,
     /// The receiver may have missed the last broadcast. It is changed under the lock of the router's state too.
     pub(crate) has_missed: AtomicBool,
-}
-
-impl Default for Ahead {
-    fn default() -> Self {
-        Self {
-            next: Semaphore::new(1),
-            line_served: AtomicU64::new(0),
-            next_copy: AtomicU64::new(0),
-            has_missed: AtomicBool::new(false),
-        }
-    }
 }

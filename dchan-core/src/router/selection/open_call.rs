@@ -45,7 +45,7 @@ impl Router {
         if self.is_closed() {
             return Err(Unassigned::Closed);
         }
-        if self.credit_needed_at(server) > 0 {
+        if self.credit_needed_at(server) > 0 || self.request_order.has_request_for(server) {
             return Err(Unassigned::Full);
         }
 
