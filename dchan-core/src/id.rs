@@ -218,8 +218,16 @@ impl Namespace {
     /// channel.
     pub(crate) fn private() -> Self {
         let random = crate::base::environment::unpredictable;
-        Self(format!("{}private/{:016x}{:016x}", Self::INTERNAL, random(), random()).into())
+        Self(format!("{}{:016x}{:016x}", Self::PRIVATE, random(), random()).into())
     }
+
+    /// Returns whether this is the name of a private channel.
+    pub(crate) fn is_private(&self) -> bool {
+        self.0.starts_with(Self::PRIVATE)
+    }
+
+    /// The prefix of the name of a private channel.
+    const PRIVATE: &str = "\u{1}private/";
 
     /// Returns whether the name belongs to a private channel, an answer receiver or a single-node service. None of
     /// these is listed in the membership view.

@@ -226,6 +226,11 @@ impl OutLane {
         self.peer().is_some_and(|peer| peer.is_lost())
     }
 
+    /// Whether the lane leads to the receiver of a private channel.
+    pub(super) fn is_private(&self) -> bool {
+        self.read(|out| out.lane.namespace.is_private())
+    }
+
     /// Returns the kind of receiver, or `None` if it has not responded yet.
     pub(crate) fn kind(&self) -> Option<ReceiverKind> {
         self.read(|out| out.lane.kind())

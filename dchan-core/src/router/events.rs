@@ -157,7 +157,7 @@ impl LaneOwner for Router {
     /// (protocol rule 30).
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
         let is_lost = lane.is_lost();
-        // A private channel keeps its lane, because its only receiver would mistake this for the end of the channel.
+        // A private channel has no other receiver to fail over to. The peer ends its lane once the process is lost.
         let may_give_up =
             self.only_receiver().is_none() && lane.read(|out| can_fail_over(out, is_lost));
 

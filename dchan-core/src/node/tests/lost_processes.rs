@@ -12,10 +12,15 @@ use crate::node::{
 use crate::{Client, MemoryNetwork, RecvError, Sender, StaticMembership};
 
 /// A second of silence, and half a second for an answer.
-const NOTICED: Duration = Duration::from_millis(1600);
+pub(super) const NOTICED: Duration = Duration::from_millis(1600);
 
 /// Kills a node. Without `tells`, its connections stay open for the other node, as over QUIC.
-async fn kill_and_tell(network: &MemoryNetwork, killed: &Node, other: &Node, tells: bool) {
+pub(super) async fn kill_and_tell(
+    network: &MemoryNetwork,
+    killed: &Node,
+    other: &Node,
+    tells: bool,
+) {
     if !tells {
         network.half_open(killed.addr(), other.addr());
     }

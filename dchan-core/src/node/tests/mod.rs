@@ -31,6 +31,7 @@ mod late_outcomes;
 mod limits;
 mod log_file;
 mod lost_processes;
+mod lost_streams;
 mod lost_workers;
 mod many_at_once;
 mod many_senders;

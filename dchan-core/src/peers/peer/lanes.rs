@@ -97,8 +97,10 @@ impl Peer {
         };
         lane.on_kind(kind);
 
-        // Jobs and broadcasts may have to wait for this very receiver, so the end of its process must be detected.
-        if kind == ReceiverKind::Worker || lane.owner().is_some_and(|owner| owner.has_broadcast()) {
+        // Jobs, broadcasts and private channels may have to wait for this very receiver, so the end of its process must
+        // be detected.
+        let has_broadcast = || lane.owner().is_some_and(|owner| owner.has_broadcast());
+        if kind == ReceiverKind::Worker || lane.is_private() || has_broadcast() {
             self.watch_port();
         }
     }

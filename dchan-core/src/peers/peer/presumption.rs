@@ -97,12 +97,18 @@ impl Peer {
             return;
         }
         let now = Instant::now();
+        let was_lost = state.detector.is_lost();
         let is_first_refusal = state.detector.presumption.on_refused(now);
         let due = state.detector.presumption.due(now);
         drop(state);
 
         self.presume_gone();
         self.ask_witnesses();
+        if was_lost {
+            // A sender can arrive in a message long after its receiver was lost. It ends only now, because the process
+            // may have been reachable again since the last dial.
+            self.end_private_channels_if_lost();
+        }
 
         // The silence is still too short. A later dial may get no refusal, so a timer completes the presumption.
         if is_first_refusal && let Some(due) = due {
@@ -244,7 +250,7 @@ impl Peer {
     }
 
     /// Presumes the peer gone if it has been silent for long enough and its port was closed. Then notifies the owners
-    /// of the lanes to it and, if it is lost, ends the lanes from it.
+    /// of the lanes to it and, if it is lost, ends the lanes from it and the private channels to it.
     fn presume_gone(&self) {
         let mut state = self.state.lock();
         let is_newly_gone = state.detector.presumption.presume(Instant::now());
@@ -267,6 +273,7 @@ impl Peer {
         }
         if is_lost {
             self.give_up_incoming_if_lost();
+            self.end_private_channels_if_lost();
         }
         self.shared.process_lost.notify_waiters();
     }
@@ -278,6 +285,23 @@ impl Peer {
         let _transition = self.transition_lock.lock();
         if self.is_lost() {
             self.give_up_incoming();
+        }
+    }
+
+    /// Gives up the lanes to the receivers of private channels in the peer's process, unless it was heard again. Such a
+    /// receiver is in no view and has no successor, so this closes its senders (protocol rule 37).
+    fn end_private_channels_if_lost(&self) {
+        // Held until all lanes have ended, so that a new connection does not attach lanes that are about to end.
+        let _transition = self.transition_lock.lock();
+        let state = self.state.lock();
+        if !state.detector.is_lost() {
+            return;
+        }
+        let lanes = state.outgoing.to_process(state.link.boot());
+        drop(state);
+
+        for lane in lanes.iter().filter(|lane| lane.is_private()) {
+            self.give_up_lane(lane);
         }
     }
 
