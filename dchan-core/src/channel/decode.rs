@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use super::HostNode;
 use crate::{
     Headers, Namespace, NodeId,
-    codec::schema::DecodeSlot,
+    codec::{reason_of_failure, schema::DecodeSlot},
     headers::HeaderBlock,
     inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
     lane::{AccountId, Encodable, ErasedQueue, Meta},
@@ -61,6 +61,8 @@ enum Items {
 /// The next message of a batch of records, which is still in the batch.
 pub(super) struct NextRecord<'a> {
     records: &'a mut RecordCursor,
+    /// Gets the reason if the message cannot be decoded.
+    error: &'a mut Option<DecodeError>,
     flags: Flags,
     len: usize,
 }
@@ -209,7 +211,7 @@ impl DecodedBatch {
         if flags.has(Flags::HEADERS) && flags.is_copy() {
             return None;
         }
-        Some(NextRecord { records, flags, len })
+        Some(NextRecord { records, error: &mut self.error, flags, len })
     }
 
     /// Decodes the next message of any batch. Messages in pieces are joined in `reassembly`.
@@ -245,6 +247,9 @@ impl DecodedBatch {
                 let meta = Meta::detach(&mut flags, &mut body);
 
                 let is_decoded = super::decode(slot, &body, host);
+                if !is_decoded {
+                    explain(slot, &body, host, &mut self.error);
+                }
                 Some(Item { is_decoded, flags, bytes, meta })
             }
             Items::Unverified(records) => {
@@ -404,7 +409,7 @@ impl NextRecord<'_> {
         headers: &mut Option<Headers>,
         host: &Arc<dyn HostNode>,
     ) -> Item {
-        let Self { records, flags, len } = self;
+        let Self { records, error, flags, len } = self;
         let body = records.take(len);
         let value = if flags.has(Flags::HEADERS) {
             skip_block(body, headers)
@@ -413,6 +418,9 @@ impl NextRecord<'_> {
         };
 
         let is_decoded = super::decode(slot, value, host);
+        if !is_decoded {
+            explain(slot, value, host, error);
+        }
         Item { is_decoded, flags, bytes: len as u64, meta: None }
     }
 }
@@ -507,15 +515,54 @@ pub(super) fn decode_as(
     message: &[u8],
     host: &Arc<dyn HostNode>,
 ) -> Result<(), DecodeError> {
-    super::passed::decode_by(host, || match announced_type {
-        Some(announced_type) => announced_type.decode(slot, number, message, host.field_matching()),
-        // The lane must announce such a message. Plain postcard would mistake its schema for the value.
-        None if flags.has(Flags::DESCRIBED) => Err(DecodeError::Value),
-        None => {
-            let is_decoded = slot.decode_plain(message);
-            if is_decoded { Ok(()) } else { Err(DecodeError::Value) }
-        }
-    })
+    if let Some(announced_type) = announced_type {
+        let matching = host.field_matching();
+        return super::decode_by(host, || announced_type.decode(slot, number, message, matching));
+    }
+
+    // The lane must announce such a message. Plain postcard would mistake its schema for the value.
+    if flags.has(Flags::DESCRIBED) {
+        return Err(DecodeError::Value);
+    }
+
+    if super::decode(slot, message, host) {
+        Ok(())
+    } else {
+        Err(why_undecodable(slot, message, host))
+    }
+}
+
+/// Puts the reason why postcard cannot decode a message into `error`. This is a function of its own, so that the path of
+/// a message has only its call.
+#[cold]
+fn explain(
+    slot: &mut dyn DecodeSlot,
+    message: &[u8],
+    host: &Arc<dyn HostNode>,
+    error: &mut Option<DecodeError>,
+) {
+    *error = Some(why_undecodable(slot, message, host));
+}
+
+/// Decodes a message again that postcard has failed to decode, and returns the reason.
+#[cold]
+fn why_undecodable(
+    slot: &mut dyn DecodeSlot,
+    message: &[u8],
+    host: &Arc<dyn HostNode>,
+) -> DecodeError {
+    // The attempt without the host fails at a `Sender`, so only the reason of the last attempt counts.
+    let mut reason = None;
+    let _fails_again = super::decode_by(host, || {
+        let mut is_decoded = false;
+        reason = reason_of_failure(|| is_decoded = slot.decode_plain(message));
+        if is_decoded { Ok(()) } else { Err(()) }
+    });
+
+    match reason {
+        Some(reason) => DecodeError::refused(&reason),
+        None => DecodeError::Value,
+    }
 }
 
 /// Converts a value from this process to a type that differs from its sender's. `namespace` is the channel, for the

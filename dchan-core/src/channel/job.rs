@@ -663,7 +663,9 @@ impl ReturnParts {
 impl From<DecodeError> for NackReason {
     fn from(error: DecodeError) -> Self {
         match error {
-            DecodeError::Type(_) | DecodeError::Value => Self::Undecodable,
+            DecodeError::Type(_) | DecodeError::Value | DecodeError::Refused(_) => {
+                Self::Undecodable
+            }
             // A panic is not a type mismatch, so another attempt may succeed.
             DecodeError::Panicked => {
                 Self::Failed("its worker panicked while it was decoded".into())

@@ -96,7 +96,9 @@ impl<T> Serialize for Sender<T> {
     /// encoded sender has arrived. Fails with any other serializer.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if !router::is_encoding() {
-            return Err(ser::Error::custom("a Sender can only be sent in a message of dchan"));
+            return Err(ser::Error::custom(
+                "a `Sender` can only travel in a message or a call of dchan, and no queue or topic can store it",
+            ));
         }
 
         let router = self.router();

@@ -21,6 +21,7 @@
 
 mod de;
 mod erased;
+mod failed;
 mod matching;
 mod path;
 pub(crate) mod schema;
@@ -30,6 +31,8 @@ mod shape;
 mod tests;
 pub(crate) mod trace;
 
+use failed::Failed;
+pub(crate) use failed::reason_of_failure;
 pub use matching::PositionalMatch;
 pub(crate) use matching::{FieldMatching, Matching};
 pub use schema::{Misfit, NotStorable, StoredMessage, received_as, record, replay};
@@ -54,6 +57,9 @@ pub(crate) enum EncodeError {
     /// postcard would write nothing for this field, and the receiver would decode the next field in its place.
     #[error("its field `{0}` is skipped, which requires a format with field names")]
     LeftOut(&'static str),
+    /// The text is that of the application's error.
+    #[error("its `Serialize` has failed: {0}")]
+    Refused(Box<str>),
     #[error("its `Serialize` panicked")]
     Panicked,
     /// The value was sent while another message was being encoded, when the lock of a lane may be held.
@@ -115,28 +121,4 @@ pub(crate) fn size<T: Serialize + ?Sized>(value: &T) -> Result<u64, EncodeError>
 #[inline]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     de::decode_without_path(bytes)
-}
-
-/// Encoding or decoding failed. The encoder stores the reason separately, so that a `Result` fits into a register.
-#[derive(Debug, thiserror::Error)]
-#[error("it has failed")]
-struct Failed;
-
-impl serde::ser::Error for Failed {
-    fn custom<T: std::fmt::Display>(_: T) -> Self {
-        Self
-    }
-}
-
-impl serde::de::Error for Failed {
-    fn custom<T: std::fmt::Display>(_: T) -> Self {
-        Self
-    }
-}
-
-impl From<postcard::Error> for Failed {
-    #[inline]
-    fn from(_: postcard::Error) -> Self {
-        Self
-    }
 }

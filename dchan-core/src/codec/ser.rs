@@ -72,7 +72,7 @@ impl<F: Flavor> Output<F> {
         match (encoded, self.error) {
             (Ok(shape), None) => Ok((self.postcard.output.finalize()?, shape.get())),
             // If no error is recorded, the value's own `Serialize` has failed.
-            (_, error) => Err(error.unwrap_or(postcard::Error::SerdeSerCustom.into())),
+            (_, error) => Err(error.unwrap_or_else(refusal)),
         }
     }
 
@@ -80,6 +80,13 @@ impl<F: Flavor> Output<F> {
     #[cold]
     fn fail(&mut self, error: EncodeError) -> Failed {
         self.error.get_or_insert(error);
+        Failed
+    }
+
+    /// Records that the `Serialize` of a part has failed, unless an earlier error is already recorded.
+    #[cold]
+    fn fail_in_part(&mut self) -> Failed {
+        self.error.get_or_insert_with(refusal);
         Failed
     }
 
@@ -99,6 +106,12 @@ impl<F: Flavor> Output<F> {
     }
 }
 
+/// Returns the error for a `Serialize` that has just failed by itself.
+#[cold]
+fn refusal() -> EncodeError {
+    EncodeError::Refused(Failed::take_reason().unwrap_or_default().into())
+}
+
 impl<'a, F: Flavor> Encoder<'a, F> {
     /// Starts a value that contains others. Fails beyond [`MAX_DEPTH`].
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -113,7 +126,7 @@ impl<'a, F: Flavor> Encoder<'a, F> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Shape, Failed> {
         let encoded = value.serialize(Encoder { output: &mut *self.output, depth: self.depth });
-        encoded.map_err(|Failed| self.output.fail(postcard::Error::SerdeSerCustom.into()))
+        encoded.map_err(|Failed| self.output.fail_in_part())
     }
 
     /// Starts a struct or a tuple.

@@ -51,7 +51,7 @@ const MAX_TOTAL_SCHEMA_BYTES: usize = 64 << 20;
 static SCHEMA_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum length, in characters, of the explanation of why a message cannot be read.
-const MAX_REASON_CHARS: usize = 400;
+pub(super) const MAX_REASON_CHARS: usize = 400;
 
 /// Stands for the receiver's type where all messages are decoded as the same one: see [`ReceivedType::decode_as`].
 const ONLY_TYPE: u64 = 0;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
-use super::Inbox;
+use super::{Inbox, announced_type::MAX_REASON_CHARS};
 use crate::{LogLimit, NodeId, log::ErrorChain};
 
 /// Why a message cannot be decoded as the type of its receiver.
@@ -17,8 +17,18 @@ pub(crate) enum DecodeError {
         "it has a value that the receiver's type lacks, such as a new variant, or is nested too deeply"
     )]
     Value,
+    /// The text is that of the application's error.
+    #[error("its `Deserialize` has failed: {0}")]
+    Refused(String),
     #[error("its `Deserialize` panicked")]
     Panicked,
+}
+
+impl DecodeError {
+    /// Returns the error for a `Deserialize` that has failed for this reason, which may quote a long message.
+    pub(crate) fn refused(reason: &str) -> Self {
+        Self::Refused(reason.chars().take(MAX_REASON_CHARS).collect())
+    }
 }
 
 /// Counts the messages that the receivers of a channel in this process could not decode. All private channels of a node
@@ -60,7 +70,9 @@ impl Inbox {
         let text = match why {
             _ if is_worker => "a job does not fit the type of this worker",
             DecodeError::Type(_) => "messages dropped: sender and receiver have different types",
-            DecodeError::Value | DecodeError::Panicked => "message dropped: it cannot be decoded",
+            DecodeError::Value | DecodeError::Refused(_) | DecodeError::Panicked => {
+                "message dropped: it cannot be decoded"
+            }
         };
         warn!(%peer, %namespace, why = %ErrorChain(why), suppressed, "{text}");
     }

@@ -64,8 +64,8 @@ pub(super) fn as_byte_list(message: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl serde::ser::Error for EncodeError {
-    fn custom<T: std::fmt::Display>(_: T) -> Self {
-        Self::Other(postcard::Error::SerdeSerCustom)
+    fn custom<T: std::fmt::Display>(reason: T) -> Self {
+        Self::Refused(reason.to_string().into())
     }
 }
 

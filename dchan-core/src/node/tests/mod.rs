@@ -46,6 +46,7 @@ mod private_channels;
 mod queued_jobs;
 mod returned_messages;
 mod sending_while_encoding;
+mod serde_errors;
 mod several_threads;
 mod stopping;
 mod tags;
