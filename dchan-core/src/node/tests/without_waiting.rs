@@ -29,6 +29,31 @@ async fn a_permit_is_there_at_once_or_the_error_says_why_not() {
     }
 }
 
+/// The manual lists this among the differences from tokio.
+#[tokio::test(start_paused = true)]
+async fn a_permit_does_not_keep_a_closed_receiver_open() {
+    let (_network, a, b) = two().await;
+    for (name, from) in [("remote", &b), ("local", &a)] {
+        let mut closing = a.receiver::<u64>(name).await.unwrap();
+        let sender = from.sender::<u64>(name).await.unwrap();
+        let refused = soon("a permit", sender.reserve()).await.unwrap();
+        let rerouted = soon("a permit", sender.reserve()).await.unwrap();
+
+        closing.close();
+        assert_eq!(soon("the end", closing.recv()).await, Ok(None));
+        until("there is no receiver", || {
+            sender.try_reserve().is_err_and(|error| error == TrySendError::NoReceiver(()))
+        })
+        .await;
+        assert_eq!(refused.send(1), Err(TrySendError::NoReceiver(1)));
+
+        let mut next = a.receiver::<u64>(name).await.unwrap();
+        until("there is room", || sender.try_reserve().is_ok()).await;
+        rerouted.send(2).unwrap();
+        assert_eq!(soon("the message", next.recv()).await, Ok(Some(2)));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn permits_of_a_keyed_sender_keep_the_order_and_run_out() {
     let (_network, a, b) = two().await;
