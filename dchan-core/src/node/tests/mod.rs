@@ -48,6 +48,7 @@ mod returned_messages;
 mod sending_while_encoding;
 mod serde_errors;
 mod several_threads;
+mod shared_resources;
 mod stopping;
 mod tags;
 mod taps;
