@@ -34,12 +34,17 @@ impl Node {
     ///
     /// Returns [`MembershipError::FoundersNotChanged`] with the reason if the change is not possible or not safe,
     /// for example because no majority of the old or of the new founders answers. Returns [`MembershipError::Unknown`]
-    /// instead if an earlier attempt got no response, and may still take effect.
+    /// instead if an earlier attempt got no response, and may still take effect. Returns [`MembershipError::Stopped`] if
+    /// this node has stopped.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the change may or may not take effect. It is safe to repeat the call.
     pub async fn change_founders(&self, change: FounderChange) -> Result<(), MembershipError> {
-        self.inner().membership.change_founders(change).await
+        // The membership would look for a leader for ever, although a node that has stopped has no connections.
+        let inner = self.inner();
+        let changing = inner.membership.change_founders(change);
+        let changed = inner.shared.stopping.run_until_cancelled(changing).await;
+        changed.unwrap_or(Err(MembershipError::Stopped))
     }
 }

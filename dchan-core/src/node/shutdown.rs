@@ -151,7 +151,13 @@ impl Node {
         let leave_if_cancelled = LeaveWhenDropped::new(inner.clone());
         let _abort = AbortOnDrop(inner.clone());
 
-        let time = time.min(MAX_SHUTDOWN_TIMEOUT);
+        // A node that has stopped already, for example with its runtime, has no tasks that could finish any stage.
+        let has_stopped = inner.shared.stopping.is_cancelled();
+        let time = if has_stopped {
+            Duration::ZERO
+        } else {
+            time.min(MAX_SHUTDOWN_TIMEOUT)
+        };
         let deadlines = Deadlines::from_now(time);
         let given_up_before = inner.calls.given_up.count();
 

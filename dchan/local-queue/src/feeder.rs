@@ -22,7 +22,7 @@ use dchan_core::{
         retry::{Failure, Retry},
     },
 };
-use futures::future::join;
+use futures::{FutureExt, future::join};
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
@@ -69,6 +69,15 @@ struct Running {
     began: Instant,
 }
 
+/// Announces the end of a feeder, also if its task is dropped with the runtime.
+struct EndGuard(Arc<Home>);
+
+impl Drop for EndGuard {
+    fn drop(&mut self) {
+        self.0.has_ended.send_replace(true);
+    }
+}
+
 impl Feeder {
     pub(crate) fn new(home: Arc<Home>, sender: QueueSender) -> Self {
         let (sender, running) = (Arc::new(sender), HashMap::new());
@@ -76,7 +85,13 @@ impl Feeder {
     }
 
     /// Delivers jobs until the node stops or the queue is deleted, and then closes the store.
-    pub(crate) async fn run(mut self) {
+    pub(crate) fn run(self) -> impl Future<Output = ()> {
+        // The guard is created outside the task, which may be dropped before its first poll.
+        let guard = EndGuard(self.home.clone());
+        self.deliver_until_closed().map(|()| drop(guard))
+    }
+
+    async fn deliver_until_closed(mut self) {
         let home = self.home.clone();
         let sender = self.sender.clone();
         let mut recalls = interval(RECALL_PERIOD);
@@ -109,7 +124,6 @@ impl Feeder {
         home.stop();
         self.turn(|_| {}).await;
         home.store.close().await;
-        home.has_ended.send_replace(true);
     }
 
     /// Records all outcomes and then calls `deliver`, on a thread that may block.

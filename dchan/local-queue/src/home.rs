@@ -408,6 +408,9 @@ impl Home {
         let mut has_ended = self.has_ended.subscribe();
         // The sender is in `self`, so this cannot fail.
         let _ = has_ended.wait_for(|ended| *ended).await;
+
+        // A feeder that was dropped with its runtime has left the store open.
+        self.store.close().await;
     }
 }
 

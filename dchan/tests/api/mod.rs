@@ -1,5 +1,6 @@
 //! The library, as applications use it.
 
+mod ended_runtime;
 mod generated_code;
 mod handbook;
 mod identity;

@@ -3,7 +3,14 @@
 //! The task polls the leader once, and then sends a long poll, which the leader holds until one of the jobs has ended.
 //! It only polls, with pauses, while it has too many jobs for one request, or if the leader cannot hold a request.
 
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{
+    ops::ControlFlow,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use dchan_core::{JobId, Namespace, internal::environment};
 use parking_lot::Mutex;
@@ -42,6 +49,8 @@ pub(super) struct EndWatcher {
     /// The waiters that the task has not taken yet. `None` while there is no task.
     new: Mutex<Option<Vec<Waiter>>>,
     has_new: Notify,
+    /// The node has stopped, so no waiter is added any more. Changed and read while `new` is locked.
+    is_closed: AtomicBool,
     /// When a leader has last refused to hold a request, because it is of release 0.4.
     refused_at: Mutex<Option<Instant>>,
 }
@@ -54,6 +63,7 @@ impl EndWatcher {
             runtime: Handle::current(),
             new: Mutex::default(),
             has_new: Notify::new(),
+            is_closed: AtomicBool::new(false),
             refused_at: Mutex::default(),
         })
     }
@@ -68,15 +78,26 @@ impl EndWatcher {
         self.add(Waiter { job: (queue, job), reply });
         self.has_new.notify_one();
 
-        match replied.await {
-            Ok(result) => result,
-            Err(_) => Err(ClientError::NoQuorum("the runtime of this node has stopped".into())),
+        // A waiter is dropped without an answer if the node or its runtime has stopped.
+        replied.await.unwrap_or_else(|_| Err(ClientError::node_stopped()))
+    }
+
+    /// Drops the waiters that the task has not taken, and all later ones.
+    pub(super) fn close(&self) {
+        let mut new = self.new.lock();
+        self.is_closed.store(true, Relaxed);
+        if let Some(waiters) = &mut *new {
+            waiters.clear();
         }
     }
 
     /// Passes a waiter to the task, and starts the task unless it runs.
     fn add(self: &Arc<Self>, waiter: Waiter) {
         let mut new = self.new.lock();
+        if self.is_closed.load(Relaxed) {
+            return;
+        }
+
         if new.is_none() {
             self.runtime.spawn(environment::task(self.clone().poll_all()));
         }

@@ -277,9 +277,7 @@ impl LeaderSearch {
     ) -> Result<String, ClientError> {
         let view = self.node.view().borrow().clone();
         match (error, view.nodes.get(&at)) {
-            (CallError::NodeStopped { .. }, _) => {
-                Err(ClientError::NoQuorum("this node has stopped".into()))
-            }
+            (CallError::NodeStopped { .. }, _) => Err(ClientError::node_stopped()),
             (error @ (CallError::WrongRequest | CallError::Unencodable { .. }), _) => {
                 Err(ClientError::Refused(format!("node {at} cannot handle the request: {error}")))
             }

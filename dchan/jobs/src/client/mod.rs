@@ -81,6 +81,20 @@ pub struct Client {
     log: LogLimit,
 }
 
+/// Fails the callers that wait for a task of the client, now and later. A runtime that has ended starts no task, while
+/// handles may still be used on another one.
+struct CloseOnDrop {
+    session: Arc<Session>,
+    ends: Arc<EndWatcher>,
+}
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.session.close();
+        self.ends.close();
+    }
+}
+
 /// The reason why a request has failed. Only after `Unconfirmed` may it have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
@@ -109,12 +123,21 @@ impl Client {
     pub fn new(node: &Node) -> Self {
         let node = node.that_lets_stop();
         let search = Arc::new(LeaderSearch::new(node.clone()));
-        tokio::spawn(environment::task(Box::pin(orphans::run(node.clone(), search.clone()))));
+        let session = Session::new(search.clone());
+        let ends = EndWatcher::new(search.clone());
+
+        // The task ends with the node, and is dropped with the runtime. Its guard closes the client in both cases.
+        let guard = CloseOnDrop { session: session.clone(), ends: ends.clone() };
+        let watching = orphans::run(node.clone(), search.clone());
+        tokio::spawn(environment::task(Box::pin(async move {
+            let _guard = guard;
+            watching.await;
+        })));
 
         Self {
             node,
-            session: Session::new(search.clone()),
-            ends: EndWatcher::new(search.clone()),
+            session,
+            ends,
             search,
             parts: Semaphore::new(MAX_PARTS_IN_FLIGHT),
             large_searches: Semaphore::new(1),
@@ -835,6 +858,11 @@ impl ClientError {
             Self::TooLarge { .. } => "TooLarge",
             Self::Unable(_) | Self::Refused(_) => "Refused",
         }
+    }
+
+    /// Returns the error for a request that was not sent, because the node has stopped.
+    fn node_stopped() -> Self {
+        Self::NoQuorum("this node has stopped".into())
     }
 
     /// Returns the error for an answer of the wrong kind, after which nothing is known about the request.

@@ -88,6 +88,8 @@ struct Waiting {
     lines: Lines,
     /// Numbers the commands that can wait for room.
     last_patient: u64,
+    /// The node has stopped, so no command may wait here any more.
+    is_closed: bool,
 }
 
 /// The commands for one request. There is at least one.
@@ -246,6 +248,18 @@ impl Waiting {
         command.action.format().max(self.format)
     }
 
+    /// Fails all commands that wait for a bundle or for room, if the node has stopped. None of them has taken effect.
+    fn fail_all_if_closed(&mut self) {
+        if !self.is_closed {
+            return;
+        }
+
+        let queued = std::mem::take(&mut self.commands);
+        for (_, caller) in queued.into_iter().chain(self.lines.take_all()) {
+            caller.answer(Err(ClientError::node_stopped()));
+        }
+    }
+
     /// Returns what the next command of a list needs to wait for room.
     fn new_patience(&mut self, list: &List) -> Box<Patience> {
         self.last_patient += 1;
@@ -267,8 +281,16 @@ impl Session {
             bundle_len: MAX_BUNDLE_COMMANDS,
             lines: Lines::default(),
             last_patient: 0,
+            is_closed: false,
         };
         Arc::new(Self { search, runtime: Handle::current(), waiting: Mutex::new(waiting) })
+    }
+
+    /// Fails the commands that are in no bundle, and all later ones.
+    pub(super) fn close(&self) {
+        let mut waiting = self.waiting.lock();
+        waiting.is_closed = true;
+        waiting.fail_all_if_closed();
     }
 
     pub(super) fn shorten_bundles(&self, commands: usize) {
@@ -324,6 +346,10 @@ impl Session {
     /// Adds a command to those that wait for a bundle.
     fn enqueue(self: &Arc<Self>, command: Command, caller: Caller) {
         let mut waiting = self.waiting.lock();
+        if waiting.is_closed {
+            return caller.answer(Err(ClientError::node_stopped()));
+        }
+
         waiting.commands.push_back((command, caller));
         self.start_sending(&mut waiting);
     }
@@ -408,7 +434,10 @@ impl Session {
             }
         }
 
-        self.waiting.lock().put_back(deferred.into_iter());
+        let mut waiting = self.waiting.lock();
+        waiting.put_back(deferred.into_iter());
+        // Another thread may have closed the session meanwhile, and this task may never be polled again.
+        waiting.fail_all_if_closed();
     }
 
     /// Answers a caller, or repeats its command later if it waits for room or a cancelled job is in its way. Other commands go

@@ -91,6 +91,15 @@ impl Lines {
         line.parked.insert(place, (command, caller));
         is_new
     }
+
+    /// Removes all parked commands. The task of each line then removes that line.
+    pub(super) fn take_all(&mut self) -> Vec<(Command, Caller)> {
+        let mut all = Vec::new();
+        for line in self.0.values_mut() {
+            all.extend(std::mem::take(line).parked.into_values());
+        }
+        all
+    }
 }
 
 impl LineKey {
