@@ -79,12 +79,9 @@ impl History {
         pinned: Option<Version>,
     ) -> Result<(Version, Bytes), postcard::Error> {
         if let Some((version, data)) = &self.whole {
-            let is_usable = match pinned {
-                // The watcher has the first parts of that version, and can go on with no other.
-                Some(pinned) => pinned == *version,
-                None => self.is_recent(*version, data.len()),
-            };
-            if is_usable {
+            // A watcher that has the first parts of this version can go on with no other. One that has those of an
+            // earlier version begins again like a new watcher, and so does not evict the view that others are fetching.
+            if pinned == Some(*version) || self.is_recent(*version, data.len()) {
                 return Ok((*version, data.clone()));
             }
         }
@@ -119,6 +116,8 @@ fn changes_to(view: &View) -> Vec<Change> {
 
 #[cfg(test)]
 mod tests {
+    use dchan_core::{Boot, Namespace, NodeId, ReceiverId};
+
     use super::*;
 
     #[test]
@@ -136,5 +135,30 @@ mod tests {
         assert_eq!(history.version(), Version(10));
         assert_eq!(history.since(Version(7), 100), None);
         assert_eq!(history.since(Version(8), MAX_BYTES).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_slow_watcher_does_not_make_another_begin_again() {
+        let mut history = History::default();
+        let mut view = View::default();
+        let namespace = Namespace::new("a name that is longer than the change").unwrap();
+        view.receivers
+            .insert((namespace, ReceiverId { boot: Boot(1), counter: 1 }), NodeId(1));
+        let mut change = |history: &mut History, bytes: usize| {
+            history.push(Bytes::from(vec![0; bytes]));
+            view.version = history.version();
+            view.clone()
+        };
+
+        // Much changes while the slow watcher has the first part, so the quick one gets a later version.
+        let first = change(&mut history, 1);
+        let (slow, _) = history.whole(&first, None).unwrap();
+        let second = change(&mut history, 1000);
+        let (quick, _) = history.whole(&second, None).unwrap();
+        assert!(slow < quick);
+
+        let third = change(&mut history, 1);
+        assert_eq!(history.whole(&third, Some(slow)).unwrap().0, quick);
+        assert_eq!(history.whole(&third, Some(quick)).unwrap().0, quick);
     }
 }
