@@ -445,6 +445,24 @@ fn a_thousand_lanes_that_begin_one_by_one_cause_a_few_notices_each() {
 }
 
 #[test]
+fn a_lane_that_is_held_back_gets_only_the_bytes_for_the_request_that_has_its_slot() {
+    let mut window = window(1, 1 << 20).lends_slots();
+    window.keep_standing_slots();
+    let id = lanes(&mut window, 1)[0];
+    window.balance();
+    window.hold_back(id, true);
+
+    window.on_want(id, &want(NONE, true, 500_000)).unwrap();
+    window.balance();
+    window.on_received(id, Volume::new(1, 500_000)).unwrap();
+    window.on_taken(id, Volume::new(1, 500_000));
+    assert_eq!(window.balance(), Grants::default());
+
+    window.hold_back(id, false);
+    assert_eq!(window.balance().granted, [id]);
+}
+
+#[test]
 fn an_odd_slot_does_not_move_between_two_local_lanes_without_end() {
     let mut window = window(3, 1 << 20).lends_slots();
     let ids = lanes(&mut window, 2);

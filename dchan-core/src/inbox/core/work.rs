@@ -319,14 +319,7 @@ impl Core {
     ) -> Option<u64> {
         let InboxJobId { account, number } = job;
         self.activity.on_settled(job, nack.as_ref());
-        if self
-            .large_requests
-            .as_mut()
-            .is_some_and(|large_requests| large_requests.remove(job))
-        {
-            // The next request may have waited for these bytes.
-            self.wake();
-        }
+        self.on_request_ended(job);
 
         let lane = self.lanes.get_mut(&account)?;
         lane.work.unsettled = lane.work.unsettled.saturating_sub(1);
@@ -463,10 +456,19 @@ impl Core {
             return;
         }
 
+        self.on_request_ended(request);
         let lanes = self.waiting_answers.add(request, bytes);
         self.update_held_back(lanes);
         self.window.on_taken(request.account, Volume::new(1, 0));
         self.balance(None);
+    }
+
+    /// Frees the bytes of a request whose handler has ended, if they count.
+    fn on_request_ended(&mut self, request: InboxJobId) {
+        if self.large_requests.as_mut().is_some_and(|running| running.remove(request)) {
+            // The next request may have waited for them.
+            self.wake();
+        }
     }
 
     /// Holds back those of these lanes for which too many answers wait, and releases the others.

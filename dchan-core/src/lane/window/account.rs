@@ -226,9 +226,10 @@ impl Account {
         self.unused().min(self.used().saturating_sub(entitled))
     }
 
-    /// Whether the lane can be granted credit.
+    /// Whether the lane can be granted credit. Even one that is held back gets the bytes for a large message that its
+    /// sender has accepted, because the sender cannot return that message's slot.
     pub(super) fn can_use_credit(&self) -> bool {
-        self.is_attached && !self.is_held_back
+        self.is_attached && (!self.is_held_back || self.is_short_of_bytes())
     }
 
     /// Whether the lane has a share of the capacity, and not only its standing credit.
@@ -259,9 +260,10 @@ impl Account {
         is_idle && !may_keep && !self.is_asked()
     }
 
-    /// Whether the lane is limited to one slot of a worker, and has that slot, with or without a job in it.
-    pub(super) fn holds_its_only_slot(&self) -> bool {
-        self.has_one_slot && self.used().messages > 0
+    /// Whether the lane gets no further slot of a worker: it is held back, or it is limited to one slot and has that
+    /// slot, with or without a job in it.
+    pub(super) fn gets_no_slot(&self) -> bool {
+        self.is_held_back || (self.has_one_slot && self.used().messages > 0)
     }
 
     /// Whether all messages that have arrived are taken.

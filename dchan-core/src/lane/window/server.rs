@@ -201,7 +201,7 @@ impl Window {
             return true;
         };
         // A lane that waits for slots is served with the others that do.
-        if account.has_share() {
+        if account.wanting {
             return true;
         }
 

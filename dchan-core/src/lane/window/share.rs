@@ -48,8 +48,14 @@ impl Window {
         if account.is_asked() {
             return unused > 0;
         }
+
+        let standing = if self.is_worker {
+            self.standing_slots(account)
+        } else {
+            self.division.standing
+        };
         let has_other_waiter = self.credit_waiters.iter().any(|waiter| *waiter != id);
-        has_other_waiter && unused > self.division.standing.messages
+        has_other_waiter && unused > standing.messages
     }
 
     /// Returns the credit that a lane should have.
@@ -63,8 +69,9 @@ impl Window {
 
     /// Whether the receiver has one lane, whose messages fill all but the headroom. It then gets that too.
     pub(super) fn is_filled_by_only_lane(&self) -> bool {
+        let is_alone = self.attached == 1 && self.min_shares == 1;
         let has_headroom = self.division.headroom.messages > 0;
-        self.attached == 1 && has_headroom && !self.stored.is_within(self.division.share)
+        is_alone && has_headroom && !self.stored.is_within(self.division.share)
     }
 
     /// Queues a lane that uses at most half of what it is entitled to, or lacks credit for a large message. For a worker,

@@ -91,7 +91,7 @@ impl Window {
         let Some(account) = self.accounts.get(&id) else {
             return;
         };
-        if !account.has_share() {
+        if !account.has_share() && !account.is_short_of_bytes() {
             self.enqueue_if_short_holder(id);
             return;
         }
@@ -102,7 +102,7 @@ impl Window {
         let quarters = if account.is_drained() { 3 } else { 2 };
         let is_short = unused.messages * 4 <= self.fair_slots() * quarters || unused.bytes == 0;
 
-        if (is_short && !account.holds_its_only_slot()) || account.is_short_of_bytes() {
+        if (is_short && !account.gets_no_slot()) || account.is_short_of_bytes() {
             self.enqueue(id);
         }
     }
@@ -150,7 +150,7 @@ impl Window {
         let Some(account) = self.accounts.get(&id) else {
             return Lent::Served;
         };
-        if !account.is_attached || !account.has_share() {
+        if !account.can_use_credit() || !account.wanting {
             return Lent::Served;
         }
 
@@ -168,7 +168,7 @@ impl Window {
 
         // The waiting lanes divide what is free evenly. If there are fewer slots than lanes, the first get one each.
         let waiters = self.credit_waiters.len() as u64;
-        let slots = if account.holds_its_only_slot() {
+        let slots = if account.gets_no_slot() {
             0
         } else if account.has_one_slot {
             free.messages.min(1)
@@ -180,8 +180,8 @@ impl Window {
         let max_unused = (self.capacity.messages / self.min_shares).max(1);
         let slots = slots.min(max_unused.saturating_sub(unused.messages));
         if slots == 0 && unused.messages == 0 {
-            // A lane whose only slot has a job is queued again when that job is settled.
-            return if account.holds_its_only_slot() {
+            // Such a lane is queued again when the job in its only slot is settled, or when it is no longer held back.
+            return if account.gets_no_slot() {
                 Lent::Served
             } else {
                 Lent::NoSlot

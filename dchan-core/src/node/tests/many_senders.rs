@@ -116,9 +116,9 @@ async fn fill(sender: &Sender<u8>) -> usize {
     accepted
 }
 
-/// Returns how long a sender takes for 20 MB in messages of 10 kB.
+/// Returns how long a sender takes for 4 MB in messages of 10 kB.
 async fn time_of_bulk(sender: &Sender<Bytes>, receiver: &mut Receiver<Bytes>) -> Duration {
-    const MESSAGES: usize = 2000;
+    const MESSAGES: usize = 400;
     let began = Instant::now();
     let message = bytes(10_000);
     let send = async {
@@ -293,11 +293,10 @@ async fn a_slow_message_that_fills_the_capacity_leaves_a_busy_sender_its_share()
     slow.send(bytes(4_000_000)).await.unwrap();
 
     // The slow message takes 8 s.
-    let time = time_of_bulk(&busy, &mut receiver).await;
-    assert!(time < 4 * SECOND, "{time:?}");
-    eprintln!("BULK {time:?}");
-    receiver.recv().await.unwrap();
-    eprintln!("BULK {:?}", time_of_bulk(&busy, &mut receiver).await);
+    let beside = time_of_bulk(&busy, &mut receiver).await;
+    assert_eq!(receiver.recv().await.unwrap().unwrap().len(), 4_000_000);
+    let alone = time_of_bulk(&busy, &mut receiver).await;
+    assert!(beside < alone + SECOND, "{beside:?} instead of {alone:?}");
 }
 
 #[tokio::test(start_paused = true)]

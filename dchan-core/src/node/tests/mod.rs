@@ -261,8 +261,8 @@ async fn credit_that_rests_in_this_process_goes_to_a_sender_in_another() {
     let list = StaticMembership::new();
     let a = node(&network, &list, "a:1").await;
     let b = node(&network, &list, "b:1").await;
-    let mut receiver = b.receiver::<u64>("n").capacity(4).await.unwrap();
-    // This sender has all of the credit, and sends nothing.
+    let mut receiver = b.receiver::<u64>("n").capacity(5).await.unwrap();
+    // This sender has all of the credit, and sends nothing. It keeps one message of it.
     let resting = b.sender::<u64>("n").await.unwrap();
     let sender = a.sender::<u64>("n").await.unwrap();
     let in_time = Duration::from_secs(5);

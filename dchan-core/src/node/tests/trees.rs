@@ -426,7 +426,8 @@ async fn receivers_that_may_miss_and_take_nothing_hold_up_nobody_and_count_their
         fleet.add(|_| {}).await;
     }
     fleet.sender.wait_for_receivers(8).await.unwrap();
-    fleet.measure(1000, 4096).await;
+    // The other receivers have credit for all of these, so no time passes in which the lanes to the stuck ones drain.
+    fleet.measure(900, 4096).await;
     let mut counts = Vec::new();
     for receiver in &mut stuck {
         let mut taken = 0;
@@ -440,7 +441,7 @@ async fn receivers_that_may_miss_and_take_nothing_hold_up_nobody_and_count_their
     fleet.measure(1, 4096).await;
     for (mut receiver, taken) in stuck.into_iter().zip(counts) {
         let next = receiver.recv_delivery().await.unwrap().unwrap();
-        assert_eq!((next.value.0, taken + next.missed), (1000, 1000));
+        assert_eq!((next.value.0, taken + next.missed), (900, 900));
     }
 }
 

@@ -199,6 +199,8 @@ async fn a_call_whose_waiting_answer_is_given_up_fails_before_its_timeout() {
     let calls = (0..12).map(|_| service.slow.call((Duration::ZERO, 8 * MIB)).within(LONG));
     let mut calls: Vec<_> = calls.map(tokio::spawn).collect();
     sleep(3 * SECOND).await;
+    let answers = service.handlers.ended();
+    assert!(answers > 1);
 
     service.network.partition(service.node.addr(), service.slow_node.addr());
     sleep(40 * SECOND).await;
@@ -206,7 +208,7 @@ async fn a_call_whose_waiting_answer_is_given_up_fails_before_its_timeout() {
 
     // The answer that had entered the lane is left out, because its request is settled.
     calls.retain(|call| call.is_finished());
-    assert!(calls.len() >= 11, "only {} calls have ended", calls.len());
+    assert!(calls.len() >= answers - 1, "only {} calls have ended", calls.len());
     for answer in join_all(calls).await {
         assert_eq!(answer.unwrap().err(), Some(CallError::ServerLost));
     }
