@@ -84,6 +84,8 @@ pub(crate) struct Outbound {
     settled: u64,
     phase: Phase,
     limits: Limits,
+    /// The most that the receiver has ever allowed to be unsettled at a time.
+    most_room: Volume,
     pub(crate) id: LaneId,
     pub(crate) namespace: Namespace,
     pub(crate) receiver: ReceiverId,
@@ -159,6 +161,7 @@ impl Outbound {
             settled: 0,
             held: Volume::default(),
             limits: Limits::default(),
+            most_room: Volume::default(),
             signals: PendingSignals { wanting: true, ..PendingSignals::default() },
             meta: RetainedMeta::default(),
             jobs: None,

@@ -32,7 +32,7 @@ use super::{Peer, Source, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
-    lane::{Copied, Outbound, ReceiptCell, Returned, Volume},
+    lane::{Copied, Outbound, ReceiptCell, Returned},
     link::Outbox,
     wire::ReceiverKind,
 };
@@ -109,9 +109,6 @@ pub(crate) struct OutLaneState {
     me: Weak<OutLane>,
     /// Where the last copies of broadcasts are among the lane's messages.
     copied: Copied,
-    /// The total, since the lane began, that the receiver's credit had allowed when the last connection ended. Until
-    /// the next one, copies of broadcasts are accepted up to it.
-    limit_at_disconnect: Volume,
     /// Set once the lane has had a broadcast whose encoded bytes it shares with other lanes. It decides whether the
     /// lane sends those bytes, or only a reference to them.
     pub(crate) source: Option<Arc<Source>>,
@@ -165,9 +162,6 @@ impl OutLaneState {
 
     /// Takes the lane out of its connection, and gives it a new `attachment`.
     fn move_to(&mut self, attachment: Attachment) {
-        if self.lane.is_attached() {
-            self.limit_at_disconnect = self.lane.limit();
-        }
         self.lane.detach();
         self.attachment = attachment;
     }
@@ -202,7 +196,6 @@ impl OutLane {
                 allowance: Allowance::new(shared.budget.clone(), me.clone()),
                 me: me.clone(),
                 copied: Copied::default(),
-                limit_at_disconnect: Volume::default(),
                 source: None,
                 is_in_idle_list: false,
                 is_unlisted: false,

@@ -638,7 +638,7 @@ impl Route {
             lane.ahead.has_missed.store(true, Ordering::Release);
             CopyAdmission::LeftOut
         } else if lane.read(OutLaneState::may_hold_copy) {
-            // The lane has no connection, but its receiver had buffer capacity for the copy when the last one ended.
+            // The receiver is out of reach, but has had buffer capacity for the copy.
             CopyAdmission::Admitted
         } else {
             CopyAdmission::Wait

@@ -44,9 +44,10 @@ impl Outbound {
         total.messages.saturating_sub(self.accepted.messages + self.limits.reserved)
     }
 
-    /// How much the credit of this connection lets the lane accept, counted from the lane's beginning.
-    pub(crate) fn limit(&self) -> Volume {
-        self.limits.total()
+    /// Whether the receiver has at some time had room for more than the lane's unsettled messages. The present credit does
+    /// not show that, because a light sender has only a little.
+    pub(crate) fn has_had_room_for_more(&self) -> bool {
+        self.held.is_within(self.most_room)
     }
 
     /// Whether the lane has returned credit for any message in this connection.

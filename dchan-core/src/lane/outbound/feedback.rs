@@ -75,6 +75,9 @@ impl Outbound {
 
         let limit = Volume::new(credit.limit_messages, credit.limit_bytes);
         self.limits.granted = self.limits.granted.max(limit);
+        let settled = self.accepted.saturating_sub(self.held);
+        self.most_room = self.most_room.max(self.limits.total().saturating_sub(settled));
+
         // The next poll finds out whether the message at the front has enough credit.
         self.signals.blocked = false;
         Ok(())

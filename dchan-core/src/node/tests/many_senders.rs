@@ -263,6 +263,26 @@ async fn a_silent_sender_with_a_share_takes_no_round_trip_from_light_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_silent_receiver_with_room_holds_up_no_light_publisher() {
+    let crowd = Crowd::start(3).await;
+    let mut receiver = crowd.hub.receiver::<u16>("n").await.unwrap();
+    let senders = crowd.senders::<u16>().await;
+    sleep(SECOND).await;
+
+    crowd.network.partition(crowd.hub.addr(), crowd.nodes[0].addr());
+    let began = Instant::now();
+    for number in 0..1000 {
+        assert_eq!(senders[0].broadcast(number).await.unwrap(), 1);
+    }
+    assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+
+    crowd.network.heal_all();
+    for number in 0..1000 {
+        assert_eq!(soon("a broadcast", receiver.recv()).await, Ok(Some(number)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_message_holds_up_no_other_large_one() {
     // The capacity holds the first, but not the second.
     for slow_bytes in [3_800_000, 6 << 20] {

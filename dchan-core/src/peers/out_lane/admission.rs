@@ -98,14 +98,12 @@ impl OutLaneState {
         self.admit_or_ask()
     }
 
-    /// Returns whether the lane may hold a copy of a broadcast until it is attached again: the credit of its last
-    /// connection would have covered the copy, and this node has the memory. The copy is sent with the next
-    /// connection's credit.
+    /// Returns whether the lane may hold a copy of a broadcast for a receiver that is silent or not connected: the
+    /// receiver has had room for as much, and this node has the memory. The copy is sent with the next credit.
     pub(crate) fn may_hold_copy(&self) -> bool {
-        let accepted = self.lane.accepted();
-        !self.lane.is_attached()
-            && accepted.messages < self.limit_at_disconnect.messages
-            && accepted.bytes < self.limit_at_disconnect.bytes
+        let is_out_of_reach = !self.lane.is_attached() || self.attachment.suspended;
+        is_out_of_reach
+            && self.lane.has_had_room_for_more()
             && self.allowance.has_capacity(self.lane.held())
     }
 
