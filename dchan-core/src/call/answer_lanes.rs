@@ -1,7 +1,7 @@
 //! Gives each server of a node a lane for its answers, so that services do not hold up each other (protocol rule 34).
 //!
 //! The lanes from this node to a calling process are numbered. Lane 0 is the *common* lane. It carries notifications,
-//! the answers of node services, and all answers to nodes without the feature `ANSWERS`. A lane is opened by its first
+//! the answers of node services, and all answers to nodes without the feature `MANY_PEERS`. A lane is opened by its first
 //! message.
 
 use std::sync::Arc;

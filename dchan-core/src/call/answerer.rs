@@ -162,7 +162,7 @@ impl Answerer {
         self.warn(node, &fault);
 
         if let EncodeFault::TooLarge { len, max } = fault
-            && self.calls.peers.has_feature(node, process, Features::ANSWERS)
+            && self.calls.peers.has_feature(node, process, Features::MANY_PEERS)
         {
             let status = Status::TooLarge { len, max };
             let response = Response::<NoBody> { id, status, body: None };

@@ -456,7 +456,7 @@ impl Calls {
             return Some(router.clone());
         }
 
-        if lane.is_common() || self.peers.has_feature(node, process, Features::ANSWERS) {
+        if lane.is_common() || self.peers.has_feature(node, process, Features::MANY_PEERS) {
             self.open_router(node, process, lane)
         } else {
             self.router_to(node, process, AnswerLane::common(lane.limit))

@@ -99,7 +99,7 @@ pub(super) enum Status {
     /// A sender that the origin of this response passed on in a message is lost. The id is the number of the private
     /// channel's receiver. Older versions ignore this status.
     SenderLost,
-    /// The answer has `len` bytes, and may have `max`. Callers without the feature `ANSWERS` get `Unencodable` instead.
+    /// The answer has `len` bytes, and may have `max`. Callers without the feature `MANY_PEERS` get `Unencodable` instead.
     TooLarge { len: u64, max: u64 },
 }
 

@@ -55,6 +55,9 @@ use crate::wire::CHUNK;
 /// the sending node keeps the messages, which fit into the memory that every lane may always use.
 pub(crate) const ACK_BATCH: Volume = Volume { messages: 64, bytes: 16 * 1024 };
 
+/// The least credit with which a lane can send. One byte admits a message of up to a chunk.
+const LEAST_CREDIT: Volume = Volume { messages: 1, bytes: 1 };
+
 /// A number of messages and of bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Volume {

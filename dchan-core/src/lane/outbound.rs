@@ -108,6 +108,8 @@ pub(crate) struct Outbound {
     kind: Option<ReceiverKind>,
     /// Whether the receiver supports headers. Older versions would read them as part of the message.
     sends_headers: bool,
+    /// Whether the lane keeps the credit for one message when a plain receiver reclaims it.
+    keeps_least_credit: bool,
     /// The origin of job ids. The worker derives the same ids from it.
     job_origin: Option<JobOrigin>,
 }
@@ -168,6 +170,7 @@ impl Outbound {
             types: SentTypes::new(),
             kind: None,
             sends_headers: false,
+            keeps_least_credit: false,
             job_origin: None,
             ledger: Ledger::default(),
         }
@@ -189,6 +192,12 @@ impl Outbound {
     /// receiver grants credit.
     pub(crate) fn send_headers(&mut self, are_sent: bool) {
         self.sends_headers = are_sent;
+    }
+
+    /// Sets whether the receiver leaves the lane the credit for one message. Older versions would ask for it again and
+    /// again.
+    pub(crate) fn keep_least_credit(&mut self, is_kept: bool) {
+        self.keeps_least_credit = is_kept;
     }
 
     /// Records the kind of receiver.

@@ -273,6 +273,7 @@ impl Window {
 
         self.enqueue_for_returned(for_others.unwrap_or_default());
         self.enqueue_if_short(id);
+        self.renew_first(id);
     }
 
     /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early report of taken messages.

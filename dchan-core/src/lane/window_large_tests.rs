@@ -26,19 +26,19 @@ fn a_message_larger_than_the_window_goes_alone() {
 }
 
 #[test]
-fn a_large_message_goes_although_the_queue_waits_for_what_it_holds() {
-    let mut window = window(2, 100);
-    let ids = lanes(&mut window, 2);
+fn a_lane_gets_its_byte_beside_a_large_message_until_the_buffer_is_full() {
+    let mut window = window(8, 100);
+    let large = lanes(&mut window, 1)[0];
     window.balance_and_ask();
-    let third = lanes(&mut window, 1)[0];
+    window.on_want(large, &want(Volume::new(7, 0), true, 500)).unwrap();
+    let early = lanes(&mut window, 1)[0];
     window.balance_and_ask();
-    assert_eq!(window.announce_limit(third).bytes, 0, "all bytes are out");
-    ids.iter().for_each(|id| window.on_want(*id, &want(NONE, true, 500)).unwrap());
-    assert!(window.balance_and_ask().granted.contains(&ids[0]));
-    window.on_received(ids[0], Volume::new(1, 500)).unwrap();
-    window.on_taken(ids[0], Volume::new(1, 500));
+    assert!(window.unused(early) > 0);
+
+    window.on_received(large, Volume::new(1, 500)).unwrap();
+    let late = lanes(&mut window, 1)[0];
     window.balance_and_ask();
-    assert!(window.announce_limit(third).bytes > 0);
+    assert_eq!(window.unused(late), 0);
 }
 
 #[test]

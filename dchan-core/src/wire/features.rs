@@ -48,9 +48,9 @@ impl Features {
     /// Answers requests about senders that have no lane to a receiver (protocol rule 19).
     pub(crate) const SENDERS: Self = Self(1 << 11);
 
-    /// Takes the answers of one node in several lanes, and still keeps half of its capacity for other nodes (protocol
-    /// rule 34). Also understands the response that names the size of an answer which is too large.
-    pub(crate) const ANSWERS: Self = Self(1 << 12);
+    /// Lets a lane keep its last message of credit when that is reclaimed (protocol rule 15). Takes the answers of one node
+    /// in several lanes, and understands the response that names the size of one which is too large (protocol rule 34).
+    pub(crate) const MANY_PEERS: Self = Self(1 << 12);
 
     /// No channel uses this connection. Unlike the other bits, this one can change with each heartbeat. While both
     /// nodes set it, heartbeats are less frequent.
@@ -70,7 +70,7 @@ impl Features {
             | Self::NOTICES.0
             | Self::TREE.0
             | Self::SENDERS.0
-            | Self::ANSWERS.0,
+            | Self::MANY_PEERS.0,
     );
 
     /// The features that a peer has announced as these bits. Unknown ones are kept.

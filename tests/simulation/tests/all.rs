@@ -28,7 +28,7 @@ const LARGE_JOB_SEEDS: Range<u64> = 23..24;
 /// These seeds always run with the scenario of incidents.
 const INCIDENT_SEEDS: Range<u64> = 0..6;
 /// These seeds always run with the scenario of light senders.
-const LIGHT_SENDER_SEEDS: Range<u64> = 0..8;
+const LIGHT_SENDER_SEEDS: Range<u64> = 10..18;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {

@@ -69,7 +69,7 @@ impl World {
             // Each lane may have a slow request, whose slot is lent again.
             messages += lanes;
         }
-        let bytes = rules.capacity.bytes.max(lanes) + lanes * CHUNK as u64 + 2 * rules.largest();
+        let bytes = rules.capacity.bytes + lanes * (CHUNK as u64 + 1) + 2 * rules.largest();
         if used.messages > messages || used.bytes > bytes {
             return Err(format!("receiver {r} promises {used:?} of {:?}", rules.capacity));
         }

@@ -24,6 +24,8 @@ pub(super) const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Sender {
     pub(super) alive: bool,
+    /// The node returns all its credit when it is asked, as those of release 0.7 do.
+    is_old: bool,
     /// How many messages of the script were accepted.
     pub(super) next: usize,
     pub(super) lanes: BTreeMap<u64, Lane>,
@@ -72,9 +74,10 @@ impl Lane {
 }
 
 impl Sender {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_old: bool) -> Self {
         Self {
             alive: true,
+            is_old,
             next: 0,
             lanes: BTreeMap::new(),
             requeued: VecDeque::new(),
@@ -287,7 +290,8 @@ impl Sender {
     fn open(&mut self, receiver: ReceiverId, r: usize) {
         let id = self.next_lane;
         self.next_lane += 1;
-        let out = Outbound::new(LaneId(id), Namespace::new("orders").unwrap(), receiver);
+        let mut out = Outbound::new(LaneId(id), Namespace::new("orders").unwrap(), receiver);
+        out.keep_least_credit(!self.is_old);
         self.assigned.insert(id, Vec::new());
         let permits = Vec::new();
         let lane = Lane { out, r, sent: 0, permits, stub: false, stub_said: 0, gave_back: false };

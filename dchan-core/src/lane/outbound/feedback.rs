@@ -6,7 +6,7 @@
 
 use super::{Limits, Outbound, Phase};
 use crate::{
-    lane::{Epoch, LaneFault, Outcome, Volume},
+    lane::{Epoch, LEAST_CREDIT, LaneFault, Outcome, Volume},
     wire::{self, Skipped},
 };
 
@@ -137,7 +137,12 @@ impl Outbound {
         }
 
         let unused = self.limits.total().saturating_sub(self.accepted);
-        let given_back = unused.saturating_sub(Volume::for_permits(self.limits.reserved));
+        let mut kept = Volume::for_permits(self.limits.reserved);
+        if self.keeps_least_credit && !self.leads_to_worker() {
+            // A small receiver has no headroom, from which it could bridge the round trip until new credit comes.
+            kept = kept.max(LEAST_CREDIT);
+        }
+        let given_back = unused.saturating_sub(kept);
         self.limits.returned = self.limits.returned.saturating_add(given_back);
         self.signals.credit_return_due = self.limits.reserved > 0;
 

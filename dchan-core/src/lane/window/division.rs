@@ -4,13 +4,11 @@
 //! | standing credit, for each lane | headroom | the rest, in equal parts for the lanes that want credit |
 //! ```
 
-use crate::lane::Volume;
+use crate::lane::{LEAST_CREDIT, Volume};
 
 /// The most standing credit of a lane. It is renewed when half of it is used, so a light sender never runs out.
 const MAX_STANDING: Volume = Volume { messages: 16, bytes: 4096 };
-/// The least standing credit of a lane. One byte admits a message of up to a chunk.
-const MIN_STANDING: Volume = Volume { messages: 1, bytes: 1 };
-/// The lanes get more than the least standing credit only within this fraction of the capacity.
+/// The lanes get more standing credit than the least only within this fraction of the capacity.
 const STANDING_DIVISOR: u64 = 8;
 /// The headroom of a large capacity is this fraction of it.
 const HEADROOM_DIVISOR: u64 = 32;
@@ -34,7 +32,7 @@ impl Division {
         let mut standing =
             (capacity / (STANDING_DIVISOR * lanes.next_power_of_two())).min(MAX_STANDING);
         if standing.messages <= 1 || standing.bytes <= 1 {
-            standing = MIN_STANDING;
+            standing = LEAST_CREDIT;
         }
         let rest = capacity.saturating_sub(standing * lanes);
 
@@ -50,6 +48,6 @@ impl Division {
 
     /// Divides all of `capacity` into `shares` parts.
     pub(super) fn without_standing(capacity: Volume, shares: u64) -> Self {
-        Self { share: (capacity / shares).max(MIN_STANDING), ..Self::default() }
+        Self { share: (capacity / shares).max(LEAST_CREDIT), ..Self::default() }
     }
 }

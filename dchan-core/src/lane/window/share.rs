@@ -14,7 +14,7 @@
 //! - A *tick* passes whenever a share is topped up. Idleness is measured in ticks, as the window has no clock.
 
 use super::{Account, AccountId, Division, Grants, Reclaim, Window};
-use crate::lane::Volume;
+use crate::lane::{LEAST_CREDIT, Volume};
 
 /// The fewest ticks of the window without a message after which a lane counts as idle.
 const MIN_IDLE_TICKS: u64 = 8;
@@ -112,6 +112,27 @@ impl Window {
         }
     }
 
+    /// Moves a lane that has just been queued to the front, if it lacks its standing credit because its own messages were
+    /// taken. The lanes that wait for a slow one to return credit would otherwise take that away. Only a large message stays
+    /// in front, because the buffer must run empty for it.
+    pub(super) fn renew_first(&mut self, id: AccountId) {
+        let is_behind_others =
+            self.credit_waiters.len() > 1 && self.credit_waiters.back() == Some(&id);
+        if self.is_worker || !is_behind_others {
+            return;
+        }
+        let Some(account) = self.accounts.get(&id) else {
+            return;
+        };
+
+        let lacks_standing = account.used().is_at_most_half_of(self.division.standing);
+        let has_large =
+            account.is_short_of_bytes() || self.is_short_of_bytes(self.credit_waiters[0]);
+        if lacks_standing && !has_large {
+            self.credit_waiters.rotate_right(1);
+        }
+    }
+
     /// Puts a lane into the queue for credit, unless it can use none, is there already, or was asked to return some.
     pub(super) fn enqueue(&mut self, id: AccountId) {
         if let Some(account) = self.accounts.get_mut(&id)
@@ -206,6 +227,13 @@ impl Window {
         let lacking_standing = self.division.standing.saturating_sub(account.used());
         let mut grant = lacking.min(free_for_shares).max(lacking_standing.min(free));
 
+        // While the buffer has room, a lane need not wait for others to return the one byte that admits its message.
+        let lacks_only_bytes =
+            account.used().bytes == 0 && account.unused().messages + grant.messages > 0;
+        if lacks_only_bytes && self.stored.bytes < self.capacity.bytes {
+            grant.bytes = grant.bytes.max(1);
+        }
+
         let missing_bytes = account.missing_bytes();
         let is_oversize = missing_bytes > free_for_shares.bytes;
         if is_oversize {
@@ -263,8 +291,8 @@ impl Window {
         }
     }
 
-    /// Grants a lane a part of the headroom, which it gets behind a `Reclaim`. A lane that is asked returns all that it
-    /// has, and could not send until its answer had arrived here and brought new credit.
+    /// Grants a lane a part of the headroom, which it gets behind a `Reclaim`. A lane that is asked keeps at most one
+    /// message, and could send no more until its answer had arrived here and brought new credit.
     pub(super) fn bridge(&mut self, id: AccountId) {
         let Some(account) = self.accounts.get(&id).filter(|account| account.can_use_credit())
         else {
@@ -273,8 +301,8 @@ impl Window {
 
         // All lanes with a share may be asked at once.
         let part = self.division.headroom / (self.wanting.len() as u64).max(1);
-        let lacking = self.division.standing.saturating_sub(account.untaken());
-        let grant = lacking.min(part.max(Volume::new(1, 1))).min(self.free_credit());
+        let lacking = self.division.standing.saturating_sub(account.untaken() + LEAST_CREDIT);
+        let grant = lacking.min(part.max(LEAST_CREDIT)).min(self.free_credit());
         if grant.messages > 0 && grant.bytes > 0 {
             self.change(id, |account| account.grant(grant));
         }

@@ -263,6 +263,25 @@ async fn a_silent_sender_with_a_share_takes_no_round_trip_from_light_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_sender_of_a_small_receiver_can_send_while_others_begin() {
+    let crowd = Crowd::start(3).await;
+    let mut receiver = crowd.hub.receiver::<u8>("n").capacity(4).await.unwrap();
+    let first = crowd.nodes[0].sender::<u8>("n").await.unwrap();
+    drop(soon("credit", first.reserve()).await.unwrap());
+    crowd.delay();
+
+    for node in &crowd.nodes[1..] {
+        let _other = node.sender::<u8>("n").await.unwrap();
+        for _ in 0..200 {
+            drop(first.try_reserve().unwrap());
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+    first.try_send(1).unwrap();
+    assert_eq!(soon("a message", receiver.recv()).await, Ok(Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_receiver_with_room_holds_up_no_light_publisher() {
     let crowd = Crowd::start(3).await;
     let mut receiver = crowd.hub.receiver::<u16>("n").await.unwrap();

@@ -115,6 +115,7 @@ impl Peer {
                 lane.announce_types(features.has(Features::TYPES));
                 lane.announce_schemas(features.has(Features::TYPES | Features::SCHEMAS));
                 lane.send_headers(features.has(Features::HEADERS));
+                lane.keep_least_credit(features.has(Features::MANY_PEERS));
                 if !features.has(Features::KINDS) {
                     // Such a peer sends no `Kind`, for which broadcasts and messages with keys would wait.
                     lane.set_kind(ReceiverKind::Plain);
