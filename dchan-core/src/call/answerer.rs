@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
+    base::Erased,
     lane::EncodeFault,
     router::{Outgoing, Router, Unassigned},
     wire::{Features, Flags},
@@ -102,36 +103,39 @@ impl Answerer {
 
         let assigned = router.assign(&mut message);
         if matches!(assigned, Err(Unassigned::Full | Unassigned::Faulty)) {
-            // Boxed, because few answers get here, and this future would enlarge that of every call being handled.
-            Box::pin(self.answer_later(caller, &router, Box::new(message), on_waiting)).await;
+            self.answer_later(caller, &router, Box::new(message), on_waiting).await;
         }
     }
 
     /// Sends an answer that `router` has refused, or else the reason, unless the call is cancelled first.
-    async fn answer_later(
-        &self,
+    ///
+    /// The future is boxed, because few answers get here, and it would enlarge that of every call being handled.
+    fn answer_later<'a>(
+        &'a self,
         caller: Caller,
-        router: &Arc<Router>,
+        router: &'a Arc<Router>,
         mut message: Box<Outgoing>,
-        on_waiting: OnWaiting<'_>,
-    ) {
-        let Some(mut running) = self.calls.running.begin((caller.node, caller.id), None) else {
-            return;
-        };
+        on_waiting: OnWaiting<'a>,
+    ) -> Erased<'a, ()> {
+        Erased::new(async move {
+            let Some(mut running) = self.calls.running.begin((caller.node, caller.id), None) else {
+                return;
+            };
 
-        // An answer that cannot be sent is dropped, and only the error waits.
-        let bytes = router.measure(&mut message).unwrap_or(0);
-        let is_small = message.fault.is_none() && bytes <= MAX_BYTES_IN_COMMON_LANE;
-        if is_small && router.is_opening() && self.try_common_lane(caller, &mut message) {
-            return;
-        }
-        on_waiting(bytes);
+            // An answer that cannot be sent is dropped, and only the error waits.
+            let bytes = router.measure(&mut message).unwrap_or(0);
+            let is_small = message.fault.is_none() && bytes <= MAX_BYTES_IN_COMMON_LANE;
+            if is_small && router.is_opening() && self.try_common_lane(caller, &mut message) {
+                return;
+            }
+            on_waiting(bytes);
 
-        tokio::select! {
-            biased;
-            _ = &mut running.cancelled => {}
-            () = self.send_or_report(caller, router, message) => {}
-        }
+            tokio::select! {
+                biased;
+                _ = &mut running.cancelled => {}
+                () = self.send_or_report(caller, router, message) => {}
+            }
+        })
     }
 
     /// Puts an answer into the common lane if that has room, which saves the round trip that opens the server's own

@@ -25,7 +25,10 @@ use super::{
     Route, Router,
     admission::{Claim, PlaceForAny, PlaceForOne, WaitingSender},
 };
-use crate::lane::{Destination, Target};
+use crate::{
+    base::Erased,
+    lane::{Destination, Target},
+};
 
 /// Why no lane has accepted a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,18 +109,20 @@ impl Router {
     /// Waits until a receiver of `destination` has credit, and puts a request into its lane. The call counts as open
     /// there until the result is dropped. Only a request for any receiver waits in line, and has a place among the
     /// others.
-    pub(crate) async fn assign_to_in_line(
-        &self,
-        destination: &Destination,
-        message: &mut Outgoing,
-    ) -> Result<OpenCall, Unassigned> {
-        let put = |route: &Route, claim| self.put_request(destination, route, message, claim);
-        let found = if *destination == Destination::Any {
-            self.first_lane_in_order(put).await
-        } else {
-            self.first_lane_beside_line(destination, put).await
-        };
-        self.result_of_wait(found, message)
+    pub(crate) fn assign_to_in_line<'a>(
+        &'a self,
+        destination: &'a Destination,
+        message: &'a mut Outgoing,
+    ) -> Erased<'a, Result<OpenCall, Unassigned>> {
+        Erased::new(async move {
+            let put = |route: &Route, claim| self.put_request(destination, route, message, claim);
+            let found = if *destination == Destination::Any {
+                self.first_lane_in_order(put).await
+            } else {
+                self.first_lane_beside_line(destination, put).await
+            };
+            self.result_of_wait(found, message)
+        })
     }
 
     /// Waits until the request with this place is the next for its server and has a slot, and puts it into the lane.
