@@ -161,6 +161,11 @@ impl Shared {
         }
     }
 
+    /// Returns the features that this node announces.
+    pub(crate) fn own_features(&self) -> Features {
+        *self.features.get_or_init(|| Features::OURS)
+    }
+
     /// Spawns a task of the node. A shutdown waits until it has ended, so it must end when `stopping` is cancelled.
     pub(crate) fn spawn<T: Send + 'static>(
         &self,

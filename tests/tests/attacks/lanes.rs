@@ -355,7 +355,8 @@ async fn credit_that_is_not_given_back(cluster: Arc<Cluster>) {
     for number in 0..200 {
         send_one(&sender, &mut receiver, number).await;
     }
-    assert_eq!(adversary.count(|control| *control == Control::Reclaim(LANE)), 1);
+    // A new lane is asked twice in a row, and then not again before it has answered.
+    assert_eq!(adversary.count(|control| *control == Control::Reclaim(LANE)), 2);
     adversary.cut().await;
     pair.sees(Breach::Unanswered, 1).await;
     drop((adversary, sender, receiver));

@@ -233,21 +233,27 @@ async fn receive(receiver: &mut Receiver<Message>, log: &Log, impatience: &mut I
 
 /// A sender that was not there before comes to have all the room that the receiver has, and no more,
 /// once it is the only one that sends: lanes that rest are asked for theirs while it works.
+/// The two other sending nodes keep one message each, and one is kept for a further node.
 async fn all_credit_is_back(fresh: &Node, name: &str, receiver: &mut Receiver<Message>) {
     let sender = fresh.sender::<Message>(name).await.unwrap();
     sender.wait_for_receivers(1).await.unwrap();
     let deadline = Instant::now() + PATIENCE;
     let mut next = 0;
+    let mut round = 0;
     loop {
         let mut permits = Vec::new();
         while let Steps::Ready(permit) = after_polls(100, sender.reserve()).await {
             permits.push(permit.unwrap());
         }
         assert!(permits.len() <= CAPACITY, "{} permits", permits.len());
-        if permits.len() == CAPACITY {
+        if permits.len() >= CAPACITY - 3 {
             break;
         }
         assert!(Instant::now() < deadline, "no more than {} permits", permits.len());
+
+        // Credit is renewed once half of it is used, so only some numbers of messages leave the lane with all of it.
+        round += 1;
+        permits.truncate(1 + round % CAPACITY);
         for permit in permits {
             permit.send(message(99, next, 0)).unwrap();
             assert_eq!(receiver.recv().await.unwrap().unwrap().1, next);

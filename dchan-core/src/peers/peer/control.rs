@@ -260,7 +260,7 @@ impl Endpoint for Arc<Peer> {
         drop(state);
 
         // Only tests set other features, to play an older node. Releases without schemas do not know `IDLE` either.
-        let mut features = *self.shared.features.get_or_init(|| Features::OURS);
+        let mut features = self.shared.own_features();
         if is_idle && features.has(Features::SCHEMAS) {
             features = features | Features::IDLE;
         }

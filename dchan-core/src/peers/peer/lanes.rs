@@ -115,7 +115,8 @@ impl Peer {
                 lane.announce_types(features.has(Features::TYPES));
                 lane.announce_schemas(features.has(Features::TYPES | Features::SCHEMAS));
                 lane.send_headers(features.has(Features::HEADERS));
-                lane.keep_least_credit(features.has(Features::MANY_PEERS));
+                let both = [features, self.shared.own_features()];
+                lane.keep_least_credit(both.iter().all(|node| node.has(Features::MANY_PEERS)));
                 if !features.has(Features::KINDS) {
                     // Such a peer sends no `Kind`, for which broadcasts and messages with keys would wait.
                     lane.set_kind(ReceiverKind::Plain);
