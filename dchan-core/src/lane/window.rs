@@ -423,13 +423,12 @@ impl Window {
         self.counted_use().messages.saturating_sub(self.capacity.messages)
     }
 
-    /// Returns the credit in use that counts against the capacity, which is all but that of some [`large`] messages.
+    /// Returns the credit in use that counts against the capacity, which is all but that of some [`large`] messages,
+    /// and the slots of a [`server`]'s late lanes.
     #[inline]
     fn counted_use(&self) -> Volume {
-        // A server lends the slot of a slow request again, and lets that request wait for another one when it is
-        // complete. A job must not wait at a busy worker, because it may wait for long while other workers are idle.
-        let slots = if self.server.is_some() { self.large.slow() } else { 0 };
-        self.used.saturating_sub(Volume::new(slots, self.large.uncounted_bytes()))
+        self.used
+            .saturating_sub(Volume::new(self.late_slots(), self.large.uncounted_bytes()))
     }
 
     /// Returns the credit that no lane uses.
@@ -459,7 +458,10 @@ impl Window {
 
     /// Has the sender of a lane asked to return its unused credit.
     fn reclaim(&mut self, id: AccountId, grants: &mut Grants) {
-        self.change(id, |account| account.reclaim = Reclaim::Due);
+        self.change(id, |account| {
+            account.reclaim = Reclaim::Due;
+            account.owing_heartbeats = 0;
+        });
         grants.reclaim.push(id);
     }
 
@@ -607,7 +609,7 @@ impl std::hash::Hash for Window {
             (account.wanting, account.is_queued, account.reclaim).hash(state);
             (account.keeps_slots, account.need_bytes, account.acked).hash(state);
             (account.was_ever_asked, account.is_holder, account.is_held_back).hash(state);
-            account.flush_below.hash(state);
+            (account.flush_below, account.owing_heartbeats).hash(state);
         }
     }
 }

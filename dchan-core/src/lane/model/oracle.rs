@@ -65,9 +65,9 @@ impl World {
         let receiver = &self.receivers[r];
         let (used, lanes) = (receiver.window.used(), receiver.most_lanes);
         let mut messages = rules.capacity.messages.max(if rules.workers { 0 } else { lanes });
-        if rules.servers && rules.largest() > CHUNK as u64 {
-            // Each lane may have a slow request, whose slot is lent again.
-            messages += lanes;
+        if rules.servers {
+            // Each lane may be late, and its slots are then lent again. Such requests wait before they begin.
+            messages *= lanes + 1;
         }
         let bytes = rules.capacity.bytes + lanes * (CHUNK as u64 + 1) + 2 * rules.largest();
         if used.messages > messages || used.bytes > bytes {

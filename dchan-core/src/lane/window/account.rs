@@ -59,6 +59,8 @@ pub(super) struct Account {
     pub(super) is_holder: bool,
     /// The lane is in the server's queue for standing slots.
     pub(super) is_short_holder: bool,
+    /// The number of heartbeats for which the lane has owed slots to a server.
+    pub(super) owing_heartbeats: u8,
 }
 
 /// The state of a request to return unused credit.
@@ -260,8 +262,18 @@ impl Account {
         is_idle && !may_keep && !self.is_asked()
     }
 
-    /// Whether the lane gets no further slot of a worker: it is held back, or it is limited to one slot and has that
-    /// slot, with or without a job in it.
+    /// Whether the lane has slots that it was asked for, and has neither used nor returned them.
+    pub(super) fn owes_slots(&self) -> bool {
+        (self.is_asked() || self.keeps_slots) && self.unused().messages > 0
+    }
+
+    /// Whether the lane has owed slots for a whole heartbeat interval, which the second heartbeat shows.
+    pub(super) fn is_late(&self) -> bool {
+        self.owing_heartbeats > 1 && self.owes_slots()
+    }
+
+    /// Whether the lane gets no further slot of a worker: it is held back, or it is limited to one slot and
+    /// has that slot, with or without a job in it.
     pub(super) fn gets_no_slot(&self) -> bool {
         self.is_held_back || (self.has_one_slot && self.used().messages > 0)
     }

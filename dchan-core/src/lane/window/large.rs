@@ -62,12 +62,6 @@ impl LargeMessages {
         uncounted.map(|message| message.bytes).sum()
     }
 
-    /// Returns the number of slow messages.
-    #[inline]
-    pub(super) fn slow(&self) -> u64 {
-        self.0.iter().filter(|message| message.is_slow()).count() as u64
-    }
-
     /// Whether another oversize message may be granted. They take turns, except that none waits for slow ones.
     ///
     /// `largest` is the size limit of a message. All that does not count is at most twice that.

@@ -6,6 +6,10 @@
 //!
 //! Standing slots are slots that nobody waits for. In a *rush*, which begins when a request finds no slot at a busy
 //! server, they are reclaimed and not renewed, so that one caller can fill the server.
+//!
+//! A lane is *late* if it neither uses nor returns reclaimed slots for a heartbeat interval, because its path is slow or its
+//! node is frozen. The server lends these slots again, and a request that still comes with one waits for another. Other
+//! workers do not do that, because a job could wait there for long while others are idle.
 
 use std::collections::VecDeque;
 
@@ -25,6 +29,10 @@ pub(super) struct Server {
     short_holders: VecDeque<AccountId>,
     /// The lanes that have called since credit was last distributed, and are no holders.
     new_callers: Vec<AccountId>,
+    /// The lanes that were late at the last heartbeat.
+    late: Vec<AccountId>,
+    /// A lane has found no slot when credit was last distributed.
+    pub(super) lacks_slots: bool,
     rush: Option<Rush>,
     /// If the server grows with its lanes, the slots that it has without any.
     base_slots: Option<u64>,
@@ -44,7 +52,7 @@ impl Server {
     }
 
     /// Ends a rush in which no request waits any more.
-    pub(super) fn on_heartbeat(&mut self) {
+    fn age_rush(&mut self) {
         let Some(rush) = &mut self.rush else {
             return;
         };
@@ -245,6 +253,49 @@ impl Window {
         if let Some(Server { rush: Some(rush), .. }) = self.server.as_deref_mut() {
             rush.further_asks += further_asks;
         }
+    }
+
+    /// Counts a heartbeat for a server's rush, and for the lanes that owe slots.
+    pub(super) fn on_server_heartbeat(&mut self) {
+        let Some(server) = &mut self.server else {
+            return;
+        };
+        server.age_rush();
+
+        server.late.clear();
+        for (&id, account) in self.accounts.iter_mut() {
+            if account.owes_slots() {
+                account.owing_heartbeats = (account.owing_heartbeats + 1).min(2);
+            } else {
+                account.owing_heartbeats = 0;
+            }
+            if account.is_late() {
+                server.late.push(id);
+            }
+        }
+    }
+
+    /// Whether a server lacks slots that it can lend again once their lane is late.
+    pub(super) fn awaits_late_lane(&self) -> bool {
+        let lacks_slots = self.server.as_ref().is_some_and(|server| server.lacks_slots);
+        lacks_slots
+            && self.accounts.values().any(|account| account.owes_slots() && !account.is_late())
+    }
+
+    /// Returns the number of slots that the late lanes of a server owe.
+    #[inline]
+    pub(super) fn late_slots(&self) -> u64 {
+        let Some(server) = &self.server else {
+            return 0;
+        };
+
+        let mut slots = 0;
+        for id in &server.late {
+            if let Some(account) = self.accounts.get(id).filter(|account| account.is_late()) {
+                slots += account.unused().messages;
+            }
+        }
+        slots
     }
 
     /// Of the lanes that `qualify`, returns the one that has been idle for longest.

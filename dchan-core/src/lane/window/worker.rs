@@ -55,10 +55,10 @@ impl Window {
         !self.credit_waiters.is_empty()
     }
 
-    /// Whether a heartbeat may free credit for a lane that lacks some. It ends the rush of a server, finds large messages
-    /// slow, and lets the slot of a lane that is [limited to one](Self::limit_to_one_slot) be reclaimed.
+    /// Whether a heartbeat may free credit for a lane that lacks some. It ends the rush of a server, finds lanes late
+    /// and large messages slow, and lets the slot of a lane that is [limited to one](Self::limit_to_one_slot) be reclaimed.
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
-        if self.is_in_rush() {
+        if self.is_in_rush() || self.awaits_late_lane() {
             return true;
         }
         if !self.has_credit_waiters() {
@@ -132,11 +132,15 @@ impl Window {
             }
         }
 
-        // A job from this process may have been admitted without a slot, and needs one too. So does a slow request.
+        // A job from this process may have been admitted without a slot, and needs one too. So does a late request.
         if self.excess() > 0 {
             without_slot += 1;
         }
-        if lacks_slots || without_slot > 0 {
+        lacks_slots |= without_slot > 0;
+        if let Some(server) = &mut self.server {
+            server.lacks_slots = lacks_slots;
+        }
+        if lacks_slots {
             self.reclaim_slots(&mut grants);
         }
         if without_slot > 0 {
@@ -257,9 +261,7 @@ impl Window {
         }
 
         self.large.age(self.largest);
-        if let Some(server) = &mut self.server {
-            server.on_heartbeat();
-        }
+        self.on_server_heartbeat();
         self.enqueue_all_short();
     }
 }

@@ -357,6 +357,28 @@ async fn a_slow_request_holds_up_no_other_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_caller_whose_requests_take_seconds_to_arrive_keeps_no_slot_from_others() {
+    for slots in [1, 4] {
+        let crowd = Crowd::start(2).await;
+        let (_server, handlers) = crowd.server(slots).await;
+        let [quick, slow] = crowd.clients().await.try_into().unwrap();
+        crowd.network.set_uplink(crowd.nodes[1].addr(), SLOW_UPLINK / 20);
+
+        let time = Duration::from_millis(50);
+        let backlog = (0..8).map(|_| slow.call((bytes(60_000), time)).within(600 * SECOND));
+        let backlog = tokio::spawn(join_all(backlog));
+        while !backlog.is_finished() {
+            quick.call((Bytes::new(), time)).within(SECOND * 3 / 4).await.unwrap();
+        }
+
+        for answer in backlog.await.unwrap() {
+            answer.unwrap();
+        }
+        assert!(handlers.most.load(SeqCst) <= slots);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_service_runs_a_request_of_each_node_within_a_bound_in_bytes() {
     const SERVICE: u8 = 40;
     for (request_bytes, expected) in [(10, 100), (1 << 20, 32)] {
