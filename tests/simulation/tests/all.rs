@@ -40,6 +40,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(RESTORE_SEEDS, restore));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
+            eprintln!("spare seeds from {first} on, for {:?}", coverage.unreached());
             coverage.add(&run(first..first + 10, simulate));
             coverage.add(&run(first..first + 4, replicate));
             coverage.add(&run(first..first + 4, restore));
