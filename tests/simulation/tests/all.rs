@@ -17,6 +17,8 @@ const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
 const REPLICATED_SEEDS: Range<u64> = 174..190;
 /// So do these, in which disks fill up or are rolled back. Without them, most spare seeds would have to run.
 const DISK_SEEDS: Range<u64> = 7..23;
+/// So do these, of which three get as far as a recovery.
+const RECOVERY_SEEDS: Range<u64> = 4_200_005..4_200_014;
 /// So does this one, in which pushes find no leader.
 const LEADERLESS_SEEDS: Range<u64> = 860_019..860_020;
 /// These seeds always run with the scenario of restored volumes.
@@ -36,6 +38,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(REPLICATED_SEEDS, replicate));
     coverage.add(&run(DISK_SEEDS, replicate));
+    coverage.add(&run(RECOVERY_SEEDS, replicate));
     coverage.add(&run(LEADERLESS_SEEDS, replicate));
     coverage.add(&run(RESTORE_SEEDS, restore));
     for first in SPARE_SEEDS.step_by(10) {
