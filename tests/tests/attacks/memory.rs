@@ -108,7 +108,8 @@ async fn attack(cluster: Cluster) {
     let watch = async |what: &str, most: usize, attack| measure(kind, what, most, attack).await;
     watch("a frame of 4 GiB is announced", once, Box::pin(announced(&pair, &receiver))).await;
     watch("parts without end", once + CAPACITY + MESSAGE, Box::pin(parts(&pair, &receiver))).await;
-    let most = once + LANES * KIB;
+    // Each lane is granted credit and asked for it again, and both ends hold those frames for a while.
+    let most = once + LANES * 3 * KIB;
     watch("lanes without number", most, Box::pin(lanes(&pair))).await;
     watch("credit and wishes without end", once, Box::pin(wishes(&pair, &receiver))).await;
     let most = once + UNREAD.0 * UNREAD.1;
