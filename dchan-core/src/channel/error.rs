@@ -251,6 +251,11 @@ pub enum RecvError {
         /// The node of the lost process.
         from: NodeId,
     },
+    /// Broadcasts may have been missed between the previous message and the next one.
+    ///
+    /// A receiver reports this only on request: see [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
+    #[error("some broadcasts may have been missed")]
+    Gap,
     /// No message arrived before the timeout expired: see [`Receiver::item_within`](crate::Receiver::item_within).
     #[error("no message in {within:?}")]
     TimedOut {

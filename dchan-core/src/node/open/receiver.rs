@@ -146,6 +146,12 @@ impl<T> OpenReceiver<T> {
         self
     }
 
+    /// Makes `recv` return [`RecvError::Gap`](crate::RecvError::Gap) once wherever broadcasts may have been missed.
+    pub fn report_gaps(mut self) -> Self {
+        self.options.report_lost = true;
+        self
+    }
+
     /// Makes `recv` return an error when a sending node is lost before it has closed its senders.
     ///
     /// A node is considered lost when a new process has replaced it, or when it has been disconnected for `times.lane`.
