@@ -160,8 +160,20 @@ impl LaneId {
 pub struct ReceiverId {
     /// The process that opened the receiver.
     pub boot: Boot,
-    /// The number of the receiver within its process, starting at 0.
+    /// The number of the receiver within its process, starting at 0. For a receiver with
+    /// [`may_miss`](crate::OpenReceiver::may_miss), 2⁴⁰ is added.
     pub counter: u64,
+}
+
+impl ReceiverId {
+    /// Added to the counter, so that the view tells senders of a receiver that may miss broadcasts (protocol rule 39). The
+    /// sum is still exact in JavaScript.
+    pub(crate) const MAY_MISS: u64 = 1 << 40;
+
+    /// Whether the id says that the receiver may miss broadcasts. The ids of earlier releases never do.
+    pub(crate) fn says_may_miss(self) -> bool {
+        self.counter / Self::MAY_MISS == 1
+    }
 }
 
 impl fmt::Display for ReceiverId {

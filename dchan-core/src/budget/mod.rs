@@ -177,6 +177,11 @@ impl MemoryReservation {
         true
     }
 
+    /// Whether all memory of its budget is reserved.
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.budget.is_used_up()
+    }
+
     /// Grows the reservation to `bytes`, even beyond the budget: that memory is in use already.
     pub(crate) fn cover(&mut self, bytes: u64) {
         let more = bytes.saturating_sub(self.bytes);

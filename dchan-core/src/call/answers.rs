@@ -60,7 +60,7 @@ impl AnswerReceiver {
                     }
                 }
                 // A call notices the loss of its server by itself.
-                Next::Lost(_) => {}
+                Next::Lost(_) | Next::Gap => {}
                 Next::Empty | Next::MayBeDone(_) | Next::Closed | Next::Stopped => return,
             }
         }

@@ -22,7 +22,7 @@ use crate::{
     codec::{reason_of_failure, schema::DecodeSlot},
     headers::HeaderBlock,
     inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
-    lane::{AccountId, Encodable, ErasedQueue, Meta},
+    lane::{AccountId, CopyMark, Encodable, ErasedQueue, Meta},
     router::{LocalItem, Values},
     wire::{Flags, Record, RecordCursor, Records},
 };
@@ -212,6 +212,23 @@ impl DecodedBatch {
             return None;
         }
         Some(NextRecord { records, error: &mut self.error, flags, len })
+    }
+
+    /// Returns the mark of the next message, if that is a copy of a broadcast and has one.
+    pub(super) fn next_mark(&self) -> Option<CopyMark> {
+        let (flags, body) = match &self.items {
+            Items::Records(records) => records.first()?,
+            Items::Unverified(records) => records.first()?,
+            Items::Single(Single { is_removed: true, .. }) => return None,
+            Items::Single(single) => return single.meta.as_ref()?.copy,
+            Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => {
+                return queue.meta()?.copy;
+            }
+        };
+        if !flags.is_copy() || !flags.has(Flags::HEADERS) {
+            return None;
+        }
+        Meta::mark_in(body)
     }
 
     /// Decodes the next message of any batch. Messages in pieces are joined in `reassembly`.

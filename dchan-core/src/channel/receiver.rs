@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::yield_now;
 use tracing::Span;
 
-use self::{copies::BroadcastTracker, held::HeldBatch, options::Options};
+use self::{held::HeldBatch, options::Options};
 use super::{
     HostNode, RecvError, TryRecvError,
     decode::{DecodedBatch, Item, ReassemblyBuffer, block_on},
@@ -93,8 +93,8 @@ pub(crate) struct RawReceiver {
     /// not pay for headers.
     headers: Option<Headers>,
     options: Option<Box<Options>>,
-    /// `None` until the first broadcast.
-    copies: Option<Box<BroadcastTracker>>,
+    /// The broadcasts that were missed before the last message, and that the application has not been told of.
+    missed: u64,
 }
 
 /// The options with which a receiver is opened.
@@ -136,8 +136,9 @@ pub struct Delivery<T> {
     /// The number of [broadcasts](crate::Sender::broadcast) that this receiver missed since the previous `Delivery`.
     ///
     /// A receiver misses broadcasts if it was opened with [`may_miss`](crate::OpenReceiver::may_miss) and has no free
-    /// capacity, or if its node is cut off for too long. Broadcasts sent before the first one that it received do not
-    /// count.
+    /// capacity, or if its node is cut off for too long. Broadcasts that were sent before their node knew of the
+    /// receiver do not count. Not every loss can be counted: use [`report_gaps`](crate::OpenReceiver::report_gaps) to learn
+    /// of all.
     pub missed: u64,
     headers: Headers,
     /// `None` if messages have no spans.
@@ -492,7 +493,7 @@ impl RawReceiver {
             reassembly: ReassemblyBuffer::default(),
             headers: None,
             options: None,
-            copies: None,
+            missed: 0,
         }
     }
 }

@@ -73,6 +73,12 @@ impl<'a> HeaderBlock<'a> {
         Some((Self(block), value))
     }
 
+    /// Returns the value of an entry, without copying any.
+    pub(crate) fn get(self, key: &str) -> Option<&'a str> {
+        let entry = Entries { rest: self.0 }.find(|(found, _)| *found == key.as_bytes())?;
+        as_text(entry).map(|(_, value)| value)
+    }
+
     /// Returns the headers that the application set, and the entries that the sending node added.
     pub(crate) fn entries(self) -> (Headers, Headers) {
         // The node entries begin at the first reserved key.

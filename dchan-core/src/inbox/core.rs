@@ -8,6 +8,7 @@
 
 mod activity;
 mod arrive;
+mod broadcasts;
 mod close;
 mod credit;
 mod done;
@@ -31,7 +32,9 @@ pub(crate) use self::{
     lanes::LostSender,
     work::{Arrived, InboxJobId, JobBody, NextJob, Verdict},
 };
-use super::{Batch, Body, Inbox, LocalSender, Source, Upstream, announced_type::AnnouncedTypes};
+use super::{
+    Batch, Body, Inbox, LocalSender, Source, StreamEnd, Upstream, announced_type::AnnouncedTypes,
+};
 use crate::{
     LaneId, NodeId,
     headers::HeaderBlock,
@@ -115,6 +118,8 @@ struct InLane {
     /// The sending node may still need to know how many of its messages were settled, so it gets `Closed` with that
     /// number when the lane is removed.
     expects_closed: bool,
+    /// What the lane's end means for its broadcasts.
+    stream_end: StreamEnd,
     work: work::Work,
     types: AnnouncedTypes,
 }
@@ -152,6 +157,8 @@ pub(crate) enum Next {
     Batch(Batch),
     /// This sending node is gone without having finished its lanes.
     Lost(NodeId),
+    /// Broadcasts may have been missed.
+    Gap,
     /// All known senders have finished. The receiver must have the nodes asked for others, and then call again.
     MayBeDone(Round),
     Empty,
@@ -355,10 +362,9 @@ impl Core {
         self.due_waker.take()
     }
 
-    /// Whether the buffered messages are below the capacity, both in number and in bytes. The current batch counts in
-    /// full.
+    /// Whether the buffered messages are below the capacity, both in number and in bytes.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.queued(Volume::default()).is_within(self.window.capacity())
+        self.window.has_room()
     }
 
     /// The messages that are not taken. `progress` says how far the receiver is in its current batch.

@@ -1,33 +1,342 @@
-//! Gap notices for broadcasts that a receiver has missed since its last message (protocol rule 40).
+//! Detects missed and duplicate broadcasts from their sequence numbers (protocol rule 40).
+//!
+//! A *copy* is the message that a broadcast puts into one lane. A *stream* is the sequence of broadcasts of one router. Some
+//! copies have a *mark* with their stream and their number, and any other follows the previous one in its lane. Where no copy
+//! would reveal a gap, the sender *tells* the next number.
+//!
+//! A *retained* broadcast is the last one of a sender with `keep_last`. It is sent again, as a *late* copy, to each
+//! receiver that is new or has missed it.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
-use crate::NodeId;
+use crate::{
+    NodeId,
+    lane::{AccountId, CopyMark},
+};
 
-/// The maximum number of broadcast streams for which a receiver keeps a notice.
-pub(crate) const MAX_STREAMS: usize = 4096;
+/// The maximum number of streams without a lane that a receiver remembers.
+const MAX_INTERRUPTED: usize = 4096;
 
-/// The broadcasts of one router, which are numbered together: its node, and the
-/// [stream](crate::lane::CopyMark::stream).
+/// The broadcasts of one router, which are numbered together: its node, and the [stream](CopyMark::stream).
 pub(crate) type Stream = (NodeId, u64);
 
-/// The number of the next broadcast in each stream whose most recent broadcasts the receiver has missed.
-#[derive(Debug, Default)]
-pub(crate) struct MissedNotices(Mutex<BTreeMap<Stream, u64>>);
+/// What the end of a lane means for its stream.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StreamEnd {
+    /// Its last broadcasts may not have arrived.
+    pub(crate) is_lost: bool,
+    /// It may go on in another lane.
+    pub(crate) may_resume: bool,
+}
 
-impl MissedNotices {
-    /// Records a notice. Beyond [`MAX_STREAMS`], the receiver learns of the gap only with the next copy.
-    pub(crate) fn record(&self, stream: Stream, next: u64) {
-        let mut notices = self.0.lock();
-        if notices.len() < MAX_STREAMS || notices.contains_key(&stream) {
-            notices.insert(stream, next);
+/// The broadcasts that one receiver has got and missed.
+#[derive(Debug, Default)]
+pub(crate) struct MissedBroadcasts {
+    /// Locked after the inbox.
+    streams: Mutex<Streams>,
+    reports_gaps: AtomicBool,
+    /// The receiver reports gaps, and has not reported the last one.
+    has_gap: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Streams {
+    /// The stream of each lane. It never changes, whatever a peer sends.
+    lanes: LiteMap<AccountId, Stream>,
+    positions: LiteMap<Stream, Position>,
+    /// The streams that have no lane and may get another, oldest first.
+    interrupted: VecDeque<Stream>,
+    /// The missed broadcasts of forgotten streams that the application has not been told of.
+    missed_of_forgotten: u64,
+    /// The time of the newest retained broadcast that was received, in microseconds since the Unix epoch. 0 before the
+    /// first one.
+    newest: u64,
+    /// The receiver has been out of the view, so it may have missed the beginning of a stream.
+    was_unlisted: bool,
+    /// A gap was found since the lock was taken.
+    found_gap: bool,
+}
+
+/// How far the receiver has got in one stream.
+#[derive(Debug, Default)]
+struct Position {
+    /// The number of the next broadcast.
+    next: u64,
+    /// The highest next number that the sender has told. It counts once the stream's earlier lanes are gone.
+    told: u64,
+    /// The missed broadcasts that the application has not been told of.
+    missed: u64,
+    /// The number that follows the last copy, or 0 before the first.
+    after_last_copy: u64,
+    lanes: u32,
+}
+
+impl MissedBroadcasts {
+    /// Makes [`has_gap`](Self::has_gap) report the gaps from now on.
+    pub(crate) fn report_gaps(&self) {
+        self.reports_gaps.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn reports_gaps(&self) -> bool {
+        self.reports_gaps.load(Ordering::Relaxed)
+    }
+
+    /// Whether a gap must be reported before the next message.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.has_gap.load(Ordering::Acquire)
+    }
+
+    /// As [`has_gap`](Self::has_gap), for a caller that reports it.
+    pub(crate) fn take_gap(&self) -> bool {
+        self.has_gap() && self.has_gap.swap(false, Ordering::AcqRel)
+    }
+
+    /// Returns the number of missed broadcasts that the application has not been told of.
+    pub(crate) fn take_missed(&self) -> u64 {
+        let mut streams = self.streams.lock();
+        let mut missed = std::mem::take(&mut streams.missed_of_forgotten);
+        for (_, position) in streams.positions.iter_mut() {
+            missed = missed.saturating_add(std::mem::take(&mut position.missed));
+        }
+        missed
+    }
+
+    // ---- what the receiver takes ----
+
+    /// Counts a copy without a mark.
+    pub(crate) fn on_next(&self, lane: AccountId) {
+        if let Some(position) = self.streams.lock().position_of(lane) {
+            position.after_last_copy = position.after_last_copy.saturating_add(1);
+            position.next = position.next.max(position.after_last_copy);
         }
     }
 
-    /// Removes all notices.
-    pub(crate) fn take(&self) -> BTreeMap<Stream, u64> {
-        std::mem::take(&mut self.0.lock())
+    /// Looks for a gap in front of a copy that the receiver is about to take.
+    pub(crate) fn look_ahead(&self, lane: AccountId, from: NodeId, mark: CopyMark) {
+        self.change(|streams| streams.reach(lane, from, mark));
+    }
+
+    /// Counts a copy with a mark, and returns how many broadcasts were missed before it. `None` if it is a retained one
+    /// and must not be delivered, because the receiver has had that broadcast or a newer one.
+    pub(crate) fn on_marked(&self, lane: AccountId, from: NodeId, mark: CopyMark) -> Option<u64> {
+        self.change(|streams| streams.on_marked(lane, from, mark))
+    }
+
+    // ---- what the inbox learns ----
+
+    /// Handles the number of the next broadcast in a lane. The receiver has taken all earlier copies of that lane.
+    pub(super) fn on_told(&self, lane: AccountId, stream: Stream, next: u64) {
+        self.change(|streams| {
+            streams.add_lane(lane, stream, next);
+            if let Some(position) = streams.position_of(lane) {
+                position.told = position.told.max(next);
+            }
+            streams.apply_told(stream);
+        });
+    }
+
+    /// Forgets a lane whose messages are all taken.
+    pub(super) fn on_lane_removed(&self, lane: AccountId, end: StreamEnd) {
+        self.change(|streams| {
+            streams.found_gap = end.is_lost;
+            streams.remove_lane(lane, end.may_resume);
+        });
+    }
+
+    /// Records that the view has lost the receiver. Call this before it is added again.
+    pub(crate) fn on_unlisted(&self) {
+        self.streams.lock().was_unlisted = true;
+    }
+
+    /// Records that the view has the receiver again. Senders had no lane to it meanwhile, so no count shows that gap.
+    pub(super) fn on_listed_again(&self) {
+        self.change(|streams| streams.found_gap = true);
+    }
+
+    fn change<R>(&self, change: impl FnOnce(&mut Streams) -> R) -> R {
+        let mut streams = self.streams.lock();
+        let result = change(&mut streams);
+        if std::mem::take(&mut streams.found_gap) && self.reports_gaps() {
+            self.has_gap.store(true, Ordering::Release);
+        }
+        result
+    }
+}
+
+impl Streams {
+    fn position_of(&mut self, lane: AccountId) -> Option<&mut Position> {
+        self.positions.get_mut(self.lanes.get(&lane)?)
+    }
+
+    /// Records the stream of a lane, unless it has one. A stream that is new begins with the number `first`, because the
+    /// earlier broadcasts were not for this receiver.
+    fn add_lane(&mut self, lane: AccountId, stream: Stream, first: u64) {
+        if self.lanes.contains_key(&lane) {
+            return;
+        }
+        self.lanes.insert(lane, stream);
+
+        let Some(position) = self.positions.get_mut(&stream) else {
+            self.found_gap |= self.was_unlisted && first > 1;
+            let position = Position { next: first, lanes: 1, ..Position::default() };
+            self.positions.insert(stream, position);
+            return;
+        };
+        position.lanes += 1;
+        self.interrupted.retain(|other| *other != stream);
+    }
+
+    /// Advances the stream of a lane to just before a copy.
+    fn reach(&mut self, lane: AccountId, from: NodeId, mark: CopyMark) {
+        self.add_lane(lane, (from, mark.stream), mark.number);
+        let has_skipped =
+            self.position_of(lane).is_some_and(|position| position.skip_to(mark.number));
+        self.found_gap |= has_skipped;
+    }
+
+    /// See [`MissedBroadcasts::on_marked`].
+    fn on_marked(&mut self, lane: AccountId, from: NodeId, mark: CopyMark) -> Option<u64> {
+        self.reach(lane, from, mark);
+        let CopyMark { number, time, is_late, .. } = mark;
+        let is_outdated = time.is_some_and(|time| time <= self.newest);
+        let position = self.position_of(lane)?;
+
+        let is_duplicate = number < position.after_last_copy;
+        let was_counted = number < position.next;
+        position.after_last_copy = number.saturating_add(1);
+        position.next = position.next.max(position.after_last_copy);
+        if is_late && (is_duplicate || is_outdated) {
+            return None;
+        }
+
+        // A retained broadcast can come after the sender has told a higher number.
+        position.missed = position.missed.saturating_sub(was_counted.into());
+        let missed = std::mem::take(&mut position.missed);
+        self.newest = self.newest.max(time.unwrap_or_default());
+        Some(missed)
+    }
+
+    /// Advances a stream to the number that its sender has told, unless an earlier lane may still have copies.
+    fn apply_told(&mut self, stream: Stream) {
+        if let Some(position) = self.positions.get_mut(&stream)
+            && position.lanes <= 1
+        {
+            self.found_gap |= position.skip_to(position.told);
+        }
+    }
+
+    fn remove_lane(&mut self, lane: AccountId, may_resume: bool) {
+        let Some(stream) = self.lanes.remove(&lane) else {
+            return;
+        };
+        let Some(position) = self.positions.get_mut(&stream) else {
+            return;
+        };
+        position.lanes -= 1;
+        let has_lanes = position.lanes > 0;
+        self.apply_told(stream);
+        if has_lanes {
+            return;
+        }
+
+        if !may_resume {
+            return self.forget(stream);
+        }
+        self.interrupted.push_back(stream);
+        if self.interrupted.len() > MAX_INTERRUPTED
+            && let Some(oldest) = self.interrupted.pop_front()
+        {
+            self.forget(oldest);
+        }
+    }
+
+    fn forget(&mut self, stream: Stream) {
+        if let Some(position) = self.positions.remove(&stream) {
+            self.missed_of_forgotten = self.missed_of_forgotten.saturating_add(position.missed);
+        }
+    }
+}
+
+impl Position {
+    /// Advances to the number `next`, and counts the broadcasts in between as missed. Returns whether there are any.
+    fn skip_to(&mut self, next: u64) -> bool {
+        let gap = next.saturating_sub(self.next);
+        self.missed = self.missed.saturating_add(gap);
+        self.next += gap;
+        gap > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn mark(stream: u64, number: u64) -> CopyMark {
+        CopyMark { stream, number, time: None, is_late: false }
+    }
+
+    #[test]
+    fn what_is_missing_within_a_lane_and_between_lanes_is_counted() {
+        let copies = MissedBroadcasts::default();
+        assert_eq!(copies.on_marked(1, NODE, mark(7, 100)), Some(0));
+        (0..4).for_each(|_| copies.on_next(1));
+        assert_eq!(copies.on_marked(1, NODE, mark(7, 107)), Some(2));
+        copies.on_next(1);
+
+        // Another lane from the same router, and one from another.
+        assert_eq!(copies.on_marked(2, NODE, mark(7, 112)), Some(3));
+        assert_eq!(copies.on_marked(3, NODE, mark(8, 500)), Some(0));
+    }
+
+    #[test]
+    fn the_number_that_a_new_lane_tells_waits_for_the_copies_of_the_old_one() {
+        let copies = MissedBroadcasts::default();
+        copies.on_told(1, (NODE, 7), 1);
+        copies.on_told(2, (NODE, 7), 10);
+        assert_eq!(copies.on_marked(1, NODE, mark(7, 1)), Some(0));
+        copies.on_next(1);
+        assert_eq!(copies.take_missed(), 0);
+
+        copies.on_lane_removed(1, StreamEnd::default());
+        assert_eq!(copies.take_missed(), 7);
+    }
+
+    #[test]
+    fn a_kept_broadcast_is_left_out_if_the_receiver_has_had_it_or_a_newer_one() {
+        let late =
+            |stream, number, time| CopyMark { stream, number, time: Some(time), is_late: true };
+        let copies = MissedBroadcasts::default();
+        copies.on_told(1, (NODE, 7), 6);
+        assert_eq!(copies.on_marked(1, NODE, late(7, 5, 50)), Some(0));
+        assert_eq!(copies.on_marked(2, NODE, late(7, 5, 50)), None);
+        assert_eq!(copies.on_marked(3, NODE, late(8, 9, 40)), None);
+        assert_eq!(copies.on_marked(4, NODE, late(9, 1, 60)), Some(0));
+
+        // The next one of a stream whose last was left out.
+        let next = CopyMark { is_late: false, ..late(8, 10, 70) };
+        assert_eq!(copies.on_marked(3, NODE, next), Some(0));
+    }
+
+    #[test]
+    fn streams_that_have_ended_are_forgotten_and_interrupted_ones_have_a_bound() {
+        for (may_resume, kept) in [(false, 0), (true, MAX_INTERRUPTED)] {
+            let copies = MissedBroadcasts::default();
+            for lane in 0..2 * MAX_INTERRUPTED as u64 {
+                copies.on_marked(lane, NODE, mark(2 * lane, u64::MAX));
+                copies.on_marked(lane, NODE, mark(2 * lane + 1, 0));
+                copies.on_lane_removed(lane, StreamEnd { is_lost: false, may_resume });
+            }
+
+            let streams = copies.streams.lock();
+            assert_eq!((streams.lanes.len(), streams.positions.len()), (0, kept));
+        }
     }
 }

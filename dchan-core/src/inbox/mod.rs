@@ -55,7 +55,7 @@ pub(crate) use self::{
     fence::{Ended, Fence, FencedJob},
     finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,
-    missed::{MAX_STREAMS, MissedNotices, Stream},
+    missed::{MissedBroadcasts, StreamEnd},
     source::{AckUrgency, LocalSender, Source, Upstream},
     undecodable::{DecodeError, UndecodableMessages},
     undecodable_index::UndecodableIndex,
@@ -72,7 +72,7 @@ pub(crate) struct Inbox {
     returns_jobs: AtomicBool,
     /// Shared by all receivers of the channel in this process.
     pub(crate) undecodable: Arc<UndecodableMessages>,
-    pub(crate) missed: MissedNotices,
+    pub(crate) missed: MissedBroadcasts,
     /// The calls that a server has handled. Unset unless the inbox belongs to a server.
     pub(crate) calls: OnceLock<Arc<CallTimes>>,
     /// Notified after each change, for tasks that wait for some state.
@@ -178,7 +178,7 @@ impl Inbox {
             progress: Progress::default(),
             returns_jobs: AtomicBool::new(false),
             undecodable,
-            missed: MissedNotices::default(),
+            missed: MissedBroadcasts::default(),
             calls: OnceLock::new(),
             changed: Changes::default(),
         })
@@ -308,10 +308,10 @@ impl Inbox {
         self.core.lock().state() == State::Open
     }
 
-    /// Whether the receiver must know when the process of a sender has ended: it reports lost senders, or is a worker,
-    /// whose jobs wait for their senders.
+    /// Whether the receiver must know when the process of a sender has ended: it reports lost senders or gaps, or is a
+    /// worker, whose jobs wait for their senders.
     pub(crate) fn tracks_senders(&self) -> bool {
-        self.core.lock().tracks_senders()
+        self.missed.reports_gaps() || self.core.lock().tracks_senders()
     }
 
     /// The messages that have arrived and are not taken.
@@ -423,12 +423,16 @@ impl Inbox {
         let next = self.with(|core| {
             core.record_taken(self.progress.get(), AckUrgency::None);
 
-            let next = core.next();
+            let mut next = core.next();
+            if matches!(next, Next::Empty | Next::Closed) && self.missed.take_gap() {
+                next = Next::Gap;
+            }
             match (&next, waker) {
                 (Next::Batch(_), _) => self.reset_progress(),
                 (Next::Empty, Some(waker)) => replaced_waker = core.register_waker(waker),
                 (Next::Empty, None)
-                | (Next::Lost(_) | Next::MayBeDone(_) | Next::Closed | Next::Stopped, _) => {}
+                | (Next::Lost(_) | Next::Gap | Next::MayBeDone(_), _)
+                | (Next::Closed | Next::Stopped, _) => {}
             }
             next
         });

@@ -108,7 +108,7 @@ pub(crate) struct Outbound {
     kind: Option<ReceiverKind>,
     /// Whether the receiver supports headers. Older versions would read them as part of the message.
     sends_headers: bool,
-    /// Whether the lane keeps the credit for one message when a plain receiver reclaims it.
+    /// Whether a plain receiver leaves the lane the credit for one message, and takes the notice that permits block it.
     keeps_least_credit: bool,
     /// The origin of job ids. The worker derives the same ids from it.
     job_origin: Option<JobOrigin>,
@@ -134,6 +134,10 @@ struct PendingSignals {
     active: bool,
     /// The receiver has reclaimed credit that permits held. It is returned when the last permit is gone.
     credit_return_due: bool,
+    /// The limit in messages at which permits have last blocked a message.
+    blocked_at: Option<u64>,
+    /// The receiver must be told of `blocked_at`.
+    blocked_notice_due: bool,
     /// The message at the front has no credit, or is a broadcast whose bytes are still on their way to the receiving
     /// node through relays (see `Carrier`).
     blocked: bool,
@@ -218,6 +222,11 @@ impl Outbound {
         } else {
             self.kind
         }
+    }
+
+    /// Whether the receiver may miss broadcasts. Its id says so before it has answered, unless it is of an earlier release.
+    pub(crate) fn may_miss(&self) -> bool {
+        self.receiver.says_may_miss() || self.kind == Some(ReceiverKind::MayMiss)
     }
 
     /// The largest message that the receiver accepts, in bytes. `None` if the receiver has never answered.
@@ -305,6 +314,12 @@ impl Outbound {
     /// How much is accepted and not sent.
     pub(crate) fn unsent(&self) -> Volume {
         self.accepted.saturating_sub(self.sent)
+    }
+
+    /// The part of [`held`](Self::held) that unsent messages take.
+    pub(crate) fn unsent_memory(&self) -> u64 {
+        let unsent = self.unsent();
+        unsent.bytes + unsent.messages * RECORD_HEADER as u64
     }
 
     /// The bytes of messages that are accepted and not sent.

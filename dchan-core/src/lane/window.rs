@@ -27,6 +27,7 @@
 mod account;
 mod division;
 mod large;
+mod permits;
 mod server;
 mod share;
 mod worker;
@@ -39,6 +40,7 @@ use self::{
     account::{Account, Reclaim},
     division::Division,
     large::LargeMessages,
+    permits::Overdrafts,
     server::Server,
 };
 use super::{LaneFault, Volume};
@@ -53,8 +55,8 @@ pub(crate) type AccountId = u64;
 /// The flow control window of one receiver.
 ///
 /// A lane *uses* granted credit until the message sent with it is taken, or until it returns the credit. All lanes
-/// together never use more than `max(capacity, lanes)` messages. In bytes, they may exceed the capacity by one chunk
-/// per lane, and by large messages of up to twice the size limit in all.
+/// together never use more than `max(capacity, lanes)` messages, and as many as the capacity more for [`permits`]. In bytes,
+/// they may exceed the capacity by one chunk per lane, and by large messages of up to twice the size limit in all.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Window {
@@ -78,6 +80,7 @@ pub(crate) struct Window {
     /// Lanes that wait for credit, in the order in which they are served.
     credit_waiters: VecDeque<AccountId>,
     large: LargeMessages,
+    overdrafts: Overdrafts,
     /// Counts the shares that were topped up, or the requests of a server. Used as a clock to find idle lanes.
     tick: u64,
     /// All lanes above their share were asked to return credit. They would give the same answer, so they are not asked
@@ -131,6 +134,7 @@ impl Window {
             min_shares: 1,
             credit_waiters: VecDeque::new(),
             large: LargeMessages::default(),
+            overdrafts: Overdrafts::default(),
             tick: 0,
             asked_all: false,
             next_id: 0,
@@ -149,6 +153,11 @@ impl Window {
     /// Returns the receiver's buffer capacity.
     pub(crate) fn capacity(&self) -> Volume {
         self.capacity
+    }
+
+    /// Whether the stored messages are below the capacity, both in number and in bytes.
+    pub(crate) fn has_room(&self) -> bool {
+        self.stored.is_within(self.capacity)
     }
 
     /// Adds a lane, which gets no credit before [`attach`](Self::attach).
@@ -424,11 +433,11 @@ impl Window {
     }
 
     /// Returns the credit in use that counts against the capacity, which is all but that of some [`large`] messages,
-    /// and the slots of a [`server`]'s late lanes.
+    /// the overdrafts for [`permits`], and the slots of a [`server`]'s late lanes.
     #[inline]
     fn counted_use(&self) -> Volume {
-        self.used
-            .saturating_sub(Volume::new(self.late_slots(), self.large.uncounted_bytes()))
+        let messages = self.overdrafts.messages + self.late_slots();
+        self.used.saturating_sub(Volume::new(messages, self.large.uncounted_bytes()))
     }
 
     /// Returns the credit that no lane uses.
@@ -510,6 +519,10 @@ impl Window {
         } else {
             Division::new(self.capacity, lanes, shares, has_headroom)
         };
+        // Each renewal costs frames, so the only caller of a server has as many standing slots as there may be.
+        if self.server.is_some() && self.attached == 1 {
+            self.division.standing = self.division.standing.max(self.capacity / 2);
+        }
         self.asked_all = false;
     }
 
@@ -525,6 +538,10 @@ impl Window {
         // Some credit has become free, so it is worth asking the lanes again.
         if after.messages < before.messages || after.bytes < before.bytes {
             self.asked_all = false;
+
+            let repaid = account.overdraft.min(before.messages.saturating_sub(after.messages));
+            account.overdraft -= repaid;
+            self.overdrafts.messages -= repaid;
         }
         Some(result)
     }
@@ -602,14 +619,14 @@ impl std::hash::Hash for Window {
     /// Hashes all that decides how credit is granted, apart from the time for which lanes have been idle.
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         (self.used, self.stored, &self.wanting, &self.large, self.asked_all).hash(state);
-        (&self.server, &self.credit_waiters, self.newcomer).hash(state);
+        (&self.server, &self.credit_waiters, self.newcomer, &self.overdrafts).hash(state);
         for (id, account) in self.accounts.iter() {
             (id, account.is_attached, account.granted, account.returned).hash(state);
             (account.received, account.taken, account.partial_bytes).hash(state);
             (account.wanting, account.is_queued, account.reclaim).hash(state);
             (account.keeps_slots, account.need_bytes, account.acked).hash(state);
             (account.was_ever_asked, account.is_holder, account.is_held_back).hash(state);
-            (account.flush_below, account.owing_heartbeats).hash(state);
+            (account.flush_below, account.owing_heartbeats, account.overdraft).hash(state);
         }
     }
 }

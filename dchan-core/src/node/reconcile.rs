@@ -35,6 +35,8 @@ struct ReceiverChanges {
 pub(super) struct PendingReconcile {
     scope: Mutex<ReconcileScope>,
     requested: Notify,
+    /// The open receivers that the view has lost, until they are added again.
+    unlisted: Mutex<BTreeSet<ReceiverId>>,
 }
 
 #[derive(Default)]
@@ -223,6 +225,9 @@ impl Inner {
             if let Some(inbox) = self.inbox_if_open(id)
                 && !view.receivers.contains_key(&inbox.key())
             {
+                inbox.missed.on_unlisted();
+                self.pending_reconcile.unlisted.lock().insert(*id);
+
                 let namespace = inbox.namespace.clone();
                 changes.push(Change::Receiver { namespace, id: *id, node: me });
             }
@@ -277,12 +282,16 @@ impl Inner {
                 self.pending_reconcile.requested.notified().await;
                 let changes = self.take_corrections();
                 if changes.is_empty() {
+                    self.report_time_out_of_view();
                     continue;
                 }
 
                 debug!(changes = changes.len(), "correcting the membership view");
                 match self.apply_in_batches(&changes).await {
-                    Ok(()) => backoff = self.new_backoff(),
+                    Ok(()) => {
+                        backoff = self.new_backoff();
+                        self.report_time_out_of_view();
+                    }
                     // A node that is shutting down is removed from the view with all of its receivers.
                     Err(error) if self.is_closing() => {
                         debug!(%error, "membership view not corrected: the node is leaving the cluster");
@@ -304,6 +313,26 @@ impl Inner {
         };
 
         self.shared.stopping.run_until_cancelled(reconciling).await;
+    }
+
+    /// Tells the receivers that the view has got back that they may have missed broadcasts (protocol rule 40).
+    fn report_time_out_of_view(&self) {
+        let mut channels = Vec::new();
+        let unlisted = std::mem::take(&mut *self.pending_reconcile.unlisted.lock());
+        for inbox in unlisted.iter().filter_map(|id| self.inbox_if_open(id)) {
+            inbox.with(|core| core.on_listed_again());
+            if !inbox.read(|core| core.is_worker()) && !inbox.namespace.is_internal() {
+                channels.push(inbox.namespace.clone());
+            }
+        }
+
+        if let Some(namespace) = channels.first()
+            && let Some(held) = self.shared.log.pass("out of the view")
+        {
+            let receivers = channels.len();
+            let suppressed = held.lines();
+            warn!(%namespace, receivers, suppressed, "this node was out of the membership view: its receivers have missed the broadcasts of that time");
+        }
     }
 
     /// Returns the backoff between failed corrections, which has the same range as that between dials.

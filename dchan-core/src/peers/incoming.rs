@@ -151,20 +151,23 @@ impl Peer {
 
     /// Handles a notice in a lane. Notices that concern the lane's receiver are ignored if the lane has ended.
     fn on_notice(&self, epoch: Epoch, id: LaneId, notice: Notice) {
-        match notice {
-            Notice::View(version) => self.shared.view_sync.on_required(self.id, version),
-            Notice::Missed { stream, next } => {
-                if let Some(InEntry::Open(inbox, _)) = self.incoming.lock().get(epoch, id) {
-                    inbox.missed.record((self.id, stream), next);
-                }
-            }
-            Notice::Unlisted => {
-                let lane = self.incoming.lock().open_lane(epoch, id);
-                if let Some((inbox, _)) = lane {
-                    inbox.with(|core| core.on_unlisted(self.id));
-                }
-            }
+        if let Notice::View(version) = notice {
+            return self.shared.view_sync.on_required(self.id, version);
         }
+        let Some((inbox, account)) = self.incoming.lock().open_lane(epoch, id) else {
+            return;
+        };
+
+        inbox.with(|core| match notice {
+            Notice::Missed { stream, next } => core.on_next_broadcast(account, stream, next),
+            Notice::Unlisted => {
+                core.expect_new_lane(account);
+                core.on_unlisted(self.id);
+            }
+            Notice::BlockedByPermits { limit } => core.on_blocked_by_permits(account, limit),
+            // Handled above.
+            Notice::View(_) => {}
+        });
     }
 
     /// Handles a frame of a lane that is not in the table. That is a violation, unless the frame has merely come late.

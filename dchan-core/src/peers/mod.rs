@@ -25,7 +25,7 @@ mod tree;
 
 pub(crate) use accept::serve_listener;
 pub(crate) use calls::serve_calls;
-pub(crate) use out_lane::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, TakeBack};
+pub(crate) use out_lane::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, StreamPart, TakeBack};
 pub use peer::Outage;
 pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
 pub(crate) use registry::Peers;

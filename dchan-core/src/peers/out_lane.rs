@@ -14,6 +14,7 @@
 mod admission;
 mod ahead;
 mod attachment;
+mod broadcasts;
 mod events;
 mod load;
 
@@ -26,13 +27,15 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use self::{admission::CountedCredit, attachment::Attachment, load::KnownLoad};
-pub(crate) use self::{admission::Missing, ahead::Ahead};
+use self::{
+    admission::CountedCredit, attachment::Attachment, broadcasts::LaneBroadcasts, load::KnownLoad,
+};
+pub(crate) use self::{admission::Missing, ahead::Ahead, broadcasts::StreamPart};
 use super::{Peer, Source, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
-    lane::{Copied, Outbound, ReceiptCell, Returned},
+    lane::{Outbound, ReceiptCell, Returned},
     link::Outbox,
     wire::ReceiverKind,
 };
@@ -107,8 +110,7 @@ pub(crate) struct OutLaneState {
     /// The part of the node's memory budget that the lane has reserved.
     allowance: Allowance,
     me: Weak<OutLane>,
-    /// Where the last copies of broadcasts are among the lane's messages.
-    copied: Copied,
+    broadcasts: LaneBroadcasts,
     /// Set once the lane has had a broadcast whose encoded bytes it shares with other lanes. It decides whether the
     /// lane sends those bytes, or only a reference to them.
     pub(crate) source: Option<Arc<Source>>,
@@ -141,6 +143,7 @@ impl OutLaneState {
     /// Releases reserved memory that the lane no longer needs, after messages of it were settled or removed.
     pub(crate) fn shrink_allowance(&mut self) {
         self.allowance.shrink_for(self.lane.held());
+        self.release_sent_copies();
     }
 
     /// Reserves the memory of the lane from the budget for jobs. Called for lanes to workers: their messages may stay
@@ -171,7 +174,7 @@ impl OutLaneState {
     fn is_to_be_queued(&self) -> bool {
         !self.attachment.queued
             && self.attachment.epoch != 0
-            && self.lane.has_frames_for(self.attachment.epoch)
+            && (self.lane.has_frames_for(self.attachment.epoch) || self.untold_stream().is_some())
     }
 }
 
@@ -195,7 +198,7 @@ impl OutLane {
                 lane,
                 allowance: Allowance::new(shared.budget.clone(), me.clone()),
                 me: me.clone(),
-                copied: Copied::default(),
+                broadcasts: LaneBroadcasts::new(shared.missable_budget.clone()),
                 source: None,
                 is_in_idle_list: false,
                 is_unlisted: false,

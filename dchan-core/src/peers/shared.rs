@@ -73,6 +73,8 @@ pub(crate) struct Shared {
     /// The memory for lanes to workers. It is separate because jobs may take long, and other messages must not wait for
     /// them.
     pub(crate) job_budget: Arc<Budget>,
+    /// The part of `budget` that the unsent copies for receivers with `may_miss` may use. Nobody waits for it.
+    pub(crate) missable_budget: Arc<Budget>,
     /// Counts the received frames that inboxes keep in their read buffers instead of copying them.
     pub(crate) in_place: InPlace,
     /// Notified when a peer is presumed gone, or another process of it is connected.
@@ -127,6 +129,7 @@ impl Shared {
             me,
             budget: Budget::new(config.limits.retained),
             job_budget: Budget::new(config.limits.retained),
+            missable_budget: Budget::new(config.limits.retained / 4),
             in_place: InPlace::default(),
             config,
             transport,

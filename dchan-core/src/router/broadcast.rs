@@ -44,7 +44,7 @@ use crate::{
     Headers, LaneId,
     base::{Erased, environment::wall_clock},
     lane::{Content, CopyMark, EncodeFault, Message, Meta},
-    peers::{AwaitedView, OutLane, OutLaneState, Source},
+    peers::{AwaitedView, OutLane, OutLaneState, Source, StreamPart},
     timers::in_runtime,
     wire::{Flags, ReceiverKind},
 };
@@ -64,6 +64,23 @@ pub(super) struct Broadcasts {
 impl Broadcasts {
     pub(super) fn new(stream: u64) -> Self {
         Self { stream, next_number: 1, retained: None, stalls: Stalls::default(), sharing: None }
+    }
+
+    /// Tells a new lane which broadcasts its receiver is due. `earlier` is the part of the lane that it replaces.
+    pub(super) fn begin_lane(&self, route: &Route, earlier: Option<StreamPart>) {
+        let Self { stream, next_number, .. } = *self;
+        match route {
+            Route::Remote(lane) => {
+                let part = match earlier {
+                    Some(earlier) => earlier.resumed_at(next_number),
+                    None => StreamPart::new(stream, next_number),
+                };
+                lane.update(|out| out.set_stream(part));
+            }
+            Route::Local(lane) => {
+                lane.tell_next_broadcast(stream, next_number);
+            }
+        }
     }
 
     /// Whether any broadcast was sent.
@@ -97,9 +114,10 @@ enum CopyAdmission {
     /// Its lane must first cover the last copy, or the receiver has not answered yet.
     Wait,
     /// The receiver is skipped, in three cases. It is a worker or is closing. Its buffer is full, and it may miss
-    /// copies or its process is lost. Or it has never responded, and is unreachable or was opened after the broadcast
-    /// began.
+    /// copies or its process is lost. Or it has never responded, and is unreachable.
     LeftOut,
+    /// The receiver is skipped, because it has not responded and became known after the broadcast began.
+    TooNew,
 }
 
 /// A retained broadcast, which new receivers also get.
@@ -454,7 +472,7 @@ impl Router {
                 spent.push(copy);
                 is_put
             }
-            Route::Local(lane) => match lane.put_retained(copy) {
+            Route::Local(lane) => match lane.adopt_copy(copy) {
                 Ok(()) => true,
                 Err(refused) => {
                     spent.push(*refused);
@@ -468,8 +486,15 @@ impl Router {
 
     /// Gives the retained broadcast to a receiver that has missed the last broadcasts, or tells it how many it has
     /// missed (protocol rules 40 and 42). Called without any lock when its lane has credit or has settled messages.
-    #[cold]
+    #[inline]
     pub(super) fn catch_up(&self, route: &Route) {
+        if route.ahead().has_missed.load(Ordering::Acquire) {
+            self.catch_up_missed(route);
+        }
+    }
+
+    #[cold]
+    fn catch_up_missed(&self, route: &Route) {
         if self.state.lock().lacks_retained(route) {
             self.deliver_retained();
         }
@@ -482,34 +507,27 @@ impl Router {
         }
 
         let Broadcasts { stream, next_number, .. } = state.broadcasts;
-        let next_in_lane = route.ahead().next_copy.load(Ordering::Relaxed);
-        let is_behind = next_in_lane > 0 && next_in_lane < next_number;
-        let must_tell_again = match route {
-            _ if !is_behind => false,
-            Route::Remote(lane) => {
-                lane.update(|out| out.tell_missed(stream, next_number));
-                // A connection may lose the notice.
-                true
-            }
-            Route::Local(lane) => {
-                let is_told = lane.tell_missed((self.peers.shared.me.id, stream), next_number);
-                !is_told
-            }
+        let is_behind = route.ahead().next_copy.load(Ordering::Relaxed) < next_number;
+        let is_told = match route {
+            _ if !is_behind => true,
+            Route::Remote(lane) => lane.update(|out| out.tell_missed(next_number)),
+            Route::Local(lane) => lane.tell_next_broadcast(stream, next_number),
         };
-        route.ahead().has_missed.store(must_tell_again, Ordering::Release);
+        route.ahead().has_missed.store(!is_told, Ordering::Release);
+
+        drop(state);
+        route.run_deferred_effects();
     }
 
     /// Gives up the lanes to other processes whose only unsettled messages are copies that their receivers may miss, so
     /// that a shutdown need not wait for them. Copies that have arrived are still delivered. Returns how many messages
     /// the ledgers of these lanes count as unknown.
     pub(crate) fn abandon_missable(&self) -> u64 {
-        // A tap observes another channel, whose messages it gets as copies on this one.
-        let is_tap = self.namespace.tapped().is_some();
         let mut lanes = Vec::new();
         for route in self.state.lock().all_lanes() {
             if let Route::Remote(lane) = route
                 && route.may_miss()
-                && lane.read(|out| only_awaits_copies(out, is_tap))
+                && lane.read(only_awaits_copies)
             {
                 lanes.push(lane.clone());
             }
@@ -546,6 +564,12 @@ impl State {
         self.broadcasts.stalls.update(lanes_with(CopyAdmission::Wait));
         if admissions.contains(&CopyAdmission::Wait) {
             return None;
+        }
+
+        for route in lanes_with(CopyAdmission::TooNew) {
+            if let Route::Remote(lane) = route {
+                lane.update(|out| out.begin_after(self.broadcasts.next_number));
+            }
         }
         Some(lanes_with(CopyAdmission::Admitted).cloned().collect())
     }
@@ -609,22 +633,22 @@ impl Route {
     /// Whether the lane may accept a copy (protocol rule 39). If it lacks credit for that, requests some. Lanes with an
     /// id from `first_new_lane` on are left out until their receivers have answered.
     fn admit_copy_or_ask(&self, first_new_lane: LaneId) -> CopyAdmission {
-        let kind = self.kind();
         if !self.is_open() {
             return CopyAdmission::LeftOut;
         }
-
-        let has_credit = match kind {
-            Some(ReceiverKind::Worker) => return CopyAdmission::LeftOut,
-            Some(ReceiverKind::MayMiss) => self.admit_missable_or_ask(),
-            Some(ReceiverKind::Plain) => self.admit_ahead_or_ask(),
-            None => false,
-        };
-        if has_credit {
-            return CopyAdmission::Admitted;
+        let kind = self.kind();
+        if self.receiver().says_may_miss() || kind == Some(ReceiverKind::MayMiss) {
+            return if self.admit_missable_or_ask() {
+                CopyAdmission::Admitted
+            } else {
+                CopyAdmission::LeftOut
+            };
         }
-        if kind == Some(ReceiverKind::MayMiss) {
-            return CopyAdmission::LeftOut;
+
+        match kind {
+            Some(ReceiverKind::Worker) => return CopyAdmission::LeftOut,
+            Some(_) if self.admit_ahead_or_ask() => return CopyAdmission::Admitted,
+            _ => {}
         }
 
         // The receiver is full or has not answered yet. The broadcast waits for it, with three exceptions: it has never
@@ -632,9 +656,10 @@ impl Route {
         let Self::Remote(lane) = self else {
             return CopyAdmission::Wait;
         };
-        if kind.is_none() && (lane.id >= first_new_lane || lane.is_unreachable()) {
-            CopyAdmission::LeftOut
-        } else if lane.is_lost() {
+        if kind.is_none() && lane.id >= first_new_lane {
+            lane.ahead.has_missed.store(true, Ordering::Release);
+            CopyAdmission::TooNew
+        } else if (kind.is_none() && lane.is_unreachable()) || lane.is_lost() {
             lane.ahead.has_missed.store(true, Ordering::Release);
             CopyAdmission::LeftOut
         } else if lane.read(OutLaneState::may_hold_copy) {
@@ -695,7 +720,7 @@ impl Route {
 
     /// Whether broadcasts skip the receiver while its buffer is full.
     fn may_miss(&self) -> bool {
-        self.kind() == Some(ReceiverKind::MayMiss)
+        self.receiver().says_may_miss() || self.kind() == Some(ReceiverKind::MayMiss)
     }
 
     /// The number below which all messages of the lane must be settled for a flush that begins now. Copies that the
@@ -712,9 +737,9 @@ impl Route {
 }
 
 /// Whether a lane has unsettled messages, all of which are copies, and can do nothing for them but wait for its
-/// receiver. In the lane of a tap, all messages are copies.
-fn only_awaits_copies(out: &OutLaneState, is_tap: bool) -> bool {
-    let has_only_copies = is_tap || out.lane.settled() >= out.end_of_others();
+/// receiver.
+fn only_awaits_copies(out: &OutLaneState) -> bool {
+    let has_only_copies = out.lane.settled() >= out.end_of_others();
     let is_sending =
         out.is_answered() && out.lane.unsent().messages > 0 && !out.lane.is_overdrawn();
     out.lane.unsettled() > 0 && has_only_copies && !is_sending

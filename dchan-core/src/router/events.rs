@@ -36,9 +36,7 @@ impl Router {
         if route.ahead().next_copy.load(Ordering::Relaxed) == 0 {
             self.deliver_retained();
         }
-        if route.ahead().has_missed.load(Ordering::Acquire) {
-            self.catch_up(route);
-        }
+        self.catch_up(route);
 
         self.changes.on_change();
     }
@@ -138,7 +136,7 @@ impl LaneOwner for Router {
 
         if removed == Some(RemovedLane::Draining) {
             // The receiver may have come back into the view meanwhile.
-            self.reopen(lane.receiver);
+            self.reopen(lane);
         }
     }
 
@@ -198,7 +196,7 @@ impl LaneOwner for Router {
 
     /// Opens another lane if the membership view still has the receiver.
     fn lost(&self, lane: &OutLane) {
-        self.reopen(lane.receiver);
+        self.reopen(lane);
     }
 }
 

@@ -47,7 +47,7 @@ use super::{
 use crate::{
     NodeId, ReceiverId,
     id::JobOrigin,
-    inbox::{AckUrgency, Body, Core, Inbox, LocalSender, Stream},
+    inbox::{AckUrgency, Body, Core, Inbox, LocalSender},
     lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
     peers::Ahead,
     wire::{Flags, NackReason, ReceiverKind},
@@ -563,8 +563,8 @@ impl LocalLane {
         })
     }
 
-    /// As [`put_copy`](Self::put_copy), for the retained broadcast.
-    pub(super) fn put_retained(&self, copy: Message) -> Result<(), Box<Message>> {
+    /// As [`put_copy`](Self::put_copy), for the retained broadcast or the copy for a tap.
+    pub(super) fn adopt_copy(&self, copy: Message) -> Result<(), Box<Message>> {
         self.inbox.with_deferred_effects(|core| {
             self.adopt_in(core, copy)?;
             self.copied.lock().on_copy(core.local_received(self.id));
@@ -580,15 +580,23 @@ impl LocalLane {
         })
     }
 
-    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`.
-    /// Does nothing, and returns `false`, while messages are unsettled: the receiver must have counted its last
-    /// broadcast.
-    pub(super) fn tell_missed(&self, stream: Stream, next: u64) -> bool {
-        let is_settled = self.ledger().in_flight == 0;
-        if is_settled {
-            self.inbox.missed.record(stream, next);
-        }
-        is_settled
+    /// Tells the receiver that the next broadcast of `stream` which it can get is the number `next`. Does nothing, and returns
+    /// `false`, while copies are unsettled, because the receiver must first have counted them. Defers the notifications of the
+    /// inbox.
+    pub(super) fn tell_next_broadcast(&self, stream: u64, next: u64) -> bool {
+        self.inbox.with_deferred_effects(|core| {
+            let end_of_copies = self.copied.lock().end().messages;
+            let are_settled = self.progress().has_reached(end_of_copies);
+            if are_settled {
+                core.on_next_broadcast(self.id, stream, next);
+            }
+            are_settled
+        })
+    }
+
+    /// Tells the receiver that the lane ends because the view has lost it. Defers the notifications of the inbox.
+    pub(super) fn mark_unlisted(&self) {
+        self.inbox.with_deferred_effects(|core| core.expect_new_lane(self.id));
     }
 }
 

@@ -19,7 +19,10 @@ use tracing::debug;
 
 pub(super) use self::routes::Routes;
 use super::{LocalLane, Route, Router, State, dispatch::Dispatch};
-use crate::{NodeId, Pick, ReceiverId, View, peers::Shared};
+use crate::{
+    NodeId, Pick, ReceiverId, View,
+    peers::{OutLane, OutLaneState, Shared, StreamPart},
+};
 
 /// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
 const REORDER_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,7 +55,7 @@ impl Router {
         self.change(|dispatch| {
             for &(receiver, node) in added {
                 if self.choice.includes(view, node) {
-                    self.add_lane(dispatch, view, receiver, node);
+                    self.add_lane(dispatch, view, (receiver, node), None);
                 }
             }
             for &receiver in removed {
@@ -70,8 +73,10 @@ impl Router {
 
         let state = self.state.lock();
         for receiver in removed {
-            if let Some(Route::Remote(lane)) = state.lanes.get(receiver) {
-                lane.update(|out| out.is_unlisted = true);
+            match state.lanes.get(receiver) {
+                Some(Route::Remote(lane)) => lane.update(|out| out.is_unlisted = true),
+                Some(Route::Local(lane)) => lane.mark_unlisted(),
+                None => {}
             }
         }
     }
@@ -106,7 +111,7 @@ impl Router {
             return;
         }
 
-        self.open_lane(receiver, |_| Some(node));
+        self.open_lane(receiver, None, |_| Some(node));
         // No change of the view will end this lane if its receiver is gone already. So it is given up if it gets no
         // connection within `times.lane`.
         if let Some(Route::Remote(lane)) = self.routes.load().first() {
@@ -142,24 +147,29 @@ impl Router {
 
     /// Opens another lane to a receiver whose lane has ended, if the membership view still has the receiver and the
     /// senders choose from it. [`update`](Self::update) does that only when the view changes.
-    pub(super) fn reopen(&self, receiver: ReceiverId) {
-        let key = (self.namespace.clone(), receiver);
-        self.open_lane(receiver, |view| {
+    pub(super) fn reopen(&self, ended: &OutLane) {
+        let key = (self.namespace.clone(), ended.receiver);
+        self.open_lane(ended.receiver, ended.read(OutLaneState::stream), |view| {
             let node = *view.receivers.get(&key)?;
             self.choice.includes(view, node).then_some(node)
         });
     }
 
     /// Opens a lane to a receiver that has none, unless the router is closed. `find_node` finds the receiver's node in
-    /// the membership view, or returns `None` if no lane must be opened.
-    fn open_lane(&self, receiver: ReceiverId, find_node: impl FnOnce(&View) -> Option<NodeId>) {
+    /// the membership view, or returns `None` if no lane must be opened. `earlier` is the stream of a lane that it replaces.
+    fn open_lane(
+        &self,
+        receiver: ReceiverId,
+        earlier: Option<StreamPart>,
+        find_node: impl FnOnce(&View) -> Option<NodeId>,
+    ) {
         self.change(|dispatch| {
             // The view is read under the lock, so that `update` applies any later change of it after this one.
             let view = self.peers.shared.view.borrow().clone();
             if let Some(node) = find_node(&view)
                 && !self.is_closed()
             {
-                self.add_lane(dispatch, &view, receiver, node);
+                self.add_lane(dispatch, &view, (receiver, node), earlier);
             }
         });
     }
@@ -169,8 +179,8 @@ impl Router {
         &self,
         dispatch: &mut Dispatch<'_>,
         view: &View,
-        receiver: ReceiverId,
-        node: NodeId,
+        (receiver, node): (ReceiverId, NodeId),
+        earlier: Option<StreamPart>,
     ) {
         if !dispatch.state.may_open(receiver) {
             return;
@@ -180,6 +190,9 @@ impl Router {
         };
 
         debug!(namespace = %self.namespace, %receiver, peer = %node, "lane opened");
+        if !self.namespace.is_unlisted() && !self.namespace.is_service() {
+            dispatch.state.broadcasts.begin_lane(&route, earlier);
+        }
         dispatch.add_lane(route);
     }
 
@@ -205,6 +218,11 @@ impl Router {
     /// Ends all lanes and opens no more. Call this when the router is closed and its messages are settled: unsent ones
     /// would get no other lane.
     pub(crate) fn end_lanes(&self) {
+        // The last acknowledgement has let the router get here, and may not have led to this yet.
+        for route in self.routes.load().iter() {
+            self.catch_up(route);
+        }
+
         self.change(|dispatch| {
             dispatch.state.ended = true;
             let receivers: Vec<_> = dispatch.state.lanes.keys().copied().collect();

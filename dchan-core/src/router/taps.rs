@@ -136,16 +136,14 @@ impl Route {
 
         match self {
             Self::Remote(lane) => lane.update(|out| {
-                // The lane need not wait for the first answer: each node that has taps supports these three features.
-                out.lane.announce_types(true);
-                out.lane.announce_schemas(true);
-                out.lane.send_headers(true);
-
                 let is_put = out.lane.adopt(&mut message, max_message).is_ok();
-                out.grow_allowance();
+                if is_put {
+                    out.on_copied();
+                    out.grow_allowance();
+                }
                 is_put
             }),
-            Self::Local(lane) => lane.adopt(message).is_ok(),
+            Self::Local(lane) => lane.adopt_copy(message).is_ok(),
         }
     }
 }

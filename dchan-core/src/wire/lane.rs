@@ -71,11 +71,13 @@ pub(crate) enum Notice {
     /// receiver from this version on. The peer's broadcasts wait briefly for this version, so that they reach that
     /// receiver (protocol rule 39).
     View(Version),
-    /// The receiver has missed the broadcasts of `stream` between its last one and the number `next`. Without this
-    /// notice, it would see the gap only with the next broadcast (protocol rule 40).
+    /// The next broadcast of `stream` that the lane can have is the number `next`. The receiver has missed those since its
+    /// last one or, if it has had none, since the first such notice (protocol rule 40).
     Missed { stream: u64, next: u64 },
     /// The lane ends because the receiver has left the sending node's view, and not because its senders have finished.
     Unlisted,
+    /// A message waits for credit, and permits hold all that is left of this limit in messages (protocol rule 14).
+    BlockedByPermits { limit: u64 },
 }
 
 /// The type of the messages that follow in this lane, until the next frame of this kind.
@@ -382,9 +384,11 @@ mod tests {
     #[test]
     fn notices_have_the_documented_bytes() {
         let missed = Notice::Missed { stream: 5, next: 300 };
-        for (notice, bytes) in
-            [(Notice::View(Version(7)), &[9, 0, 7][..]), (missed, &[9, 1, 5, 0xac, 2])]
-        {
+        for (notice, bytes) in [
+            (Notice::View(Version(7)), &[9, 0, 7][..]),
+            (missed, &[9, 1, 5, 0xac, 2]),
+            (Notice::BlockedByPermits { limit: 4 }, &[9, 3, 4]),
+        ] {
             let encoded = LaneFrame::Notice(notice).encode_plain().unwrap();
             assert_eq!(encoded, bytes);
             assert!(

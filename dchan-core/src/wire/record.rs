@@ -143,6 +143,11 @@ fn record_header(records: &[u8]) -> Option<(Flags, usize)> {
     Some((flags, len))
 }
 
+fn first_record(records: &[u8]) -> Option<(Flags, &[u8])> {
+    let (flags, len) = record_header(records)?;
+    Some((flags, records.get(RECORD_HEADER..RECORD_HEADER + len)?))
+}
+
 /// Validates the header block in front of a message, so that decoding it later cannot fail.
 #[inline]
 pub(crate) fn check_headers(message: &[u8]) -> Result<(), WireError> {
@@ -165,6 +170,11 @@ pub(crate) struct Record {
 pub(crate) struct Records(pub(crate) Bytes);
 
 impl Records {
+    /// Returns the flags and the body of the next record.
+    pub(crate) fn first(&self) -> Option<(Flags, &[u8])> {
+        first_record(&self.0)
+    }
+
     /// Checks that there are `expected` records, and at least one, that no body is longer than [`CHUNK`], that they
     /// fill the frame exactly, and that their headers can be decoded. Returns the total size of their bodies.
     pub(crate) fn check(&self, expected: u32) -> Result<u64, WireError> {
@@ -215,6 +225,11 @@ impl RecordCursor {
     #[inline]
     pub(crate) fn peek(&self) -> Option<(Flags, usize)> {
         record_header(self.records.0.get(self.at..self.at + RECORD_HEADER)?)
+    }
+
+    /// Returns the flags and the body of the next record.
+    pub(crate) fn first(&self) -> Option<(Flags, &[u8])> {
+        first_record(self.records.0.get(self.at..)?)
     }
 
     /// Moves past the next record, whose body has `len` bytes, and returns that body.

@@ -311,6 +311,9 @@ impl RawReceiver {
         if is_used_up && !self.hold_batch() {
             return false;
         }
+        if self.is_gap_next() {
+            return false;
+        }
         let Some(batch) = &mut self.batch else {
             return false;
         };
@@ -412,6 +415,12 @@ impl RawReceiver {
                 }
             }
 
+            // The first copy after a gap has a mark, so it is none of those.
+            if !has_undecodable && self.is_gap_next() {
+                self.inbox.missed.take_gap();
+                return Poll::Ready(Err(RecvError::Gap));
+            }
+
             // Any other message: a local value, a large message, a copy with metadata, or one whose type must be
             // checked.
             if let Some(batch) = &mut self.batch
@@ -493,6 +502,7 @@ impl RawReceiver {
                 Poll::Ready(Ok(NextBatch::Begun))
             }
             Next::Lost(from) => Poll::Ready(Err(RecvError::SenderLost { from })),
+            Next::Gap => Poll::Ready(Err(RecvError::Gap)),
             Next::MayBeDone(round) => {
                 self.node.ask_for_senders(&self.inbox, round);
                 self.next_batch(waker)

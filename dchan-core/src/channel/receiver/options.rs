@@ -1,4 +1,4 @@
-//! Optional behaviour of `recv`: skipping undecodable messages, and the timeout for each message.
+//! Optional behaviour of `recv`: skipping undecodable messages, reporting gaps, and the timeout for each message.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -37,6 +37,12 @@ impl RawReceiver {
     /// See [`Receiver::skip_unreadable`].
     pub(crate) fn skip_unreadable(&mut self) {
         self.options.get_or_insert_default().skips_unreadable = true;
+    }
+
+    /// See [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
+    pub(crate) fn report_gaps(&mut self) {
+        self.options.get_or_insert_default();
+        self.inbox.missed.report_gaps();
     }
 
     /// Returns whether undecodable messages are skipped.
@@ -132,6 +138,10 @@ impl RawReceiver {
         waker: Option<&Waker>,
         slot: &mut dyn ValueSlot,
     ) -> Option<Poll<Result<Option<Metadata>, RecvError>>> {
+        if self.inbox.missed.take_gap() {
+            return Some(Poll::Ready(Err(RecvError::Gap)));
+        }
+
         match self.catch_decoding(|receiver| receiver.poll_with(waker, slot)) {
             Some(Poll::Ready(Err(RecvError::Undecodable { .. }))) if self.skips_unreadable() => {
                 None

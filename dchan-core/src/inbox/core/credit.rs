@@ -176,9 +176,9 @@ impl Core {
     }
 
     /// Requests credit for a local sender that found none and moved on to another receiver. Does nothing if its lane
-    /// already wants credit.
+    /// already wants credit, and has no permits that could block it.
     pub(crate) fn request_local_credit_if_idle(&mut self, account: AccountId) {
-        if self.window.wants_no_credit(account) {
+        if self.window.wants_no_credit(account) || self.local_permits(account) > 0 {
             self.request_local_credit(account);
         }
     }
@@ -186,6 +186,21 @@ impl Core {
     /// Requests credit for a sender in this process that waits for it. The lane may have some as soon as this returns.
     pub(crate) fn request_local_credit(&mut self, account: AccountId) {
         self.window.request_credit(account);
+        self.window.check_local_permits(account, self.local_permits(account));
+        self.balance(None);
+    }
+
+    /// The number of permits of a sender in this process.
+    fn local_permits(&self, account: AccountId) -> u64 {
+        match self.lanes.get(&account).map(|lane| &lane.source) {
+            Some(Source::Local { sender, .. }) => sender.reserved(),
+            _ => 0,
+        }
+    }
+
+    /// Handles the notice that the permits of a sending node hold all that is left of its `limit`.
+    pub(crate) fn on_blocked_by_permits(&mut self, account: AccountId, limit: u64) {
+        self.window.on_blocked_by_permits(account, limit);
         self.balance(None);
     }
 }

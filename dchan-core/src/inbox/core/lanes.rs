@@ -13,7 +13,7 @@ use super::{Core, Effect, InLane, State, work::Work};
 use crate::{
     NodeId,
     id::JobOrigin,
-    inbox::{LocalSender, Source, announced_type::AnnouncedTypes},
+    inbox::{LocalSender, Source, StreamEnd, announced_type::AnnouncedTypes},
     lane::{AccountId, Epoch, Inbound},
     wire::{Attach, Resumed},
 };
@@ -60,6 +60,7 @@ impl Core {
             inbound: Inbound::default(),
             ended: false,
             expects_closed,
+            stream_end: StreamEnd::default(),
             work: Work::default(),
             types: AnnouncedTypes::default(),
         };
@@ -200,6 +201,10 @@ impl Core {
             lane.expects_closed = false;
         }
 
+        if !lane.ended {
+            lane.stream_end = StreamEnd { is_lost: true, may_resume: sender == LostSender::MayAsk };
+        }
+
         let node = lane.source.node();
         // Each node is reported once for all of its lanes, so there are no more entries than peers.
         if self.report_lost && !lane.ended && !self.lost.contains(&node) {
@@ -255,7 +260,9 @@ impl Core {
             return;
         }
 
+        let stream_end = lane.stream_end;
         self.effects.extend(lane.closed_effect());
+        self.end_broadcasts(account, stream_end);
         self.note_uncounted(account);
         self.lanes.remove(&account);
         self.pending_acks.retain(|pending| *pending != account);

@@ -137,6 +137,12 @@ impl Meta {
         };
     }
 
+    /// Returns the mark in the block in front of a message, which was validated when it arrived.
+    pub(crate) fn mark_in(message: &[u8]) -> Option<CopyMark> {
+        let (block, _value) = HeaderBlock::split_validated(message)?;
+        CopyMark::parse(block.get(COPY_KEY)?)
+    }
+
     /// Whether a block must precede the message on its way to another node.
     #[inline]
     pub(crate) fn has_block(&self) -> bool {

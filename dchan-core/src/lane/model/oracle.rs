@@ -69,6 +69,7 @@ impl World {
             // Each lane may be late, and its slots are then lent again. Such requests wait before they begin.
             messages *= lanes + 1;
         }
+        messages += receiver.window.overdrafts().min(rules.capacity.messages);
         let bytes = rules.capacity.bytes + lanes * (CHUNK as u64 + 1) + 2 * rules.largest();
         if used.messages > messages || used.bytes > bytes {
             return Err(format!("receiver {r} promises {used:?} of {:?}", rules.capacity));

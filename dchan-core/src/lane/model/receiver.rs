@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     LaneId,
-    wire::{Attach, Closed, Control, Credit, Flags, LaneFrame, Resumed, Skipped},
+    wire::{Attach, Closed, Control, Credit, Flags, LaneFrame, Notice, Resumed, Skipped},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -366,6 +366,11 @@ impl Receiver {
             LaneFrame::Want(want) if lane.inbound.is_attached(epoch) => {
                 if let Some(account) = lane.account {
                     self.window.on_want(account, &want)?;
+                }
+            }
+            LaneFrame::Notice(Notice::BlockedByPermits { limit }) => {
+                if let Some(account) = lane.account {
+                    self.window.on_blocked_by_permits(account, limit);
                 }
             }
             LaneFrame::Fin => lane.inbound.on_fin(epoch),

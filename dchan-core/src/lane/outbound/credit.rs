@@ -81,6 +81,9 @@ impl Outbound {
         // Set even if the lane already wants credit, so that credit which is reclaimed before use is still wanted.
         // Otherwise two lanes that ask at the same time would take it from each other forever.
         self.signals.active = true;
+        if self.limits.reserved > 0 {
+            self.check_permits();
+        }
         if self.signals.wanting {
             return false;
         }
@@ -88,6 +91,18 @@ impl Outbound {
         self.signals.wanting = true;
         self.signals.want_due = self.phase == Phase::Attached;
         true
+    }
+
+    /// Has the receiver told if permits hold all credit of the lane, once for each limit. It cannot see that, and would wait
+    /// for their messages.
+    fn check_permits(&mut self) {
+        let limit = self.limits.total().messages;
+        let is_blocked = self.accepted.messages + self.limits.reserved >= limit;
+        let is_understood = self.keeps_least_credit && !self.leads_to_worker();
+        if is_blocked && is_understood && self.signals.blocked_at != Some(limit) {
+            self.signals.blocked_at = Some(limit);
+            self.signals.blocked_notice_due = true;
+        }
     }
 
     /// Returns the remaining byte credit. It includes the credit of permits, and excludes credit that the lane has

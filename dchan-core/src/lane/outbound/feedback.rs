@@ -145,6 +145,10 @@ impl Outbound {
         let given_back = unused.saturating_sub(kept);
         self.limits.returned = self.limits.returned.saturating_add(given_back);
         self.signals.credit_return_due = self.limits.reserved > 0;
+        // New credit may bring the limit back to where permits have blocked the lane before.
+        if given_back.messages > 0 {
+            self.signals.blocked_at = None;
+        }
 
         // A busy lane goes on wanting credit, and gets its share again. A lane that has been idle since the last
         // `Reclaim` does not, so that the shares of the other lanes grow.

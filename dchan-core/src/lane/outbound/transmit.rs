@@ -12,7 +12,7 @@ use super::{Limits, Outbound, PendingSignals, Phase};
 use crate::{
     Frame, FrameBatch,
     lane::{Carrier, Epoch, Volume},
-    wire::{Attach, CHUNK, DataHeader, LaneFrame, Want},
+    wire::{Attach, CHUNK, DataHeader, LaneFrame, Notice, Want},
 };
 
 impl Outbound {
@@ -29,7 +29,7 @@ impl Outbound {
             return false;
         }
 
-        if self.signals.want_due || self.has_credit_to_return() {
+        if self.signals.want_due || self.signals.blocked_notice_due || self.has_credit_to_return() {
             return true;
         }
         if self.has_messages_to_send() {
@@ -74,6 +74,11 @@ impl Outbound {
             let want = LaneFrame::Want(self.want());
             self.push_frame(out, &want);
             self.signals.want_due = false;
+        }
+        if std::mem::take(&mut self.signals.blocked_notice_due)
+            && let Some(limit) = self.signals.blocked_at
+        {
+            self.push_frame(out, &LaneFrame::Notice(Notice::BlockedByPermits { limit }));
         }
 
         if self.has_messages_to_send() {

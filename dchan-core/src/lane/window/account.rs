@@ -30,6 +30,8 @@ pub(super) struct Account {
     pub(super) taken: Volume,
     /// The bytes that have arrived of a large message that is not complete.
     pub(super) partial_bytes: u64,
+    /// The messages of its used credit that the lane has got beyond the capacity, for its [permits](super::permits).
+    pub(super) overdraft: u64,
     /// The lane wants more than its standing credit.
     pub(super) wanting: bool,
     /// The lane gets no further credit for now.
@@ -244,9 +246,10 @@ impl Account {
         self.reclaim != Reclaim::None
     }
 
-    /// Whether the lane may be granted credit now. A lane that was asked to return some must answer first.
+    /// Whether the lane may be granted credit now. A lane that was asked to return some must answer first, unless it has
+    /// used its last message meanwhile.
     pub(super) fn may_get_credit(&self) -> bool {
-        self.can_use_credit() && !self.is_asked()
+        self.can_use_credit() && (!self.is_asked() || self.used().messages == 0)
     }
 
     /// Whether the lane may be granted credit, and is not queued for it yet.

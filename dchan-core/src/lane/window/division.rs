@@ -4,6 +4,7 @@
 //! | standing credit, for each lane | headroom | the rest, in equal parts for the lanes that want credit |
 //! ```
 
+use super::Account;
 use crate::lane::{LEAST_CREDIT, Volume};
 
 /// The most standing credit of a lane. It is renewed when half of it is used, so a light sender never runs out.
@@ -49,5 +50,14 @@ impl Division {
     /// Divides all of `capacity` into `shares` parts.
     pub(super) fn without_standing(capacity: Volume, shares: u64) -> Self {
         Self { share: (capacity / shares).max(LEAST_CREDIT), ..Self::default() }
+    }
+
+    /// Returns the credit that a lane should have. One that was asked to return some gets no share before it answers.
+    pub(super) fn entitlement(&self, account: &Account) -> Volume {
+        if account.has_share() && !account.is_asked() {
+            self.share
+        } else {
+            self.standing
+        }
     }
 }

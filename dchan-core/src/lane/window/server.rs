@@ -5,7 +5,7 @@
 //! that have called last.
 //!
 //! Standing slots are slots that nobody waits for. In a *rush*, which begins when a request finds no slot at a busy
-//! server, they are reclaimed and not renewed, so that one caller can fill the server.
+//! server, they are reclaimed and not renewed, so that one caller can fill the server. It ends when the server is idle or calm.
 //!
 //! A lane is *late* if it neither uses nor returns reclaimed slots for a heartbeat interval, because its path is slow or its
 //! node is frozen. The server lends these slots again, and a request that still comes with one waits for another. Other
@@ -180,6 +180,13 @@ impl Window {
 
     /// Lends free slots to the holders that are short of them. Returns whether any holder is left without a slot.
     pub(super) fn renew_standing_slots(&mut self, grants: &mut Grants) -> bool {
+        let Some(server) = &mut self.server else {
+            return false;
+        };
+        if self.stored.messages == 0 {
+            server.rush = None;
+        }
+
         while let Some(id) = self.server.as_mut().and_then(|server| server.new_callers.pop()) {
             self.promote(id, grants);
         }

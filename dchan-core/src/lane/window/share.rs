@@ -13,7 +13,7 @@
 //!   is *oversize*, and is granted [beyond the capacity](super::large).
 //! - A *tick* passes whenever a share is topped up. Idleness is measured in ticks, as the window has no clock.
 
-use super::{Account, AccountId, Division, Grants, Reclaim, Window};
+use super::{Account, AccountId, Grants, Reclaim, Window};
 use crate::lane::{LEAST_CREDIT, Volume};
 
 /// The fewest ticks of the window without a message after which a lane counts as idle.
@@ -58,15 +58,6 @@ impl Window {
         has_other_waiter && unused > standing.messages
     }
 
-    /// Returns the credit that a lane should have.
-    fn entitlement(&self, account: &Account) -> Volume {
-        if account.has_share() {
-            self.division.share
-        } else {
-            self.division.standing
-        }
-    }
-
     /// Whether the receiver has one lane, whose messages fill all but the headroom. It then gets that too.
     pub(super) fn is_filled_by_only_lane(&self) -> bool {
         let is_alone = self.attached == 1 && self.min_shares == 1;
@@ -85,7 +76,7 @@ impl Window {
         let Some(account) = self.accounts.get(&id) else {
             return;
         };
-        let is_short = account.used().is_at_most_half_of(self.entitlement(account));
+        let is_short = account.used().is_at_most_half_of(self.division.entitlement(account));
         if is_short || account.is_short_of_bytes() {
             self.enqueue(id);
         }
@@ -162,6 +153,8 @@ impl Window {
                 self.check_newcomer(id, &mut grants);
             }
         }
+
+        self.grant_overdrafts(&mut grants);
         grants
     }
 
@@ -217,7 +210,7 @@ impl Window {
         // The headroom is for standing credit.
         let free = self.free_credit();
         let mut free_for_shares = free.saturating_sub(self.division.headroom);
-        let mut entitlement = self.entitlement(account);
+        let mut entitlement = self.division.entitlement(account);
         if self.is_filled_by_only_lane() && account.has_share() {
             free_for_shares = free;
             entitlement = self.capacity;
@@ -274,15 +267,14 @@ impl Window {
 
     /// Asks the lanes with spare credit to return it, because the lane `waiter` cannot have its due. Does nothing if
     /// they were asked before, and nothing has changed since.
-    fn reclaim_for(&mut self, waiter: AccountId, grants: &mut Grants) {
+    pub(super) fn reclaim_for(&mut self, waiter: AccountId, grants: &mut Grants) {
         if self.asked_all {
             return;
         }
         self.asked_all = true;
 
-        let Division { standing, share, .. } = self.division;
         for (&id, account) in self.accounts.iter_mut() {
-            let entitled = if account.has_share() { share } else { standing };
+            let entitled = self.division.entitlement(account);
             let has_spare = account.to_spare(entitled) != Volume::default();
             if id != waiter && account.is_attached && has_spare && !account.is_asked() {
                 account.reclaim = Reclaim::Due;
@@ -352,8 +344,8 @@ impl Window {
         // `used` is the unused credit plus the stored messages.
         let has_nothing_stored = account.used() == account.unused();
         // A lane that is queued is short of credit, and one that was asked must not be asked twice.
-        let is_idle = account.may_join_queue() && is_silent && has_nothing_stored;
-        if is_idle {
+        let may_be_asked = account.may_join_queue() && !account.is_asked();
+        if may_be_asked && is_silent && has_nothing_stored {
             self.reclaim(id, grants);
         }
     }

@@ -20,6 +20,7 @@ use crate::{
     lane::{DEFAULT_CAPACITY, Volume},
     log::clamp_setting,
     node::{Inner, guard::NodeGuard, tap::TapHost},
+    wire::Features,
 };
 
 /// Configures a [`Receiver`]. Created by [`Node::receiver`]; await it to open the receiver.
@@ -36,6 +37,7 @@ struct ReceiverOptions {
     capacity: Volume,
     settle_on_next: bool,
     report_lost: bool,
+    report_gaps: bool,
     skip_unreadable: bool,
     may_miss: bool,
     is_tap: bool,
@@ -72,6 +74,7 @@ impl Node {
             capacity: DEFAULT_CAPACITY,
             settle_on_next: false,
             report_lost: false,
+            report_gaps: false,
             skip_unreadable: false,
             may_miss: false,
             is_tap: false,
@@ -84,7 +87,7 @@ impl<T> OpenReceiver<T> {
     /// Sets the buffer capacity in messages: how many can be buffered here or in flight, from all senders combined.
     ///
     /// The value is clamped to the range 1 to 100,000. The default is 65,536. Regardless of this limit, each sending
-    /// node can always have one message here.
+    /// node can always have one message here, and one more than its permits hold.
     ///
     /// Each sending node keeps a little of the capacity, so that it can send at once, and the busy ones share the rest.
     /// While there are several, a thirty-second is kept for nodes that begin to send.
@@ -138,17 +141,46 @@ impl<T> OpenReceiver<T> {
     /// instead of waiting for it.
     ///
     /// Use this for a consumer that must never slow down the others, such as a display or a log.
-    /// [`Delivery::missed`](crate::Delivery::missed) returns the number of skipped messages.
+    /// [`Delivery::missed`](crate::Delivery::missed) returns the number of skipped messages, and
+    /// [`report_gaps`](Self::report_gaps) shows where they were.
     ///
-    /// Beyond the buffer, up to 1,000 broadcasts with 64 KiB in all wait at a sender in another process.
+    /// Beyond the buffer, up to 65,536 broadcasts with 4 MiB in all wait at a sender in another process, so a burst of that size
+    /// arrives whole. For all such receivers together, a node holds a quarter of [`Limits::retained`](crate::Limits::retained).
     pub fn may_miss(mut self) -> Self {
         self.options.may_miss = true;
         self
     }
 
-    /// Makes `recv` return [`RecvError::Gap`](crate::RecvError::Gap) once wherever broadcasts may have been missed.
+    /// Makes `recv` return [`RecvError::Gap`](crate::RecvError::Gap) wherever [broadcasts](crate::Sender::broadcast) may have
+    /// been missed, in that place among the messages. A cache then clears itself, and goes on receiving.
+    ///
+    /// The error does not wait for a later broadcast. It has these causes:
+    ///
+    /// - A sender has skipped this receiver, which [may miss](Self::may_miss) broadcasts or could not be reached.
+    /// - This node was out of the membership view, for example after a pause of 10 s. The error comes when it is back.
+    /// - A sending node is lost without having closed its senders. The error comes within
+    ///   [`Times::lane`](crate::Times::lane).
+    ///
+    /// One outage can have several of these causes, and an error for each. A sender that ends without ever having reached this
+    /// receiver goes unnoticed, as do the first broadcasts of a node older than version 0.8.
+    ///
+    /// ```
+    /// # use std::collections::HashMap;
+    /// # use dchan_core::{Node, RecvError};
+    /// # async fn example(node: Node, mut cache: HashMap<u64, String>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut changed = node.receiver::<u64>("changed users").may_miss().report_gaps().await?;
+    /// loop {
+    ///     match changed.recv().await {
+    ///         Ok(Some(user)) => drop(cache.remove(&user)),
+    ///         Err(RecvError::Gap) => cache.clear(),
+    ///         Ok(None) => return Ok(()),
+    ///         Err(error) => return Err(error.into()),
+    ///     }
+    /// }
+    /// # }
+    /// ```
     pub fn report_gaps(mut self) -> Self {
-        self.options.report_lost = true;
+        self.options.report_gaps = true;
         self
     }
 
@@ -179,7 +211,8 @@ impl ReceiverOptions {
         self.guard.inner().clone().opening(async move {
             let settings = Settings { settle_on_next: self.settle_on_next };
             let inner = self.guard.inner().clone();
-            let inbox = inner.add_inbox(self.name?, self.capacity, self.report_lost)?;
+            let id = inner.next_receiver_id(self.may_miss);
+            let inbox = inner.add_inbox_with(id, self.name?, self.capacity, self.report_lost)?;
             if self.may_miss {
                 inbox.with(|core| core.set_may_miss());
             }
@@ -192,6 +225,9 @@ impl ReceiverOptions {
             let mut receiver = RawReceiver::new(inbox.clone(), host, settings, values_type);
             if self.skip_unreadable {
                 receiver.skip_unreadable();
+            }
+            if self.report_gaps {
+                receiver.report_gaps();
             }
 
             // If this is cancelled, dropping the receiver removes it from the membership view.
@@ -210,14 +246,32 @@ impl Inner {
         capacity: Volume,
         report_lost: bool,
     ) -> Result<Arc<Inbox>, OpenError> {
+        self.add_inbox_with(self.next_receiver_id(false), namespace, capacity, report_lost)
+    }
+
+    fn next_receiver_id(&self, may_miss: bool) -> ReceiverId {
+        let mut counter = self.next_receiver.fetch_add(1, Ordering::Relaxed);
+        // Senders rely on this release's features when they see the flag. Tests switch some off.
+        if may_miss && self.shared.own_features().has(Features::OURS) {
+            counter += ReceiverId::MAY_MISS;
+        }
+        ReceiverId { boot: self.shared.me.boot, counter }
+    }
+
+    /// As [`add_inbox`](Self::add_inbox), for a receiver that has its id.
+    fn add_inbox_with(
+        &self,
+        id: ReceiverId,
+        namespace: Namespace,
+        capacity: Volume,
+        report_lost: bool,
+    ) -> Result<Arc<Inbox>, OpenError> {
         // A stopping node closes under this lock, so it either finds the new inbox or prevents it.
         let mut inboxes = self.shared.inboxes.lock();
         if self.is_closing() {
             return Err(OpenError::NodeStopped);
         }
 
-        let counter = self.next_receiver.fetch_add(1, Ordering::Relaxed);
-        let id = ReceiverId { boot: self.shared.me.boot, counter };
         let max_message = self.shared.config.limits.message;
         let undecodable = self.shared.undecodable.lock().of(&namespace);
         let inbox = Inbox::new(id, namespace, capacity, max_message, report_lost, undecodable);

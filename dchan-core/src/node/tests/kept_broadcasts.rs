@@ -130,7 +130,7 @@ async fn a_receiver_that_may_miss_some_ends_with_the_last_value() {
         let mut receiver = at.receiver::<u64>("settings").capacity(4).may_miss().await.unwrap();
         let settings = publisher(&a).await;
         for n in 1..=LAST {
-            soon("a broadcast", settings.broadcast(n)).await.unwrap();
+            soon("a broadcast", settings.broadcast_with(padding(), n)).await.unwrap();
         }
         soon("flush", settings.flush()).await.unwrap();
         let (mut last, mut missed) = (0, 0);

@@ -149,6 +149,35 @@ async fn a_busy_sender_has_nearly_all_the_room_beside_idle_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn permits_fill_a_small_capacity_beside_idle_senders() {
+    for is_local in [false, true] {
+        let crowd = Crowd::start(6).await;
+        let mut receiver = crowd.hub.receiver::<u8>("n").capacity(4).await.unwrap();
+        let idle = crowd.senders::<u8>().await;
+        let at = if is_local { &crowd.hub } else { &crowd.nodes[0] };
+        let sender = at.sender::<u8>("n").await.unwrap();
+        crowd.delay();
+
+        let mut permits = vec![soon("credit", sender.reserve()).await.unwrap()];
+        for number in 0..10 {
+            soon("a message passes the permit", sender.send(number)).await.unwrap();
+            assert_eq!(receiver.recv().await, Ok(Some(number)));
+        }
+        for _ in 1..4 {
+            permits.push(soon("a further permit", sender.reserve()).await.unwrap());
+        }
+        assert!(sender.send_timeout(0, SECOND).await.is_err(), "the permits fill the capacity");
+
+        // The others keep their standing credit meanwhile.
+        for other in idle[1..].iter().cycle().take(15) {
+            other.try_send(1).unwrap();
+            assert_eq!(receiver.recv().await, Ok(Some(1)));
+            sleep(ROUND_TRIP).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_only_sender_fills_the_default_capacity() {
     let crowd = Crowd::start(1).await;
     for (name, node) in [("remote", &crowd.nodes[0]), ("local", &crowd.hub)] {

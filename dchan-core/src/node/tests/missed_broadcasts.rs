@@ -46,7 +46,7 @@ async fn a_receiver_that_may_miss_some_holds_up_nobody_and_counts_them() {
         let sender = cluster.a.sender::<u64>("n").await.unwrap();
         sender.wait_for_receivers(6).await.unwrap();
         for n in 1..=9000 {
-            assert!(soon("a broadcast", sender.broadcast(n)).await.unwrap() >= 3);
+            assert!(soon("a broadcast", sender.broadcast_with(padding(), n)).await.unwrap() >= 3);
             if rng.u8(0..50) == 0 {
                 sleep(Duration::from_millis(1)).await;
             }
@@ -102,7 +102,7 @@ async fn a_tap_counts_what_it_has_missed() {
     }
     sender.router().tap().unwrap().wait_for_receivers(1).await;
     for n in 1..=9000 {
-        soon("a broadcast", sender.broadcast(n)).await.unwrap();
+        soon("a broadcast", sender.broadcast_with(padding(), n)).await.unwrap();
     }
     sleep(Duration::from_secs(60)).await;
     soon("a broadcast", sender.broadcast(9001)).await.unwrap();
@@ -134,7 +134,7 @@ async fn the_last_missed_broadcasts_are_counted_without_a_further_message() {
         let sender = a.sender::<u64>("n").await.unwrap();
         for _ in 0..2 {
             for n in 0..BURST {
-                soon("a broadcast", sender.broadcast(n)).await.unwrap();
+                soon("a broadcast", sender.broadcast_with(padding(), n)).await.unwrap();
             }
             let (taken, missed) = (drain(&mut receiver).await, receiver.take_missed());
             assert!(taken + missed == BURST && missed > 0, "{taken} taken, {missed} missed");
@@ -156,13 +156,13 @@ async fn a_receiver_of_an_earlier_release_learns_of_missed_broadcasts_with_the_n
     let mut receiver = b.receiver::<u64>("n").capacity(4).may_miss().await.unwrap();
     let sender = a.sender::<u64>("n").await.unwrap();
     for n in 0..3000 {
-        soon("a broadcast", sender.broadcast(n)).await.unwrap();
+        soon("a broadcast", sender.broadcast_with(padding(), n)).await.unwrap();
     }
     let taken = drain(&mut receiver).await;
     assert_eq!(receiver.take_missed(), 0, "it cannot decode the notice");
     soon("a broadcast", sender.broadcast(0)).await.unwrap();
     let next = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
-    assert_eq!(taken + next.missed, 3000);
+    assert!(taken + next.missed == 3000 && next.missed > 0, "{taken} taken");
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ mod failing_receivers;
 mod fenced_jobs;
 mod first_burst;
 mod full_connections;
+mod gaps;
 mod handlers;
 mod headers;
 mod idle_nodes;
@@ -68,6 +69,11 @@ use self::cluster::Cluster;
 pub(crate) use self::cluster::{expect_violations, listed, node, node_with, two};
 use super::*;
 use crate::{MemoryNetwork, Receiver, RecvError, Sender, StaticMembership};
+
+/// Headers that make a small message so large that a lane holds about 1,400 for a receiver that may miss them.
+fn padding() -> crate::Headers {
+    crate::Headers::from_iter([("padding", "x".repeat(3000))])
+}
 
 /// Runs a test on a thread of its own, as locking a mutex twice would block it for ever.
 pub(crate) fn takes_no_lock_twice<F: Future<Output = ()>>(

@@ -71,7 +71,8 @@ async fn a_full_tap_holds_up_nobody() {
         let sender = a.sender::<u64>("n").await.unwrap();
         tapped(&sender, 1).await;
         for n in 0..3000 {
-            soon("send", sender.send(n)).await.unwrap();
+            let permit = soon("room", sender.reserve()).await.unwrap();
+            permit.header("padding", "x".repeat(3000)).send(n).unwrap();
             assert_eq!(soon("a message", receiver.recv()).await.unwrap(), Some(n));
         }
         soon("flush", sender.flush()).await.unwrap();
@@ -81,7 +82,7 @@ async fn a_full_tap_holds_up_nobody() {
             seen += 1;
         }
         // Some waited in the sender's process, if that is another one.
-        assert!(if is_local { seen == 3 } else { (3..1100).contains(&seen) }, "{seen}");
+        assert!(if is_local { seen == 3 } else { (3..1500).contains(&seen) }, "{seen}");
         soon("send", sender.send(3000)).await.unwrap();
         let next = soon("a copy", tap.recv_delivery()).await.unwrap().unwrap();
         assert_eq!((next.value, next.missed), (3000, 3000 - seen));

@@ -370,7 +370,7 @@ async fn a_relay_whose_receivers_may_miss_can_be_silent_for_long() {
     fleet.pace(100, 4096, INTERVAL).await;
     let relay = fleet.top_relay();
     fleet.isolate(relay);
-    fleet.pace(500, 4096, INTERVAL).await;
+    fleet.pace(1300, 4096, INTERVAL).await;
     fleet.network.heal_all();
     fleet.pace(500, 4096, INTERVAL).await;
     assert!(fleet.arrived(&[relay]).await < PAUSE);
@@ -426,8 +426,8 @@ async fn receivers_that_may_miss_and_take_nothing_hold_up_nobody_and_count_their
         fleet.add(|_| {}).await;
     }
     fleet.sender.wait_for_receivers(8).await.unwrap();
-    // The other receivers have credit for all of these, so no time passes in which the lanes to the stuck ones drain.
-    fleet.measure(900, 4096).await;
+    // The lanes to the stuck ones hold about a thousand of these.
+    fleet.measure(1500, 4096).await;
     let mut counts = Vec::new();
     for receiver in &mut stuck {
         let mut taken = 0;
@@ -435,13 +435,13 @@ async fn receivers_that_may_miss_and_take_nothing_hold_up_nobody_and_count_their
             assert!(got.unwrap() == Some(message(taken, 4096)));
             taken += 1;
         }
-        assert!(taken < 100);
+        assert!(taken < 1100);
         counts.push(taken);
     }
     fleet.measure(1, 4096).await;
     for (mut receiver, taken) in stuck.into_iter().zip(counts) {
         let next = receiver.recv_delivery().await.unwrap().unwrap();
-        assert_eq!((next.value.0, taken + next.missed), (900, 900));
+        assert_eq!((next.value.0, taken + next.missed), (1500, 1500));
     }
 }
 

@@ -9,13 +9,9 @@
 //! The methods that end in `_or_ask` accept nothing themselves: after `true`, the caller adds the message.
 
 use super::OutLaneState;
-use crate::{lane::Volume, wire::Notice};
 
 /// A lane reports its unsent bytes to its connection once they have grown by this much, or by half if that is more.
 const UNSENT_UPDATE_BYTES: u64 = 4096;
-
-/// How many broadcast copies may wait for credit in a lane to a receiver that is allowed to miss broadcasts.
-const MAX_MISSABLE_COPIES: Volume = Volume { messages: 1000, bytes: 64 * 1024 };
 
 /// The result of [`OutLaneState::count_credit`], which lets most messages skip the full check. Messages that use this
 /// credit keep it up to date. Any other change of the lane clears it.
@@ -91,7 +87,7 @@ impl OutLaneState {
     /// covers the previous copy. Other messages may keep the lane overdrawn all the time, and must not starve it.
     pub(crate) fn admit_copy_or_ask(&mut self) -> bool {
         let lacks_credit = self.admission() == Err(Missing::Credit);
-        if lacks_credit && self.lane.is_open() && self.lane.covers(self.copied.end()) {
+        if lacks_credit && self.lane.is_open() && self.lane.covers(self.broadcasts.copied.end()) {
             self.lane.request_credit();
             return true;
         }
@@ -105,37 +101,6 @@ impl OutLaneState {
         is_out_of_reach
             && self.lane.has_had_room_for_more()
             && self.allowance.has_capacity(self.lane.held())
-    }
-
-    /// As [`admit_or_ask`](Self::admit_or_ask), for a copy that the receiver may miss. A few such copies may wait for
-    /// credit, because the receiver need not be slow: another lane may hold all its credit, and return it when asked.
-    pub(crate) fn admit_missable_or_ask(&mut self) -> bool {
-        let lacks_credit = self.admission() == Err(Missing::Credit);
-        if lacks_credit && self.lane.is_open() && self.lane.unsent().is_within(MAX_MISSABLE_COPIES)
-        {
-            self.lane.request_credit();
-            return true;
-        }
-        self.admit_or_ask()
-    }
-
-    /// Records that the message which was accepted last is a copy of a broadcast.
-    pub(crate) fn on_copied(&mut self) {
-        self.copied.on_copy(self.lane.accepted());
-    }
-
-    /// Returns the number that follows the last message other than a broadcast copy.
-    pub(crate) fn end_of_others(&self) -> u64 {
-        self.copied.end_of_others(self.lane.accepted().messages)
-    }
-
-    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`.
-    /// Does nothing while messages are unsettled, because the receiver must first have counted the last broadcast that
-    /// it got.
-    pub(crate) fn tell_missed(&mut self, stream: u64, next: u64) {
-        if self.lane.is_attached() && self.lane.is_open() && self.lane.unsettled() == 0 {
-            self.attachment.tell_missed(self.lane.id, Notice::Missed { stream, next });
-        }
     }
 
     /// Whether the lane has credit for more than `others` messages, as far as [`count_credit`](Self::count_credit) has

@@ -8,8 +8,9 @@
 
 use std::sync::{Arc, Weak};
 
+use super::StreamPart;
 use crate::{
-    Frame, LaneId, Version,
+    Frame, FrameBatch, LaneId, Version,
     lane::Epoch,
     link::{Backpressure, Outbox, ReadyLane},
     wire::{Features, LaneFrame, Notice},
@@ -36,8 +37,8 @@ pub(super) struct Attachment {
     pub(super) is_blocked: bool,
     /// The last [`Notice::View`] that the peer has got in this lane, or has not needed.
     told_view: Version,
-    /// The last [`Notice::Missed`].
-    told_missed: Option<Notice>,
+    /// The number in the last [`Notice::Missed`], or 0 before the first.
+    pub(super) told_next: u64,
     /// The peer has got [`Notice::Unlisted`].
     told_unlisted: bool,
 }
@@ -121,15 +122,26 @@ impl Attachment {
         Some(frame)
     }
 
-    /// Queues a notice of missed broadcasts, unless it repeats the last one or the peer does not understand notices.
-    pub(super) fn tell_missed(&mut self, lane: LaneId, missed: Notice) {
-        if self.told_missed == Some(missed) {
+    /// Appends the notices that tell the receiver where its part of a stream begins, and what it has missed since.
+    pub(super) fn push_stream_notices(
+        &mut self,
+        lane: LaneId,
+        part: StreamPart,
+        batch: &mut FrameBatch,
+    ) {
+        let StreamPart { stream, first, next, .. } = part;
+        let is_first_time = std::mem::replace(&mut self.told_next, next) == 0;
+        let Some(outbox) = self.outbox.upgrade() else {
             return;
-        }
+        };
 
-        self.told_missed = Some(missed);
-        if let Some(outbox) = self.outbox.upgrade() {
-            outbox.frames(notice_frame(&outbox, lane, missed));
+        // Earlier releases count only from their first copy on.
+        let tells_first = is_first_time && outbox.features().has(Features::MANY_PEERS);
+        let numbers = [tells_first.then_some(first), (next > first).then_some(next)];
+        for next in numbers.into_iter().flatten() {
+            if let Some(frame) = notice_frame(&outbox, lane, Notice::Missed { stream, next }) {
+                batch.push(frame);
+            }
         }
     }
 

@@ -121,6 +121,7 @@ impl ReadyLane for OutLane {
         {
             batch.push(notice);
         }
+        state.push_stream_notices(batch);
         if state.is_unlisted
             && state.lane.is_attached()
             && let Some(notice) = state.attachment.take_unlisted_notice(self.id)

@@ -32,6 +32,12 @@ impl Peer {
     ) -> Arc<OutLane> {
         let mut outbound = Outbound::new(self.shared.next_lane(), namespace.clone(), receiver);
         outbound.set_sender(self.shared.me.boot);
+        if receiver.says_may_miss() || namespace.tapped().is_some() {
+            // The lane accepts copies before the first answer. Each node with such receivers has these three features.
+            outbound.announce_types(true);
+            outbound.announce_schemas(true);
+            outbound.send_headers(true);
+        }
         let lane = OutLane::new(outbound, self, owner);
 
         // Under the lock, the lane is either attached here, or found by whoever establishes the next connection.
