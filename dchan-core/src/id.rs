@@ -241,8 +241,8 @@ impl Namespace {
     /// The prefix of the name of a private channel.
     const PRIVATE: &str = "\u{1}private/";
 
-    /// Returns whether the name belongs to a private channel, an answer receiver or a single-node service. None of
-    /// these is listed in the membership view.
+    /// Returns whether the name belongs to a private channel, an answer receiver or a single-node service, which are not
+    /// in the membership view, or to a list of [publishers](Self::publishers). Metrics list none of these.
     pub(crate) fn is_unlisted(&self) -> bool {
         if !self.is_internal() {
             return false;
@@ -268,6 +268,16 @@ impl Namespace {
 
     /// What follows [`INTERNAL`](Self::INTERNAL) in the name of a tap channel. The tapped channel's name is last.
     const TAP: &str = "tap/";
+
+    /// Returns the channel whose receivers stand for the processes that publish to this channel's subjects. It carries
+    /// no messages. A long name is cut to fit, and then shares that channel with others, which does no harm.
+    pub(crate) fn publishers(&self) -> Self {
+        let mut name = format!("{}subjects/{self}", Self::INTERNAL);
+        while name.len() > Self::MAX {
+            name.pop();
+        }
+        Self(name.into())
+    }
 
     /// Returns whether this is the request channel of a service.
     pub(crate) fn is_service(&self) -> bool {

@@ -10,6 +10,7 @@ pub use crate::{
     id::is_unprintable,
     inline_polled::{InlinePolled, Schedule},
     log::clamp_setting,
+    pattern::{ANY_PART, ANY_REST, check_pattern, check_subject, check_topic, intersection},
 };
 // The interface between a node and the durable queues, which store jobs until they are done.
 pub use crate::{

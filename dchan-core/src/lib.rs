@@ -30,10 +30,12 @@ mod membership;
 mod memory;
 mod metrics;
 mod node;
+mod pattern;
 mod peers;
 mod request;
 mod router;
 mod spans;
+pub mod subjects;
 mod timers;
 #[cfg(feature = "tls")]
 pub mod tls;
@@ -75,13 +77,14 @@ pub use metrics::{
     ReplicaMetrics, RetainedMetrics, RoundTrips, ServerMetrics, Traffic, WorkerMetrics,
 };
 pub use node::{
-    ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenReceiver, OpenSender,
-    OpenServer, OpenWorker, ReceiverActivity, ShutdownError, StartError, TagError, TimedWorker,
-    WorkerActivity,
+    ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenPublishOnly, OpenReceiver,
+    OpenSender, OpenServer, OpenSubjects, OpenWorker, ReceiverActivity, ShutdownError, StartError,
+    TagError, TimedWorker, WorkerActivity,
 };
 pub use request::{Ask, Call, Identify, PeerInfo, Question, RequestError, Requests};
 pub use router::Pick;
 pub use spans::{Propagator, set_propagator};
+pub use subjects::Subjects;
 pub use timers::{Sleep, Timers};
 pub use trace_context::{in_trace, in_trace_with_state};
 pub use transport::{

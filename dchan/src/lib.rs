@@ -137,11 +137,11 @@ pub use dchan_core::{
     FlushError, Founder, FounderChange, Headers, HeadersError, Health, Incarnation, Job, JobCounts,
     JobId, JobInfo, Ledger, Limits, LinkState, Links, Membership, MembershipError, MemoryNetwork,
     Metrics, Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient, OpenError,
-    OpenReceiver, OpenSender, OpenServer, OpenWorker, OwnedPermit, PendingCall, Permit,
-    PermitError, Pick, PositionalMatch, QuorumError, Receipt, ReceiptError, Receiver, ReceiverId,
-    RecvError, SendError, SendTimeoutError, Sender, Server, ShutdownError, StaticMembership,
-    TagError, TimedWorker, Times, Transport, TransportError, TryRecvError, TrySendError, Version,
-    View, Worker, in_trace, in_trace_with_state,
+    OpenPublishOnly, OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, OwnedPermit,
+    PendingCall, Permit, PermitError, Pick, PositionalMatch, QuorumError, Receipt, ReceiptError,
+    Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender, Server, ShutdownError,
+    StaticMembership, Subjects, TagError, TimedWorker, Times, Transport, TransportError,
+    TryRecvError, TrySendError, Version, View, Worker, in_trace, in_trace_with_state,
 };
 #[cfg(feature = "queue")]
 pub use dchan_jobs::{
@@ -166,6 +166,8 @@ pub use node::Node;
 
 /// The core crate, with the interfaces for implementing a transport or a membership.
 pub use dchan_core as core;
+#[doc(inline)]
+pub use dchan_core::subjects;
 /// Certificates for mutual TLS between nodes.
 #[cfg(any(feature = "grpc", feature = "quic"))]
 pub use dchan_core::tls;

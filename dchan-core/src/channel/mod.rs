@@ -32,7 +32,7 @@ pub(crate) use passed::{Keeper, PassedSender, decode, decode_by};
 pub use permit::{OwnedPermit, Permit};
 pub use receipt::Receipt;
 pub use receiver::{Delivery, Receiver};
-pub(crate) use receiver::{RawReceiver, Settings};
+pub(crate) use receiver::{Filter, Filtered, RawReceiver, Settings};
 pub(crate) use sender::KeyOf;
 pub use sender::Sender;
 pub use worker::Worker;

@@ -7,6 +7,7 @@
 mod copies;
 mod deliver;
 mod done;
+mod filter;
 mod held;
 mod item_limit;
 mod options;
@@ -26,6 +27,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::yield_now;
 use tracing::Span;
 
+pub(crate) use self::filter::{Filter, Filtered};
 use self::{held::HeldBatch, options::Options};
 use super::{
     HostNode, RecvError, TryRecvError,

@@ -8,7 +8,7 @@
 //!
 //! | modules | topic |
 //! |---|---|
-//! | `open`, `work`, `call`, `tap` | opening senders, receivers, workers, clients, servers and taps |
+//! | `open`, `work`, `call`, `tap`, `subjects` | opening senders, receivers, workers, clients, servers, taps and subjects |
 //! | `routers` | the table of routers, which the senders of a channel share |
 //! | `termination` | finding the senders that a receiver with `close_when_done` has no lane from |
 //! | `reconcile`, `tags`, `founders` | following the membership view, and changing it |
@@ -30,6 +30,7 @@ mod reconcile;
 mod routers;
 mod runtime;
 mod shutdown;
+mod subjects;
 mod tags;
 mod tap;
 mod termination;
@@ -61,6 +62,7 @@ use crate::{
     View,
     base::environment,
     call::Calls,
+    changes::Changes,
     codec::FieldMatching,
     inbox::Inbox,
     peers::{Peers, Shared, serve_calls, serve_listener},
@@ -77,6 +79,7 @@ pub use queue::{
     BegunJob, EncodedJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
 };
 pub use shutdown::{FinalCalls, ShutdownError};
+pub use subjects::{OpenPublishOnly, OpenSubjects};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};
 
@@ -86,6 +89,7 @@ use queue::QueueMetricSources;
 use reconcile::PendingReconcile;
 use routers::Routers;
 use shutdown::LeaveWhenDropped;
+use subjects::OpenNames;
 use tags::ChangedTags;
 use termination::Termination;
 
@@ -160,6 +164,8 @@ pub(crate) struct Inner {
     membership: Arc<dyn Membership>,
     /// The view that routers were last updated to. Locked before `routers`.
     applied_view: Mutex<Arc<View>>,
+    /// Signals each change of `applied_view`.
+    view_applied: Changes,
     /// One router for each combination of a channel and a way of choosing its receivers.
     routers: Arc<Mutex<Routers>>,
     /// The combined ledger of all removed routers. Only changed while `routers` is locked.
@@ -173,6 +179,7 @@ pub(crate) struct Inner {
     termination: Arc<Termination>,
     pending_reconcile: PendingReconcile,
     tags: ChangedTags,
+    subjects: OpenNames,
     pub(crate) calls: Arc<Calls>,
     /// The servers of this node's internal services. They answer calls until they are dropped.
     node_services: Mutex<Vec<Server>>,
@@ -383,6 +390,7 @@ impl Inner {
             shared,
             membership,
             applied_view: Mutex::default(),
+            view_applied: Changes::default(),
             routers,
             retired_ledger: Mutex::default(),
             registered: Mutex::default(),
@@ -391,6 +399,7 @@ impl Inner {
             termination,
             pending_reconcile: PendingReconcile::default(),
             tags: ChangedTags::default(),
+            subjects: OpenNames::default(),
             are_workers_stopped: AtomicBool::new(false),
             workers_stopping: closing.child_token(),
             is_stopping: AtomicBool::new(false),

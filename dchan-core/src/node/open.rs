@@ -24,10 +24,10 @@ pub(super) type Opening<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>> +
 
 /// Opens an untyped sender or receiver, and then adds the message type to it. The compiler takes much less time for
 /// this future than for an async block.
-struct Typed<R, F> {
-    opening: Opening<R>,
+pub(super) struct Typed<R, F> {
+    pub(super) opening: Opening<R>,
     /// `None` once the future has completed.
-    add_type: Option<F>,
+    pub(super) add_type: Option<F>,
 }
 
 impl<R, T, F: FnOnce(R) -> T + Unpin> Future for Typed<R, F> {

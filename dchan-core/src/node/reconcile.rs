@@ -170,6 +170,7 @@ impl Inner {
         // wait for that version. They may go on only now, when all routers have their new lanes.
         self.shared.view_sync.on_applied(new.version);
         drop(applied_view);
+        self.view_applied.on_change();
 
         if needs_reconcile {
             self.request_reconcile();

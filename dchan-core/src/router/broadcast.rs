@@ -166,7 +166,7 @@ impl Router {
         // is always one that has not responded yet.
         let shared = &self.peers.shared;
         let current = shared.view.borrow().version;
-        let awaited = shared.view_sync.awaited(current);
+        let awaited = shared.view_sync.awaited(current).filter(|_| !self.choice.is_for_subjects());
         // Lane ids only grow, so all lanes that are opened from here on have at least this id.
         let mut first_new_lane = shared.peek_lane();
 

@@ -46,6 +46,8 @@ enum SenderKind {
     /// The senders of a channel, or the clients of a service.
     #[default]
     Ordinary,
+    /// The publishers to subjects. They have a router of their own, so that they wait behind no plain broadcast.
+    Subjects,
     /// A queue that gets only its failed jobs back. The router gives returned and lost jobs to another worker at once.
     Queue,
     /// A queue that gets back each job that leaves a lane, and decides what happens to it.
@@ -58,6 +60,11 @@ impl Choice {
     /// Returns the options for the requests or the answers of a node service.
     pub(crate) fn for_service(limit: SizeLimit) -> Self {
         Self { size_limit: limit, ..Self::default() }
+    }
+
+    /// Returns the options for the messages of subjects.
+    pub(crate) fn for_subjects() -> Self {
+        Self { sender: SenderKind::Subjects, ..Self::default() }
     }
 
     /// Returns the options for the jobs of a queue.
@@ -81,7 +88,12 @@ impl Choice {
 
     /// Whether the router carries the jobs of a queue. They go only to workers, and only to those that support schemas.
     pub(crate) fn is_for_queue(&self) -> bool {
-        self.sender != SenderKind::Ordinary
+        !matches!(self.sender, SenderKind::Ordinary | SenderKind::Subjects)
+    }
+
+    /// Whether the router carries the messages of subjects, which wait for no version of the view.
+    pub(super) fn is_for_subjects(&self) -> bool {
+        self.sender == SenderKind::Subjects
     }
 
     /// Whether each job that leaves a lane returns to its queue.

@@ -129,6 +129,11 @@ impl<T> OpenReceiver<T> {
         self
     }
 
+    /// Opens the receiver without its type. `values_type` is [`Receiver::values_type`] of the type that it will get.
+    pub(in crate::node) fn open_raw(self, values_type: TypeId) -> Opening<RawReceiver> {
+        self.options.open(values_type)
+    }
+
     /// Makes this a [tap](Node::tap) of the channel.
     pub(in crate::node) fn into_tap(mut self) -> Self {
         // The prefix can make the name too long, and no other node would then decode it.

@@ -1,0 +1,157 @@
+//! The handle of an open name, which publishes and subscribes.
+
+use std::{fmt, sync::Arc};
+
+use serde::Serialize;
+use tokio::task::yield_now;
+
+use super::{
+    HEADER, PublishError, SubscribeError, Subscription, TableGuard, subscription::RawSubscription,
+};
+use crate::{FlushError, Headers, Namespace, Sender, base::environment, pattern::check_subject};
+
+/// Publishes and subscribes to the [subjects](crate::subjects) of one name. Created by
+/// [`Node::subjects`](crate::Node::subjects).
+///
+/// Cloning the handle is cheap. The name stays open, and the node running, until all handles and subscriptions are
+/// dropped.
+pub struct Subjects<T> {
+    sender: Sender<T>,
+    /// `None` if the handle only publishes.
+    subscriptions: Option<Arc<TableGuard>>,
+    /// Keeps this process in the membership view as a publisher.
+    listing: Arc<dyn Send + Sync>,
+}
+
+impl Subjects<()> {
+    pub(crate) fn new(
+        sender: Sender<()>,
+        subscriptions: Option<Arc<TableGuard>>,
+        listing: Arc<dyn Send + Sync>,
+    ) -> Self {
+        Self { sender, subscriptions, listing }
+    }
+
+    /// Gives a new handle its message type, which must be that of its table.
+    pub(crate) fn with_type<T>(self) -> Subjects<T> {
+        let Self { sender, subscriptions, listing } = self;
+        Subjects { sender: sender.with_type(None), subscriptions, listing }
+    }
+}
+
+impl<T> Subjects<T> {
+    /// Returns the name, which is that of the channel that carries the messages.
+    pub fn name(&self) -> &Namespace {
+        self.sender.name()
+    }
+
+    /// Subscribes to the subjects that match a pattern, in which `*` stands for any one part between dots, and a final
+    /// `>` for one or more.
+    ///
+    /// The subscription gets all that is published on any node after this has returned. This sends no message, and needs
+    /// no quorum.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`SubscribeError`] if the pattern is invalid, if the handle only publishes, or if the node has stopped.
+    pub fn subscribe(&self, pattern: &str) -> Result<Subscription<T>, SubscribeError> {
+        let raw = RawSubscription::new(self.subscriptions.as_ref(), pattern)?;
+        Ok(Subscription::new(raw))
+    }
+
+    /// Subscribes to a new, unique subject, for replies.
+    ///
+    /// [`Subscription::subject`] returns it. It is `inbox.` and 32 hexadecimal digits, so it fits into a job or a URL.
+    /// Patterns such as `>` match it too.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`SubscribeError`] if the handle only publishes, or if the node has stopped.
+    pub fn inbox(&self) -> Result<Subscription<T>, SubscribeError> {
+        self.subscribe(&unique_subject())
+    }
+
+    /// Waits until the channel's [plain receivers](crate::Node::receiver) have taken what was published so far, as
+    /// [`Sender::flush`] does. It does not wait for subscriptions.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`FlushError`] if some messages may not have been taken.
+    pub async fn flush(&self) -> Result<(), FlushError> {
+        self.sender.flush().await
+    }
+}
+
+impl<T: Serialize + Clone + Send + 'static> Subjects<T> {
+    /// Publishes a message to all subscriptions that match `subject`, on all nodes.
+    ///
+    /// Returns the number of the channel's receivers that get a copy. Each process that has the name open is one, whether
+    /// or not it has a subscription.
+    ///
+    /// This waits for no subscriber and needs no quorum. Only a [plain receiver](crate::Node::receiver) of the channel
+    /// applies backpressure, as it does to any [broadcast](Sender::broadcast).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`PublishError`], which contains the message.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, nobody gets the message.
+    pub async fn publish(&self, subject: &str, value: T) -> Result<usize, PublishError<T>> {
+        self.publish_with(subject, Headers::default(), value).await
+    }
+
+    /// Publishes a message with [`Headers`], as [`publish`](Self::publish) does. The subject counts towards their size.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`publish`](Self::publish), also if the headers are invalid.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, nobody gets the message.
+    pub async fn publish_with(
+        &self,
+        subject: &str,
+        mut headers: Headers,
+        value: T,
+    ) -> Result<usize, PublishError<T>> {
+        if let Err(reason) = check_subject(subject) {
+            return Err(PublishError::Subject { value, reason });
+        }
+        headers.set(HEADER, subject);
+
+        // The dispatcher may be waiting for this thread, and a burst of large messages would overflow its receiver.
+        if let Some(subscriptions) = &self.subscriptions
+            && subscriptions.is_dispatcher_behind()
+        {
+            yield_now().await;
+        }
+
+        match self.sender.broadcast_with(headers, value).await {
+            Ok(copies) => Ok(copies),
+            Err(error) => Err(PublishError::Send(error)),
+        }
+    }
+}
+
+impl<T> Clone for Subjects<T> {
+    fn clone(&self) -> Self {
+        Self {
+            sender: self.sender.clone(),
+            subscriptions: self.subscriptions.clone(),
+            listing: self.listing.clone(),
+        }
+    }
+}
+
+impl<T> fmt::Debug for Subjects<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subjects").field("name", self.name()).finish()
+    }
+}
+
+fn unique_subject() -> String {
+    format!("inbox.{:032x}", environment::unique_id())
+}

@@ -1,0 +1,52 @@
+//! Publish and subscribe by subject, for transient events such as chat messages and cache invalidations.
+//!
+//! Open a name once in each process with [`Node::subjects`](crate::Node::subjects). Subscribing and unsubscribing then
+//! send no message, so a process can have a subscription for each room, user or request.
+//!
+//! ```
+//! # use dchan_core::{Node, RecvError};
+//! # async fn example(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+//! let events = node.subjects::<String>("events").await?;
+//! let mut rooms = events.subscribe("room.*")?;
+//! events.publish("room.42", "hello".into()).await?;
+//!
+//! loop {
+//!     match rooms.recv().await {
+//!         Ok(message) => println!("{}: {}", message.subject(), message.value()),
+//!         Err(RecvError::NodeStopped) => break,
+//!         Err(missed) => println!("{missed}"),
+//!     }
+//! }
+//! # Ok(()) }
+//! ```
+//!
+//! A *subject* has 1 to 255 bytes without control characters, and consists of *parts* between dots. In a *pattern*, `*`
+//! stands for any one part, and a final `>` for one or more.
+//!
+//! The name is that of a channel. Each message is a [broadcast](crate::Sender::broadcast) with its subject in the header
+//! [`dchan-subject`](HEADER), so its type can evolve, and taps, traces and plain receivers work. Each process that has
+//! the name open receives all its messages, unless it [only publishes](crate::OpenSubjects::publish_only), and decodes
+//! those for which it has a subscription.
+
+mod buffer;
+mod dispatcher;
+mod error;
+mod handle;
+mod index;
+mod message;
+mod subscription;
+mod table;
+
+pub(crate) use self::{
+    dispatcher::{Dispatcher, Source, Unconfirmed},
+    table::{Table, TableGuard},
+};
+pub use self::{
+    error::{PublishError, SubscribeError},
+    handle::Subjects,
+    message::Message,
+    subscription::Subscription,
+};
+
+/// The header that has the subject of a message. A message without it matches no subscription.
+pub const HEADER: &str = "dchan-subject";
