@@ -93,8 +93,8 @@ struct Single {
 
 /// The variable that a receiver puts the next message into. It is the only part of receiving that depends on the type.
 pub(super) trait ValueSlot: DecodeSlot {
-    /// Shows the headers of a message that is about to be decoded, if it has any.
-    fn on_headers(&mut self, _headers: &Headers) {}
+    /// Shows the headers of a message that is about to be decoded, if it has any, and its mark.
+    fn on_headers(&mut self, _headers: &Headers, _mark: Option<CopyMark>) {}
 
     /// Moves the first value of a queue of the same type into the variable, and returns the rest of its item.
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>>;
@@ -520,14 +520,14 @@ fn skip_block<'a>(
     if let Some(headers) = headers {
         let (of_application, _of_node) = block.entries();
         *headers = of_application;
-        slot.on_headers(headers);
+        slot.on_headers(headers, None);
     }
     value
 }
 
 fn show_headers(slot: &mut dyn ValueSlot, meta: Option<&Meta>) {
     if let Some(meta) = meta {
-        slot.on_headers(&meta.headers);
+        slot.on_headers(&meta.headers, meta.copy);
     }
 }
 

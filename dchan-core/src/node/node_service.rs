@@ -29,8 +29,8 @@ pub(super) const JOBS: u8 = 0;
 pub(super) const JOBS_OF_QUEUE: u8 = 1;
 /// Raises the fence of a process, and reports its jobs of replicated queues. Nodes of release 0.3 do not offer it.
 pub(super) const FENCE: u8 = 2;
-/// Confirms that the routers have a version of the view. Only a process that has opened subjects offers it.
-pub(super) const VIEW_APPLIED: u8 = 3;
+/// Confirms the lanes between two processes with the same subjects. Only one that has opened subjects offers it.
+pub(super) const GREETINGS: u8 = 3;
 
 /// The number of calls that each of these services processes concurrently, besides two for each calling node.
 const SERVICE_CONCURRENCY: u64 = 64;

@@ -1,20 +1,20 @@
-//! Opens subjects: lists the process as a publisher, and opens its receiver (protocol rule 89).
-//!
-//! A process is *listed* as a publisher by a receiver on a second channel, to which nothing is sent. Of two processes
-//! that open a name, the later one therefore sees the earlier. A later publisher has a lane to each earlier receiver from
-//! its start. A later receiver asks the earlier publishers to confirm that they have lanes to it.
+//! Opens subjects: a router, a receiver with its dispatcher, and a listing as a [`publisher`].
 
-mod confirmation;
+mod publisher;
 mod registry;
+mod watch;
 
 use std::{any::TypeId, fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
 
-use futures::future::{OptionFuture, join};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use self::registry::Registry;
+use self::{
+    publisher::{Publisher, Publishers},
+    registry::Registry,
+    watch::Watch,
+};
 use super::{
     Node,
     open::{Opening, Typed},
@@ -23,7 +23,7 @@ use crate::{
     Namespace, NamespaceError, OpenError, Receiver, Sender,
     channel::RawReceiver,
     router::Choice,
-    subjects::{Dispatcher, Source, Subjects, Table, TableGuard},
+    subjects::{Dispatcher, OpenName, Roster, Source, Subjects, Table},
 };
 
 /// Configures [`Subjects`]. Created by [`Node::subjects`]; await it to open them.
@@ -51,14 +51,12 @@ struct MessageType {
     into_source: fn(RawReceiver) -> Box<dyn Source>,
 }
 
-/// The receiver that lists this process as a publisher. The mutex is never locked, and only makes it `Sync`.
-type Listing = Mutex<Receiver<()>>;
-
 /// The names that this process has open.
 #[derive(Default)]
 pub(super) struct OpenNames {
-    listings: Registry<Namespace, Listing>,
-    tables: Registry<(Namespace, TypeId), TableGuard>,
+    /// By name and message type. Those that only publish have no type.
+    names: Registry<(Namespace, Option<TypeId>), OpenName>,
+    publishers: Publishers,
 }
 
 impl Node {
@@ -68,7 +66,7 @@ impl Node {
     /// that have the name open know of it. It waits up to 2 s for them. One that takes longer causes a
     /// [`Gap`](crate::RecvError::Gap) when it is heard again or leaves the view.
     ///
-    /// If this process has the name open with the same type, the handles share one receiver, and nothing is waited for.
+    /// If this process has the name open with the same type, the handles share one receiver, and the future is ready.
     /// `T` can differ between processes, as it can for a [receiver](Self::receiver).
     ///
     /// # Errors
@@ -102,7 +100,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> IntoFuture for OpenSubjects<T>
             into_source: |raw| Box::new(Receiver::<T>::new(raw)),
         };
         let opening = self.options.open(Some(message_type));
-        Box::pin(Typed { opening, add_type: Some(Subjects::with_type) })
+        Box::pin(Typed { opening, add_type: Some(Subjects::new) })
     }
 }
 
@@ -112,7 +110,7 @@ impl<T: 'static> IntoFuture for OpenPublishOnly<T> {
 
     fn into_future(self) -> Self::IntoFuture {
         let opening = self.0.options.open(None);
-        Box::pin(Typed { opening, add_type: Some(Subjects::with_type) })
+        Box::pin(Typed { opening, add_type: Some(Subjects::new) })
     }
 }
 
@@ -131,65 +129,80 @@ impl<T> fmt::Debug for OpenPublishOnly<T> {
 }
 
 impl SubjectsOptions {
-    /// Opens the name, with a receiver if there is a `message_type`.
-    fn open(self, message_type: Option<MessageType>) -> Opening<Subjects<()>> {
+    /// Opens the name, unless this process has it open. It gets a receiver if there is a `message_type`.
+    fn open(self, message_type: Option<MessageType>) -> Opening<Arc<OpenName>> {
         let Self { node, name } = self;
         node.inner().clone().opening(async move {
             let name = name?;
-            let inner = node.inner();
-            let names = &inner.subjects;
+            if node.inner().is_closing() {
+                return Err(OpenError::NodeStopped);
+            }
 
-            // The router comes first, so that it has its lanes whenever this process confirms a version.
-            let router = inner.acquire_router_with(name.clone(), Choice::for_subjects())?;
-            let sender = Sender::new(router, node.guard.clone(), false);
-
-            // The two registrations run together, so that the leader can commit them in one entry.
-            let listing = names.listings.get_or_open(name.clone(), node.list_as_publisher(&name));
-            let table = OptionFuture::from(message_type.map(|message_type| {
-                let key = (name.clone(), message_type.values);
-                names.tables.get_or_open(key, node.open_table(&name, message_type))
-            }));
-            let (listing, table) = join(listing, table).await;
-            let listing = listing?;
-            let table = table.transpose()?;
-
-            // The router needs lanes to the earlier receivers, and to that of this process.
-            let version = inner.shared.view.borrow().version;
-            inner.wait_until_applied(version).await?;
-            Ok(Subjects::new(sender, table, listing))
+            let key = (name.clone(), message_type.map(|message_type| message_type.values));
+            let names = &node.inner().subjects.names;
+            names.get_or_open(key, node.open_name(name, message_type)).await
         })
     }
 }
 
 impl Node {
-    /// Lists this process in the view as a publisher, for as long as the returned receiver is open.
-    async fn list_as_publisher(&self, name: &Namespace) -> Result<Listing, OpenError> {
-        self.inner().serve_confirmations()?;
-        let receiver = self.receiver(name.publishers().as_str()).await?;
-        Ok(Mutex::new(receiver))
+    async fn open_name(
+        &self,
+        name: Namespace,
+        message_type: Option<MessageType>,
+    ) -> Result<OpenName, OpenError> {
+        let inner = self.inner();
+        inner.serve_greetings()?;
+        let router = inner.acquire_router_with(name.clone(), Choice::for_subjects())?;
+        let sender = Sender::new(router.clone(), self.guard.clone(), false);
+
+        // The tasks end when the name is closed, or the opening is cancelled.
+        let closed = CancellationToken::new();
+        let close_on_drop = closed.clone().drop_guard();
+
+        // The receiver comes first, so that a view with the listing has it too.
+        let mut table = None;
+        if let Some(message_type) = message_type {
+            table = Some(self.open_table(&name, message_type, &closed).await?);
+        }
+        let listing = self.receiver::<()>(name.publishers().as_str()).await?;
+
+        let publisher = Publisher::new(inner.clone(), router, listing.id(), table.clone());
+        publisher.greet_all().await?;
+        if let Some(table) = &table {
+            let watch = Watch::new(publisher.clone(), table.clone());
+            self.spawn_until(&closed, watch.run());
+        }
+
+        // The mutex is never locked. It makes the receiver `Sync`.
+        let resources = Box::new((Mutex::new(listing), publisher, close_on_drop));
+        Ok(OpenName { sender, table, _resources: resources })
     }
 
-    /// Opens a receiver, waits until the publishers know it, and starts its dispatcher.
+    /// Opens a receiver, whose messages go to the returned table until `closed` is cancelled.
     async fn open_table(
         &self,
         name: &Namespace,
         message_type: MessageType,
-    ) -> Result<TableGuard, OpenError> {
-        let inner = self.inner();
+        closed: &CancellationToken,
+    ) -> Result<Arc<Table>, OpenError> {
         let opening = self.receiver::<()>(name.as_str()).may_miss().report_gaps();
         let receiver = opening.open_raw(message_type.values).await?;
-        let inbox = receiver.inbox().clone();
-        let unconfirmed = inner.wait_for_confirmations(name).await;
 
-        let table = Arc::new(Table::new());
+        let table = Arc::new(Table::new(receiver.inbox().clone(), Roster::new(self.id())));
         let source = (message_type.into_source)(receiver);
-        let dispatcher = Dispatcher::new(source, table.clone(), unconfirmed);
-        let unused = CancellationToken::new();
-        let dispatching = unused.clone().run_until_cancelled_owned(dispatcher.run());
-        inner.shared.spawn_until_stopped(async move {
-            dispatching.await;
-        });
+        self.spawn_until(closed, Dispatcher::new(source, table.clone()).run());
+        Ok(table)
+    }
 
-        Ok(TableGuard { table, inbox, _dispatcher: unused.drop_guard() })
+    fn spawn_until(
+        &self,
+        closed: &CancellationToken,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let task = closed.clone().run_until_cancelled_owned(task);
+        self.inner().shared.spawn_until_stopped(async move {
+            task.await;
+        });
     }
 }

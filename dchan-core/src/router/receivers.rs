@@ -291,6 +291,22 @@ impl Router {
             .await;
     }
 
+    /// Waits until all receivers that the view has of a process have answered their lanes.
+    pub(crate) async fn wait_for_process(&self, process: crate::Boot) {
+        self.changes
+            .wait_until(|| {
+                let view = self.peers.shared.view.borrow().clone();
+                let routes = self.routes.load();
+                let mut have_all_answered = true;
+                for (receiver, _) in self.chosen(&view).filter(|(id, _)| id.boot == process) {
+                    let route = routes.iter().find(|route| route.receiver() == receiver);
+                    have_all_answered &= route.is_some_and(Route::is_answered_or_ask);
+                }
+                have_all_answered
+            })
+            .await;
+    }
+
     /// Waits until there are lanes to at least `listed` receivers, and each has answered or its node could not be
     /// reached. Use a timeout: if receivers leave the membership view, there may never be so many.
     pub(crate) async fn wait_for_listed(&self, listed: usize) {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::task::yield_now;
 
 use super::{
-    HEADER, PublishError, SubscribeError, Subscription, TableGuard, subscription::RawSubscription,
+    HEADER, OpenName, PublishError, SubscribeError, Subscription, subscription::RawSubscription,
 };
 use crate::{FlushError, Headers, Namespace, Sender, base::environment, pattern::check_subject};
 
@@ -17,29 +17,15 @@ use crate::{FlushError, Headers, Namespace, Sender, base::environment, pattern::
 /// dropped.
 pub struct Subjects<T> {
     sender: Sender<T>,
-    /// `None` if the handle only publishes.
-    subscriptions: Option<Arc<TableGuard>>,
-    /// Keeps this process in the membership view as a publisher.
-    listing: Arc<dyn Send + Sync>,
-}
-
-impl Subjects<()> {
-    pub(crate) fn new(
-        sender: Sender<()>,
-        subscriptions: Option<Arc<TableGuard>>,
-        listing: Arc<dyn Send + Sync>,
-    ) -> Self {
-        Self { sender, subscriptions, listing }
-    }
-
-    /// Gives a new handle its message type, which must be that of its table.
-    pub(crate) fn with_type<T>(self) -> Subjects<T> {
-        let Self { sender, subscriptions, listing } = self;
-        Subjects { sender: sender.with_type(None), subscriptions, listing }
-    }
+    name: Arc<OpenName>,
 }
 
 impl<T> Subjects<T> {
+    /// `T` must be the type of the name's receiver, if it has one.
+    pub(crate) fn new(name: Arc<OpenName>) -> Self {
+        Self { sender: name.sender.clone().with_type(None), name }
+    }
+
     /// Returns the name, which is that of the channel that carries the messages.
     pub fn name(&self) -> &Namespace {
         self.sender.name()
@@ -55,7 +41,7 @@ impl<T> Subjects<T> {
     ///
     /// Returns a [`SubscribeError`] if the pattern is invalid, if the handle only publishes, or if the node has stopped.
     pub fn subscribe(&self, pattern: &str) -> Result<Subscription<T>, SubscribeError> {
-        let raw = RawSubscription::new(self.subscriptions.as_ref(), pattern)?;
+        let raw = RawSubscription::new(&self.name, pattern)?;
         Ok(Subscription::new(raw))
     }
 
@@ -123,8 +109,8 @@ impl<T: Serialize + Clone + Send + 'static> Subjects<T> {
         headers.set(HEADER, subject);
 
         // The dispatcher may be waiting for this thread, and a burst of large messages would overflow its receiver.
-        if let Some(subscriptions) = &self.subscriptions
-            && subscriptions.is_dispatcher_behind()
+        if let Some(table) = &self.name.table
+            && table.is_dispatcher_behind()
         {
             yield_now().await;
         }
@@ -138,11 +124,7 @@ impl<T: Serialize + Clone + Send + 'static> Subjects<T> {
 
 impl<T> Clone for Subjects<T> {
     fn clone(&self) -> Self {
-        Self {
-            sender: self.sender.clone(),
-            subscriptions: self.subscriptions.clone(),
-            listing: self.listing.clone(),
-        }
+        Self { sender: self.sender.clone(), name: self.name.clone() }
     }
 }
 

@@ -34,12 +34,16 @@ mod error;
 mod handle;
 mod index;
 mod message;
+mod open_name;
+mod roster;
 mod subscription;
 mod table;
 
 pub(crate) use self::{
-    dispatcher::{Dispatcher, Source, Unconfirmed},
-    table::{Table, TableGuard},
+    dispatcher::{Dispatcher, Source},
+    open_name::OpenName,
+    roster::Roster,
+    table::Table,
 };
 pub use self::{
     error::{PublishError, SubscribeError},

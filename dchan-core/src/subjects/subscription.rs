@@ -12,7 +12,7 @@ use std::{
 use futures::Stream;
 use tokio::task::coop;
 
-use super::{Message, SubscribeError, TableGuard, buffer::Received, table::Subscriber};
+use super::{Message, OpenName, SubscribeError, buffer::Received, table::Subscriber};
 use crate::{RecvError, TryRecvError, log::clamp_setting};
 
 /// How many messages use one unit of tokio's task budget. With a unit for each, a reader would get fewer messages in a
@@ -33,7 +33,7 @@ pub struct Subscription<T> {
 
 /// A subscription without its message type, so that its code is compiled once.
 pub(super) struct RawSubscription {
-    guard: Arc<TableGuard>,
+    name: Arc<OpenName>,
     subscriber: Arc<Subscriber>,
     /// How many messages were received since the task's budget was last charged.
     uncharged: u8,
@@ -122,14 +122,10 @@ impl<T> fmt::Debug for Subscription<T> {
 }
 
 impl RawSubscription {
-    /// `guard` is `None` for a handle that only publishes.
-    pub(super) fn new(
-        guard: Option<&Arc<TableGuard>>,
-        pattern: &str,
-    ) -> Result<Self, SubscribeError> {
-        let guard = guard.ok_or(SubscribeError::PublishOnly)?.clone();
-        let subscriber = guard.table.add(pattern)?;
-        Ok(Self { guard, subscriber, uncharged: 0, has_stream_ended: false })
+    pub(super) fn new(name: &Arc<OpenName>, pattern: &str) -> Result<Self, SubscribeError> {
+        let table = name.table.as_ref().ok_or(SubscribeError::PublishOnly)?;
+        let subscriber = table.add(pattern)?;
+        Ok(Self { name: name.clone(), subscriber, uncharged: 0, has_stream_ended: false })
     }
 
     fn set_capacity(&self, messages: usize) {
@@ -162,6 +158,8 @@ impl RawSubscription {
 
 impl Drop for RawSubscription {
     fn drop(&mut self) {
-        self.guard.table.remove(&self.subscriber);
+        if let Some(table) = &self.name.table {
+            table.remove(&self.subscriber);
+        }
     }
 }

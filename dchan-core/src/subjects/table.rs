@@ -9,9 +9,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio_util::sync::DropGuard;
 
-use super::{SubscribeError, buffer::Buffer, index::Index};
+use super::{Roster, SubscribeError, buffer::Buffer, index::Index};
 use crate::{
     inbox::Inbox,
     lane::DEFAULT_CAPACITY,
@@ -19,7 +18,13 @@ use crate::{
 };
 
 /// The subscriptions that a [`Dispatcher`](super::Dispatcher) serves.
-pub(crate) struct Table(Mutex<State>);
+pub(crate) struct Table {
+    state: Mutex<State>,
+    /// The publishers whose messages they must get.
+    pub(crate) roster: Mutex<Roster>,
+    /// The inbox of the dispatcher's receiver.
+    inbox: Arc<Inbox>,
+}
 
 struct State {
     by_pattern: Index<Arc<Subscriber>>,
@@ -38,18 +43,10 @@ pub(super) struct Subscriber {
     position_in_pattern: AtomicUsize,
 }
 
-/// Keeps a table served. All handles and subscriptions share it, and the last one ends the dispatcher and its receiver.
-pub(crate) struct TableGuard {
-    pub(crate) table: Arc<Table>,
-    /// The inbox of the dispatcher's receiver.
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) _dispatcher: DropGuard,
-}
-
 impl Table {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(inbox: Arc<Inbox>, roster: Roster) -> Self {
         let state = State { by_pattern: Index::new(), all: Vec::new(), has_node_stopped: false };
-        Self(Mutex::new(state))
+        Self { state: Mutex::new(state), roster: Mutex::new(roster), inbox }
     }
 
     pub(super) fn add(&self, pattern: &str) -> Result<Arc<Subscriber>, SubscribeError> {
@@ -61,7 +58,7 @@ impl Table {
             position_in_pattern: AtomicUsize::new(0),
         });
 
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.has_node_stopped {
             return Err(SubscribeError::NodeStopped);
         }
@@ -76,7 +73,7 @@ impl Table {
     }
 
     pub(super) fn remove(&self, subscriber: &Subscriber) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         remove_from_list(&mut state.all, subscriber, |listed| &listed.position_in_all);
         state.by_pattern.remove_from(&subscriber.pattern, |list| {
             remove_from_list(list, subscriber, |listed| &listed.position_in_pattern);
@@ -85,27 +82,27 @@ impl Table {
 
     /// Returns in `found` the subscribers of a subject. An invalid subject, as a plain sender may set it, has none.
     pub(super) fn find(&self, subject: &str, found: &mut Vec<Arc<Subscriber>>) {
-        self.0.lock().by_pattern.find(subject, found);
+        self.state.lock().by_pattern.find(subject, found);
         if !found.is_empty() && check_subject(subject).is_err() {
             found.clear();
         }
     }
 
     /// Tells all subscriptions of a gap, and returns their number.
-    pub(super) fn report_gap(&self) -> usize {
+    pub(crate) fn report_gap(&self) -> usize {
         self.change_buffers(Buffer::push_gap)
     }
 
     /// Ends all subscriptions behind the messages that they have, and refuses new ones.
     pub(super) fn on_node_stopped(&self) {
-        self.0.lock().has_node_stopped = true;
+        self.state.lock().has_node_stopped = true;
         self.change_buffers(Buffer::on_node_stopped);
     }
 
     /// Changes the buffers of all subscriptions, wakes their readers, and returns their number.
     fn change_buffers(&self, change: fn(&mut Buffer) -> Option<Waker>) -> usize {
         // The table is not locked meanwhile, because the readers that wake up may subscribe and unsubscribe.
-        let all = self.0.lock().all.clone();
+        let all = self.state.lock().all.clone();
         for subscriber in &all {
             let reader = change(&mut subscriber.buffer.lock());
             if let Some(reader) = reader {
@@ -114,9 +111,7 @@ impl Table {
         }
         all.len()
     }
-}
 
-impl TableGuard {
     /// Whether half of the receiver's capacity holds messages that the dispatcher has not seen.
     pub(super) fn is_dispatcher_behind(&self) -> bool {
         let queued = self.inbox.queued();

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Delivery, RawReceiver, Receiver};
 use crate::{
-    Headers, RecvError,
+    Headers, NodeId, RecvError,
     channel::decode::ValueSlot,
     codec::{
         Matching,
@@ -18,20 +18,21 @@ use crate::{
         trace::TypeMatch,
     },
     inbox::Inbox,
-    lane::ErasedQueue,
+    lane::{CopyMark, ErasedQueue},
     router::LocalItem,
     trace_context,
 };
 
-/// Decides by the headers of a message whether it is decoded.
-pub(crate) type Filter<'a> = &'a mut dyn FnMut(&Headers) -> bool;
+/// Decides by the headers of a message whether it is decoded. It also sees the mark of a broadcast that has one.
+pub(crate) type Filter<'a> = &'a mut dyn FnMut(&Headers, Option<CopyMark>) -> bool;
 
 /// A message that a receiver has taken.
-pub(crate) enum Filtered<M> {
-    /// The filter has accepted the message. `bytes` is its encoded size.
-    Accepted { message: M, bytes: usize },
-    /// The filter has rejected the message, or it has no headers.
-    Rejected,
+pub(crate) struct Filtered<M> {
+    pub(crate) from: NodeId,
+    /// `None` if the filter has rejected the message, or it has no headers.
+    pub(crate) message: Option<M>,
+    /// The encoded size of an accepted message.
+    pub(crate) bytes: usize,
 }
 
 /// Stands in for the variable that a message is decoded into, and leaves it empty unless the filter accepts the message.
@@ -52,17 +53,16 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         filter: Filter<'_>,
     ) -> Poll<Result<Option<Filtered<Delivery<T>>>, RecvError>> {
         let mut value = None;
-        let Some(filtered) = ready!(self.raw.poll_filtered(cx, &mut value, filter))? else {
+        let polled = self.raw.poll_filtered(cx, &mut value, filter);
+        let Some(Filtered { from, message, bytes }) = ready!(polled)? else {
             return Poll::Ready(Ok(None));
         };
 
-        let filtered = match (filtered, value) {
-            (Filtered::Accepted { message, bytes }, Some(value)) => {
-                Filtered::Accepted { message: message.with_value(value), bytes }
-            }
-            _ => Filtered::Rejected,
+        let message = match (message, value) {
+            (Some(message), Some(value)) => Some(message.with_value(value)),
+            _ => None,
         };
-        Poll::Ready(Ok(Some(filtered)))
+        Poll::Ready(Ok(Some(Filtered { from, message, bytes })))
     }
 }
 
@@ -94,8 +94,9 @@ impl RawReceiver {
         let Some(metadata) = ready!(polled)? else {
             return Poll::Ready(Ok(None));
         };
+        let from = metadata.from;
         if !slot.is_accepted {
-            return Poll::Ready(Ok(Some(Filtered::Rejected)));
+            return Poll::Ready(Ok(Some(Filtered { from, message: None, bytes: 0 })));
         }
 
         let bytes = headers.size() + slot.bytes;
@@ -103,7 +104,7 @@ impl RawReceiver {
         if trace_context::is_used() {
             message.channel = Some(self.inbox.namespace.clone());
         }
-        Poll::Ready(Ok(Some(Filtered::Accepted { message, bytes })))
+        Poll::Ready(Ok(Some(Filtered { from, message: Some(message), bytes })))
     }
 }
 
@@ -115,14 +116,14 @@ impl Delivery<()> {
 }
 
 impl ValueSlot for FilteringSlot<'_> {
-    fn on_headers(&mut self, headers: &Headers) {
-        self.is_accepted = (self.filter)(headers);
+    fn on_headers(&mut self, headers: &Headers, mark: Option<CopyMark>) {
+        self.is_accepted = (self.filter)(headers, mark);
     }
 
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>> {
         let item = self.slot.pop_from(queue)?;
         if let Some(meta) = &item.meta {
-            self.on_headers(&meta.headers);
+            self.on_headers(&meta.headers, meta.copy);
             // The size of a value from this process includes its headers.
             self.bytes = (item.bytes as usize).saturating_sub(meta.headers.size());
         }

@@ -1,0 +1,251 @@
+//! This process as a publisher of one name, and the greetings by which two processes confirm their lanes to each other
+//! (protocol rule 89).
+//!
+//! Each process that has a name open has a *listing*: a receiver on a second channel, to which nothing is sent. Of two
+//! such processes, the later one therefore finds the earlier in its view, and greets it.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    Namespace, NodeId, OpenError, ReceiverId, Version, View,
+    backoff::Backoff,
+    node::{Inner, node_service::GREETINGS},
+    router::Router,
+    subjects::Table,
+};
+
+/// How long an opening waits for the other processes, and how long one of these tries to confirm.
+pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Publisher {
+    pub(super) inner: Arc<Inner>,
+    router: Arc<Router>,
+    /// The channel of the listings.
+    listings: Namespace,
+    listing: ReceiverId,
+    /// `None` if the process only publishes.
+    table: Option<Arc<Table>>,
+    /// No handle exists yet, so nothing was published.
+    is_opening: AtomicBool,
+}
+
+/// The publishers of this process, by their listings.
+#[derive(Default)]
+pub(super) struct Publishers(Mutex<BTreeMap<ReceiverId, Weak<Publisher>>>);
+
+/// Says that the lanes from one process to the other's receivers are answered, and asks for the same in return.
+#[derive(Serialize, Deserialize)]
+struct Greeting {
+    from: ReceiverId,
+    to: ReceiverId,
+    /// The version of a view that has both listings.
+    version: Version,
+    lanes: LanesAnswered,
+}
+
+/// When the lanes of a publisher were answered. As the reply to a greeting, `None` means that they are not yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LanesAnswered {
+    BeforePublishing,
+    Later,
+}
+
+impl Publisher {
+    /// Creates the publisher of a listing that the view has, and lets it answer greetings until it is dropped.
+    pub(super) fn new(
+        inner: Arc<Inner>,
+        router: Arc<Router>,
+        listing: ReceiverId,
+        table: Option<Arc<Table>>,
+    ) -> Arc<Self> {
+        let listings = router.namespace.publishers();
+        let is_opening = AtomicBool::new(true);
+        let publisher = Arc::new(Self { inner, router, listings, listing, table, is_opening });
+
+        let publishers = &publisher.inner.subjects.publishers;
+        publishers.0.lock().insert(listing, Arc::downgrade(&publisher));
+        publisher
+    }
+
+    /// Waits until the router has lanes to all earlier receivers, and for a limited time until the earlier processes
+    /// have replied to a greeting.
+    pub(super) async fn greet_all(&self) -> Result<(), OpenError> {
+        let view = self.inner.shared.view.borrow().clone();
+        self.inner.wait_until_applied(view.version).await?;
+
+        let mut others = self.others(&view);
+        if self.table.is_none() {
+            // Two processes that only publish have nothing to confirm.
+            let receivers = || view.receivers_of(&self.router.namespace);
+            others.retain(|listing, _| receivers().any(|(id, _)| id.boot == listing.boot));
+        }
+
+        let greetings = others.into_iter().map(async |(listing, node)| {
+            let reply = self.greet(listing, node, view.version).await;
+            if let (Some(_), Some(table)) = (reply, &self.table) {
+                // There is no subscription yet that could have missed anything.
+                table.roster.lock().confirm(listing, node);
+            }
+        });
+        let greeting = timeout(GREETING_TIMEOUT, join_all(greetings));
+        let _late = self
+            .inner
+            .closing
+            .run_until_cancelled(greeting)
+            .await
+            .ok_or(OpenError::NodeStopped)?;
+
+        self.is_opening.store(false, SeqCst);
+        Ok(())
+    }
+
+    /// Returns the listings of other processes, and their nodes.
+    pub(super) fn others(&self, view: &View) -> BTreeMap<ReceiverId, NodeId> {
+        let all = view.receivers_of(&self.listings);
+        all.filter(|(listing, _)| listing.boot != self.listing.boot).collect()
+    }
+
+    pub(super) fn is_listed(&self, view: &View) -> bool {
+        self.node_of(view, self.listing).is_some()
+    }
+
+    fn node_of(&self, view: &View, listing: ReceiverId) -> Option<NodeId> {
+        view.receivers.get(&(self.listings.clone(), listing)).copied()
+    }
+
+    /// Greets another process until it replies. Returns `None` if its listing leaves the view first.
+    pub(super) async fn greet(
+        &self,
+        listing: ReceiverId,
+        node: NodeId,
+        version: Version,
+    ) -> Option<LanesAnswered> {
+        let mut view = self.inner.shared.view.clone();
+        tokio::select! {
+            biased;
+            _ = view.wait_for(|view| self.node_of(view, listing).is_none()) => None,
+            reply = self.greet_until_replied(listing, node, version) => Some(reply),
+        }
+    }
+
+    async fn greet_until_replied(
+        &self,
+        to: ReceiverId,
+        node: NodeId,
+        version: Version,
+    ) -> LanesAnswered {
+        let mut backoff = self.new_backoff();
+        loop {
+            let lanes = self.wait_for_lanes(to).await;
+            let greeting = Greeting { from: self.listing, to, version, lanes };
+            let reply = self.inner.ask_node(node, GREETINGS, greeting, 2 * GREETING_TIMEOUT).await;
+            if let Ok(Some(reply)) = reply {
+                return reply;
+            }
+            sleep(backoff.next_wait()).await;
+        }
+    }
+
+    fn new_backoff(&self) -> Backoff {
+        let shared = &self.inner.shared;
+        let (first, longest) = shared.config.times.redial;
+        Backoff::new(first, longest, shared.random())
+    }
+
+    /// Waits until the receivers of a listing's process have answered their lanes.
+    async fn wait_for_lanes(&self, listing: ReceiverId) -> LanesAnswered {
+        self.router.wait_for_process(listing.boot).await;
+        if self.is_opening.load(SeqCst) {
+            LanesAnswered::BeforePublishing
+        } else {
+            LanesAnswered::Later
+        }
+    }
+
+    async fn reply(&self, greeting: &Greeting) -> LanesAnswered {
+        // A publisher that comes later is asked by this process, which then reports a gap.
+        let node = self.node_of(&self.inner.shared.view.borrow(), greeting.from);
+        if greeting.lanes == LanesAnswered::BeforePublishing
+            && let (Some(table), Some(node)) = (&self.table, node)
+        {
+            table.roster.lock().confirm(greeting.from, node);
+        }
+        self.wait_for_lanes(greeting.from).await
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.inner.subjects.publishers.0.lock().remove(&self.listing);
+    }
+}
+
+impl Inner {
+    /// Offers the service that replies to greetings. A process can publish until its channels close, so it replies for
+    /// as long.
+    pub(super) fn serve_greetings(self: &Arc<Self>) -> Result<(), OpenError> {
+        let inner = Arc::downgrade(self);
+        self.serve_nodes_to_the_end(GREETINGS, move |greeting: Greeting| {
+            let inner = inner.upgrade();
+            async move { timeout(GREETING_TIMEOUT, inner?.reply_to(greeting)).await.ok()? }
+        })
+    }
+
+    async fn reply_to(&self, greeting: Greeting) -> Option<LanesAnswered> {
+        // The membership may hold back changes for a while, in order to send them in batches.
+        let fetching = async {
+            self.shared.fetch_view(greeting.version).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            applied = self.wait_until_applied(greeting.version) => applied.ok()?,
+            never = fetching => never,
+        }
+
+        let publisher = self.subjects.publishers.0.lock().get(&greeting.to).and_then(Weak::upgrade);
+        match publisher {
+            Some(publisher) => Some(publisher.reply(&greeting).await),
+            // Its registration has not returned yet.
+            None if self.shared.inbox(&greeting.to).is_some() => None,
+            // It is closed, and the view will show that.
+            None => Some(LanesAnswered::Later),
+        }
+    }
+
+    /// Waits until all routers have lanes to the receivers of this version of the view.
+    async fn wait_until_applied(&self, version: Version) -> Result<(), OpenError> {
+        let applied = self.view_applied.wait_until(|| self.applied_view.lock().version >= version);
+        self.closing.run_until_cancelled(applied).await.ok_or(OpenError::NodeStopped)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Boot;
+
+    /// If this fails, nodes of different versions disagree. Fix the code, not the bytes.
+    #[test]
+    fn recorded_greetings_stay() {
+        let from = ReceiverId { boot: Boot(1), counter: 2 };
+        let to = ReceiverId { boot: Boot(3), counter: 4 };
+        let greeting = Greeting { from, to, version: Version(5), lanes: LanesAnswered::Later };
+        assert_eq!(postcard::to_allocvec(&greeting).unwrap(), [1, 2, 3, 4, 5, 1]);
+
+        let reply = Some(LanesAnswered::BeforePublishing);
+        assert_eq!(postcard::to_allocvec(&reply).unwrap(), [1, 0]);
+    }
+}
