@@ -98,3 +98,27 @@ impl Buffer {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_buffer_has_no_allocation_and_a_full_one_does_not_grow() {
+        let mut buffer = Buffer::new();
+        buffer.max_messages = 4;
+        assert!(buffer.push_gap().is_none());
+        assert_eq!(buffer.entries.capacity(), 0);
+
+        let message: Received = Ok(Arc::new(()));
+        for _ in 0..1000 {
+            assert!(buffer.push(&message, 10).is_none());
+        }
+        assert_eq!((buffer.entries.len(), buffer.bytes), (4, 40));
+
+        while buffer.pop(None).is_some() {}
+        assert_eq!((buffer.entries.capacity(), buffer.bytes), (0, 0));
+    }
+}

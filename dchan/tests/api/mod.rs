@@ -13,4 +13,5 @@ mod quic;
 mod relays;
 mod round_trips;
 mod slow_handshakes;
+mod subjects;
 mod testing;

@@ -1,4 +1,4 @@
-//! An application that uses channels, calls, queues, the overview and a test cluster, with one type.
+//! An application that uses channels, subjects, calls, queues, the overview and a test cluster, with one type.
 
 use std::{error::Error, time::Duration};
 
@@ -23,6 +23,7 @@ async fn main() -> Done {
     let node = Node::builder("127.0.0.1:0").data_dir("data").start().await?;
     let order = Order { item: "widget".into(), count: 2 };
     channels(&node, &order).await?;
+    subjects(&node, &order).await?;
     calls(&node, &order).await?;
     jobs(&node, &order).await?;
     local_queue(&node, &order).await?;
@@ -39,6 +40,14 @@ async fn channels(node: &Node, order: &Order) -> Done {
     sender.send_tracked(order.clone()).await?.taken().await?;
     println!("{:?}", receiver.recv().await?);
     Ok(sender.flush().await?)
+}
+
+async fn subjects(node: &Node, order: &Order) -> Done {
+    let events = node.subjects::<Order>("events").await?;
+    let mut orders = events.subscribe("order.*")?;
+    events.publish("order.placed", order.clone()).await?;
+    println!("{:?}", orders.recv().await?);
+    Ok(())
 }
 
 async fn calls(node: &Node, order: &Order) -> Done {

@@ -11,7 +11,8 @@ use crate::{
     history::{
         Admitted, Answer, BatchEvent, CallMode, Change, Disposal, Effect, End, Ending, Entry,
         Event, Offer, OutboxEvent, Outcome, PushResult, ReceiverOptions, RefreshEvent,
-        SenderOptions, SingletonEvent, StreamEnd, TaskEnding, TaskEvent, Tick, TopicEvent,
+        SenderOptions, SingletonEvent, StreamEnd, SubjectEvent, TaskEnding, TaskEvent, Tick,
+        TopicEvent,
     },
     plan::FaultKind,
 };
@@ -61,6 +62,8 @@ goals! {
     "receiver: dead letter": Event::DeadLetter(..),
     "receiver: subscribed and served": Event::Subscribed(_, Ok(true)),
     "receiver: done after an empty sender": Event::Imported(_, 0, Some(_)),
+    "subjects: message": Event::Subject(SubjectEvent::Got(..)),
+    "subjects: gap": Event::Subject(SubjectEvent::Gap(_)),
     "worker: third attempt": Event::Began(_, _, attempt) if attempt.number >= 3,
     "worker: refused": Event::Settled(_, _, Outcome::Refused),
     "worker: handed back": Event::Settled(_, _, Outcome::HandedBack),

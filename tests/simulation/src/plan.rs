@@ -156,6 +156,19 @@ pub(crate) struct Plan {
     pub(crate) has_overload: bool,
     pub(crate) has_topics: bool,
     pub(crate) has_batches: bool,
+    pub(crate) has_subjects: bool,
+}
+
+/// The names, subjects and patterns of a plan with subjects.
+pub(crate) mod subjects {
+    /// Each process keeps this name open.
+    pub(crate) const STEADY: &str = "events";
+    pub(crate) const CHANGING: &str = "notices";
+
+    pub(crate) const SUBJECTS: [&str; 3] = ["room.1", "room.2", "room.1.typing"];
+    /// Each pattern, with the subjects that it matches.
+    pub(crate) const PATTERNS: [(&str, &[&str]); 3] =
+        [("room.1", &["room.1"]), ("room.*", &["room.1", "room.2"]), (">", &SUBJECTS)];
 }
 
 /// The queue and the rows of a plan with an outbox.
@@ -442,6 +455,7 @@ impl Plan {
             has_overload: false,
             has_topics: false,
             has_batches: false,
+            has_subjects: clock == Clock::Real,
             features,
         };
         match (clock, fastrand::u8(..100)) {

@@ -27,6 +27,8 @@ use crate::{
 
 /// A run that takes this long in real time is in a deadlock or an endless loop.
 const HANG_TIMEOUT: Duration = Duration::from_secs(300);
+/// From this seed on, plans without a focus have subjects. Lower seeds were chosen for what they reach without them.
+const FIRST_SEED_WITH_SUBJECTS: u64 = 2000;
 const STRESS_THREADS: usize = 4;
 const STACK_BYTES: usize = 16 << 20;
 
@@ -104,6 +106,7 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
             if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
                 plan.focus_on(focus);
             }
+            plan.has_subjects = seed >= FIRST_SEED_WITH_SUBJECTS && plan.focus.is_none();
             World::new(plan, Some(scheduler.clone()), Path::new("/"))
         });
         // Whatever runs outside of a task must not reach the real disk either.

@@ -11,6 +11,8 @@ use dchan_simulation::{
 const SEEDS: Range<u64> = 0..60;
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
 const SPARE_SEEDS: Range<u64> = 60..300;
+/// So do these, most of which have subjects.
+const SUBJECT_SEEDS: Range<u64> = 2000..2012;
 /// These seeds always run with the operator's scenario.
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
 /// These seeds always run with the scenario of replicated queues. Their plans include a recovery, which is rare.
@@ -35,6 +37,7 @@ const LIGHT_SENDER_SEEDS: Range<u64> = 10..18;
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     let mut coverage = run(SEEDS, simulate);
+    coverage.add(&run(SUBJECT_SEEDS, simulate));
     coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(REPLICATED_SEEDS, replicate));
     coverage.add(&run(DISK_SEEDS, replicate));
@@ -80,7 +83,12 @@ fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
 
 #[test]
 fn a_seed_repeats() {
-    let reports = || (1000..1003).map(simulate).chain((1000..1002).map(replicate));
+    let reports = || {
+        [1000, 1001, 1002, 2000]
+            .into_iter()
+            .map(simulate)
+            .chain((1000..1002).map(replicate))
+    };
     let fingerprints = || reports().map(|report| report.fingerprint()).collect::<Vec<_>>();
     let first = fingerprints();
     assert_eq!(fingerprints(), first, "see the rules in `dchan_core::internal::environment`");

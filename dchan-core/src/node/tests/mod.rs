@@ -51,6 +51,7 @@ mod serde_errors;
 mod several_threads;
 mod shared_resources;
 mod stopping;
+mod subjects;
 mod tags;
 mod taps;
 mod trees;

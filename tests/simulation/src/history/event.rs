@@ -4,7 +4,9 @@ use std::{fmt, time::Duration};
 
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
-use super::{BatchEvent, OutboxEvent, RefreshEvent, SingletonEvent, TaskEvent, TopicEvent};
+use super::{
+    BatchEvent, OutboxEvent, RefreshEvent, SingletonEvent, SubjectEvent, TaskEvent, TopicEvent,
+};
 use crate::plan::FaultKind;
 
 /// Something that happened.
@@ -121,6 +123,7 @@ pub(crate) enum Event {
     BackedUp(Duration, BackupFile),
     Task(TaskEvent),
     Topic(TopicEvent),
+    Subject(SubjectEvent),
     Batch(u64, BatchEvent),
     Outbox(OutboxEvent),
     Refresh(RefreshEvent),

@@ -4,6 +4,7 @@ mod batch;
 mod event;
 mod outbox;
 mod refresh;
+mod subject;
 mod task;
 mod topic;
 
@@ -16,7 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::{batch::*, event::*, outbox::*, refresh::*, task::*, topic::*};
+pub(crate) use self::{batch::*, event::*, outbox::*, refresh::*, subject::*, task::*, topic::*};
 
 /// Collects the entries of a run.
 pub(crate) struct History {

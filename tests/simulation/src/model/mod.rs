@@ -22,6 +22,7 @@ mod repeats;
 mod replicated;
 mod restore;
 mod singleton;
+mod subjects;
 mod tasks;
 mod timeline;
 mod topics;
@@ -53,6 +54,7 @@ const PROMISES: &[Promise] = &[
     ("repeats only where a rule allows them", repeats::check),
     ("order", order::check),
     ("broadcasts", broadcasts::check),
+    ("subjects", subjects::check),
     ("receivers end with their senders", imports::check),
     ("queues", queues::check),
     ("replicated queues", replicated::check),

@@ -20,6 +20,7 @@ mod replicated;
 mod senders;
 mod singleton;
 mod streams;
+mod subjects;
 mod subscriptions;
 mod tags;
 mod tasks;
@@ -67,6 +68,7 @@ pub(crate) fn start(app: &App) {
     calls::start(app);
     streams::start(app);
     subscriptions::start(app);
+    subjects::start(app);
     imports::start(app);
     conversions::start(app);
     tasks::start(app);
