@@ -84,6 +84,7 @@ mod secure;
 mod selections;
 #[cfg(unix)]
 mod stopping;
+mod subjects;
 #[cfg(unix)]
 mod timeouts;
 #[cfg(unix)]

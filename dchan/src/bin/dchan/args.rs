@@ -35,6 +35,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand};
 use dchan::Namespace;
+use dchan_core::internal::{check_pattern, check_subject};
 
 use self::timeout::TimeoutArgs;
 #[cfg(unix)]
@@ -285,6 +286,12 @@ pub(crate) struct RecvArgs {
     /// The name of the channel
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) namespace: Namespace,
+    /// Subscribe to the subjects that match this pattern, in which `*` is one part, and a final `>` one or more
+    ///
+    /// The command gets all that is published after it has logged `ready`, and slows no publisher. Wherever it may have
+    /// missed messages, it warns of a gap and goes on. --headers prints each message's subject, as `dchan-subject`.
+    #[arg(long = "subject", value_name = "PATTERN", value_parser = pattern, conflicts_with_all = ["until_done", "dead_letters"])]
+    pub(crate) pattern: Option<String>,
     /// Exit once at least one sender has connected, all senders have closed, and all messages are written
     ///
     /// The exit code is 1 if a sender is lost (killed, for example), or if a signal stops the command earlier.
@@ -368,6 +375,7 @@ impl From<TapArgs> for RecvArgs {
 
         Self {
             namespace,
+            pattern: None,
             until_done: false,
             count,
             null,
@@ -396,6 +404,12 @@ pub(crate) struct SendArgs {
     /// The ledger counts each copy. `returned` counts the messages that reached no receiver.
     #[arg(long, conflicts_with_all = ["at_least_once", "attempts", "dead_letters"])]
     pub(crate) broadcast: bool,
+    /// With --broadcast: publish each message to this subject, such as `room.42`
+    ///
+    /// The command does not wait for a first subscriber, and no subscriber slows it down. At the end, it waits as long as
+    /// subscribers keep taking their copies. Copies that they miss do not change the exit code.
+    #[arg(long, value_name = "SUBJECT", value_parser = subject)]
+    pub(crate) subject: Option<String>,
     /// Send each node its copy directly, also when the receiving nodes could relay the broadcasts to each other
     #[arg(long, requires = "broadcast")]
     pub(crate) no_tree: bool,
@@ -467,6 +481,16 @@ pub(crate) struct ListArgs {
 fn header(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE: there is no `=`")?;
     Ok((key.into(), value.into()))
+}
+
+fn subject(text: &str) -> Result<String, String> {
+    check_subject(text)?;
+    Ok(text.into())
+}
+
+fn pattern(text: &str) -> Result<String, String> {
+    check_pattern(text)?;
+    Ok(text.into())
 }
 
 impl Command {

@@ -2,14 +2,17 @@
 
 use std::{borrow::Cow, fmt::Write};
 
-use dchan::{Headers, Receiver, RecvError, core::DeadLetter};
+use dchan::{Headers, RecvError, core::DeadLetter};
 use dchan_report::internal::Text;
 use serde::de::DeserializeOwned;
 
-use crate::escape::{Escaped, EscapedBytes};
+use crate::{
+    escape::{Escaped, EscapedBytes},
+    inlet::Inlet,
+};
 
 /// Messages that `recv` can write.
-pub(crate) trait Printable: DeserializeOwned + Send + 'static {
+pub(crate) trait Printable: DeserializeOwned + Clone + Send + Sync + 'static {
     /// Returns the messages in the form in which they are written.
     fn to_lines(messages: &[Self]) -> Cow<'_, [Text]>
     where
@@ -71,24 +74,16 @@ impl<T: Printable> Received<T> {
     /// Cancel-safe.
     pub(crate) async fn receive(
         &mut self,
-        from: &mut Receiver<T>,
+        from: &mut Inlet<T>,
         limit: usize,
     ) -> Result<usize, RecvError> {
         self.messages.clear();
 
-        let Some(headers) = &mut self.headers else {
-            let count = from.recv_many(&mut self.messages, limit).await?;
-            self.missed = from.take_missed();
-            return Ok(count);
+        self.missed = match &mut self.headers {
+            Some(headers) => from.recv_with_headers(&mut self.messages, headers).await?,
+            None => from.recv_many(&mut self.messages, limit).await?,
         };
-
-        let Some(delivery) = from.recv_delivery().await? else {
-            return Ok(0);
-        };
-        self.missed = delivery.missed;
-        *headers = delivery.headers().clone();
-        self.messages.push(delivery.value);
-        Ok(1)
+        Ok(self.messages.len())
     }
 
     /// Returns how many messages the receiver has missed just before these.

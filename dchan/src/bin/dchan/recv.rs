@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use dchan::{Node, Receiver, core::DeadLetter};
+use dchan::{Node, OpenError, Receiver, RecvError, core::DeadLetter};
 use dchan_report::internal::{Style, Text};
 use tokio::time::{interval, sleep};
 use tracing::{error, info, warn};
@@ -23,8 +23,9 @@ use crate::{
     errors::{report_recv_error, write_failure},
     escape::Quoted,
     exit::{Exit, Failure},
+    inlet::Inlet,
     input::is_stdio,
-    log::TARGET,
+    log::{TARGET, warn_limited},
     missed::MissedReport,
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     output::{Destination, Output, WriteError},
@@ -73,8 +74,11 @@ async fn open_and_receive<T: Printable>(
     args: &RecvArgs,
     stop: &Stop,
 ) -> Result<Exit, Failure> {
-    let receiver = open_receiver::<T>(node, args, stop).await?;
-    write_messages(node, receiver, args, stop).await
+    let inlet = match &args.pattern {
+        Some(pattern) => subscribe::<T>(node, pattern, args, stop).await?,
+        None => Inlet::Receiver(Box::new(open_receiver(node, args, stop).await?)),
+    };
+    write_messages(node, inlet, args, stop).await
 }
 
 /// Checks that the files can be written. Creates none, as their messages may never come.
@@ -117,7 +121,7 @@ fn check_can_create(dir: &Path) -> io::Result<()> {
     dir.metadata().map(drop)
 }
 
-/// Opens the receiver, and logs what that waits for.
+/// Opens the receiver of a command without `--subject`.
 async fn open_receiver<T: Printable>(
     node: &Node,
     args: &RecvArgs,
@@ -134,21 +138,11 @@ async fn open_receiver<T: Printable>(
     if args.may_miss {
         opening = opening.may_miss();
     }
-    if let Some(capacity) = args.capacity {
-        let most = *CAPACITY.end();
-        if capacity > most {
-            warn!(target: TARGET, "--capacity {capacity} is more than a receiver can have: it is {most}");
-        }
-        opening = opening.capacity(capacity.min(most) as usize);
+    if let Some(capacity) = capacity(args) {
+        opening = opening.capacity(capacity);
     }
 
-    // Opening waits until the cluster has a quorum.
-    let opening =
-        report_while_waiting(opening, || not_ready(node, "the receiver cannot be opened yet"));
-    let mut receiver = stop
-        .unless_stopped(opening)
-        .await?
-        .map_err(|error| Failure::new(Exit::Start, error))?;
+    let mut receiver = wait_until_open(node, opening, stop).await?;
     if args.until_done {
         receiver.close_when_done();
     }
@@ -158,6 +152,46 @@ async fn open_receiver<T: Printable>(
         report_other_receivers(node, &receiver);
     }
     Ok(receiver)
+}
+
+/// Opens the channel's subjects, and subscribes to a pattern.
+async fn subscribe<T: Printable>(
+    node: &Node,
+    pattern: &str,
+    args: &RecvArgs,
+    stop: &Stop,
+) -> Result<Inlet<T>, Failure> {
+    let subjects = wait_until_open(node, node.subjects::<T>(args.namespace.as_str()), stop).await?;
+    let mut subscription =
+        subjects.subscribe(pattern).map_err(|error| Failure::new(Exit::Start, error))?;
+    if let Some(capacity) = capacity(args) {
+        subscription = subscription.capacity(capacity);
+    }
+
+    info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, subject = pattern, "ready");
+    Ok(Inlet::Subscription { subscription, error: None })
+}
+
+/// Returns `--capacity`, within what a receiver can have.
+fn capacity(args: &RecvArgs) -> Option<usize> {
+    let capacity = args.capacity?;
+    let most = *CAPACITY.end();
+    if capacity > most {
+        warn!(target: TARGET, "--capacity {capacity} is more than a receiver can have: it is {most}");
+    }
+    Some(capacity.min(most) as usize)
+}
+
+/// Awaits an opening, which needs a quorum, and logs what it waits for.
+async fn wait_until_open<T>(
+    node: &Node,
+    opening: impl IntoFuture<Output = Result<T, OpenError>>,
+    stop: &Stop,
+) -> Result<T, Failure> {
+    let opening =
+        report_while_waiting(opening, || not_ready(node, "the receiver cannot be opened yet"));
+    let opened = stop.unless_stopped(opening).await?;
+    opened.map_err(|error| Failure::new(Exit::Start, error))
 }
 
 /// Logs that this receiver competes with others for the messages. The view does not tell which of those are workers.
@@ -188,7 +222,7 @@ fn destination(args: &RecvArgs) -> Destination {
 /// go to other receivers.
 async fn write_messages<T: Printable>(
     node: &Node,
-    mut receiver: Receiver<T>,
+    mut inlet: Inlet<T>,
     args: &RecvArgs,
     stop: &Stop,
 ) -> Result<Exit, Failure> {
@@ -221,7 +255,7 @@ async fn write_messages<T: Printable>(
             }
             failure = &mut node_broken => return Err(failure),
             () = &mut stdout_closed => return Err(write_failure("stdout", io::ErrorKind::BrokenPipe.into())),
-            received = messages.receive(&mut receiver, limit) => received,
+            received = messages.receive(&mut inlet, limit) => received,
             () = &mut silence, if reports_silence => {
                 info!(target: TARGET, "no message on {} yet", Quoted(args.namespace.as_str()));
                 reports_silence = false;
@@ -229,7 +263,7 @@ async fn write_messages<T: Printable>(
             }
             // Missed messages are counted with the next message that arrives, but there may be none.
             _ = missed_checks.tick(), if args.may_miss => {
-                missed.add(receiver.take_missed());
+                missed.add(inlet.take_missed());
                 continue;
             }
         };
@@ -248,6 +282,15 @@ async fn write_messages<T: Printable>(
                 remaining -= count as u64;
                 missed.add(messages.missed());
             }
+            Err(RecvError::Gap) => {
+                let causes =
+                    "the output was too slow, this node was unreachable, or a publisher was lost";
+                warn_limited(
+                    "gap",
+                    format_args!("a gap, in which messages may be missing: {causes}"),
+                );
+                continue;
+            }
             Err(error) => {
                 // After an undecodable message or a lost sender, the command goes on, and only its exit code changes.
                 exit = report_recv_error(error)?;
@@ -257,15 +300,12 @@ async fn write_messages<T: Printable>(
 
         let outcome = write_batch(&messages, &mut output, &progress, stop).await;
         if let Err((written, failure)) = outcome {
-            // The call itself hands the unwritten messages back. Its future would only wait for the receiver's removal
-            // from the view, which goes on in the background.
-            let unwritten = messages.into_rest(written);
-            drop(receiver.hand_back_with(unwritten));
+            inlet.hand_back(messages.into_rest(written));
             return Err(failure);
         }
     }
 
-    missed.add(receiver.take_missed());
+    missed.add(inlet.take_missed());
     Ok(exit)
 }
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, ensure};
-use dchan::{Headers, Node, OpenError, SendError, Sender};
+use dchan::{Headers, Ledger, Node, OpenError, SendError, Sender};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info, warn};
@@ -34,6 +34,7 @@ use crate::{
     node::{give_up_when_cut_off, shut_down, start_with_http},
     payload::Payload,
     progress::Progress,
+    publisher::Publisher,
     stalls::StallReporter,
     stderr,
     stop::Stop,
@@ -63,35 +64,33 @@ pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure>
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     // If the node loses its cluster for good, this requests `stop`, so that the ledger is still printed.
     let _watching = give_up_when_cut_off(&node, &stop);
-    let (sender, dead_letters) = match open_sender(&node, &args).await {
+    let (outlet, dead_letters) = match open(&node, &args, &stop).await {
         Ok(opened) => opened,
-        Err(error) => {
+        Err(failure) => {
             shut_down(node).await;
-            return Err(Failure::new(Exit::Start, error));
+            return Err(failure);
         }
     };
     info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, "ready");
 
     let source = Source::new(args.files, args.null);
     let counts = Arc::new(InputCounts::default());
-    let stalls = StallReporter::new(node.clone(), args.namespace, counts.clone());
-    let mode = if args.broadcast {
-        Mode::Broadcast { reached: 0 }
-    } else {
-        Mode::OneReceiver
-    };
+    // A publisher waits for no subscriber, so it has no stall to report.
+    let stalls = args.subject.is_none().then(|| {
+        let reporter = StallReporter::new(node.clone(), args.namespace, counts.clone());
+        AbortOnDropHandle::new(tokio::spawn(reporter.run()))
+    });
     let mut session = SendSession {
-        sender,
+        outlet,
         headers,
         is_json: args.json,
         key_field: args.keyed,
-        mode,
         dead_letters,
         source: source.clone(),
         last_number: 0,
         counts: counts.clone(),
         progress: Progress::of_input(&source),
-        stalls: AbortOnDropHandle::new(tokio::spawn(stalls.run())),
+        stalls,
     };
 
     let format = Format::new(args.json, args.text);
@@ -110,6 +109,27 @@ pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure>
     }
 
     Ok(session.report_and_exit(node, input_end).await)
+}
+
+/// Opens what the options ask for.
+async fn open(
+    node: &Node,
+    args: &SendArgs,
+    stop: &Stop,
+) -> Result<(Outlet, Option<DeadLetterSender>), Failure> {
+    if let Some(subject) = &args.subject {
+        let publisher = Publisher::open(node, &args.namespace, subject, stop).await?;
+        return Ok((Outlet::Subject(publisher), None));
+    }
+
+    let opened = open_sender(node, args).await;
+    let (sender, dead_letters) = opened.map_err(|error| Failure::new(Exit::Start, error))?;
+    let outlet = if args.broadcast {
+        Outlet::Broadcast { sender, reached: 0 }
+    } else {
+        Outlet::OneReceiver(sender)
+    };
+    Ok((outlet, dead_letters))
 }
 
 /// Opens the sender. With `--dead-letters`, also opens a sender of that channel, which only watches whether the dead
@@ -170,26 +190,49 @@ enum InputEnd {
     Stopped,
 }
 
-/// Which receivers get a message.
-#[derive(Clone, Copy, Debug)]
-enum Mode {
-    OneReceiver,
+/// Where the messages go.
+enum Outlet {
+    OneReceiver(Sender<Payload>),
     Broadcast {
+        sender: Sender<Payload>,
         /// The number of messages that were sent to at least one receiver. The ledger counts copies instead.
         reached: u64,
     },
+    Subject(Publisher),
+}
+
+impl Outlet {
+    fn ledger(&self) -> Ledger {
+        match self {
+            Self::OneReceiver(sender) | Self::Broadcast { sender, .. } => sender.ledger(),
+            Self::Subject(publisher) => publisher.ledger(),
+        }
+    }
+
+    /// Warns of the copies that were not taken and do not fail the command, and returns their number.
+    fn report_excused_copies(&self, ledger: &Ledger) -> u64 {
+        if let Self::Subject(publisher) = self {
+            return publisher.report_misses(ledger);
+        }
+
+        // The copies of a broadcast for a receiver that has left are dropped.
+        let dropped_copies = ledger.dropped.left;
+        if dropped_copies > 0 {
+            warn!(target: TARGET, copies = dropped_copies, "copies were dropped, because their receivers have closed or were removed from the view");
+        }
+        dropped_copies
+    }
 }
 
 /// Sends the messages of the input, and reports what became of them.
 struct SendSession {
-    sender: Sender<Payload>,
+    outlet: Outlet,
     /// The headers of each message.
     headers: Headers,
     /// Whether messages are JSON.
     is_json: bool,
     /// The field of each message that chooses its receiver.
     key_field: Option<String>,
-    mode: Mode,
     dead_letters: Option<DeadLetterSender>,
     source: Source,
     /// The number by which errors name the current message: the line in which it begins, or the position of its file
@@ -198,7 +241,7 @@ struct SendSession {
     counts: Arc<InputCounts>,
     progress: Progress,
     /// The task that logs why no message gets through, such as "no receiver for 'lines' yet".
-    stalls: AbortOnDropHandle<()>,
+    stalls: Option<AbortOnDropHandle<()>>,
 }
 
 impl SendSession {
@@ -267,14 +310,16 @@ impl SendSession {
     /// Sends a message to one receiver, or to all.
     async fn send(&mut self, message: Payload) -> Result<(), SendError<Payload>> {
         let headers = self.headers.clone();
-        let Mode::Broadcast { reached } = &mut self.mode else {
-            return self.sender.send_with(headers, message).await;
+        let (sender, reached) = match &mut self.outlet {
+            Outlet::OneReceiver(sender) => return sender.send_with(headers, message).await,
+            Outlet::Subject(publisher) => return publisher.publish(headers, message).await,
+            Outlet::Broadcast { sender, reached } => (sender, reached),
         };
 
         // A broadcast without receivers would succeed with no copy, so wait for the first one, as a plain send does.
         // The wait fails if the node stops, which the broadcast then reports.
-        let _closed = self.sender.wait_for_receivers(1).await;
-        let copies = self.sender.broadcast_with(headers, message).await?;
+        let _closed = sender.wait_for_receivers(1).await;
+        let copies = sender.broadcast_with(headers, message).await?;
         if copies > 0 {
             *reached += 1;
         }
@@ -284,18 +329,23 @@ impl SendSession {
     /// Waits until every message and every dead letter is taken or lost. Before that, waits a short time until all
     /// receivers know of this sender.
     async fn wait_until_taken(&self, node: &Node) {
+        let sender = match &self.outlet {
+            Outlet::OneReceiver(sender) | Outlet::Broadcast { sender, .. } => sender,
+            Outlet::Subject(publisher) => return publisher.wait_until_taken().await,
+        };
+
         // A receiver that stops when all senders have ended (`recv --until-done`) must know of this one, even if it got
         // no message. `wait_for_receivers` counts those that have responded to this node, so it waits for as many as
         // the membership view lists.
-        let listed = node.view().borrow().receivers_of(self.sender.namespace()).count();
+        let listed = node.view().borrow().receivers_of(sender.namespace()).count();
         // A receiver that cannot be reached does not delay the end for long.
-        let _late = timeout(RECEIVER_TIMEOUT, self.sender.wait_for_receivers(listed)).await;
+        let _late = timeout(RECEIVER_TIMEOUT, sender.wait_for_receivers(listed)).await;
 
         // The flush waits until no message is on its way. It fails if some were lost, which the ledger shows anyway.
-        let _lost = self.sender.flush().await;
+        let _lost = sender.flush().await;
         if let Some(dead_letters) = &self.dead_letters {
             // Each failed job becomes a dead letter, which exists only in this process until it is taken.
-            let failed_jobs = self.sender.ledger().dropped.failed;
+            let failed_jobs = sender.ledger().dropped.failed;
             dead_letters.wait_until_taken(failed_jobs, node).await;
         }
     }
@@ -318,20 +368,16 @@ impl SendSession {
         // The shutdown comes first, because it can still change the ledger: it drops messages that have no receiver.
         shut_down(node).await;
 
-        let ledger = self.sender.ledger();
-        let sent = match self.mode {
-            Mode::OneReceiver => ledger.accepted,
-            Mode::Broadcast { reached } => reached,
+        let ledger = self.outlet.ledger();
+        let sent = match &self.outlet {
+            Outlet::OneReceiver(_) => ledger.accepted,
+            Outlet::Broadcast { reached, .. } => *reached,
+            Outlet::Subject(publisher) => publisher.published(),
         };
         let returned = self.counts.read().saturating_sub(sent);
 
-        // The copies of a broadcast for a receiver that has left are dropped. That does not fail the command.
-        let dropped_copies = ledger.dropped.left;
-        if dropped_copies > 0 {
-            warn!(target: TARGET, copies = dropped_copies, "copies were dropped, because their receivers have closed or were removed from the view");
-        }
-
-        let all_taken = ledger.taken + dropped_copies == ledger.accepted && returned == 0;
+        let excused = self.outlet.report_excused_copies(&ledger);
+        let all_taken = ledger.taken + excused == ledger.accepted && returned == 0;
         let exit = match input_end {
             Ok(InputEnd::Exhausted) if all_taken => Exit::Done,
             Ok(_) => Exit::Incomplete,

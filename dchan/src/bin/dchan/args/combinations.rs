@@ -7,9 +7,10 @@
 //! conflicts with one that is given.
 
 use clap::{ArgMatches, Args as _, parser::ValueSource};
+use dchan::subjects::HEADER;
 use dchan_jobs::internal::Condition;
 
-use super::{AllOrOne, Command, JobsArgs, NodeArgs};
+use super::{AllOrOne, Command, JobsArgs, NodeArgs, SendArgs};
 
 /// The options of `dchan jobs` that change something, and that clap allows beside `--state` or `--count`.
 const CHANGES: [&str; 9] =
@@ -50,6 +51,7 @@ pub(super) fn check(
         Command::Founders(args) if args.is_removal() => {
             given.warn_of(&["without-data-dir"], "with `remove`");
         }
+        Command::Send(args) if args.subject.is_some() => check_publish(args)?,
         Command::Send(args) if !args.broadcast => {
             given.warn_of(&["no-tree"], "without --broadcast")
         }
@@ -58,6 +60,19 @@ pub(super) fn check(
     }
 
     Ok(given.warnings)
+}
+
+/// Checks `dchan send --subject`.
+fn check_publish(args: &SendArgs) -> Result<(), String> {
+    if !args.broadcast {
+        return Err(
+            "--subject needs --broadcast: without it, each message goes to one receiver".into()
+        );
+    }
+    if args.headers.iter().any(|(key, _)| key == HEADER) {
+        return Err(format!("--subject sets the header {HEADER}, so --header cannot"));
+    }
+    Ok(())
 }
 
 fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {

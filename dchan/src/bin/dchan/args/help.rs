@@ -91,6 +91,7 @@ Examples:
   dchan recv lines > copy
   dchan recv lines --until-done | sort
   dchan recv orders --headers
+  dchan recv chat --subject 'room.*' --headers
   dchan recv photos --file one.jpg two.jpg
 
 ",
@@ -120,9 +121,10 @@ Examples:
   jq '.orders[]' export.json | dchan send orders --json
   dchan send names --text < saved-on-windows.txt
   echo debug | dchan send log-level --broadcast
+  echo hello | dchan send chat --broadcast --subject room.42
 
 ",
-    1: "some messages were not sent or not acknowledged, apart from broadcasts to receivers that have left",
+    1: "some messages were not sent or not acknowledged, apart from broadcasts to receivers that have left, or with --subject",
     3: "the channel could not be opened",
     higher: [7: "the --timeout has passed"]
 );
