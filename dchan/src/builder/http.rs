@@ -75,7 +75,8 @@ impl Builder {
     /// Sets how many requests and event streams the [HTTP server](Self::http) serves at a time. Further ones get the
     /// status 503. The default is 4,096, or a quarter of the process's limit of open files if that is less.
     ///
-    /// Each takes up to about 1 MiB of memory. Up to 256 more connections may be idle.
+    /// Each takes up to about 1 MiB of memory. Listeners with a subject may be three quarters of them. Up to 256 more
+    /// connections may be idle.
     pub fn http_connections(mut self, most: NonZeroUsize) -> Self {
         self.http.connections = Some(most);
         self

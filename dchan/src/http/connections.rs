@@ -3,6 +3,8 @@
 //! A connection is *busy* from when a request has passed the access checks until its response ends. Beyond the limit,
 //! such a request is refused. A few more connections may be open, so that probes and refusals get through. Beyond
 //! those, the connection that has been idle or unauthenticated for the longest time is closed.
+//!
+//! Listeners with a subject stay busy for hours, so together they get only three quarters of the limit.
 
 use std::{io, sync::Arc};
 
@@ -30,11 +32,14 @@ pub(super) struct Connections {
     spare: usize,
     /// Each busy connection holds one of these.
     permits: Arc<Semaphore>,
+    /// Each listener with a subject also holds one of these.
+    subscriber_permits: Arc<Semaphore>,
 }
 
 /// What the server knows of one connection.
 pub(super) struct Connection {
     permits: Arc<Semaphore>,
+    subscriber_permits: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
@@ -60,6 +65,7 @@ impl Connections {
             limit,
             spare,
             permits: Arc::new(Semaphore::new(limit)),
+            subscriber_permits: Arc::new(Semaphore::new(limit * 3 / 4)),
         }
     }
 
@@ -74,7 +80,11 @@ impl Connections {
         }
 
         let state = Mutex::new(State::Idle { since: Instant::now() });
-        let connection = Arc::new(Connection { permits: self.permits.clone(), state });
+        let connection = Arc::new(Connection {
+            permits: self.permits.clone(),
+            subscriber_permits: self.subscriber_permits.clone(),
+            state,
+        });
         let serving = serve(connection.clone());
         let task = self.tasks.spawn(async {
             if let Err(error) = serving.await {
@@ -138,6 +148,11 @@ impl Exchange {
         };
         *self.0.state.lock() = State::Busy { _permit: permit };
         true
+    }
+
+    /// Counts the request as a listener with a subject, until the permit is dropped. Returns `None` if there are too many.
+    pub(super) fn try_admit_subscriber(&self) -> Option<OwnedSemaphorePermit> {
+        self.0.subscriber_permits.clone().try_acquire_owned().ok()
     }
 }
 

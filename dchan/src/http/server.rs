@@ -152,6 +152,7 @@ async fn run(
 ) {
     tokio::select! {
         () = accept(&listener, &site, &mut connections) => {}
+        () = site.api.close_idle_names() => {}
         () = stop.cancelled() => {}
         // The task that publishes snapshots has to end too.
         () = node_stopped(&site) => stop.cancel(),

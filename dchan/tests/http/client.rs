@@ -6,6 +6,8 @@ use std::{
 };
 
 use dchan_test_support::PATIENCE;
+use serde_json::Value;
+use tokio::time::Instant;
 
 /// The answer to a request.
 #[derive(Clone, Debug)]
@@ -26,6 +28,60 @@ impl Answer {
 
     pub(crate) fn text(&self) -> &str {
         str::from_utf8(&self.body).unwrap()
+    }
+}
+
+/// A stream of server-sent events.
+pub(crate) struct Events {
+    from: BufReader<TcpStream>,
+    /// What has been read of the body, and not returned yet.
+    unread: Vec<u8>,
+}
+
+impl Events {
+    /// Waits for the head of the answer, which must begin a stream of events.
+    #[track_caller]
+    pub(crate) fn of(mut from: BufReader<TcpStream>) -> Self {
+        let head = read_head(&mut from);
+        assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")));
+        Self { from, unread: Vec::new() }
+    }
+
+    /// Returns the value of the next event, which must be one line of data.
+    #[track_caller]
+    pub(crate) fn next_message(&mut self) -> Value {
+        let event = self.next_event();
+        assert!(!event.contains(['\r', '\n']), "{event}");
+        serde_json::from_str(event.strip_prefix("data: ").expect(&event)).unwrap()
+    }
+
+    /// Returns the lines of the next event that is no comment.
+    pub(crate) fn next_event(&mut self) -> String {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let Some(end) = memchr::memmem::find(&self.unread, b"\n\n") else {
+                assert!(Instant::now() < deadline, "only comments have come");
+                self.read_chunk();
+                continue;
+            };
+
+            let event = String::from_utf8(self.unread.drain(..end + 2).collect()).unwrap();
+            if !event.starts_with(':') {
+                return event[..end].into();
+            }
+        }
+    }
+
+    fn read_chunk(&mut self) {
+        let mut line = String::new();
+        self.from.read_line(&mut line).unwrap();
+        let size = usize::from_str_radix(line.trim(), 16).unwrap();
+        assert_ne!(size, 0, "the stream has ended");
+
+        // A line break follows the chunk.
+        let mut chunk = vec![0; size + 2];
+        self.from.read_exact(&mut chunk).unwrap();
+        self.unread.extend_from_slice(&chunk[..size]);
     }
 }
 

@@ -13,3 +13,4 @@ mod pretended;
 mod probes;
 mod secure;
 mod selection;
+mod subjects;

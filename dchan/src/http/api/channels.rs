@@ -1,14 +1,13 @@
 //! Sends and broadcasts messages, and streams those of a channel as server-sent events.
 //!
-//! A *listener* is an HTTP client that streams the events of a channel. It gets a receiver of its own that *may miss*
-//! broadcasts: if its buffer is full, senders skip it instead of waiting.
+//! A listener without a subject gets a receiver of its own that *may miss* broadcasts: senders never wait for it.
 
-use std::{future::ready, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{Namespace, Node, ReceiptError, Receiver, RecvError, SendError};
+use dchan_core::{Headers, Namespace, Node, ReceiptError, Receiver, RecvError, SendError};
 use dchan_report::internal::{JsonLine, WithTextForms};
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, stream};
 use hyper::StatusCode;
 use serde_json::json;
 use tokio::{
@@ -16,16 +15,14 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{JsonBody, Params, Problem, json};
-use crate::http::answers::{Answer, event_stream};
+use super::{
+    JsonBody, Params, Problem, json,
+    listener::{CAPACITY, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
+};
+use crate::http::answers::Answer;
 
 /// How long a broadcast waits for connections to the receivers in the membership view.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The buffer of a listener, in bytes.
-const LISTENER_CAPACITY: usize = 1 << 20;
-/// How long a stream may be silent before the server sends a comment. The comment shows proxies that the stream is
-/// alive, and shows the server whether the listener still is.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// How often a listener that gets nothing is told of the broadcasts that it has missed since its last message.
 const MISSED_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -69,13 +66,10 @@ pub(super) async fn send(
 pub(super) async fn broadcast(
     node: &Node,
     name: &Namespace,
-    mut params: Params,
+    headers: Headers,
     message: JsonBody,
+    within: Duration,
 ) -> Result<Answer, Problem> {
-    let within = params.timeout()?;
-    let headers = params.headers()?;
-    params.finish()?;
-
     let sender = node.sender(name.as_str()).await?;
     let deadline = Instant::now() + within;
 
@@ -112,16 +106,13 @@ pub(super) async fn broadcast(
 pub(super) async fn listen(
     node: &Node,
     name: &Namespace,
-    mut params: Params,
+    within: Duration,
     listeners: &Arc<Semaphore>,
 ) -> Result<Answer, Problem> {
-    let within = params.timeout()?;
-    params.finish()?;
-
     let Ok(permit) = listeners.clone().try_acquire_owned() else {
         return Err(Problem::unavailable("this node has too many listeners"));
     };
-    let opening = node.receiver(name.as_str()).may_miss().capacity_bytes(LISTENER_CAPACITY);
+    let opening = node.receiver(name.as_str()).may_miss().capacity_bytes(CAPACITY);
     let receiver = timeout(within, opening)
         .await
         .map_err(|_| Problem::unavailable(format!("the cluster had no quorum for {within:?}")))??;
@@ -131,8 +122,7 @@ pub(super) async fn listen(
         let event = next_event(&mut receiver).await?;
         Some((event, (receiver, permit)))
     });
-    let greeting = stream::once(ready(Bytes::from_static(b": listening\n\n")));
-    Ok(event_stream(greeting.chain(events)))
+    Ok(answer_with(events))
 }
 
 /// Waits for what a listener gets next: a message, a count of missed broadcasts, or a comment that keeps the stream
@@ -161,8 +151,8 @@ async fn next_event(receiver: &mut Listener) -> Option<Bytes> {
         if missed > 0 {
             return Some(missed_event(missed).into());
         }
-        if began.elapsed() >= KEEP_ALIVE {
-            return Some(Bytes::from_static(b":\n\n"));
+        if began.elapsed() >= KEEP_ALIVE_INTERVAL {
+            return Some(KEEP_ALIVE);
         }
     }
 }

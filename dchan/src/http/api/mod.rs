@@ -8,6 +8,8 @@ mod calls;
 mod channels;
 #[cfg(feature = "queue")]
 mod groups;
+mod listener;
+mod open_names;
 mod params;
 mod problem;
 #[cfg(feature = "queue")]
@@ -15,6 +17,7 @@ mod queues;
 mod route;
 #[cfg(feature = "queue")]
 mod schedules;
+mod subjects;
 #[cfg(feature = "queue")]
 mod topics;
 
@@ -33,6 +36,7 @@ use tokio::sync::Semaphore;
 use self::{
     body::JsonBody,
     route::{Route, Target},
+    subjects::OpenSubjects,
 };
 pub(super) use self::{params::Params, problem::Problem};
 use super::{
@@ -48,8 +52,7 @@ const DESCRIPTION_PATH: &str = "/openapi.json";
 const PATH_PREFIXES: [&str; 5] = ["/queues/", "/topics/", "/batches/", "/channels/", "/calls/"];
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const JSON: &str = "application/json";
-/// The maximum number of listeners, which are the clients that stream the events of a channel. It leaves most
-/// connections to other requests.
+/// The maximum number of listeners without a subject. Each has a receiver of its own.
 const MAX_LISTENERS: usize = 64;
 
 #[derive(Debug)]
@@ -60,8 +63,9 @@ pub(super) struct Api {
     pub(super) only: Option<HttpOnly>,
     /// Empty while the node is starting.
     backend: OnceLock<Backend>,
-    /// Each listener holds one permit.
+    /// Each listener without a subject holds one permit.
     listeners: Arc<Semaphore>,
+    subjects: OpenSubjects,
 }
 
 /// What the API uses of its node. It does not keep the node running.
@@ -85,11 +89,17 @@ impl Api {
             only,
             backend: OnceLock::new(),
             listeners: Arc::new(Semaphore::new(MAX_LISTENERS)),
+            subjects: OpenSubjects::new(),
         }
     }
 
     pub(super) fn attach(&self, backend: Backend) {
         self.backend.get_or_init(|| backend);
+    }
+
+    /// Closes the names that requests with a subject have opened, each when it is idle. Never returns.
+    pub(super) async fn close_idle_names(&self) {
+        self.subjects.close_idle().await;
     }
 
     /// Returns whether a request for this path goes to the API, even if the API is off or has no such route.
@@ -207,13 +217,52 @@ impl Api {
                 "this program lacks the feature `queue` of dchan",
             )),
             Route::Send => channels::send(node, &name, params, body.await?).await,
-            Route::Broadcast => channels::broadcast(node, &name, params, body.await?).await,
+            Route::Broadcast => self.broadcast(node, &name, params, body.await?).await,
             // The response to `HEAD` has no body, so it needs no receiver.
             Route::Events if head.method == Method::HEAD => {
                 Ok(event_stream(futures::stream::empty()))
             }
-            Route::Events => channels::listen(node, &name, params, &self.listeners).await,
+            Route::Events => self.listen(node, &name, params, exchange).await,
             Route::Call => calls::call(node, &name, params, body.await?).await,
+        }
+    }
+
+    /// Broadcasts a message, or publishes it if the request has a subject.
+    async fn broadcast(
+        &self,
+        node: &Node,
+        name: &Namespace,
+        mut params: Params,
+        message: JsonBody,
+    ) -> Result<Answer, Problem> {
+        let within = params.timeout()?;
+        let headers = params.headers()?;
+        let subject = params.subject()?;
+        params.finish()?;
+
+        match subject {
+            Some(subject) => {
+                self.subjects.publish(node, name, &subject, headers, message, within).await
+            }
+            None => channels::broadcast(node, name, headers, message, within).await,
+        }
+    }
+
+    /// Streams the messages of a channel, or only those that match if the request has a subject.
+    async fn listen(
+        &self,
+        node: &Node,
+        name: &Namespace,
+        mut params: Params,
+        exchange: &Exchange,
+    ) -> Result<Answer, Problem> {
+        let within = params.timeout()?;
+        let pattern = params.subject()?;
+        params.finish()?;
+
+        match pattern {
+            Some(pattern) => self.subjects.listen(node, name, &pattern, within, exchange).await,
+            None => channels::listen(node, name, within, &self.listeners).await,
         }
     }
 

@@ -78,6 +78,11 @@ impl Params {
         Ok(time)
     }
 
+    /// Takes `subject`, which is a subject or a pattern.
+    pub(crate) fn subject(&mut self) -> Result<Option<String>, Problem> {
+        self.take("subject", str::parse)
+    }
+
     /// Takes each `header`, which has the form `KEY=VALUE`.
     pub(crate) fn headers(&mut self) -> Result<Headers, Problem> {
         let all = self.take_all("header");
