@@ -2,6 +2,8 @@
 
 mod api;
 mod browser;
+#[cfg(unix)]
+mod chat;
 mod client;
 mod dashboard;
 mod guards;
