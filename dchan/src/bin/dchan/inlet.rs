@@ -2,11 +2,10 @@
 
 use dchan::{Headers, Receiver, RecvError, subjects::Subscription};
 use futures::FutureExt;
-
-use crate::received::Printable;
+use serde::de::DeserializeOwned;
 
 /// A receiver of the channel, or a subscription to some of its subjects.
-pub(crate) enum Inlet<T: Printable> {
+pub(crate) enum Inlet<T: Send + 'static> {
     Receiver(Box<Receiver<T>>),
     Subscription {
         subscription: Subscription<T>,
@@ -15,7 +14,7 @@ pub(crate) enum Inlet<T: Printable> {
     },
 }
 
-impl<T: Printable> Inlet<T> {
+impl<T: DeserializeOwned + Clone + Send + Sync + 'static> Inlet<T> {
     /// Waits for a message, and appends it and those behind it, up to `limit`. Returns how many were missed before them,
     /// if that is known. Appends none if the receiver is closed. This is cancel safe.
     pub(crate) async fn recv_many(

@@ -107,7 +107,7 @@ impl Publisher {
 
         let untaken = ledger.accepted.saturating_sub(ledger.taken);
         if untaken > 0 {
-            warn!(target: TARGET, copies = untaken, "copies were not confirmed, because their subscribers were silent or have left");
+            warn!(target: TARGET, copies = untaken, "copies were not confirmed: their subscribers were silent, have left, or could not decode them");
         }
         untaken
     }
