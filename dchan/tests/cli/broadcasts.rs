@@ -74,8 +74,8 @@ fn a_receiver_that_may_miss_broadcasts_holds_up_nobody_and_logs_them() {
     let cluster = Cluster::start();
     let recv = ["recv", "jobs", "--may-miss", "--no-relay", "--capacity", "4"];
     let mut recv = cluster.run(&recv, Stdio::null(), Stdio::piped()).ready();
-    // Far more than the pipe holds, which nobody reads until the sender has taken it all.
-    let lines = format!("{}\n", "x".repeat(999)).repeat(3000);
+    // Far more than the pipe and the sender hold. Nobody reads the pipe until the sender has taken it all.
+    let lines = format!("{}\n", "x".repeat(999)).repeat(10_000);
     let args = ["send", "jobs", "--broadcast", "--no-tree"];
     let mut sender = cluster.run(&args, Stdio::piped(), Stdio::null()).ready();
     let mut input = sender.child.stdin.take().unwrap();
