@@ -128,7 +128,8 @@ fn examples_work_as_typed() {
                 continue;
             };
             let ours = ours.split(['|', '>', '<']).next().unwrap();
-            parse(&ours.split_whitespace().collect::<Vec<_>>()).unwrap();
+            let unquoted = ours.split_whitespace().map(|word| word.trim_matches('\''));
+            parse(&unquoted.collect::<Vec<_>>()).unwrap();
             examples += 1;
         }
     }
