@@ -426,10 +426,19 @@ impl Window {
         self.accounts.get(&id).map_or_else(Volume::default, |account| account.received)
     }
 
-    /// Returns the number of jobs that a worker holds in excess of its slots. These jobs must wait. A sender in this
-    /// process causes that, when it sends a job ahead of its credit.
+    /// Returns the number of slots that a worker has lent beyond those that it has. A sender in this process causes that,
+    /// when it sends a job ahead of its credit, and so does a [`server`] itself.
     pub(crate) fn excess(&self) -> u64 {
         self.counted_use().messages.saturating_sub(self.capacity.messages)
+    }
+
+    /// Returns the number of jobs that must wait at a worker. A server begins any request for which it has a slot now, even
+    /// if it has lent that to another lane.
+    pub(crate) fn jobs_without_slot(&self) -> u64 {
+        match self.server {
+            Some(_) => self.stored.messages.saturating_sub(self.capacity.messages),
+            None => self.excess(),
+        }
     }
 
     /// Returns the credit in use that counts against the capacity, which is all but that of some [`large`] messages,

@@ -106,7 +106,7 @@ impl Core {
             }
         }
 
-        let excess = self.window.excess();
+        let excess = self.window.jobs_without_slot();
         if excess < self.last_excess {
             // A job that was admitted without a slot has one now, so the worker may begin it.
             self.wake();

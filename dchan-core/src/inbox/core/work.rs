@@ -211,7 +211,7 @@ impl Core {
             return false;
         }
 
-        let excess = self.window.excess();
+        let excess = self.window.jobs_without_slot();
         excess == 0 || self.buffered_jobs() > excess
     }
 

@@ -7,6 +7,8 @@
 //! Standing slots are slots that nobody waits for. In a *rush*, which begins when a request finds no slot at a busy
 //! server, they are reclaimed and not renewed, so that one caller can fill the server. It ends when the server is idle or calm.
 //!
+//! After a rush, a slow lane may have all slots for long. So a holder gets one slot beyond them while the server is not busy.
+//!
 //! A lane is *late* if it neither uses nor returns reclaimed slots for a heartbeat interval, because its path is slow or its
 //! node is frozen. The server lends these slots again, and a request that still comes with one waits for another. Other
 //! workers do not do that, because a job could wait there for long while others are idle.
@@ -223,7 +225,10 @@ impl Window {
         let unused = account.unused();
         let mut grant = self.division.standing.saturating_sub(unused).min(self.free_credit());
         if unused.messages + grant.messages == 0 {
-            return false;
+            if !self.may_overbook(account) {
+                return false;
+            }
+            grant.messages = 1;
         }
 
         // As for any slot, one byte is lent even if none is free.
@@ -236,10 +241,20 @@ impl Window {
         true
     }
 
-    /// Reclaims standing slots for `waiters` lanes that have found no slot, if the server is at least half full.
+    /// Whether a lane gets a slot although none is free.
+    pub(super) fn may_overbook(&self, account: &Account) -> bool {
+        account.is_holder && account.used().messages == 0 && !self.is_busy()
+    }
+
+    /// Whether requests occupy at least half of the slots.
+    fn is_busy(&self) -> bool {
+        self.stored.messages * 2 >= self.capacity.messages
+    }
+
+    /// Reclaims standing slots for `waiters` lanes that have found no slot, if the server is busy.
     /// Otherwise some lanes have more than their standing slots, and return those.
     pub(super) fn reclaim_standing_slots(&mut self, waiters: usize, grants: &mut Grants) {
-        let is_busy = self.stored.messages * 2 >= self.capacity.messages;
+        let is_busy = self.is_busy();
         let Some(server) = self.server.as_mut().filter(|_| is_busy) else {
             return;
         };

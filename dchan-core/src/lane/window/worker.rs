@@ -21,7 +21,7 @@ enum Lent {
     TooLarge,
     /// No slot is free.
     NoSlot,
-    /// The lane has got a slot of a server's headroom, because no other was free. It leaves the queue.
+    /// The lane has got a slot of a server's headroom or beyond, because no other was free. It leaves the queue.
     LastResort,
     /// The lane has slots, and gets more when several are free at once.
     Later,
@@ -165,7 +165,8 @@ impl Window {
             free = free.saturating_sub(self.division.headroom);
         }
         let unused = account.unused();
-        let is_last_resort = unused.messages == 0 && free.messages == 0 && all_free.messages > 0;
+        let has_first_slot = all_free.messages > 0 || self.may_overbook(account);
+        let is_last_resort = unused.messages == 0 && free.messages == 0 && has_first_slot;
         if is_last_resort {
             free.messages = 1;
         }

@@ -277,6 +277,34 @@ async fn one_caller_fills_a_server_whose_other_callers_then_get_their_slots_agai
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_distant_caller_that_takes_all_slots_costs_light_ones_a_round_trip_at_most() {
+    let crowd = Crowd::start(4).await;
+    let (_server, handlers) = crowd.server(8).await;
+    let mut clients = crowd.clients().await;
+    crowd.delay();
+    let delay = 15 * ROUND_TRIP..15 * ROUND_TRIP;
+    let faults = Faults { delay, ..Faults::default() };
+    crowd
+        .network
+        .set_faults_between(crowd.hub.addr(), crowd.nodes[3].addr(), faults);
+
+    let distant = clients.pop().unwrap();
+    let mut calls = JoinSet::new();
+    for _ in 0..200 {
+        calls
+            .spawn(distant.call((Bytes::new(), ROUND_TRIP / 10)).within(60 * SECOND).into_future());
+    }
+
+    for client in clients.iter().cycle().take(150) {
+        let began = Instant::now();
+        client.call((Bytes::new(), Duration::ZERO)).await.unwrap();
+        assert!(began.elapsed() < 3 * ROUND_TRIP, "{:?}", began.elapsed());
+    }
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
+    assert!(handlers.most.load(SeqCst) <= 8);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_sender_with_a_share_takes_no_round_trip_from_light_ones() {
     let crowd = Crowd::start(10).await;
     let mut receiver = crowd.hub.receiver::<u8>("n").await.unwrap();
