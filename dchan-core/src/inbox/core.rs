@@ -364,7 +364,12 @@ impl Core {
 
     /// Whether the buffered messages are below the capacity, both in number and in bytes.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.window.has_room()
+        self.window.stored().is_within(self.window.capacity())
+    }
+
+    /// Whether the buffered messages fill half of the capacity, in number or in bytes.
+    pub(crate) fn is_half_full(&self) -> bool {
+        !self.window.stored().is_within(self.window.capacity() / 2)
     }
 
     /// The messages that are not taken. `progress` says how far the receiver is in its current batch.

@@ -155,9 +155,9 @@ impl Window {
         self.capacity
     }
 
-    /// Whether the stored messages are below the capacity, both in number and in bytes.
-    pub(crate) fn has_room(&self) -> bool {
-        self.stored.is_within(self.capacity)
+    /// Returns the complete messages that have arrived and are not taken.
+    pub(crate) fn stored(&self) -> Volume {
+        self.stored
     }
 
     /// Adds a lane, which gets no credit before [`attach`](Self::attach).

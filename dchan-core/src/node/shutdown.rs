@@ -351,6 +351,7 @@ impl Inner {
         loop {
             sleep(self.shared.config.times.suspect).await;
             for router in self.all_routers() {
+                router.abandon_local_copies();
                 let abandoned = router.abandon_missable();
                 // Internal channels, such as those of taps, are not part of the node's ledger.
                 if !router.namespace.is_internal() {

@@ -519,6 +519,24 @@ impl Router {
         route.run_deferred_effects();
     }
 
+    /// Ends the lanes within this process whose only unsettled messages are copies. Their receivers have stopped with the node,
+    /// but one that is not polled keeps the rest of its batch.
+    pub(crate) fn abandon_local_copies(&self) {
+        self.change(|dispatch| {
+            let routes: Vec<_> = dispatch.state.all_lanes().cloned().collect();
+            for route in routes {
+                if let Route::Local(lane) = &route
+                    && lane.awaits_only_copies()
+                {
+                    dispatch.remove_lane(&route);
+                    let (mut ledger, _without_receipts) = lane.give_up();
+                    ledger.dropped.left += std::mem::take(&mut ledger.dropped.no_receiver);
+                    dispatch.state.retired += ledger;
+                }
+            }
+        });
+    }
+
     /// Gives up the lanes to other processes whose only unsettled messages are copies that their receivers may miss, so
     /// that a shutdown need not wait for them. Copies that have arrived are still delivered. Returns how many messages
     /// the ledgers of these lanes count as unknown.

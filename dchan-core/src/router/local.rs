@@ -580,6 +580,13 @@ impl LocalLane {
         })
     }
 
+    /// Whether the lane has unsettled messages, all of which are copies.
+    pub(super) fn awaits_only_copies(&self) -> bool {
+        let end_of_others = self.end_of_others();
+        let progress = self.progress();
+        progress.unsettled > 0 && progress.has_reached(end_of_others)
+    }
+
     /// Tells the receiver that the next broadcast of `stream` which it can get is the number `next`. Does nothing, and returns
     /// `false`, while copies are unsettled, because the receiver must first have counted them. Defers the notifications of the
     /// inbox.

@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 
 use super::{Roster, SubscribeError, buffer::Buffer, index::Index};
 use crate::{
-    inbox::Inbox,
-    lane::DEFAULT_CAPACITY,
+    inbox::{Core, Inbox},
     pattern::{check_pattern, check_subject},
 };
 
@@ -114,8 +113,7 @@ impl Table {
 
     /// Whether half of the receiver's capacity holds messages that the dispatcher has not seen.
     pub(super) fn is_dispatcher_behind(&self) -> bool {
-        let queued = self.inbox.queued();
-        queued.messages > DEFAULT_CAPACITY.messages / 2 || queued.bytes > DEFAULT_CAPACITY.bytes / 2
+        self.inbox.read(Core::is_half_full)
     }
 }
 

@@ -192,6 +192,21 @@ async fn a_flush_waits_for_no_copy_that_may_be_missed_but_for_other_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shutdown_loses_nothing_to_a_receiver_of_its_own_that_has_stopped_reading() {
+    let (_network, a, _b) = two().await;
+    let mut receiver = a.receiver::<u64>("n").may_miss().await.unwrap();
+    let sender = a.sender::<u64>("n").await.unwrap();
+    for n in 0..10 {
+        soon("a broadcast", sender.broadcast(n)).await.unwrap();
+    }
+    assert_eq!(receiver.recv().await, Ok(Some(0)));
+
+    let stopped = timeout(Duration::from_secs(2), a.shutdown()).await;
+    stopped.expect("the shutdown waits").unwrap();
+    assert_eq!(sender.ledger().dropped.left, 9);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_waits_only_briefly_for_copies_that_may_be_missed() {
     for is_tap in [false, true] {
         let (_network, a, b) = two().await;
