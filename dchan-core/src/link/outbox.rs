@@ -117,8 +117,8 @@ pub(crate) struct Outbox {
     /// The peer's features, once its first heartbeat has arrived. They hold for this connection only, as the peer may
     /// come back as an older version.
     features: OnceLock<Features>,
-    /// The version of the peer's membership view, as of its last heartbeat. 0 before the first.
-    peer_view: AtomicU64,
+    /// The last [`Control::View`] in this connection. 0 before the first. Only the writer uses it.
+    told_view: AtomicU64,
 }
 
 impl fmt::Debug for Outbox {
@@ -141,7 +141,7 @@ impl Outbox {
             batches_replies: AtomicBool::new(false),
             backpressure: Arc::new(Backpressure::new(MIN_UNSENT_WINDOWS * ceiling)),
             features: OnceLock::new(),
-            peer_view: AtomicU64::new(0),
+            told_view: AtomicU64::new(0),
         }
     }
 
@@ -161,14 +161,14 @@ impl Outbox {
         self.features.get().copied()
     }
 
-    /// Records the version of the peer's membership view.
-    pub(crate) fn on_peer_view(&self, version: Version) {
-        self.peer_view.store(version.0, Relaxed);
+    /// Records that the writer sends a [`Control::View`] with this version.
+    pub(crate) fn on_view_told(&self, version: Version) {
+        self.told_view.store(version.0, Relaxed);
     }
 
-    /// The version that the peer's membership view has at least.
-    pub(crate) fn peer_view(&self) -> Version {
-        Version(self.peer_view.load(Relaxed))
+    /// The version of the last [`Control::View`] in this connection.
+    pub(crate) fn told_view(&self) -> Version {
+        Version(self.told_view.load(Relaxed))
     }
 
     /// Queues a control message.

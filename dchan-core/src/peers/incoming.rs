@@ -152,7 +152,7 @@ impl Peer {
     /// Handles a notice in a lane. Notices that concern the lane's receiver are ignored if the lane has ended.
     fn on_notice(&self, epoch: Epoch, id: LaneId, notice: Notice) {
         if let Notice::View(version) = notice {
-            return self.shared.view_sync.on_required(self.id, version);
+            return self.shared.view_sync.on_required(version);
         }
         let Some((inbox, account)) = self.incoming.lock().open_lane(epoch, id) else {
             return;

@@ -94,8 +94,8 @@ pub(crate) struct OutLane {
     /// The router's state for messages that only this receiver may get, and that may exceed the credit.
     pub(crate) ahead: Ahead,
     known_load: KnownLoad,
-    /// Gives the version of the view that has this node's newest receiver. The lane announces it before its next
-    /// message, so that the peer's broadcasts do not miss that receiver (protocol rule 39).
+    /// Gives the version of the view that the lane announces before its next message, so that the peer's broadcasts do
+    /// not miss a new receiver that has caused the message (protocol rule 39).
     view_sync: Arc<ViewSync>,
 }
 

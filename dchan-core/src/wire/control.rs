@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     Counted, Heartbeat, LateDone, Report, ReportAck, Skipped, TreeNote, WireError, encode,
 };
-use crate::{Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId, id::is_unprintable};
+use crate::{
+    Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId, Version, id::is_unprintable,
+};
 
 /// The most characters of a text from a peer that are shown.
 const MAX_SHOWN_CHARS: usize = 64;
@@ -66,6 +68,8 @@ pub(crate) enum Control {
     Counted(Counted),
     /// A message about a stream of broadcasts.
     Tree(TreeNote),
+    /// As [`Notice::View`](super::Notice::View), for the reports that follow. It needs the feature `MANY_PEERS`.
+    View(Version),
 }
 
 /// The kind of a receiver, which decides which broadcasts it gets.
@@ -345,6 +349,11 @@ mod tests {
             decoded.push(control);
         }
         assert_eq!(decoded, all);
+    }
+
+    #[test]
+    fn a_version_of_the_view_has_these_bytes() {
+        assert_eq!(Control::View(Version(7)).encode(Vec::new()), [18, 7]);
     }
 
     #[test]

@@ -67,9 +67,9 @@ pub(crate) enum LaneFrame {
 /// A notification that is ordered with the messages of a lane. It has no frame number, and uses no credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// The sending node had opened a receiver before it sent the messages that follow. The membership view has that
-    /// receiver from this version on. The peer's broadcasts wait briefly for this version, so that they reach that
-    /// receiver (protocol rule 39).
+    /// The sending node had opened a receiver, or had been told of one, before it sent the messages that follow. The
+    /// membership view has that receiver from this version on. The peer's broadcasts wait briefly for this version, so
+    /// that they reach that receiver (protocol rule 39).
     View(Version),
     /// The next broadcast of `stream` that the lane can have is the number `next`. The receiver has missed those since its
     /// last one or, if it has had none, since the first such notice (protocol rule 40).

@@ -4,6 +4,7 @@ mod ended_runtime;
 mod generated_code;
 mod handbook;
 mod identity;
+mod inboxes;
 mod metrics;
 mod node;
 mod order;

@@ -24,6 +24,7 @@ mod gaps;
 mod handlers;
 mod headers;
 mod idle_nodes;
+mod indirect_causes;
 pub(crate) mod jobs;
 mod kept_broadcasts;
 mod keys;

@@ -59,11 +59,11 @@ async fn a_receiver_gets_the_next_broadcast_of_its_own_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_names_views_which_never_come_delays_one_broadcast() {
-    let (_network, a, b) = two().await;
+    let (_network, a, _b) = two().await;
     let sender = a.sender::<u64>("n").await.unwrap();
     let began = Instant::now();
     for n in 0..10 {
-        a.inner().shared.view_sync.on_required(b.id(), Version(1000 + n));
+        a.inner().shared.view_sync.on_required(Version(1000 + n));
         soon("a broadcast", sender.broadcast(n)).await.unwrap();
     }
     assert_eq!(began.elapsed().as_secs(), 2);

@@ -13,6 +13,7 @@ use crate::{
     Frame, FrameBatch, LaneId, Version,
     lane::Epoch,
     link::{Backpressure, Outbox, ReadyLane},
+    peers::shared::ViewSync,
     wire::{Features, LaneFrame, Notice},
 };
 
@@ -35,7 +36,7 @@ pub(super) struct Attachment {
     counted_bytes: u64,
     /// The lane is waiting for the outbox to unblock it.
     pub(super) is_blocked: bool,
-    /// The last [`Notice::View`] that the peer has got in this lane, or has not needed.
+    /// The last [`Notice::View`] that the peer has got in this lane.
     told_view: Version,
     /// The number in the last [`Notice::Missed`], or 0 before the first.
     pub(super) told_next: u64,
@@ -93,19 +94,15 @@ impl Attachment {
         std::mem::replace(&mut self.counted_bytes, unsent)
     }
 
-    /// The frame that must precede the next messages of the lane, so that the peer waits for this version of the
-    /// membership view. `None` if the peer has that version, was told of it, or does not understand notices.
+    /// The frame that must precede the next messages of the lane, so that the peer waits for a version of the membership
+    /// view. A peer that has the version needs it too, to pass it on. `None` if the peer was told of it, or does not
+    /// understand notices.
     #[inline]
-    pub(super) fn take_view_notice(&mut self, lane: LaneId, version: Version) -> Option<Frame> {
-        let told = std::mem::replace(&mut self.told_view, version);
-        if told >= version {
-            return None;
-        }
+    pub(super) fn take_view_notice(&mut self, lane: LaneId, views: &ViewSync) -> Option<Frame> {
+        let version = views.announcement(self.told_view)?;
+        self.told_view = version;
 
         let outbox = self.outbox.upgrade()?;
-        if outbox.peer_view() >= version {
-            return None;
-        }
         notice_frame(&outbox, lane, Notice::View(version))
     }
 

@@ -116,8 +116,7 @@ impl ReadyLane for OutLane {
         // Notices go ahead of the frames that they concern: the next messages, or the `Fin`.
         if state.lane.is_attached()
             && state.lane.unsent().messages > 0
-            && let Some(notice) =
-                state.attachment.take_view_notice(self.id, self.view_sync.opened())
+            && let Some(notice) = state.attachment.take_view_notice(self.id, &self.view_sync)
         {
             batch.push(notice);
         }

@@ -12,7 +12,7 @@ use tracing::debug;
 
 use super::Peer;
 use crate::{
-    Breach, Frame, LaneId,
+    Breach, Frame, LaneId, Version,
     lane::Epoch,
     link::{Endpoint, PeerHealth, ProtocolError},
     wire::{Control, Features, Heartbeat},
@@ -42,6 +42,7 @@ impl Peer {
             Control::Heartbeat(heartbeat) => self.on_heartbeat(epoch, &heartbeat),
             Control::Received(total) => self.on_received(epoch, total)?,
             Control::Bye => self.on_bye(epoch),
+            Control::View(version) => self.shared.view_sync.on_required(version),
 
             // From the receivers of outgoing lanes.
             Control::Kind(id, kind) => self.on_kind(id, kind),
@@ -132,7 +133,6 @@ impl Peer {
             if let Some(round_trip) = round_trip {
                 outbox.on_heartbeat(round_trip);
             }
-            outbox.on_peer_view(heartbeat.version);
 
             // The features of the first heartbeat hold for the whole connection. `IDLE` is only a status.
             let is_first = outbox.on_features(heartbeat.features().without(Features::IDLE));
@@ -146,6 +146,19 @@ impl Peer {
             self.counters.round_trips.lock().record(round_trip);
         }
         self.publish();
+    }
+
+    /// The version for a [`Control::View`] in the connection `epoch`. `None` if the peer was told of it, or does not
+    /// understand that message.
+    fn take_view_announcement(&self, epoch: Epoch) -> Option<Version> {
+        let outbox = self.outbox_of(epoch)?;
+        if !outbox.features().has(Features::MANY_PEERS) {
+            return None;
+        }
+
+        let version = self.shared.view_sync.announcement(outbox.told_view())?;
+        outbox.on_view_told(version);
+        Some(version)
     }
 
     /// Records whether the peer is silent in the connection `epoch`. On a change, suspends or resumes the lanes to it.
@@ -269,6 +282,12 @@ impl Endpoint for Arc<Peer> {
 
     fn credit(&self, epoch: Epoch, lanes: &[LaneId], controls: &mut VecDeque<Control>) {
         controls.extend(self.take_all_updates(epoch, lanes));
+
+        // A job's handler may have opened a receiver, and the job's outcome may cause a broadcast (protocol rule 39).
+        let has_outcomes = controls.iter().any(|control| matches!(control, Control::Report(_)));
+        if has_outcomes && let Some(version) = self.take_view_announcement(epoch) {
+            controls.push_front(Control::View(version));
+        }
     }
 }
 

@@ -1,15 +1,14 @@
 //! Causal consistency between opening a receiver and broadcasts (protocol rule 39).
 //!
 //! The membership view reaches nodes at different times, so a message can arrive before the local view contains a
-//! receiver that the message's sender had already opened. The sending node therefore announces the version that
-//! contains its newest receiver, and broadcasts wait until the routers have lanes for that version.
+//! receiver that has caused it. A node therefore *announces* the highest version in which it has opened a receiver, or
+//! which a peer has announced, as with a Lamport clock. Broadcasts wait until the routers have lanes for that version.
 //!
-//! For example, A opens a receiver, which the view has from version 7 on, and then sends B a message. B answers with a
-//! broadcast, which A's receiver must get. On A, 7 is the *opened* version. On B, it is *required* once A has announced
-//! it, and *applied* once B's routers have lanes for it.
+//! For example, A opens a receiver, which the view has from version 7 on, and then pushes a job. The leader gives the job
+//! to B, whose handler broadcasts a reply. A announces 7 to the leader, and the leader to B. There it is *pending* until
+//! B's routers have lanes for it, and then *applied*.
 
 use std::{
-    collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
@@ -20,38 +19,27 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{NodeId, Version};
+use crate::Version;
 
-/// How long broadcasts wait for a version. This node may be cut off from the founders, and a peer may name a version
-/// that does not exist.
+/// How long a version stays pending. This node may be cut off from the founders, and a peer may name a version that does
+/// not exist.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// At this number of peers, the entries that no broadcast waits for are purged.
-const PURGE_AT: usize = 1024;
+/// How long no version becomes pending once two are overdue. A peer could otherwise hold up all broadcasts, by naming
+/// ever lower versions that do not exist.
+const DISTRUST_TIME: Duration = Duration::from_secs(60);
 
-/// Tracks the view versions that broadcasts must wait for, and the version that the routers have applied.
+/// Tracks the view versions that this node announces and that broadcasts wait for, and the one that the routers have.
 #[derive(Debug, Default)]
 pub(crate) struct ViewSync {
-    /// The version with the newest receiver of this node.
-    opened: AtomicU64,
+    /// [`Versions::highest`] after the last change, so that messages and broadcasts usually take no lock here.
+    highest: AtomicU64,
     /// The version that all routers have.
     applied: AtomicU64,
     /// A copy of `applied`, for tasks that wait for a version.
     changes: watch::Sender<Version>,
-    /// The highest version that a peer has named. While the routers have it, a broadcast takes no lock here.
-    highest_required: AtomicU64,
-    /// The versions that the routers may still lack, by the peer that has named them.
-    required: Mutex<BTreeMap<NodeId, Required>>,
-}
-
-/// The versions that one peer has named and the routers lack.
-#[derive(Clone, Copy, Debug)]
-struct Required {
-    /// Once the deadline of this version has passed, broadcasts wait for no version from this peer until the routers
-    /// have this one. A peer therefore cannot hold them up by naming ever newer versions.
-    oldest: AwaitedView,
-    /// The version that broadcasts wait for.
-    newest: AwaitedView,
+    /// No other lock is taken under this one.
+    versions: Mutex<Versions>,
 }
 
 /// A version of the membership view that a broadcast waits for.
@@ -67,53 +55,21 @@ impl AwaitedView {
     }
 }
 
-impl Required {
-    /// Forgets the versions up to `applied`. Returns whether others are left.
-    fn advance(&mut self, applied: Version) -> bool {
-        if self.oldest.version <= applied {
-            self.oldest = self.newest;
-        }
-        self.newest.version > applied
-    }
-
-    fn is_overdue(&self) -> bool {
-        self.oldest.deadline <= Instant::now()
-    }
-}
-
 impl ViewSync {
     /// Records that this node has opened a receiver, which the view has from `version` on.
     pub(crate) fn on_opened(&self, version: Version) {
-        self.opened.fetch_max(version.0, SeqCst);
+        self.update(|versions| versions.on_known(version));
     }
 
-    /// The version that peers need in order to know all receivers of this node.
-    pub(crate) fn opened(&self) -> Version {
-        Version(self.opened.load(SeqCst))
-    }
-
-    /// Records that a peer has opened a receiver, which the view has from `version` on.
-    pub(crate) fn on_required(&self, peer: NodeId, version: Version) {
-        let applied = self.applied();
-        if version <= applied {
-            return;
-        }
-        let awaited = AwaitedView::new(version);
-
-        // Otherwise only broadcasts remove entries, and this node may never send one.
-        let mut required = self.required.lock();
-        if required.len() >= PURGE_AT {
-            required.retain(|_, known| {
-                let is_pending = known.advance(applied);
-                is_pending && !known.is_overdue()
-            });
-        }
-
-        let known = required.entry(peer).or_insert(Required { oldest: awaited, newest: awaited });
-        if version > known.newest.version {
-            known.newest = awaited;
-        }
-        self.highest_required.fetch_max(version.0, SeqCst);
+    /// Records a version that a peer has announced.
+    pub(crate) fn on_required(&self, version: Version) {
+        self.update(|versions| {
+            if version <= self.applied() {
+                versions.on_known(version);
+            } else {
+                versions.on_lacking(version);
+            }
+        });
     }
 
     /// Records that all routers have lanes to the receivers of this version.
@@ -122,18 +78,28 @@ impl ViewSync {
         self.changes.send_replace(version);
     }
 
+    /// The version to announce to a peer that was last told `told`. `None` if it is still that one.
+    #[inline]
+    pub(crate) fn announcement(&self, told: Version) -> Option<Version> {
+        if self.highest.load(SeqCst) == told.0 {
+            return None;
+        }
+
+        // A pending version may have become overdue since the last change.
+        let highest = self.update(|versions| versions.highest());
+        (highest != told).then_some(highest)
+    }
+
     /// The version that a broadcast which begins now must wait for. `None` if the routers have it. `current`: the
     /// version of this node's view.
     pub(crate) fn awaited(&self, current: Version) -> Option<AwaitedView> {
         let applied = self.applied();
-        if current.0.max(self.highest_required.load(SeqCst)) <= applied.0 {
+        if current.0.max(self.highest.load(SeqCst)) <= applied.0 {
             return None;
         }
 
-        let mut required = self.required.lock();
-        required.retain(|_, known| known.advance(applied));
-        let in_time = required.values().filter(|known| !known.is_overdue());
-        let named_by_peers = in_time.map(|known| known.newest).max();
+        let pending = self.update(|versions| versions.pending);
+        let named_by_peers = pending.map(|pending| pending.newest);
 
         // The routers may also lag behind this node's own view.
         if current > applied {
@@ -149,7 +115,93 @@ impl ViewSync {
         timeout_at(awaited.deadline, applied).await.is_ok()
     }
 
+    /// Brings the versions up to date, and lets `change` read or change them.
+    fn update<R>(&self, change: impl FnOnce(&mut Versions) -> R) -> R {
+        let mut versions = self.versions.lock();
+        versions.advance(self.applied());
+        let result = change(&mut versions);
+        self.highest.store(versions.highest().0, SeqCst);
+        result
+    }
+
     fn applied(&self) -> Version {
         Version(self.applied.load(SeqCst))
+    }
+}
+
+/// The versions that have new receivers of this node, or that peers have announced.
+#[derive(Debug, Default)]
+struct Versions {
+    /// The highest of them that is known to exist.
+    known: Version,
+    pending: Option<Pending>,
+    /// The lowest version that has not come in time, and that the routers still lack. No higher one can come sooner, so
+    /// these are ignored. A version that does not exist therefore delays each node once, and cannot circulate.
+    overdue: Option<Version>,
+    /// Until then, all versions that the routers lack are ignored.
+    distrusts_until: Option<Instant>,
+}
+
+/// The versions that peers have announced and the routers lack.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    /// Its deadline ends all of them, so that ever newer versions cannot hold up broadcasts.
+    oldest: AwaitedView,
+    /// The version that broadcasts wait for, and that is passed on.
+    newest: AwaitedView,
+}
+
+impl Versions {
+    /// The version that this node announces.
+    fn highest(&self) -> Version {
+        match self.pending {
+            Some(pending) => self.known.max(pending.newest.version),
+            None => self.known,
+        }
+    }
+
+    fn on_known(&mut self, version: Version) {
+        self.known = self.known.max(version);
+    }
+
+    /// Records an announced version that the routers lack.
+    fn on_lacking(&mut self, version: Version) {
+        let is_out_of_reach = self.overdue.is_some_and(|overdue| version >= overdue);
+        let is_distrusted = self.distrusts_until.is_some_and(|end| Instant::now() < end);
+        if is_out_of_reach || is_distrusted {
+            return;
+        }
+
+        let awaited = AwaitedView::new(version);
+        let pending = self.pending.get_or_insert(Pending { oldest: awaited, newest: awaited });
+        if version > pending.newest.version {
+            pending.newest = awaited;
+        }
+    }
+
+    /// Ends the pending versions if the routers have them, or if their time is over.
+    fn advance(&mut self, applied: Version) {
+        self.overdue = self.overdue.filter(|overdue| *overdue > applied);
+        let Some(Pending { oldest, newest }) = self.pending.take() else {
+            return;
+        };
+
+        // Versions between the oldest and the newest are not remembered. The applied one covers those that have come.
+        self.on_known(newest.version.min(applied));
+        if newest.version <= applied {
+            return;
+        }
+
+        let oldest = if oldest.version <= applied { newest } else { oldest };
+        let now = Instant::now();
+        if now < oldest.deadline {
+            self.pending = Some(Pending { oldest, newest });
+            return;
+        }
+
+        if self.overdue.is_some() {
+            self.distrusts_until = Some(now + DISTRUST_TIME);
+        }
+        self.overdue = Some(oldest.version);
     }
 }
