@@ -53,6 +53,13 @@ impl PendingReconcile {
         extend(&mut self.scope.lock());
         self.requested.notify_one();
     }
+
+    /// Adds a closed receiver to the next comparison.
+    fn request_removal(&self, receiver: (Namespace, ReceiverId)) {
+        self.request(|scope| {
+            scope.closed.insert(receiver);
+        });
+    }
 }
 
 impl Inner {
@@ -103,12 +110,15 @@ impl Inner {
         let mut needs_reconcile = false;
 
         // Group the changed receivers by channel, so that each router is updated once. The view needs a correction if
-        // it has gained a closed receiver of this process, or lost an open one.
+        // it has gained a closed receiver of this process, or lost an open one. The first is common, because a receiver
+        // can close before its view is applied, so it must not cause a comparison of all receivers.
         let mut by_channel: BTreeMap<Namespace, ReceiverChanges> = BTreeMap::new();
         for item in applied_view.receivers.diff(&new.receivers) {
             match item {
                 DiffItem::Add((name, id), node) => {
-                    needs_reconcile |= id.boot == me.boot && self.inbox_if_open(id).is_none();
+                    if id.boot == me.boot && self.inbox_if_open(id).is_none() {
+                        self.pending_reconcile.request_removal((name.clone(), *id));
+                    }
                     by_channel.entry(name.clone()).or_default().added.push((*id, *node));
                 }
                 DiffItem::Remove((name, id), _) => {
@@ -252,9 +262,7 @@ impl Inner {
     /// Requests that a receiver is removed from the membership view, in the background. Does not compare the others, as
     /// thousands may be closed one by one.
     pub(super) fn request_unregister(&self, inbox: &Inbox) {
-        self.pending_reconcile.request(|scope| {
-            scope.closed.insert(inbox.key());
-        });
+        self.pending_reconcile.request_removal(inbox.key());
     }
 
     /// Applies changes in batches that are as large as the membership allows. After an error, some of the changes may

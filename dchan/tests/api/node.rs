@@ -160,6 +160,32 @@ async fn the_last_of_many_channels_cost_no_more_to_open_than_the_first() {
     assert!(2 * ticks[9] <= 3 * ticks[0], "{ticks:?}");
 }
 
+/// Each new receiver closes at once, so that the view often adds one that is closed already.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "measures processor time: run it alone. DCHAN_CHANNELS sets another number than 100,000"]
+async fn receivers_that_come_and_go_cost_no_more_beside_many_others() {
+    use futures::StreamExt;
+
+    let total = std::env::var("DCHAN_CHANNELS").map_or(100_000, |count| count.parse().unwrap());
+    let node = Node::builder("127.0.0.1:0").start().await.unwrap();
+    let open = async |user: usize| node.receiver::<u64>(&format!("user {user}")).await.unwrap();
+    let ticks_of_visits = async || {
+        let before = processor_ticks();
+        let visits = futures::stream::iter(total..total + 3000);
+        visits.for_each_concurrent(16, async |user| drop(open(user).await)).await;
+        processor_ticks() - before
+    };
+
+    let alone = ticks_of_visits().await;
+    let opening = futures::stream::iter(0..total).map(&open).buffer_unordered(256);
+    let _others: Vec<_> = opening.collect().await;
+    let beside_others = ticks_of_visits().await;
+
+    eprintln!("clock ticks alone: {alone}, and beside {total} receivers: {beside_others}");
+    assert!(beside_others <= 3 * alone);
+}
+
 /// The publisher is no founder, so its view follows some milliseconds after that of the subscriber.
 #[tokio::test]
 async fn a_receiver_gets_the_broadcast_that_its_own_call_causes() {

@@ -61,6 +61,26 @@ async fn the_list_is_mended_whatever_was_changed_in_it() {
     node.shutdown().await.unwrap();
 }
 
+/// Such a receiver is common where many come and go, so comparing all others would slow down each opening.
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_closes_before_the_view_is_applied_is_removed_without_comparing_the_others()
+{
+    let list = StaticMembership::new();
+    let node = start(&MemoryNetwork::new(1), &list, "a:1").await;
+    let kept = node.receiver("n").await.unwrap();
+    let closed = node.receiver::<u64>("n").await.unwrap().id();
+    lists(&node, &[&kept]).await;
+    tokio::task::yield_now().await;
+
+    list.change(&[Change::Receiver { namespace: name(), id: closed, node: node.id() }]);
+    let view = node.view().borrow().clone();
+    node.inner().apply_view(&view);
+    assert!(!node.inner().pending_reconcile.scope.lock().all);
+
+    lists(&node, &[&kept]).await;
+    node.shutdown().await.unwrap();
+}
+
 /// A membership that accepts only so many changes at a time.
 #[derive(Debug)]
 struct Narrow(Arc<dyn Membership>, usize);
