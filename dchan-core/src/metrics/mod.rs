@@ -269,6 +269,10 @@ pub struct NamespaceMetrics {
     /// The number of messages that receivers and workers on this node could not decode, since the first of the
     /// currently open ones was opened.
     pub undecodable: u64,
+    /// The number of messages that receivers on this node have taken from their present senders. It can fall, so it
+    /// only ranks the channel.
+    #[serde(skip)]
+    pub(crate) taken_here: u64,
 }
 
 impl NamespaceMetrics {
@@ -288,6 +292,8 @@ impl Metrics {
     /// Returns all metrics in the Prometheus text exposition format, version 0.0.4.
     ///
     /// Serve the text with the content type `text/plain; version=0.0.4`. `docs/metrics.md` lists the metric names.
+    ///
+    /// The text has at most 1,000 channels, workers and servers each. Those with problems come first, and then the busiest.
     pub fn to_prometheus(&self) -> String {
         prometheus::text(self)
     }

@@ -4,19 +4,27 @@
 //! `docs/metrics.md` lists all families with their help texts, in the order in which they are written.
 
 mod broadcasts;
+mod listed;
 mod outboxes;
 mod text;
 mod work;
 
 use std::time::Duration;
 
-use self::text::{Label, Labelled, Text, counter, gauge, histogram, label, with_label};
+use self::{
+    listed::Listed,
+    text::{Label, Labelled, Text, counter, gauge, histogram, label, with_label},
+};
 use super::{Metrics, NamespaceMetrics, PeerMetrics};
 use crate::{Dropped, Ledger, Namespace, Sample};
+
+/// The label of the sum of the channels that are left out. No channel can have that name.
+const OTHER_CHANNELS: Label<'static> = ("namespace", &"*");
 
 /// Returns the metrics of a node in the text format of Prometheus.
 pub(super) fn text(metrics: &Metrics) -> String {
     let mut text = Text::default();
+    let listed = Listed::of(metrics);
 
     text.node(metrics);
     text.certificates(metrics);
@@ -26,6 +34,7 @@ pub(super) fn text(metrics: &Metrics) -> String {
         "dchan_node",
         "in all channels since the node started",
         &[Labelled::bare(&metrics.ledger)],
+        None,
     );
     text.membership(metrics);
 
@@ -35,7 +44,8 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.round_trips(&peers);
     text.send_queues(&peers);
 
-    text.channels(metrics);
+    text.channels(&listed);
+    text.left_out(&listed);
     text.broadcasts(&metrics.broadcasts);
 
     text.job_counts(metrics);
@@ -46,8 +56,8 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.replica(metrics.replica.as_ref());
     text.all_replicas(metrics);
     text.outboxes(&metrics.outboxes);
-    text.workers(&metrics.workers);
-    text.servers(&metrics.servers);
+    text.workers(&listed.workers.kept);
+    text.servers(&listed.servers.kept);
     text.quorum_calls(metrics);
 
     text.into_string()
@@ -386,18 +396,25 @@ impl Text {
     // ---- channels ----
 
     /// Writes the metrics of each channel: the outcomes of its messages, its senders and its receivers.
-    fn channels(&mut self, metrics: &Metrics) {
+    fn channels(&mut self, listed: &Listed<'_>) {
         // Labels only borrow their values, so the values need a list of their own.
-        let names: Vec<_> = metrics.namespaces.keys().map(ChannelName::new).collect();
+        let kept = &listed.channels.kept;
+        let names: Vec<_> = kept.iter().map(|(name, _)| ChannelName::new(name)).collect();
 
         let mut channels: Vec<Labelled<'_, NamespaceMetrics>> = Vec::new();
         let mut ledgers = Vec::new();
-        for (name, channel) in names.iter().zip(metrics.namespaces.values()) {
+        for (name, &(_, channel)) in names.iter().zip(kept) {
             channels.push(Labelled { labels: name.labels(), metrics: channel });
             ledgers.push(Labelled { labels: name.labels(), metrics: &channel.ledger });
         }
 
-        self.ledgers("dchan", "by channel", &ledgers);
+        let others = listed.other_channels();
+        self.ledgers("dchan", "by channel", &ledgers, others.as_ref().map(|sum| &sum.ledger));
+
+        // Only gauges have a sample for the other channels.
+        if let Some(sum) = &others {
+            channels.push(Labelled { labels: vec![OTHER_CHANNELS], metrics: sum });
+        }
 
         let family = gauge("dchan_senders", "Open senders on this node.");
         self.values(family, &channels, |channel| channel.senders);
@@ -429,12 +446,36 @@ impl Text {
             "dchan_undecodable_messages_total",
             "Messages that this node's receivers could not decode.",
         );
-        self.values(family, &channels, |channel| channel.undecodable);
+        self.values(family, &channels[..kept.len()], |channel| channel.undecodable);
+    }
+
+    /// Writes how many channels, workers and servers have no samples of their own.
+    fn left_out(&mut self, listed: &Listed<'_>) {
+        let family = gauge(
+            "dchan_left_out",
+            "Channels, workers or servers beyond 1,000, which have no samples of their own.",
+        );
+        self.begin(family);
+
+        let counts = [
+            ("channels", listed.channels.left_out.len()),
+            ("workers", listed.workers.left_out.len()),
+            ("servers", listed.servers.left_out.len()),
+        ];
+        for (kind, count) in counts {
+            self.sample(family.name, &[label("kind", &kind)], count);
+        }
     }
 
     /// Writes the outcomes of messages, either of each channel or of the whole node. The metric names start with
-    /// `prefix`, and the help texts end with `scope`.
-    fn ledgers(&mut self, prefix: &str, scope: &str, ledgers: &[Labelled<'_, Ledger>]) {
+    /// `prefix`, and the help texts end with `scope`. `others` is the sum of the channels that are left out.
+    fn ledgers(
+        &mut self,
+        prefix: &str,
+        scope: &str,
+        ledgers: &[Labelled<'_, Ledger>],
+        others: Option<&Ledger>,
+    ) {
         let name = format!("{prefix}_accepted_messages_total");
         let help = format!("Messages accepted, {scope}.");
         self.values(counter(&name, &help), ledgers, |ledger| ledger.accepted);
@@ -450,6 +491,9 @@ impl Text {
         let name = format!("{prefix}_in_flight_messages");
         let help = format!("Messages without an outcome yet, {scope}.");
         self.values(gauge(&name, &help), ledgers, |ledger| ledger.in_flight);
+        if let Some(others) = others {
+            self.sample(&name, &[OTHER_CHANNELS], others.in_flight);
+        }
 
         let name = format!("{prefix}_rerouted_messages_total");
         let help = format!("Messages sent to another receiver, {scope}.");

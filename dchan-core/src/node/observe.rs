@@ -135,6 +135,7 @@ impl Inner {
             entry.receivers_here += 1;
             entry.queued += queued.messages;
             entry.queued_bytes += queued.bytes;
+            entry.taken_here += inbox.read(|core| core.taken());
             // All receivers of a channel share one counter.
             entry.undecodable = inbox.undecodable.count();
         }

@@ -67,6 +67,8 @@ pub struct Report {
     pub founders_down: Vec<(NodeId, f64)>,
     /// `None` if the node has no certificates, or is of release 0.6 or earlier.
     pub certificates: Option<Expiries>,
+    /// The number of channels that `senders` or `receivers` sums under the name `*`, whichever is higher.
+    pub summed_channels: usize,
 }
 
 /// A node's part in the replicated queues.

@@ -26,7 +26,7 @@ pub(super) fn rows(parts: &Parts<'_>) -> Vec<ChannelRow> {
         .collect()
 }
 
-fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
+pub(super) fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
     let workers = workers(parts);
     let running: u64 = workers.iter().map(|worker| worker.running).sum();
 
@@ -67,7 +67,7 @@ fn workers(parts: &ChannelParts<'_>) -> Vec<WorkerRow> {
     for (node, receiver) in &parts.receivers {
         rows.push(receiver_row(node, receiver.taken));
     }
-    // These nodes have sent no report. The view shows that they have a receiver, but not whether it is a worker.
+    // No report has these. The view shows that they have a receiver, but not whether it is a worker.
     for node in &parts.listed {
         rows.push(receiver_row(node, 0.0));
     }
@@ -140,7 +140,7 @@ pub(super) fn sum_of_rates(rates: impl Iterator<Item = f64>) -> f64 {
 }
 
 /// Adds histories that have one value for each minute. See [`by_minute`].
-fn sum_of_minutes<'a>(all: impl Iterator<Item = &'a [u64]> + Clone) -> Vec<f64> {
+pub(super) fn sum_of_minutes<'a>(all: impl Iterator<Item = &'a [u64]> + Clone) -> Vec<f64> {
     by_minute(all, |a, b| a + b)
 }
 

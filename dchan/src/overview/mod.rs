@@ -14,6 +14,7 @@ mod jitter;
 mod losses;
 mod names;
 mod nodes;
+mod other_channels;
 mod outboxes;
 mod parts;
 mod reasons;
@@ -144,12 +145,14 @@ impl Overview {
             parts.has_no_quorum = has_no_quorum;
             parts.wiped_founders = self.wiped(&founders);
             let leader = self.replicated.leader.as_ref();
+            let mut channels = channels::rows(&parts);
+            let other_channels = other_channels::split_off(&mut channels, &parts);
             let mut snapshot = Snapshot {
                 cluster: self.node.cluster_name().into(),
                 from: self.node.addr().to_string(),
                 troubles: Vec::new(),
                 nodes: nodes::rows(&self.known, &view, &parts, &self.round_trips()),
-                channels: channels::rows(&parts),
+                channels,
                 services: services::rows(&parts),
                 copies: leader.map(|leader| leader.copies.clone()).unwrap_or_default(),
                 singletons: leader.map(|leader| leader.singletons.clone()).unwrap_or_default(),
@@ -166,6 +169,12 @@ impl Overview {
             let mut found = troubles::with_stranded(found, &self.stranded);
             if let Some(stall) = self.stalls.recent() {
                 troubles::blame_stall(&mut found, &snapshot, stall);
+            }
+
+            // The sum is added only now, because it must not be checked for problems as if it were one channel.
+            if let Some(others) = other_channels {
+                snapshot.hints.push(troubles::many_channels(others.count));
+                snapshot.channels.push(others.sum);
             }
 
             self.names.update(&self.known, &parts);

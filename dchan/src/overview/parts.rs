@@ -40,7 +40,7 @@ pub(super) struct ChannelParts<'a> {
     pub(super) receivers: Vec<(&'a str, &'a ReceiverReport)>,
     pub(super) workers: Vec<(&'a str, &'a WorkerReport)>,
     pub(super) queues: Vec<(&'a str, &'a QueueReport)>,
-    /// The nodes that have sent no report, once for each receiver or worker that the view lists for them.
+    /// The nodes of the receivers and workers that the view lists and no report has, once for each.
     pub(super) listed: Vec<&'a str>,
 }
 
@@ -69,15 +69,36 @@ impl<'a> Parts<'a> {
             }
         }
 
-        // The receivers of a node without a report are still shown, as far as the view knows them.
+        // The receivers that a report has summed, and those of a node without a report, are still shown as far as the view
+        // knows them. Their channels would otherwise seem to have no receiver.
         for ((channel, _), node) in &view.receivers {
-            if let Some(node) = known.nodes.get(node)
-                && (node.is_silent || node.report.is_none())
-            {
+            let Some(node) = known.nodes.get(node) else {
+                continue;
+            };
+            let is_missing = match &node.report {
+                Some(report) if !node.is_silent => {
+                    report.summed_channels > 0 && parts.lacks_receiver(channel.as_str(), &node.addr)
+                }
+                _ => true,
+            };
+            if is_missing {
                 parts.add_listed(channel.as_str(), &node.addr);
             }
         }
         parts
+    }
+
+    /// Whether the report of `node` has neither a receiver nor a worker of this channel. Reports have all servers.
+    fn lacks_receiver(&self, channel: &str, node: &str) -> bool {
+        if channel.starts_with(Namespace::SERVICE) {
+            return false;
+        }
+
+        self.channels.get(channel).is_none_or(|parts| {
+            let has_receiver = parts.receivers.iter().any(|(at, _)| *at == node);
+            let has_worker = parts.workers.iter().any(|(at, _)| *at == node);
+            !has_receiver && !has_worker
+        })
     }
 
     /// Adds the replicated queues. They come from the report of one leader, so that no job counts twice.

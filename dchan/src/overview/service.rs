@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{
     absences::Absences,
     losses::Losses,
+    other_channels::{MAX_CHANNELS, bound_report},
     recorder::{Recorder, Seen},
 };
 
@@ -29,8 +30,13 @@ const SAMPLES_PER_MINUTE: u32 = 6;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The request for a node's report. Later versions may add fields.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Question {}
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Question {
+    /// Lets the report sum the channels beyond so many. Releases up to 0.7 get all, because they would report the
+    /// summed receivers as missing.
+    max_channels: Option<usize>,
+}
 
 /// The queues on which a node reports. There are none without the feature `queue`.
 pub(crate) struct ReportedQueues {
@@ -71,11 +77,11 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
     tokio::spawn(environment::task(reporter.clone().observe()));
 
     let reporter = Arc::downgrade(&reporter);
-    node.serve_nodes(OVERVIEW, move |Question {}| {
+    node.serve_nodes(OVERVIEW, move |Question { max_channels }| {
         let reporter = reporter.upgrade();
         async move {
             match reporter {
-                Some(reporter) => reporter.report().await,
+                Some(reporter) => reporter.report(max_channels).await,
                 None => Report::default(),
             }
         }
@@ -84,11 +90,12 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
 
 /// Asks the node `at` for its report.
 pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Report, CallError> {
-    node.ask_node(at, OVERVIEW, Question {}, within).await
+    let question = Question { max_channels: Some(MAX_CHANNELS) };
+    node.ask_node(at, OVERVIEW, question, within).await
 }
 
 impl Reporter {
-    async fn report(self: Arc<Self>) -> Report {
+    async fn report(self: Arc<Self>, max_channels: Option<usize>) -> Report {
         #[cfg(feature = "queue")]
         let (queues, set_aside) = join(self.detailed_queues(), self.set_aside()).await;
         #[cfg(not(feature = "queue"))]
@@ -98,8 +105,12 @@ impl Reporter {
         let mut recorder = self.recorder.lock();
         let seen = self.see(queues);
         let certificates = seen.metrics.certificates;
-        let report = recorder.report(Instant::now(), seen);
+        let mut report = recorder.report(Instant::now(), seen);
         drop(recorder);
+
+        if let Some(max) = max_channels {
+            bound_report(&mut report, max);
+        }
 
         // The recorder fills only a part of the report. The other fields need no history of samples.
         let losses = self.losses.report();

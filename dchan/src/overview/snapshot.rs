@@ -23,7 +23,8 @@ pub struct Snapshot {
     pub troubles: Vec<Trouble>,
     /// The nodes, sorted by address.
     pub nodes: Vec<NodeRow>,
-    /// The channels and queues, sorted by name.
+    /// The queues and up to 1,000 channels, sorted by name, and then the sum of any other channels, which has the name `*`.
+    /// The channels with problems and the busiest ones are those that are listed.
     pub channels: Vec<ChannelRow>,
     /// The services, sorted by name.
     pub services: Vec<ServiceRow>,

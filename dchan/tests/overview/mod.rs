@@ -3,6 +3,7 @@
 mod absent;
 mod failures;
 mod history;
+mod many_channels;
 mod outages;
 mod reasons;
 mod room;

@@ -281,9 +281,9 @@ impl Text {
 
     /// Writes the metrics of each worker. They are not summed by channel, because such a sum would decrease when one of
     /// the workers closes, which a counter must not.
-    pub(super) fn workers(&mut self, metrics: &[WorkerMetrics]) {
+    pub(super) fn workers(&mut self, metrics: &[&WorkerMetrics]) {
         let mut workers = Vec::new();
-        for worker in metrics {
+        for &worker in metrics {
             let labels =
                 vec![label("namespace", &worker.namespace), label("receiver", &worker.id.counter)];
             workers.push(Labelled { labels, metrics: worker });
@@ -313,9 +313,9 @@ impl Text {
     }
 
     /// Writes the metrics of each server.
-    pub(super) fn servers(&mut self, metrics: &[ServerMetrics]) {
+    pub(super) fn servers(&mut self, metrics: &[&ServerMetrics]) {
         let mut servers = Vec::new();
-        for server in metrics {
+        for &server in metrics {
             let labels =
                 vec![label("call", &server.service), label("receiver", &server.id.counter)];
             servers.push(Labelled { labels, metrics: server });

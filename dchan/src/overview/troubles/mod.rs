@@ -31,7 +31,11 @@ pub(super) use self::{
     absent::is_undecided, causes::merge_effects, lasting::Debouncer, observer::blame_stall,
     replicated::QUEUES_NO_LEADER,
 };
-use super::{Snapshot, Trouble, parts::Parts};
+use super::{
+    Snapshot, Trouble,
+    other_channels::{MAX_CHANNELS, OTHER_CHANNELS},
+    parts::Parts,
+};
 
 /// All kinds of problems. Within a level, earlier kinds are more severe.
 const KINDS: &[&str] = &[
@@ -127,6 +131,16 @@ pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
     let mut hints = replicated::hints(parts);
     hints.extend(room::set_aside(parts));
     hints
+}
+
+/// Returns the hint that explains the sum of the channels that are not listed.
+pub(super) fn many_channels(summed: usize) -> Trouble {
+    let plural = if summed == 1 { "" } else { "s" };
+    let what = format!("the row {OTHER_CHANNELS} is the sum of at least {summed} channel{plural}");
+    Trouble::new(HINT, "many-channels", what)
+        .on("channel", OTHER_CHANNELS)
+        .why(format!("Only {MAX_CHANNELS} channels are listed: those with problems, and then the busiest."))
+        .todo("For a channel for each room or user, consider subjects, which cost the founders nothing.")
 }
 
 /// Sorts by severity. Problems of one kind keep their order from one snapshot to the next.
