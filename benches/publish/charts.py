@@ -139,9 +139,9 @@ def chart(title, panels, contenders, note):
 def picture(title, shapes, note, note_y):
     width = MARGIN + COLUMNS * PANEL_WIDTH
     height = note_y + MARGIN
+    size = f'width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
     head = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
-        ' font-family="Helvetica, Arial, sans-serif" font-size="13">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="Helvetica, Arial, sans-serif" font-size="13">',
         '<rect width="100%" height="100%" fill="#fff"/>',
         text(MARGIN, 30, title, ' font-size="16" font-weight="bold"'),
     ]

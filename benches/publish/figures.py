@@ -43,6 +43,10 @@ CHANNEL_PEERS = ["tonic-item", "tonic-batch", "zmq", "nats"]
 SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
 # How many nodes take turns.
 SENDER_COUNTS = [1, 10, 50]
+# The systems for publish and subscribe, and the hops that a message takes in each.
+SUBJECT_HOPS = {"dchan": 1, "nats": 2, "redis": 2}
+# The rate for which times are given, in jobs or publishes a second.
+USUAL_RATE = 1000
 
 NAMES = {
     "dchan-3": "dchan",
@@ -67,6 +71,8 @@ NAMES = {
     "tarpc": "tarpc",
     "zmq": "ZeroMQ",
     "nats": "NATS",
+    "dchan": "dchan",
+    "redis": "Redis",
 }
 
 

@@ -5,8 +5,18 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from figures import CURVE_SYSTEMS, FAILOVER_SYSTEMS, QUEUE_SYSTEMS, SENDER_COUNTS, SYNCING
-from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, run
+from figures import (
+    CURVE_SYSTEMS,
+    FAILOVER_SYSTEMS,
+    QUEUE_SYSTEMS,
+    SENDER_COUNTS,
+    SUBJECT_HOPS,
+    SYNCING,
+    TAIL_LIMIT_MS,
+    USUAL_RATE,
+)
+from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, SUBJECTS, run
+from rates import highest_rate
 
 FSYNC_DELAY_MS = 2
 ROUND_TRIP_DELAY_MS = 1
@@ -20,16 +30,18 @@ class Effort:
     # About how long a workload takes each time.
     secs: float = 0.5
     waiting_jobs: int = 1_000_000
-    # How long each rate of the curve lasts.
+    # How long each rate lasts, where the rate rises.
     period_secs: int = 5
     # How long the old transaction is open before the outbox is measured beside it.
     transaction_secs: int = 600
+    # How often the search for a highest rate halves the range.
+    bisections: int = 3
 
     def options(self):
         return ["--json", "--reps", self.reps, "--secs", self.secs]
 
 
-QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2)
+QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2, bisections=0)
 
 
 @dataclass(frozen=True)
@@ -134,6 +146,40 @@ def turns(effort, workload, hops_by_contender):
     return figures
 
 
+def subjects(effort: Effort) -> dict[str, dict[str, list[float]]]:
+    figures: dict[str, dict[str, list[float]]] = {}
+    for _ in range(effort.reps):
+        for system in SUBJECT_HOPS:
+            for name, value in subjects_of(system, effort).items():
+                figures.setdefault(name, {}).setdefault(system, []).extend(rounded([value]))
+    return figures
+
+
+def subjects_of(system: str, effort: Effort) -> dict[str, float]:
+    """Returns the figures of one repetition."""
+    usual = publish_at(USUAL_RATE, system, effort)
+    if usual["missing"] or usual["gaps"]:
+        sys.exit(f"{system} loses messages at {USUAL_RATE:,} publishes a second")
+    if usual["p50_us"] < SUBJECT_HOPS[system] * HOP_DELAY_US:
+        sys.exit(f"{system} takes {usual['p50_us']:.0f} µs to a subscriber, so a hop is not delayed")
+
+    def is_sustained(rate: int) -> bool:
+        found = publish_at(rate, system, effort)
+        return not found["missing"] and not found["gaps"] and found["p99_since_due_us"] < TAIL_LIMIT_MS * 1000
+
+    rate = highest_rate(is_sustained, effort.bisections)
+    if rate == 0:
+        sys.exit(f"{system} sustains no rate, so the machine is too busy")
+    return {"p50_us": usual["p50_us"], "p99_us": usual["p99_us"], "highest_rate": rate}
+
+
+def publish_at(rate: int, system: str, effort: Effort) -> dict[str, float]:
+    output = run(*WITH_SLOW_NETWORK, SUBJECTS, system, "--rate", rate, "--secs", effort.period_secs)
+    print(f"{system} at {rate:,}/s: {output}", file=sys.stderr)
+    found: dict[str, float] = json.loads(output)
+    return found
+
+
 def nodes(effort):
     return channel_figures(effort, "times,memory", "grpc,quic")
 
@@ -177,5 +223,6 @@ PARTS = {
     "calls": Part(calls, ("NATS", "tonic", "tarpc"), features=CHANNEL_FEATURES),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
+    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=3), features=("subjects",)),
     "nodes": Part(nodes, features=CHANNEL_FEATURES),
 }

@@ -21,6 +21,7 @@ TABLES = {
     "round-trips": {"round-trips": tables.round_trips},
     "calls": {"calls": tables.calls},
     "senders": {"senders": tables.senders},
+    "subjects": {"subjects": tables.subjects},
     "nodes": {"membership": tables.membership, "idle": tables.idle_costs},
 }
 

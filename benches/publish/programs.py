@@ -11,6 +11,7 @@ PEERS = ROOT / "benches/peers"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", PEERS / "target")).resolve()
 DURABLE = TARGET / "release/durable"
 CHANNELS = TARGET / "release/dchan-peers"
+SUBJECTS = TARGET / "release/subjects"
 SLOW_FSYNC = TARGET / "slow_fsync"
 SLOW_NETWORK = TARGET / "slow_network"
 # Where the servers keep their data. /tmp is often in memory.
@@ -28,7 +29,7 @@ def run(*command, **variables):
     """Returns what the command prints with these environment variables."""
     words = [str(word) for word in command]
     env = os.environ | {"TMPDIR": DATA} | variables
-    done = subprocess.run(words, cwd=PEERS, env=env, stdout=subprocess.PIPE, text=True)
+    done = subprocess.run(words, cwd=PEERS, env=env, stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode != 0:
         sys.exit(f"{shlex.join(words)} has ended with status {done.returncode}")
     return done.stdout.strip()

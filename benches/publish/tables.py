@@ -13,7 +13,9 @@ from figures import (
     QUEUE_SYSTEMS,
     SENDER_COUNTS,
     SIZES,
+    SUBJECT_HOPS,
     TAIL_LIMIT_MS,
+    USUAL_RATE,
     WORKLOADS,
     by_rate,
     highest_rates,
@@ -22,8 +24,6 @@ from figures import (
     spread,
 )
 
-# The rate for which the README gives the times, in jobs a second.
-USUAL_RATE = 1000
 FAULTS = ["killed", "frozen", "stopped"]
 LOSS_TITLE = "A power cut can lose"
 ENCRYPTED = ["grpc-tls", "quinn"]
@@ -213,6 +213,16 @@ def beside_idle(figures):
         alone = figures[f"messages_per_s {size} 0"]["grpc"]
         rows.append([SIZES[size], spread(crowded), compared(crowded, alone)])
     return table(["One busy sender, messages per second", "Beside 50 idle nodes", "Alone"], rows)
+
+
+def subjects(figures: dict[str, dict[str, list[float]]]) -> str:
+    rows = {
+        f"p50 at {USUAL_RATE:,} publishes/s, µs": figures["p50_us"],
+        f"p99 at {USUAL_RATE:,} publishes/s, µs": figures["p99_us"],
+        f"Highest rate with a p99 below {TAIL_LIMIT_MS} ms, publishes/s": figures["highest_rate"],
+    }
+    own, *peers = SUBJECT_HOPS
+    return beside_others("From a publish to its subscriber", rows, own, peers)
 
 
 def membership(figures):

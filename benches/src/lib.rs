@@ -20,7 +20,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod args;
-mod clock;
+pub mod clock;
 mod contender;
 mod driver;
 mod identity;

@@ -1,0 +1,172 @@
+//! One instance of the application. It has a task for each subscription, as a server has for each WebSocket, and
+//! publishes on a fixed schedule that waits for no subscriber (an open loop).
+//!
+//! It prints its address once it has subscribed, reads the time of the start, and prints its outcome.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use anyhow::Context;
+use dchan_benches::clock;
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::{
+    task::{AbortHandle, JoinSet, spawn_blocking, yield_now},
+    time::sleep,
+};
+
+use crate::{
+    bus::{Bus, Event, Events},
+    plan::{self, Plan, ROOMS, subject, turns},
+    tally::{self, Tally},
+};
+
+/// How many subscriptions are opened at a time before the start.
+const OPENED_AT_ONCE: usize = 1000;
+/// The most messages that a publisher which is behind hands over before it lets other tasks run.
+const MAX_BATCH: usize = 256;
+/// A message that has not arrived so many seconds after the last one was due counts as missing.
+const GRACE_SECS: f64 = 1.0;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+pub(crate) async fn run(bus: impl Bus, plan: Plan, number: u64) -> anyhow::Result<()> {
+    let bus = Arc::new(bus);
+    let tally = Arc::new(Tally::new(plan));
+    let mut rooms = Rooms { tally: tally.clone(), readers: JoinSet::new(), open: VecDeque::new() };
+    rooms.open_first(&*bus, number).await?;
+    let expected =
+        (0..plan.messages()).filter(|id| plan::subscriber_of(*id) == number).count() as u64;
+    println!("{}", bus.address());
+
+    let start: f64 = read_line().await?.trim().parse().context("no time for the start")?;
+    let schedule = Schedule { plan, number, start };
+    let publishing = tokio::spawn(publish(bus.clone(), schedule));
+    rooms.keep_changing(&*bus, schedule).await?;
+    publishing.await??;
+
+    while tally.received() < expected && !schedule.is_over() {
+        sleep(POLL_INTERVAL).await;
+    }
+
+    rooms.check_readers()?;
+    println!("{}", serde_json::to_string(&tally.outcome())?);
+    // The other instances may still need this one. The driver ends it.
+    read_line().await.map(drop)
+}
+
+async fn read_line() -> anyhow::Result<String> {
+    let line = spawn_blocking(|| std::io::stdin().lines().next()).await?;
+    Ok(line.context("the driver has ended")??)
+}
+
+/// The plan of a run that has begun, for the instance with this number.
+#[derive(Clone, Copy)]
+struct Schedule {
+    plan: Plan,
+    number: u64,
+    start: f64,
+}
+
+impl Schedule {
+    /// Whether an instance that is behind gives up.
+    fn is_over(&self) -> bool {
+        clock::now() > self.start + self.plan.secs + GRACE_SECS
+    }
+}
+
+/// Publishes this instance's messages when they are due.
+async fn publish(bus: Arc<impl Bus>, schedule: Schedule) -> anyhow::Result<()> {
+    let Schedule { plan, number, start } = schedule;
+    let mut messages = turns(number, 0..plan.messages()).peekable();
+    while let Some(&next) = messages.peek() {
+        sleep_until(start + plan.due(next)).await;
+        if schedule.is_over() {
+            break;
+        }
+
+        // Timers have steps of a millisecond, so at high rates several messages are due.
+        let now = clock::now();
+        let mut batch = Vec::new();
+        while batch.len() < MAX_BATCH
+            && let Some(id) = messages.next_if(|id| start + plan.due(*id) <= now)
+        {
+            let message = tally::message(id, start + plan.due(id), now);
+            batch.push((subject(plan.room_of(id)), message));
+        }
+        if !batch.is_empty() {
+            bus.publish(batch).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Lets other tasks run even if the time has passed.
+async fn sleep_until(time: f64) {
+    match Duration::try_from_secs_f64(time - clock::now()) {
+        Ok(pause) => sleep(pause).await,
+        Err(_) => yield_now().await,
+    }
+}
+
+/// The rooms of this instance.
+struct Rooms {
+    tally: Arc<Tally>,
+    readers: JoinSet<anyhow::Result<()>>,
+    /// The open rooms with their readers, the oldest first.
+    open: VecDeque<(u64, AbortHandle)>,
+}
+
+impl Rooms {
+    async fn open_first(&mut self, bus: &impl Bus, number: u64) -> anyhow::Result<()> {
+        let rooms: Vec<_> = turns(number, 0..ROOMS).collect();
+        let subscribing: Vec<_> = rooms.iter().map(|room| bus.subscribe(subject(*room))).collect();
+        let all: Vec<_> = stream::iter(subscribing).buffered(OPENED_AT_ONCE).try_collect().await?;
+
+        for (room, events) in rooms.into_iter().zip(all) {
+            self.add(room, events);
+        }
+        bus.settle().await
+    }
+
+    /// Closes and opens this instance's rooms when that is due, until the end of the run.
+    async fn keep_changing(&mut self, bus: &impl Bus, schedule: Schedule) -> anyhow::Result<()> {
+        let Schedule { plan, number, start } = schedule;
+        for room in turns(number, ROOMS..ROOMS + plan.changes()) {
+            let (oldest, reader) = self.open.pop_front().context("no room is open")?;
+            sleep_until(start + plan::closing_time(oldest)).await;
+            if schedule.is_over() {
+                break;
+            }
+
+            reader.abort();
+            let closing = bus.unsubscribe(subject(oldest));
+            let (events, ()) = tokio::try_join!(bus.subscribe(subject(room)), closing)?;
+            self.add(room, events);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, room: u64, events: Events) {
+        let reader = self.readers.spawn(read(self.tally.clone(), room, events));
+        self.open.push_back((room, reader));
+    }
+
+    /// Fails if a reader has.
+    fn check_readers(&mut self) -> anyhow::Result<()> {
+        while let Some(ended) = self.readers.try_join_next() {
+            match ended {
+                Err(error) if error.is_cancelled() => {}
+                ended => ended??,
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn read(tally: Arc<Tally>, room: u64, mut events: Events) -> anyhow::Result<()> {
+    while let Some(event) = events.try_next().await? {
+        match event {
+            Event::Message(message) => tally.on_message(room, &message)?,
+            Event::Gap => tally.on_gap(),
+        }
+    }
+    Ok(())
+}
