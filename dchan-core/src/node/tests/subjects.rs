@@ -148,10 +148,10 @@ async fn a_process_that_has_just_opened_misses_nothing_of_publishers_whose_views
 
 #[tokio::test(start_paused = true)]
 async fn a_publish_waits_for_no_version_that_a_peer_has_named() {
-    let (_network, a, b) = two().await;
+    let (_network, a, _b) = two().await;
     let events = open(&a).await;
     let plain = a.sender::<u64>("events").await.unwrap();
-    a.inner().shared.view_sync.on_required(b.id(), Version(1000));
+    a.inner().shared.view_sync.on_required(Version(1000));
 
     let mut waiting = Box::pin(plain.broadcast(1));
     assert!(futures::poll!(&mut waiting).is_pending());
