@@ -6,7 +6,6 @@ mod watch;
 
 use std::{any::TypeId, fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
 
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
@@ -165,7 +164,7 @@ impl Node {
         if let Some(message_type) = message_type {
             table = Some(self.open_table(&name, message_type, &closed).await?);
         }
-        let listing = self.receiver::<()>(name.publishers().as_str()).await?;
+        let listing = self.that_lets_stop().receiver::<()>(name.publishers().as_str()).await?;
 
         let publisher = Publisher::new(inner.clone(), router, listing.id(), table.clone());
         publisher.greet_all().await?;
@@ -174,9 +173,12 @@ impl Node {
             self.spawn_until(&closed, watch.run());
         }
 
-        // The mutex is never locked. It makes the receiver `Sync`.
-        let resources = Box::new((Mutex::new(listing), publisher, close_on_drop));
-        Ok(OpenName { sender, table, _resources: resources })
+        inner.shared.spawn_until_stopped(async move {
+            closed.cancelled().await;
+            publisher.wait_for_last_messages().await;
+            drop(listing);
+        });
+        Ok(OpenName { sender, table, _close_on_drop: close_on_drop })
     }
 
     /// Opens a receiver, whose messages go to the returned table until `closed` is cancelled.

@@ -20,7 +20,7 @@ use tracing::debug;
 pub(super) use self::routes::Routes;
 use super::{LocalLane, Route, Router, State, dispatch::Dispatch};
 use crate::{
-    NodeId, Pick, ReceiverId, View,
+    Boot, NodeId, Pick, ReceiverId, View,
     peers::{OutLane, OutLaneState, Shared, StreamPart},
 };
 
@@ -292,7 +292,7 @@ impl Router {
     }
 
     /// Waits until all receivers that the view has of a process have answered their lanes.
-    pub(crate) async fn wait_for_process(&self, process: crate::Boot) {
+    pub(crate) async fn wait_for_process(&self, process: Boot) {
         self.changes
             .wait_until(|| {
                 let view = self.peers.shared.view.borrow().clone();

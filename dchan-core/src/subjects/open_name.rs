@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio_util::sync::DropGuard;
+
 use super::Table;
 use crate::Sender;
 
@@ -10,6 +12,6 @@ pub(crate) struct OpenName {
     pub(crate) sender: Sender<()>,
     /// `None` if the process only publishes.
     pub(crate) table: Option<Arc<Table>>,
-    /// Dropping these takes the process out of the view, and ends the tasks of the name.
-    pub(crate) _resources: Box<dyn Send + Sync>,
+    /// Dropping this takes the process out of the view, and ends the tasks of the name.
+    pub(crate) _close_on_drop: DropGuard,
 }

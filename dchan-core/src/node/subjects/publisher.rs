@@ -111,6 +111,12 @@ impl Publisher {
         Ok(())
     }
 
+    /// Waits for a limited time until all that was published is taken. The listing stays for that long, because a new
+    /// subscriber reports a gap if it gets a message from a publisher that it could not greet.
+    pub(super) async fn wait_for_last_messages(&self) {
+        let _late = timeout(GREETING_TIMEOUT, self.router.drain()).await;
+    }
+
     /// Returns the listings of other processes, and their nodes.
     pub(super) fn others(&self, view: &View) -> BTreeMap<ReceiverId, NodeId> {
         let all = view.receivers_of(&self.listings);

@@ -198,10 +198,11 @@ fn check_gaps(run: &Run<'_>, subscription: &Subscription) -> Verdict {
             && !run.timeline.is_hasty(process)
     };
     for (_, at) in &subscription.gaps {
-        // A publisher that was cut off counts as lost only after `times.lane`.
-        let before = at.saturating_sub(run.plan.lane())..*at;
+        // A publisher that was cut off counts as lost only after `times.lane`. A hasty shutdown gives up its lanes before
+        // its process ends.
+        let around = at.saturating_sub(run.plan.lane())..*at + RECOVERY;
         require!(
-            !run.timeline.has_only_planned_changes(before, is_graceful),
+            !run.timeline.has_only_planned_changes(around, is_graceful),
             "subscription {} got a gap at {at:?}, although all was calm",
             subscription.number
         );

@@ -46,6 +46,22 @@ async fn publishers_that_come_and_go_cause_no_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_publisher_that_closes_during_the_opening_causes_no_gap() {
+    let (network, a, b) = two().await;
+    network.set_faults(Faults { delay: SECOND / 10..SECOND / 10, cut_every: 0 });
+    let publisher = open_publisher(&b).await;
+    publisher.publish("room", 0).await.unwrap();
+
+    let closing = async move {
+        sleep(SECOND / 100).await;
+        assert_eq!(publisher.publish("room", 1).await.unwrap(), 1);
+    };
+    let subscribing = async { open(&a).await.subscribe(">").unwrap() };
+    let (mut all, ()) = tokio::join!(subscribing, closing);
+    assert!(!drain(&mut all, LONG).await.contains(&Got::Gap));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_opening_asks_no_node_without_the_name() {
     let cluster = Cluster::start().await;
     let _other_name = cluster.b.subjects::<u64>("other").await.unwrap();
