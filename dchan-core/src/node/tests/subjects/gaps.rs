@@ -108,8 +108,8 @@ async fn a_publisher_that_never_reaches_a_subscriber_causes_a_gap_when_it_leaves
 
         let mut all = events.subscribe(">").unwrap();
         publisher.publish("room", 0).await.unwrap();
-        kill(b).await;
         assert_eq!(drain(&mut all, 5 * SECOND).await, []);
+        kill(b).await;
         remove(list, b);
         assert_eq!(drain(&mut all, LONG).await, [Got::Gap]);
     }
