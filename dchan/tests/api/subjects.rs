@@ -2,8 +2,17 @@
 
 use std::time::Duration;
 
-use dchan::{NotReady, Subjects, testing::Cluster};
+use dchan::{Node, NotReady, Subjects};
 use dchan_test_support::{Wait, soon};
+
+async fn join(founder: &Node) -> Node {
+    Node::builder("127.0.0.1:0")
+        .peers([founder.addr()])
+        .join()
+        .start()
+        .await
+        .unwrap()
+}
 
 /// Subscribes, has the publishers publish in turn at once, and expects each message.
 async fn race(events: &Subjects<u64>, publishers: &[Subjects<u64>], rounds: u64) {
@@ -14,14 +23,13 @@ async fn race(events: &Subjects<u64>, publishers: &[Subjects<u64>], rounds: u64)
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn subscriptions_miss_nothing_right_after_the_opening_or_without_a_quorum() {
-    let cluster = Cluster::start(4).founders(1).await;
-    cluster.delay(Duration::from_millis(1)..Duration::from_millis(3));
-    let subscriber = cluster.node(1);
+    let founder = Node::builder("127.0.0.1:0").start().await.unwrap();
+    let subscriber = join(&founder).await;
     let publishers = [
-        cluster.node(2).subjects("events").await.unwrap(),
-        cluster.node(3).subjects("events").publish_only().await.unwrap(),
+        join(&founder).await.subjects("events").await.unwrap(),
+        join(&founder).await.subjects("events").publish_only().await.unwrap(),
     ];
 
     for _ in 0..100 {
@@ -29,7 +37,7 @@ async fn subscriptions_miss_nothing_right_after_the_opening_or_without_a_quorum(
     }
 
     let events = subscriber.subjects("events").await.unwrap();
-    cluster.kill(0).await;
+    founder.abort();
     let has_no_quorum = || subscriber.health().reasons.contains(&NotReady::NoQuorum);
     Wait::at_most(Duration::from_secs(60))
         .until("the quorum is lost", has_no_quorum)
@@ -64,7 +72,7 @@ async fn the_cost_of_subscriptions() {
     // A stride without a common factor visits all, in an order that no cache foresees.
     let scattered = || (0..COUNT).map(|step| (step as u64 * 617_237 % COUNT as u64) as usize);
 
-    let node = dchan::Node::builder("127.0.0.1:0").start().await.unwrap();
+    let node = Node::builder("127.0.0.1:0").start().await.unwrap();
     let events = node.subjects::<usize>("events").await.unwrap();
     let version = node.view().borrow().version;
     let memory = resident_bytes();
