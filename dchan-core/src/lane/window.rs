@@ -317,8 +317,8 @@ impl Window {
     }
 
     /// Takes back the credit that a sender in this process has not used, except the `reserved` messages that permits
-    /// hold. It keeps its share if it waits for credit (`wanting`), and otherwise its standing credit at a plain receiver.
-    /// Returns whether any credit was returned.
+    /// hold. It keeps its share if it waits for credit (`wanting`), and otherwise its standing credit, unless a server has
+    /// asked for that. Returns whether any credit was returned.
     pub(crate) fn return_credit(&mut self, id: AccountId, reserved: u64, wanting: bool) -> bool {
         let Division { standing, share, .. } = self.division;
         let is_worker = self.is_worker;
@@ -328,6 +328,9 @@ impl Window {
                 returned = returned.min(account.to_spare(share));
             } else if !is_worker {
                 returned = returned.min(account.to_spare(standing));
+            } else if account.is_holder && !account.is_asked() {
+                // The server would lend these slots to the same lane again, which would return them, without end.
+                returned = returned.min(account.unused().saturating_sub(standing));
             }
 
             // A waiting job is about to use one slot and its bytes. If two lanes gave these up, the worker would move

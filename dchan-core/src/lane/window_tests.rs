@@ -478,6 +478,21 @@ fn an_odd_slot_does_not_move_between_two_local_lanes_without_end() {
 }
 
 #[test]
+fn a_standing_slot_does_not_move_between_a_server_and_its_local_lane_without_end() {
+    let mut window = window(4, 1 << 20).lends_slots();
+    window.keep_standing_slots();
+    let ids = [window.add(), window.add()];
+    for id in ids {
+        window.attach(id, false);
+        window.offer_standing_slots(id);
+    }
+    assert_eq!(window.balance_and_ask().granted, ids);
+
+    assert!(!window.return_credit(ids[0], 0, false));
+    assert_eq!(window.balance_and_ask(), Grants::default());
+}
+
+#[test]
 fn a_local_lane_is_also_overdrawn_in_bytes() {
     let mut window = window(1000, 400);
     let id = lanes(&mut window, 1)[0];
