@@ -44,6 +44,16 @@ fn list(cluster: &Cluster, more: &[&str]) -> String {
 }
 
 #[test]
+fn a_subscriber_is_listed_as_one_receiver_of_its_channel() {
+    let cluster = Cluster::start();
+    let _subscriber = cluster.recv(&cluster.path("out"), &["--subject", ">"]);
+
+    let listed: serde_json::Value = serde_json::from_str(&list(&cluster, &["--json"])).unwrap();
+    let receivers = listed["receivers"].as_array().unwrap();
+    assert!(receivers.len() == 1 && receivers[0]["channel"] == "lines", "{receivers:?}");
+}
+
+#[test]
 fn nodes_and_receivers_are_listed_and_names_cannot_command_a_terminal() {
     const NAME: &str = "a\x1b[2J\nb";
     let cluster = Cluster::start();

@@ -31,6 +31,8 @@ use crate::{
 
 /// In the membership view, a tap is a receiver of a hidden channel whose name has this prefix.
 const TAP_PREFIX: &str = "\u{1}tap/";
+/// A process that has subjects open is a receiver of a hidden channel with this prefix, to which nothing is sent.
+const PUBLISHERS_PREFIX: &str = "\u{1}subjects/";
 
 /// Runs `dchan list`.
 pub(crate) async fn run(args: ListArgs, stop: Stop) -> Result<Exit, Failure> {
@@ -175,7 +177,7 @@ impl Cluster {
                 servers.push(Server { service: service.into(), at });
             } else if let Some(tapped) = channel.as_str().strip_prefix(TAP_PREFIX) {
                 taps.push(Receiver { channel: tapped.into(), at });
-            } else {
+            } else if !channel.as_str().starts_with(PUBLISHERS_PREFIX) {
                 receivers.push(Receiver { channel: channel.as_str().into(), at });
             }
         }
