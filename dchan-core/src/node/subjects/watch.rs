@@ -23,6 +23,8 @@ pub(super) struct Watch {
     greetings: FuturesUnordered<BoxFuture<'static, Reply>>,
     greeted: BTreeSet<ReceiverId>,
     last_check: Check,
+    /// The leader of the last view that had one. A founder that is cut off has none, while the others go on.
+    last_leader: Option<NodeId>,
     /// Until this time, the view is catching up after an absence.
     catches_up_until: Instant,
     is_gap_due: bool,
@@ -54,6 +56,7 @@ impl Watch {
             greeted: BTreeSet::new(),
             catches_up_until: last_check.at,
             last_check,
+            last_leader: None,
             is_gap_due: false,
         };
         watch.check();
@@ -136,7 +139,8 @@ impl Watch {
     fn may_have_skipped_listing(&mut self, before: &Check, view: &View) -> bool {
         let now = self.last_check.at;
         let peers = &self.publisher.inner.peers;
-        let silence = view.leader.map(|leader| peers.silence_of(leader)).unwrap_or_default();
+        self.last_leader = view.leader.or(self.last_leader);
+        let silence = self.last_leader.map(|leader| peers.silence_of(leader)).unwrap_or_default();
         if silence.max(now - before.at) >= MIN_ABSENCE {
             self.catches_up_until = now + CATCH_UP_TIME;
         }
