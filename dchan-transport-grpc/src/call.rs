@@ -1,32 +1,48 @@
 //! Starts and accepts the gRPC call that carries a connection: `Link` in `proto/dchan.proto`.
 
-use std::future::poll_fn;
+use std::{future::poll_fn, time::Duration};
 
-use dchan_core::{Addr, ErrorKind, TransportError};
-use h2::{RecvStream, SendStream, server};
+use dchan_core::{Addr, ErrorKind, FrameBatch, TransportError};
+use h2::{
+    RecvStream, SendStream,
+    client::ResponseFuture,
+    server::{self, SendResponse},
+};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
     header::{CONTENT_TYPE, TE},
 };
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::{
-    connection::Http2Connection, error, h2_future::H2Future, http2, rope::Rope, secure::Socket,
+    codec, connection::Http2Connection, error, h2_future::H2Future, http2, rope::Rope,
+    secure::Socket,
 };
 
 /// The HTTP path of the method `Link`.
 pub(crate) const LINK_PATH: &str = "/dchan.v1.Transport/Link";
 const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
+/// How long a dialler waits for the headers of the response before it sends without them.
+const HEADERS_PATIENCE: Duration = Duration::from_millis(250);
 
-/// Both directions of a call that the server has accepted.
+/// Both directions of a call.
 pub(crate) struct Call {
     pub(crate) outgoing: SendStream<Rope>,
-    pub(crate) incoming: RecvStream,
+    pub(crate) incoming: Inbound,
     /// The trailers with which a server ends its stream. `None` for a client.
     pub(crate) trailers: Option<HeaderMap>,
 }
 
-/// Makes the call, and returns when the server has accepted it. Dropping the future closes the socket.
+/// The direction of a call in which the peer sends.
+pub(crate) enum Inbound {
+    Open(RecvStream),
+    /// The headers of the response have not arrived yet.
+    Awaited(ResponseFuture),
+}
+
+/// Makes the call, and returns when the server has accepted it, or a proxy seems to hold its answer back. Dropping the
+/// future closes the socket.
 pub(crate) async fn start_call(
     socket: Socket,
     to: &Addr,
@@ -49,11 +65,32 @@ pub(crate) async fn start_call(
         .await
         .map_err(broken)?;
     // Here and in `send_response`, the flag says whether the headers also end this side's direction.
-    let (response, outgoing) = requests.send_request(request, false).map_err(broken)?;
+    let (mut response, outgoing) = requests.send_request(request, false).map_err(broken)?;
+
+    // nginx 1.22 with TLS holds the headers back until a message follows, and a listener up to version 0.7 sends none
+    // before it has received one. So the dial goes on without them, but only if the peer's settings have arrived: a
+    // frozen process must not seem to answer.
+    let incoming = loop {
+        if let Ok(response) = timeout(HEADERS_PATIENCE, connection.run_until(&mut response)).await {
+            break Inbound::Open(check_response(response, to)?);
+        }
+        let has_settings = requests.current_max_send_streams() != usize::MAX;
+        if has_settings {
+            break Inbound::Awaited(response);
+        }
+    };
+
     // Once the request handle is dropped, the connection closes with its last stream.
     drop(requests);
+    Ok((connection, Call { outgoing, incoming, trailers: None }))
+}
 
-    let response = connection.run_until(response).await.map_err(broken)?;
+/// Returns the server's direction of a call, if its response says that it has accepted the call.
+pub(crate) fn check_response(
+    response: Result<Response<RecvStream>, h2::Error>,
+    to: &Addr,
+) -> Result<RecvStream, TransportError> {
+    let response = response.map_err(|error| error::http_error("dial", to, &error))?;
     let (head, incoming) = response.into_parts();
     // A gRPC status belongs in the trailers. In the headers, it means that the server has ended the call at once.
     if let Some(status) = Status::from_header_map(&head.headers) {
@@ -66,44 +103,79 @@ pub(crate) async fn start_call(
         return Err(TransportError::new(kind, "dial", to).because(reason));
     }
 
-    Ok((connection, Call { outgoing, incoming, trailers: None }))
+    Ok(incoming)
 }
 
-/// Waits for the client's call and accepts it. Other calls are rejected. Dropping the future closes the socket.
-pub(crate) async fn accept_call(
-    socket: Socket,
-    peer: &Addr,
-) -> Result<(Http2Connection, Call), TransportError> {
-    let broken = |error| error::http_error("accept from", peer, &error);
-    let mut connection: server::Connection<_, _> =
-        http2::server().handshake(socket).await.map_err(broken)?;
+/// A valid call that the listener has not answered yet.
+pub(crate) struct Offer {
+    incoming: RecvStream,
+    respond: SendResponse<Rope>,
+}
 
-    loop {
-        let Some(call) = connection.accept().await else {
-            return Err(TransportError::new(ErrorKind::Broken, "accept from", peer));
+impl Offer {
+    /// Returns `None`, and rejects the request, if it is not a call of [`LINK_PATH`].
+    pub(crate) fn new(
+        request: Request<RecvStream>,
+        mut respond: SendResponse<Rope>,
+    ) -> Option<Self> {
+        let Some(rejection) = rejection(&request) else {
+            return Some(Self { incoming: request.into_body(), respond });
         };
-        let (request, mut respond) = call.map_err(broken)?;
-        if let Some(rejection) = rejection(&request) {
-            respond.send_response(rejection, true).map_err(broken)?;
-            continue;
-        }
 
-        // The headers of the response tell the client that its call is accepted.
-        let outgoing = respond.send_response(response(StatusCode::OK), false).map_err(broken)?;
-        let connection = Http2Connection::new(H2Future::Server(connection));
-        // This poll writes those headers to the socket, because the client is waiting for them.
-        connection.poll_if_woken();
+        // This fails only if the client has given the request up.
+        let _sent = respond.send_response(rejection, true);
+        None
+    }
 
-        // The sink sends the trailers when it is closed. Status 0 is OK.
-        let mut trailers = HeaderMap::new();
-        trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-        let call = Call { outgoing, incoming: request.into_body(), trailers: Some(trailers) };
-        return Ok((connection, call));
+    /// Tells the client that its call is accepted.
+    pub(crate) fn accept(
+        mut self,
+        connection: &Http2Connection,
+        peer: &Addr,
+    ) -> Result<Call, TransportError> {
+        let answered = connection.poll_after(|| {
+            let mut outgoing = self.respond.send_response(response(StatusCode::OK), false)?;
+            outgoing.send_data(first_message(), false)?;
+            Ok(outgoing)
+        });
+        let outgoing = answered.map_err(|error| error::http_error("accept from", peer, &error))?;
+
+        Ok(Call { outgoing, incoming: Inbound::Open(self.incoming), trailers: Some(ok_trailers()) })
     }
 }
 
+/// Waits for the first call on a connection. Other requests are rejected. Dropping the future closes the socket.
+pub(crate) async fn await_call(
+    socket: Socket,
+    peer: &Addr,
+) -> Result<(server::Connection<Socket, Rope>, Offer), TransportError> {
+    let broken = |error| error::http_error("accept from", peer, &error);
+    let mut connection = http2::server().handshake(socket).await.map_err(broken)?;
+
+    while let Some(call) = connection.accept().await {
+        let (request, respond) = call.map_err(broken)?;
+        if let Some(offer) = Offer::new(request, respond) {
+            return Ok((connection, offer));
+        }
+    }
+    Err(TransportError::new(ErrorKind::Broken, "accept from", peer))
+}
+
+/// Returns the message without frames that follows the headers of a response. It makes a proxy pass on headers that it
+/// would otherwise hold back.
+pub(crate) fn first_message() -> Rope {
+    codec::encode(&mut FrameBatch::new())
+}
+
+/// Returns the trailers with which a server ends its direction. Status 0 is OK.
+pub(crate) fn ok_trailers() -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    trailers
+}
+
 /// Returns the error response for a request that is not a call of [`LINK_PATH`], or `None` for a valid call.
-fn rejection(request: &Request<RecvStream>) -> Option<Response<()>> {
+pub(crate) fn rejection<B>(request: &Request<B>) -> Option<Response<()>> {
     if !is_grpc(request.headers()) {
         return Some(response(StatusCode::UNSUPPORTED_MEDIA_TYPE));
     }
@@ -120,7 +192,7 @@ fn rejection(request: &Request<RecvStream>) -> Option<Response<()>> {
 }
 
 /// Returns the head of a response with the content type of gRPC.
-fn response(status: StatusCode) -> Response<()> {
+pub(crate) fn response(status: StatusCode) -> Response<()> {
     let mut response = Response::new(());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);

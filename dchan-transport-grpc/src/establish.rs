@@ -4,7 +4,13 @@ use std::sync::Arc;
 
 use dchan_core::{Addr, Connection, Identity};
 
-use crate::{call::Call, connection::Http2Connection, sink::GrpcSink, stream::GrpcStream};
+use crate::{
+    call::{Call, Inbound},
+    connection::Http2Connection,
+    late_stream::LateStream,
+    sink::GrpcSink,
+    stream::GrpcStream,
+};
 
 /// Turns an accepted call into a connection. Used by both the dialler and the listener.
 pub(crate) fn establish(
@@ -15,10 +21,16 @@ pub(crate) fn establish(
 ) -> Connection {
     let connection = Arc::new(connection);
     let Call { outgoing, incoming, trailers } = call;
-    let stream = GrpcStream::new(connection.clone(), incoming, peer.clone());
-    let sink = GrpcSink { connection, outgoing, trailers, peer: peer.clone() };
+    let sink = GrpcSink { connection: connection.clone(), outgoing, trailers, peer: peer.clone() };
 
-    let established = Connection::new(sink, stream, peer);
+    let established = match incoming {
+        Inbound::Open(incoming) => {
+            Connection::new(sink, GrpcStream::new(connection, incoming, peer.clone()), peer)
+        }
+        Inbound::Awaited(response) => {
+            Connection::new(sink, LateStream::new(connection, response, peer.clone()), peer)
+        }
+    };
     match identity {
         Some(identity) => established.with_identity(identity),
         None => established,

@@ -20,6 +20,7 @@
 //! # Ok(()) }
 //! ```
 
+mod acceptor;
 mod call;
 mod codec;
 mod connection;
@@ -30,7 +31,9 @@ mod h2_future;
 mod http2;
 #[doc(hidden)]
 pub mod internal;
+mod late_stream;
 mod listen;
+mod pooled;
 mod refusal;
 mod rope;
 mod secure;
@@ -41,6 +44,8 @@ mod waiters;
 
 pub use transport::GrpcTransport;
 
+#[cfg(test)]
+mod proxy_tests;
 #[cfg(test)]
 mod recorded_tests;
 #[cfg(test)]

@@ -1,19 +1,20 @@
 //! The listening side of a new connection, which is the gRPC server.
 
-use std::{io, net::SocketAddr};
-
 use async_trait::async_trait;
-use dchan_core::{
-    Addr, Connection, Incoming, Listener, LogLimit, SocketRetry, TransportError, tls::Tls,
-};
+use dchan_core::{Addr, Connection, Incoming, Listener, TransportError, tls::Tls};
 use tokio::{
     net::{TcpListener, TcpStream},
-    time::sleep,
+    sync::mpsc,
 };
 
 use crate::{
-    call::accept_call,
+    acceptor::Acceptor,
+    call::await_call,
+    connection::Http2Connection,
     establish::establish,
+    h2_future::{H2Future, ServerConnection},
+    http2::MAX_CALLS,
+    pooled::{Origin, PooledCall, PooledCalls},
     secure::{self, ReadySocket},
 };
 
@@ -24,76 +25,46 @@ pub(crate) async fn listen(
 ) -> Result<Box<dyn Listener>, TransportError> {
     let failed = |error| TransportError::io("listen at", at, error);
     let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
-    let local = Addr::from(listener.local_addr().map_err(failed)?);
+    let acceptor = Acceptor::new(listener).map_err(failed)?;
 
-    Ok(Box::new(GrpcListener {
-        listener,
-        local,
-        tls,
-        retry: SocketRetry::default(),
-        log: LogLimit::default(),
-    }))
+    let (pooled_sender, pooled) = mpsc::channel(MAX_CALLS as usize);
+    Ok(Box::new(GrpcListener { acceptor, tls, pooled, pooled_sender }))
 }
 
-/// Accepts TCP connections. Their handshakes run in the futures that it returns, so a slow peer delays no other.
+/// Accepts TCP connections, and further calls on them. Their handshakes run in the futures that it returns, so a slow
+/// peer delays no other.
 #[derive(Debug)]
 struct GrpcListener {
-    listener: TcpListener,
-    local: Addr,
+    acceptor: Acceptor,
     tls: Option<Tls>,
-    retry: SocketRetry,
-    log: LogLimit,
+    pooled: mpsc::Receiver<PooledCall>,
+    pooled_sender: mpsc::Sender<PooledCall>,
 }
 
 #[async_trait]
 impl Listener for GrpcListener {
     fn local_addr(&self) -> Addr {
-        self.local.clone()
+        self.acceptor.local.into()
     }
 
     async fn accept(&mut self) -> Result<Incoming, TransportError> {
-        loop {
-            let accepted = self.listener.accept().await;
-            let Some((socket, from)) = self.check_accepted(accepted).await? else {
-                continue;
-            };
-
-            let peer = Addr::from(from);
-            let ready = accept_connection(socket, peer.clone(), self.tls.clone());
-            return Ok(Incoming::new(peer, ready));
-        }
-    }
-}
-
-impl GrpcListener {
-    /// Returns the accepted connection. After a transient error, sleeps briefly and returns `None`.
-    async fn check_accepted<T>(
-        &mut self,
-        accepted: io::Result<(T, SocketAddr)>,
-    ) -> Result<Option<(T, SocketAddr)>, TransportError> {
-        let error = match accepted {
-            Ok(accepted) => {
-                self.retry.on_success();
-                return Ok(Some(accepted));
+        let accepted = loop {
+            tokio::select! {
+                accepted = self.acceptor.accept() => break accepted,
+                Some(call) = self.pooled.recv() => {
+                    if let Some(incoming) = call.into_incoming() {
+                        return Ok(incoming);
+                    }
+                }
             }
-            Err(error) => error,
         };
+        let (socket, from) =
+            accepted.map_err(|error| TransportError::io("accept at", &self.local_addr(), error))?;
 
-        // `accept` also fails if a waiting connection has broken, or if the machine is short of memory or file
-        // descriptors. Only an error that shows the listening socket to be unusable ends the listener.
-        let Some(pause) = self.retry.after(&error) else {
-            return Err(TransportError::io("accept at", &self.local, error));
-        };
-
-        // The warning comes only after many errors in a row. It is rate-limited, and counts the lines left out.
-        if self.retry.is_stuck()
-            && let Some(held) = self.log.pass("accept")
-        {
-            let suppressed = held.lines();
-            tracing::warn!(at = %self.local, %error, suppressed, "cannot accept connections");
-        }
-        sleep(pause).await;
-        Ok(None)
+        let peer = Addr::from(from);
+        let ready =
+            accept_connection(socket, peer.clone(), self.tls.clone(), self.pooled_sender.clone());
+        Ok(Incoming::new(peer, ready))
     }
 }
 
@@ -103,6 +74,7 @@ async fn accept_connection(
     socket: TcpStream,
     peer: Addr,
     tls: Option<Tls>,
+    listener: mpsc::Sender<PooledCall>,
 ) -> Result<Connection, TransportError> {
     socket
         .set_nodelay(true)
@@ -113,49 +85,13 @@ async fn accept_connection(
         None => secure::plain_text(socket),
     };
 
-    let (connection, call) =
-        accept_call(socket, &peer).await.map_err(|error| refusal.explain(error))?;
+    let (server, offer) =
+        await_call(socket, &peer).await.map_err(|error| refusal.explain(error))?;
+    let connection = Http2Connection::first_call(|connection| {
+        let origin = Origin { connection, peer: peer.clone(), identity: identity.clone() };
+        H2Future::Server(ServerConnection::new(server, PooledCalls { origin, listener }))
+    });
+
+    let call = offer.accept(&connection, &peer)?;
     Ok(establish(connection, call, peer, identity))
-}
-
-#[cfg(test)]
-#[cfg(target_os = "linux")]
-mod tests {
-    use dchan_core::Transport;
-    use tokio::time::Instant;
-
-    use super::*;
-    use crate::GrpcTransport;
-
-    fn listener() -> GrpcListener {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let local = listener.local_addr().unwrap().into();
-        let listener = TcpListener::from_std(listener).unwrap();
-        GrpcListener {
-            listener,
-            local,
-            tls: None,
-            retry: SocketRetry::default(),
-            log: LogLimit::default(),
-        }
-    }
-
-    #[tokio::test]
-    async fn an_error_of_one_connection_does_not_end_the_listener() {
-        let mut listener = listener();
-        // EPROTO, ENOBUFS, ETIMEDOUT, EHOSTUNREACH, and an unknown one.
-        for code in [71, 105, 110, 113, 4000] {
-            let (began, failed) = (Instant::now(), io::Error::from_raw_os_error(code));
-            let checked = listener.check_accepted::<()>(Err(failed)).await;
-            assert!(matches!(checked, Ok(None)), "{code}: {checked:?}");
-            assert!(began.elapsed().as_micros() >= 1000, "{code}: without a pause");
-        }
-        let (transport, at) = (GrpcTransport::new(), listener.local_addr());
-        let accepting = async { listener.accept().await.unwrap().ready.await };
-        let (dialled, accepted) = tokio::join!(transport.dial(&at), accepting);
-        let _connections = (dialled.unwrap(), accepted.unwrap());
-        let closed = io::Error::from_raw_os_error(9);
-        assert!(listener.check_accepted::<()>(Err(closed)).await.is_err(), "EBADF ends it");
-    }
 }

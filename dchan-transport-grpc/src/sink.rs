@@ -68,7 +68,14 @@ impl FrameSink for GrpcSink {
         // This is the only wait. No frame leaves the batch before it, so the method is cancel safe.
         self.wait_for_capacity().await.map_err(|error| self.error("send to", &error))?;
 
-        let sent = self.connection.poll_after(|| send_messages(&mut self.outgoing, batch));
+        let sent = self.connection.poll_after(|| {
+            let sent = send_messages(&mut self.outgoing, batch);
+            if self.connection.is_pooled() {
+                // Unused capacity is a part of the connection's window, which the other calls need.
+                self.outgoing.reserve_capacity(0);
+            }
+            sent
+        });
         sent.map_err(|error| self.error("send to", &error))
     }
 

@@ -58,6 +58,9 @@ async fn a_tonic_client_exchanges_frames() {
     assert_eq!(client.accepted.stream.recv(&mut batch).await.unwrap(), Received::Frames);
     assert_eq!(batch.pop(), Some(frame.clone()));
 
+    // The listener's first message has no frames.
+    assert_eq!(client.incoming.message().await.unwrap(), Some(tonic_peer::Frames::default()));
+
     batch.push(frame.clone());
     client.accepted.sink.send(&mut batch).await.unwrap();
     assert_eq!(client.incoming.message().await.unwrap(), Some(to_protobuf(&[frame])));

@@ -3,6 +3,9 @@
 //! An *event* is a wake-up of the connection, for example because its socket has become readable. The connection has no
 //! task of its own, so the sending or the receiving task polls it, if one of them is waiting for it. Otherwise a
 //! short-lived *fallback task* does.
+//!
+//! These are the tasks of the connection's first call. The tasks of further calls wait only for their own streams, and
+//! rely on the fallback task.
 
 use std::{
     sync::{
@@ -30,6 +33,8 @@ pub(crate) struct Waiters {
     pub(crate) receiver: Arc<Waiter>,
     /// Whether a fallback task has been spawned to poll the connection, because neither task was waiting.
     has_fallback: AtomicBool,
+    /// Whether the connection has had further calls. The fallback task then has no delay.
+    pub(crate) is_pooled: AtomicBool,
     /// The runtime that owns the connection's socket.
     pub(crate) runtime: Handle,
 }
@@ -41,6 +46,7 @@ impl Waiters {
             sender: Arc::default(),
             receiver: Arc::default(),
             has_fallback: AtomicBool::new(false),
+            is_pooled: AtomicBool::new(false),
             runtime: Handle::current(),
         }
     }
@@ -49,7 +55,7 @@ impl Waiters {
 impl<C: Http2Future> Schedule<C> for Waiters {
     /// Wakes a waiting task so that it polls the connection. If no task is waiting, spawns a fallback task.
     fn schedule(connection: &Arc<InlinePolled<C, Self>>) {
-        let Self { sender, receiver, has_fallback, runtime } = connection.scheduler();
+        let Self { sender, receiver, has_fallback, runtime, .. } = connection.scheduler();
 
         if let Some(waiter) = [sender, receiver].into_iter().find(|waiter| waiter.is_waiting()) {
             ArcWake::wake_by_ref(waiter);
@@ -64,7 +70,9 @@ impl<C: Http2Future> Schedule<C> for Waiters {
         let connection = connection.clone();
         runtime.spawn(async move {
             // Both tasks are busy elsewhere. One of them usually returns during this delay, and handles the event.
-            sleep(FALLBACK_DELAY).await;
+            if !connection.scheduler().is_pooled.load(SeqCst) {
+                sleep(FALLBACK_DELAY).await;
+            }
 
             // The flag is cleared before the check, so that an event after the check gets a new fallback task.
             connection.scheduler().has_fallback.store(false, SeqCst);
