@@ -11,6 +11,7 @@ pub use crate::{
     inline_polled::{InlinePolled, Schedule},
     log::clamp_setting,
     pattern::{ANY_PART, ANY_REST, check_pattern, check_subject, check_topic, intersection},
+    peers::PROXIED_TAG,
 };
 // The interface between a node and the durable queues, which store jobs until they are done.
 pub use crate::{

@@ -8,7 +8,8 @@ mod own_addr;
 use std::{path::PathBuf, sync::Arc};
 
 use dchan_core::{
-    Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport, internal::Erased,
+    Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport,
+    internal::{Erased, PROXIED_TAG},
 };
 #[cfg(feature = "queue")]
 use dchan_jobs::internal::{MEMORY_TAG, MaxMemory, QUEUES_TAG};
@@ -192,10 +193,19 @@ impl Builder {
 
     /// Sets the address, as `host:port`, that other nodes use to reach this node. The default is the listen address.
     ///
-    /// You must set it if the node is behind a proxy or listens on a wildcard address such as `0.0.0.0`.
+    /// You must set it if the node is [behind a proxy](Self::proxied) or listens on a wildcard address such as `0.0.0.0`.
     pub fn advertise(mut self, addr: impl ToString) -> Self {
         self.advertise = Some(addr.to_string());
         self
+    }
+
+    /// Declares that the advertised address belongs to a proxy or a tunnel.
+    ///
+    /// Other nodes then take a refused connection for silence, and never for the end of this process. So calls, streams
+    /// and jobs outlast a restart of the proxy. In return, the jobs of this node wait for 30 s after it is killed. Nodes of
+    /// 0.7 and earlier ignore this.
+    pub fn proxied(self) -> Self {
+        self.tag(PROXIED_TAG, "1")
     }
 
     /// Sets the directory that stores the node's identity, its Raft log and its queues.

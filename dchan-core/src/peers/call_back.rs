@@ -1,6 +1,6 @@
 //! Connection reversal, for peers that this node cannot dial because they are behind a firewall or NAT.
 //!
-//! Such a peer may still be able to dial this node. A third node that is connected to both forwards a request to do so.
+//! Such a peer may still be able to dial this node. A third node that can reach both forwards a request to do so.
 //! If that fails too, the third node [relays](super::relay) the connection.
 //!
 //! A *founder* is a node with a vote in the cluster's membership. `up` is the number of the current connection to the
@@ -32,6 +32,8 @@ const DIAL: u8 = 2;
 const MAX_FORWARDERS: usize = 3;
 /// How long the peer has to dial this node, before the connection is relayed by the node that forwarded the request.
 const DIRECT_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node that is asked to forward requests to a peer without a connection dials it at most once in this time.
+const FORWARD_DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for the answer to a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -232,6 +234,25 @@ impl Peer {
         matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
     }
 
+    /// Dials the peer once unless it is connected, so that another node's request can be forwarded to it.
+    ///
+    /// The usual dialling would ask for a call-back in turn, so nodes would keep each other dialling one that is down.
+    async fn dial_for_other(self: &Arc<Self>, at: &Addr) {
+        let mut last_dial = self.dialled_for_other.lock().await;
+        if self.is_up() || last_dial.is_some_and(|at| at.elapsed() < FORWARD_DIAL_INTERVAL) {
+            return;
+        }
+        *last_dial = Some(Instant::now());
+
+        let connecting = async {
+            if self.dial_once(at).await.is_ok() {
+                self.wait_for_features().await;
+            }
+        };
+        // The caller finds out whether there is a connection.
+        let _late = timeout(DIRECT_DIAL_TIMEOUT, connecting).await;
+    }
+
     /// Dials the peer at `at` for a limited time, on its request. An existing connection stays, and the peer is dialled
     /// if that ends in this time.
     fn call_back(self: &Arc<Self>, at: &Addr) {
@@ -284,7 +305,11 @@ impl Peer {
         match request {
             CallBackRequest::Forward(to) => {
                 let from = self.id;
+                let listed = self.shared.listed_at(to).filter(|_| to != self.shared.me.id);
                 self.spawn(async move {
+                    if let Some(at) = listed {
+                        peers.get_or_insert(to).dial_for_other(&at).await;
+                    }
                     let target = peers.get(to);
                     let passed_on = match &target {
                         Some(target) => target.request_call_back(CallBackRequest::Dial(from)).await,

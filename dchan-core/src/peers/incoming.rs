@@ -57,12 +57,11 @@ impl Peer {
         }
     }
 
-    /// Ends all lanes from the peer, because it was unreachable for too long or this node is stopping. Tombstones are
-    /// kept, because the peer may reconnect and ask for them.
-    pub(super) fn give_up_incoming(&self) {
+    /// Ends all lanes from the peer, because it is lost or was unreachable for too long, or this node is stopping.
+    pub(super) fn give_up_incoming(&self, sender: LostSender) {
         let lanes = self.incoming.lock().open_lanes();
         for (inbox, account) in lanes {
-            inbox.with(|core| core.sender_lost(account, LostSender::MayAsk));
+            inbox.with(|core| core.sender_lost(account, sender));
         }
     }
 

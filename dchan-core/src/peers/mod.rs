@@ -26,8 +26,8 @@ mod tree;
 pub(crate) use accept::serve_listener;
 pub(crate) use calls::serve_calls;
 pub(crate) use out_lane::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, StreamPart, TakeBack};
-pub use peer::Outage;
 pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
+pub use peer::{Outage, PROXIED_TAG};
 pub(crate) use registry::Peers;
 #[cfg(feature = "fuzzing")]
 pub(crate) use requests::RequestTable;

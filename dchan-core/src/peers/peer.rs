@@ -90,6 +90,7 @@ use link::Link;
 use lost_jobs::LostJobs;
 pub use metrics::Outage;
 use out_lanes::OutLanes;
+pub use presumption::PROXIED_TAG;
 use wants::Wants;
 
 /// Another node that this node is, was, or wants to be connected to.
@@ -122,6 +123,8 @@ pub(crate) struct Peer {
 
     pub(super) requests: Mutex<RequestTable>,
     pub(super) sender_requests: SenderRequests,
+    /// When this node has last dialled the peer in order to forward a call-back request. It is locked during that dial.
+    pub(super) dialled_for_other: tokio::sync::Mutex<Option<Instant>>,
     /// Limits the number of the peer's parcels that this node relays at a time.
     pub(super) relaying: Arc<Semaphore>,
 
@@ -192,6 +195,7 @@ impl Peer {
             fewer_lanes: Notify::new(),
             requests: Mutex::default(),
             sender_requests: SenderRequests::default(),
+            dialled_for_other: tokio::sync::Mutex::default(),
             relaying: Arc::new(Semaphore::new(MAX_RELAYED_PARCELS)),
             inboxes_to_flush: Mutex::default(),
             idle_lanes: Mutex::default(),

@@ -71,7 +71,7 @@ impl Peer {
     }
 
     /// Waits for a connection in which the peer has announced its features.
-    async fn wait_for_features(&self) -> Features {
+    pub(super) async fn wait_for_features(&self) -> Features {
         loop {
             // Created before the check, so that no notification is missed.
             let heard = self.sender_requests.features_heard.notified();

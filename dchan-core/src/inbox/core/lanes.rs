@@ -21,6 +21,9 @@ use crate::{
 /// Whether the sending node of a lane that was [lost](Core::sender_lost) may still ask how the lane ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LostSender {
+    /// Its process only seems to have ended, so it may still have the lane. A worker keeps that until the node has learnt of
+    /// its unfinished jobs, which would otherwise lose an attempt. The lane is lost again after `times.lane`.
+    MayResume,
     /// The node may connect again, so it gets `Closed` when the lane is removed.
     MayAsk,
     /// Its process has ended, or it has violated the protocol.
@@ -197,12 +200,14 @@ impl Core {
         {
             upstream.done_late(lane.inbound.newest(), *id, &done);
         }
+        lane.work.may_resume = sender == LostSender::MayResume && !self.answers_calls;
         if sender == LostSender::NeverAsks {
             lane.expects_closed = false;
         }
 
         if !lane.ended {
-            lane.stream_end = StreamEnd { is_lost: true, may_resume: sender == LostSender::MayAsk };
+            lane.stream_end =
+                StreamEnd { is_lost: true, may_resume: sender != LostSender::NeverAsks };
         }
 
         let node = lane.source.node();
@@ -256,7 +261,8 @@ impl Core {
         let Some(lane) = self.lanes.get(&account) else {
             return;
         };
-        if !lane.ended || !lane.inbound.is_drained() || !lane.work.is_over() {
+        let is_over = lane.ended && lane.inbound.is_drained() && lane.work.is_over();
+        if !is_over || lane.work.keeps_unfinished_jobs() {
             return;
         }
 

@@ -78,6 +78,8 @@ pub(super) struct Work {
     report_queued: bool,
     /// The lane was given up, by this node or by the sending one: finished jobs are [late](Upstream::done_late).
     given_up: bool,
+    /// Only this node has given the lane up, as far as it knows.
+    pub(super) may_resume: bool,
     /// Jobs that were finished while the lane was given up.
     late: RangeSet<u64>,
     /// What the ids of the jobs are derived from.
@@ -132,7 +134,12 @@ impl Work {
 
     /// Whether the sending node waits for outcomes of jobs.
     pub(super) fn must_report(&self) -> bool {
-        self.settling == Settling::ByNumber && !self.is_over()
+        self.settling == Settling::ByNumber && (!self.is_over() || self.keeps_unfinished_jobs())
+    }
+
+    /// Whether a lane that was given up has jobs to return if it is resumed. A closing worker does not wait for that.
+    pub(super) fn keeps_unfinished_jobs(&self) -> bool {
+        self.may_resume && self.reports.has_unsent()
     }
 
     /// Sets what the ids of the jobs are derived from.

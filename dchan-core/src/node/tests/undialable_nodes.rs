@@ -141,15 +141,24 @@ async fn divided(
     is_on: &Arc<AtomicBool>,
     refuses: bool,
 ) -> [Node; 2] {
-    let mut both = Vec::new();
-    for (name, blocked) in [("b:1", "c:1"), ("c:1", "b:1")] {
-        let (listen, blocked): (Addr, _) = (name.parse().unwrap(), blocked.parse().unwrap());
-        let inner = network.transport(&listen);
-        let transport = Arc::new(Firewall { inner, blocked, refuses, is_on: is_on.clone() });
-        let node = Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap();
-        both.push(node);
-    }
-    both.try_into().unwrap()
+    let b = switched(network, list, "b:1", "c:1", is_on, refuses).await;
+    let c = switched(network, list, "c:1", "b:1", is_on, refuses).await;
+    [b, c]
+}
+
+/// Starts a node that cannot dial the address `blocked` while the firewall `is_on`.
+async fn switched(
+    network: &MemoryNetwork,
+    list: &Arc<StaticMembership>,
+    name: &str,
+    blocked: &str,
+    is_on: &Arc<AtomicBool>,
+    refuses: bool,
+) -> Node {
+    let (listen, blocked): (Addr, _) = (name.parse().unwrap(), blocked.parse().unwrap());
+    let inner = network.transport(&listen);
+    let transport = Arc::new(Firewall { inner, blocked, refuses, is_on: is_on.clone() });
+    Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap()
 }
 
 /// A node that every other one can dial, and two of which neither can dial the other. Senders keep both connected to the
@@ -211,6 +220,7 @@ async fn two_nodes_that_cannot_dial_each_other_talk_through_a_third_one() {
 /// A job of `sending` runs at `working`. Two further nodes are connected to both, and one of them has an idle worker.
 struct RunningJob {
     network: MemoryNetwork,
+    list: Arc<StaticMembership>,
     /// Switches on a firewall that refuses all dials between `sending` and `working`.
     is_firewall_on: Arc<AtomicBool>,
     sending: Node,
@@ -254,6 +264,7 @@ impl RunningJob {
         let _ends = (worker, receivers, senders);
         Self {
             network,
+            list,
             is_firewall_on,
             sending,
             working,
@@ -300,6 +311,80 @@ async fn a_job_stays_with_a_silent_worker_that_one_other_node_reaches() {
             .partition(running.witnesses[cut_off].addr(), running.working.addr());
         running.expect_one_run().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_stays_with_a_silent_worker_that_another_node_can_dial() {
+    let running = RunningJob::start().await;
+    let _receiver = running.sending.receiver::<u8>("new").await.unwrap();
+    let new = node(&running.network, &running.list, "e:1").await;
+    let sender = new.sender::<u8>("new").await.unwrap();
+    sender.send(0).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+
+    running.network.set_faults(Faults::default());
+    running.reject(false);
+    for witness in &running.witnesses {
+        running.network.partition(witness.addr(), running.working.addr());
+    }
+    running.expect_one_run().await;
+}
+
+/// Only the worker takes the other node for dead: its dials are refused, and the sender's get no answer.
+#[tokio::test(start_paused = true)]
+async fn a_job_that_a_worker_returns_to_a_sender_that_seems_dead_keeps_its_attempt() {
+    for resets in [true, false] {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let sending = node(&network, &list, "a:1").await;
+        let is_on = Arc::new(AtomicBool::new(false));
+        let working = switched(&network, &list, "b:1", "a:1", &is_on, true).await;
+        let mut worker = working.worker::<u64>("jobs").await.unwrap();
+        let sender = sending.sender::<u64>("jobs").at_least_once().attempts(1).await.unwrap();
+        sender.send(7).await.unwrap();
+        let job = next(&mut worker).await;
+        sleep(Duration::from_secs(2)).await;
+
+        is_on.store(true, Ordering::Relaxed);
+        network.partition(sending.addr(), working.addr());
+        if resets {
+            network.cut(sending.addr(), working.addr());
+        }
+        sleep(Duration::from_secs(2)).await;
+        assert!(working.inner().peers.peer(sending.id(), None).is_lost());
+        job.hand_back();
+        is_on.store(false, Ordering::Relaxed);
+        network.heal_all();
+
+        let job = next(&mut worker).await;
+        assert_eq!((*job, job.attempt()), (7, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_stays_with_a_proxied_worker_whose_address_refuses_connections() {
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let is_away = Arc::new(AtomicBool::new(false));
+    let sending = switched(&network, &list, "a:1", "b:1", &is_away, true).await;
+    let mut options = NodeOptions::new("b:1".parse().unwrap());
+    options.tags.insert(crate::peers::PROXIED_TAG.into(), "1".into());
+    let transport = network.transport(&options.listen);
+    let working = Node::start(options, transport, list.member()).await.unwrap();
+
+    let mut worker = working.worker::<u64>("jobs").await.unwrap();
+    let sender = sending.sender::<u64>("jobs").at_least_once().await.unwrap();
+    sender.send(7).await.unwrap();
+    let job = next(&mut worker).await;
+    let mut idle_worker = sending.worker::<u64>("jobs").await.unwrap();
+
+    is_away.store(true, Ordering::Relaxed);
+    network.partition(sending.addr(), working.addr());
+    network.cut(sending.addr(), working.addr());
+    let repeated = timeout(Duration::from_secs(20), idle_worker.recv()).await;
+    assert!(repeated.is_err(), "the job runs twice");
+
+    is_away.store(false, Ordering::Relaxed);
+    network.heal_all();
+    assert!(soon("the sender's word", job.done()).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,11 +14,15 @@ use tracing::{Instrument, debug, info, warn};
 use super::{Heartbeats, LostJobs, Peer, Port, link::NewConnection, out_lanes::GivenUpLane};
 use crate::{
     Breach, Connection,
+    inbox::LostSender,
     lane::Epoch,
     link::{DisconnectReason, InlineTask, Outbox, Rank, Session, Side, welcome},
     log::ErrorChain,
     wire::{Hello, Refusal},
 };
+
+/// So many connections in a row that are cut early deserve a warning.
+const MANY_CUTS: u32 = 5;
 
 /// An accepted connection that is ready to be served.
 pub(in crate::peers) struct Established {
@@ -275,12 +279,17 @@ impl Peer {
         // A connection that has lasted less than two such pauses counts as brief. Several in a row delay the next dial.
         state.link.on_ended(now, 2 * first_redial_pause);
         state.detector.presumption.on_silent(now);
+        let is_cut = matches!(cause, DisconnectReason::Transport(_) | DisconnectReason::Ended);
+        let cuts = state.link.count_cut(now, is_cut);
         let lanes = state.outgoing.all();
         drop(state);
 
         self.up.send_replace(0);
         self.set_outbox(None);
         self.log_disconnected(cause, has_left);
+        if cuts >= MANY_CUTS {
+            self.warn_of_cuts(cuts, cause);
+        }
         for lane in lanes {
             lane.on_disconnected();
         }
@@ -334,6 +343,18 @@ impl Peer {
         }
     }
 
+    fn warn_of_cuts(&self, cuts: u32, cause: &DisconnectReason) {
+        if let Some(held) = self.may_log("cuts") {
+            let suppressed = held.lines();
+            let addr = self.addr();
+            let addr = addr.as_ref().map(tracing::field::display);
+            warn!(
+                peer = %self.id, addr, cuts, error = %ErrorChain(cause), suppressed,
+                "connections to the peer keep being cut, so large messages may never arrive: if a proxy is between the nodes, lift its limits on the size and the duration of a request"
+            );
+        }
+    }
+
     /// Gives up all lanes from and to the peer if no connection is established within `times.lane` after the end of the
     /// connection `epoch`.
     async fn give_up_later(self: Arc<Self>, epoch: Epoch) {
@@ -376,7 +397,7 @@ impl Peer {
         for lane in &lanes {
             self.give_up_lane(lane);
         }
-        self.give_up_incoming();
+        self.give_up_incoming(LostSender::MayAsk);
     }
 
     /// Waits until all lanes from and to the peer have ended and both nodes know how. Returns early if the peer is

@@ -25,6 +25,8 @@ pub(in crate::peers) struct FailureDetector {
     /// This node must detect the end of the peer's process. Either a local receiver that tracks its senders has had a
     /// lane from it, or jobs or broadcasts may have to wait for one of its receivers.
     has_watched_lanes: bool,
+    /// The peer's last entry in the view has said that its address is that of a proxy.
+    pub(super) is_proxied: bool,
     /// This node shuts down, and waits until all lanes have ended.
     is_shutting_down: bool,
     /// A task is dialling the peer although a connection exists, to find out whether its process is alive, or whether

@@ -18,6 +18,9 @@ use crate::{
     wire::{Hello, Refusal},
 };
 
+/// A connection that is cut is cut *early* if it has lasted no longer. Many proxies end a request after a minute.
+const EARLY_CUT: Duration = Duration::from_secs(90);
+
 /// The succession of connections to one peer. At most one exists at a time.
 ///
 /// What is known of a connection stays after its end, until the next one is established.
@@ -36,6 +39,8 @@ pub(in crate::peers) struct Link {
     disconnected_at: Option<Instant>,
     /// The number of consecutive connections that ended immediately. They cause backoff, like failed dials.
     brief_connections: u32,
+    /// The number of consecutive connections to the peer's current process that were [cut early](EARLY_CUT).
+    early_cuts: u32,
     /// The peer has been silent for `times.suspect`, and the lanes to it accept no new messages.
     pub(super) is_suspect: bool,
     /// The peer has been disconnected for `times.lane`, and all lanes were given up.
@@ -78,6 +83,7 @@ impl Link {
             self.check_new_process(hello)?;
             // Ranks only compare connections between the same two processes.
             self.ranks = Ranks::default();
+            self.early_cuts = 0;
         }
         if let Err(Rank { attempt, dialler }) = self.ranks.establish(rank) {
             return Err(Refusal::Established { attempt, dialler });
@@ -147,6 +153,13 @@ impl Link {
         } else {
             self.brief_connections = 0;
         }
+    }
+
+    /// Records whether the connection that has just ended was cut, and returns how many in a row were cut early.
+    pub(super) fn count_cut(&mut self, now: Instant, is_cut: bool) -> u32 {
+        let is_early = self.connected_at.is_some_and(|at| now - at <= EARLY_CUT);
+        self.early_cuts = if is_cut && is_early { self.early_cuts + 1 } else { 0 };
+        self.early_cuts
     }
 
     /// The number of the current or last connection, or 0 if there was none.

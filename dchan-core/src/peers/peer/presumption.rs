@@ -8,6 +8,8 @@
 //! A new node that answers at the peer's address counts as a closed port. If several processes share that address, as
 //! behind a load balancer, neither a refusal nor another node's answer proves anything about one of them.
 //!
+//! Nor does a refusal by the proxy of a node that has the tag [`PROXIED_TAG`].
+//!
 //! A firewall that rejects connections looks like a closed port. So this node asks others to reach a silent peer, and presumes
 //! nothing while such a *witness* succeeds. That leaves the time for a call-back or a relay.
 //!
@@ -23,10 +25,14 @@ use tracing::info;
 use super::{Peer, PeerState, Port};
 use crate::{
     Boot, NodeEntry,
+    inbox::LostSender,
     lane::Epoch,
     peers::dial::{DialError, Found},
     wire::Hello,
 };
+
+/// The tag of a node whose address belongs to a proxy or a tunnel.
+pub const PROXIED_TAG: &str = "dchan.proxied";
 
 /// After a refusal that came too early in the silence, how much longer than that silence this node waits for an answer
 /// before the refusal counts. There may be no second refusal, because a container ends with its process.
@@ -71,9 +77,11 @@ impl Peer {
     /// Records the result of dialling the peer, where `None` is success. If its port is closed, or has a new owner, the
     /// peer is [presumed gone](Self::presume_gone) once it has been silent for long enough.
     pub(in crate::peers) fn on_dialled(self: &Arc<Self>, failed: Option<&DialError>) {
+        let is_proxied = self.is_proxied();
         match failed.map(|failed| &failed.found) {
-            // A host that does not answer shows nothing about its processes.
+            // A host that does not answer shows nothing about its processes, and neither does a proxy that is away.
             Some(Found::Nothing) => {}
+            Some(Found::ClosedPort) if is_proxied => {}
             Some(Found::ClosedPort) if !self.shares_addr() => self.on_port_closed(),
             Some(Found::Node(other)) if self.is_replaced_by(other) => self.on_port_closed(),
             Some(Found::Node(answering)) => {
@@ -88,6 +96,16 @@ impl Peer {
                 self.state.lock().detector.presumption.on_answered();
             }
         }
+    }
+
+    /// Whether the peer's address is that of a proxy. This is remembered, because lanes outlast a removal from the view.
+    fn is_proxied(&self) -> bool {
+        let view = self.shared.view.borrow().clone();
+        let detector = &mut self.state.lock().detector;
+        if let Some(entry) = view.nodes.get(&self.id) {
+            detector.is_proxied = entry.tags.contains_key(PROXIED_TAG);
+        }
+        detector.is_proxied
     }
 
     /// Counts a dial that has found the peer's port closed, unless the peer is heard on its connection.
@@ -283,8 +301,23 @@ impl Peer {
     fn give_up_incoming_if_lost(&self) {
         // Held until all lanes have ended, so that a new connection does not attach lanes that are about to end.
         let _transition = self.transition_lock.lock();
-        if self.is_lost() {
-            self.give_up_incoming();
+        if !self.is_lost() {
+            return;
+        }
+        let is_given_up = self.state.lock().link.is_given_up;
+        self.give_up_incoming(if is_given_up {
+            LostSender::MayAsk
+        } else {
+            LostSender::MayResume
+        });
+
+        // If the peer lives, only a new connection resumes the lanes in which workers still owe it outcomes.
+        let lanes = self.incoming.lock().open_lanes();
+        if lanes
+            .iter()
+            .any(|(inbox, account)| inbox.read(|core| core.must_report(*account)))
+        {
+            self.state.lock().link.close();
         }
     }
 

@@ -304,11 +304,17 @@ fn faulty_link(first: &str, second: &str, link: &LinkRow) -> Trouble {
         format!("{first} and {second} cannot reach each other")
     };
 
+    let todo = if link.cuts >= MANY_CUTS {
+        "Check the network. Lift a proxy's limits on the size and time of requests."
+    } else {
+        "Check the network between the two nodes."
+    };
+
     Trouble::new(WARNING, "link", what)
         .on("node", first)
         .on("node", second)
         .why(format!("Connection status: {}.", link.what))
-        .todo("Check the network between the two nodes.")
+        .todo(todo)
 }
 
 #[cfg(test)]

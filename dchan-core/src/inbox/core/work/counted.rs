@@ -72,6 +72,7 @@ impl Work {
     /// Records that the sending node still has the lane, which this node had given up: outcomes are reported again.
     pub(in crate::inbox::core) fn recover(&mut self) {
         self.given_up = false;
+        self.may_resume = false;
     }
 
     /// Reports the late jobs for which `is_late` returns `false` as failed, when the lane is resumed. This node has

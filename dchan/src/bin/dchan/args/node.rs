@@ -54,6 +54,11 @@ pub(crate) struct NodeArgs {
     /// The address at which other nodes reach this node, if it differs from --listen
     #[arg(long, env = "DCHAN_ADVERTISE", value_name = "HOST:PORT", value_parser = trimmed)]
     advertise: Option<Addr>,
+    /// This node's address belongs to a proxy or a tunnel, whose restart must not count as the end of this process
+    ///
+    /// In return, the jobs of this node wait for 30 s after it is killed.
+    #[arg(long, env = "DCHAN_PROXIED", value_parser = clap::builder::FalseyValueParser::new())]
+    proxied: bool,
     /// The data directory, for the node's identity, Raft log and queues [default: none (in memory), or
     /// ~/.local/state/dchan/CLUSTER for a bare `dchan node`]
     #[arg(long, env = "DCHAN_DATA", value_name = "DIR", value_parser = path())]
@@ -194,6 +199,7 @@ impl NodeArgs {
             None
         };
         self.advertise = None;
+        self.proxied = false;
     }
 
     /// Whether the node listens at the address by which it reaches the founders.
@@ -220,6 +226,9 @@ impl NodeArgs {
         builder = builder.config(|config| config.broadcasts = self.broadcasts);
         if let Some(addr) = &self.advertise {
             builder = builder.advertise(addr);
+        }
+        if self.proxied {
+            builder = builder.proxied();
         }
         if let Some(dir) = &self.data {
             builder = builder.data_dir(dir);

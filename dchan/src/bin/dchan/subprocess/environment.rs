@@ -11,7 +11,8 @@ use crate::{
 };
 
 /// The variables that configure the node of one process.
-const PER_NODE_VARIABLES: [&str; 3] = ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_DATA"];
+const PER_NODE_VARIABLES: [&str; 4] =
+    ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_PROXIED", "DCHAN_DATA"];
 
 /// Removes the variables that are for the node of this process alone. The command inherits all others. If the removed ones
 /// give the address of this node, a node that the command starts listens at a free port of the same host.
