@@ -62,6 +62,7 @@ NAMES = {
     "apalis-polling": "apalis, polling",
     "grpc": "dchan over gRPC",
     "grpc-tls": "dchan, gRPC, TLS",
+    "grpc-mounted": "mounted on tonic",
     "quic": "dchan over QUIC",
     "bare": "bare TCP",
     "quinn": "quinn",

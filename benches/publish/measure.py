@@ -128,6 +128,12 @@ def calls(effort):
     return channel_figures(effort, "calls", "grpc,tonic-unary,tarpc,nats")
 
 
+def mounted(effort: Effort) -> dict[str, dict[str, list[float]]]:
+    contenders = "grpc-mounted,grpc-tls"
+    rates = channel_figures(effort, "throughput", contenders, "--sizes", "16,1024,65536")
+    return {name: values for name, values in rates.items() if name.startswith("messages_per_s")}
+
+
 def senders(effort):
     """Returns the figures of each workload, by its name."""
     return {
@@ -221,6 +227,7 @@ PARTS = {
     "throughput": Part(throughput, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "round-trips": Part(round_trips, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "calls": Part(calls, ("NATS", "tonic", "tarpc"), features=CHANNEL_FEATURES),
+    "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
     "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=3), features=("subjects",)),

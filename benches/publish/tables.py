@@ -191,6 +191,11 @@ def calls(figures):
     return beside_others("Calls", rows, "grpc", ["tonic-unary", "tarpc", "nats"])
 
 
+def mounted(figures: dict[str, dict[str, list[float]]]) -> str:
+    rows = {title: figures[f"messages_per_s {size}"] for size, title in SIZES.items()}
+    return beside_others("Messages per second", rows, "grpc-mounted", ["grpc-tls"])
+
+
 def senders(workloads):
     messages = turns("A message, µs", workloads["light-senders"])
     answers = turns("A call, µs", workloads["light-callers"])

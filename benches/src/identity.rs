@@ -21,6 +21,10 @@ fn issue() -> anyhow::Result<String> {
     Ok(authority.identity_pem(&authority.issue(["127.0.0.1"])?))
 }
 
+pub(crate) fn tls() -> Tls {
+    Tls::from_identity_pem(&*IDENTITY).expect("the identity is valid")
+}
+
 pub(crate) fn grpc_with_tls() -> GrpcTransport {
-    GrpcTransport::new().tls(Tls::from_identity_pem(&*IDENTITY).expect("the identity is valid"))
+    GrpcTransport::new().tls(tls())
 }

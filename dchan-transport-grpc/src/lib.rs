@@ -6,6 +6,9 @@
 //!
 //! `proto/dchan.proto` defines the protocol, so a peer can be written with any gRPC implementation.
 //!
+//! A node has a port of its own by default. With the Cargo feature `mount`, `GrpcTransport::mounted` lets it share the
+//! application's tonic or axum server instead.
+//!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), dchan_core::TransportError> {
 //! use dchan_core::Transport;
@@ -33,6 +36,8 @@ mod http2;
 pub mod internal;
 mod late_stream;
 mod listen;
+#[cfg(feature = "mount")]
+mod mount;
 mod pooled;
 mod refusal;
 mod rope;
@@ -42,6 +47,8 @@ mod stream;
 mod transport;
 mod waiters;
 
+#[cfg(feature = "mount")]
+pub use mount::{ClientInfo, GrpcService, MountedTransport, TlsConnections};
 pub use transport::GrpcTransport;
 
 #[cfg(test)]

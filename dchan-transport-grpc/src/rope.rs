@@ -31,7 +31,7 @@ impl Rope {
         }
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "mount"))]
     pub(crate) fn into_bytes(mut self) -> Bytes {
         self.copy_to_bytes(self.len)
     }

@@ -6,13 +6,13 @@ use dchan_core::{
     Addr, ErrorKind, Identity, TransportError,
     tls::{Tls, identity_of},
 };
-use rustls::pki_types::ServerName;
+use rustls::{ServerConfig, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use crate::{
     error,
@@ -24,7 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of bytes to read from a refused peer during that wait.
 const MAX_DRAINED_BYTES: u64 = 64 * 1024;
 /// The name of HTTP/2 in the TLS handshake (ALPN).
-const ALPN_PROTOCOL: &[u8] = b"h2";
+pub(crate) const ALPN_PROTOCOL: &[u8] = b"h2";
 
 /// A socket that is ready for HTTP/2.
 pub(crate) struct ReadySocket {
@@ -66,20 +66,28 @@ pub(crate) async fn accept_tls(
     peer: &Addr,
     tls: &Tls,
 ) -> Result<ReadySocket, TransportError> {
-    let config = Arc::new(tls.server(ALPN_PROTOCOL));
-    let accepting = TlsAcceptor::from(config).accept(socket);
-    let socket = match accepting.into_fallible().await {
-        Ok(socket) => socket,
-        Err((error, socket)) => {
-            // The error of the handshake is the one to report, however the socket closes.
-            let _closed = timeout(DRAIN_TIMEOUT, drain_and_close(socket)).await;
-            return Err(error::tls_error("accept from", peer, error));
-        }
-    };
+    let socket = accept_handshake(socket, peer, tls.server(ALPN_PROTOCOL)).await?;
 
     let (_tcp, session) = socket.get_ref();
     let identity = session.peer_certificates().and_then(identity_of);
     Ok(ReadySocket::new(socket, identity, Encryption::Tls))
+}
+
+/// Runs a server's TLS handshake, and lets a refused peer learn the reason.
+pub(crate) async fn accept_handshake(
+    socket: TcpStream,
+    peer: &Addr,
+    config: ServerConfig,
+) -> Result<TlsStream<TcpStream>, TransportError> {
+    let accepting = TlsAcceptor::from(Arc::new(config)).accept(socket);
+    match accepting.into_fallible().await {
+        Ok(socket) => Ok(socket),
+        Err((error, socket)) => {
+            // The error of the handshake is the one to report, however the socket closes.
+            let _closed = timeout(DRAIN_TIMEOUT, drain_and_close(socket)).await;
+            Err(error::tls_error("accept from", peer, error))
+        }
+    }
 }
 
 /// Performs a lingering close: waits for a refused peer to close the connection first. Closing a socket with unread

@@ -75,10 +75,7 @@ impl GrpcStream {
         let trailers = self.connection.run_until(arrival).await;
         let trailers = trailers.map_err(|error| self.error(&error))?;
 
-        if !self.decoder.is_empty() {
-            return Err(TransportError::new(ErrorKind::Protocol, "receive from", &self.peer)
-                .because("the stream ended within a message"));
-        }
+        check_end(&self.decoder, &self.peer)?;
 
         // A client sends no trailers, so a missing status is a regular end.
         match trailers.as_ref().and_then(tonic::Status::from_header_map) {
@@ -87,26 +84,6 @@ impl GrpcStream {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Adds the frames that have arrived to the batch, a whole message at a time, until the batch holds at least
-    /// `target_bytes` or has gained [`MAX_FRAMES`] frames.
-    fn decode(
-        &mut self,
-        batch: &mut FrameBatch,
-        target_bytes: usize,
-    ) -> Result<(), TransportError> {
-        let frames_before = batch.len();
-        // Empty frames add no bytes, so the number of frames needs a limit of its own.
-        while batch.bytes() < target_bytes && batch.len() - frames_before < MAX_FRAMES {
-            let has_decoded = self.decoder.next(batch).map_err(|error| {
-                TransportError::new(ErrorKind::Protocol, "receive from", &self.peer).because(error)
-            })?;
-            if !has_decoded {
-                break;
-            }
-        }
-        Ok(())
     }
 
     /// Buffers received bytes, and periodically releases them to the peer's flow control window.
@@ -130,13 +107,9 @@ impl GrpcStream {
 #[async_trait]
 impl FrameStream for GrpcStream {
     async fn recv(&mut self, batch: &mut FrameBatch) -> Result<Received, TransportError> {
-        let frames_before = batch.len();
-        let target_bytes = batch.bytes() + BATCH_BYTES;
-
         loop {
             // An earlier call may have left whole messages in the decoder, so decoding comes before reading.
-            self.decode(batch, target_bytes)?;
-            if batch.len() > frames_before {
+            if decode(&mut self.decoder, batch, &self.peer)? {
                 return Ok(Received::Frames);
             }
             if self.has_ended {
@@ -160,4 +133,35 @@ impl fmt::Debug for GrpcStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GrpcStream").field("peer", &self.peer).finish_non_exhaustive()
     }
+}
+
+/// Adds the frames that have arrived to the batch, a whole message at a time, until it has gained [`BATCH_BYTES`] or
+/// [`MAX_FRAMES`] frames. Returns whether it has gained any.
+pub(crate) fn decode(
+    decoder: &mut Decoder,
+    batch: &mut FrameBatch,
+    peer: &Addr,
+) -> Result<bool, TransportError> {
+    let frames_before = batch.len();
+    let target_bytes = batch.bytes() + BATCH_BYTES;
+
+    // Empty frames add no bytes, so the number of frames needs a limit of its own.
+    while batch.bytes() < target_bytes && batch.len() - frames_before < MAX_FRAMES {
+        let has_decoded = decoder.next(batch).map_err(|error| {
+            TransportError::new(ErrorKind::Protocol, "receive from", peer).because(error)
+        })?;
+        if !has_decoded {
+            break;
+        }
+    }
+    Ok(batch.len() > frames_before)
+}
+
+/// Fails if the peer has ended its direction within a message.
+pub(crate) fn check_end(decoder: &Decoder, peer: &Addr) -> Result<(), TransportError> {
+    if decoder.is_empty() {
+        return Ok(());
+    }
+    Err(TransportError::new(ErrorKind::Protocol, "receive from", peer)
+        .because("the stream ended within a message"))
 }

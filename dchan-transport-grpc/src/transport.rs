@@ -21,8 +21,8 @@ use crate::{dial, listen};
 /// 512 KiB of buffers that the node retains anyway.
 #[derive(Clone, Debug, Default)]
 pub struct GrpcTransport {
-    tls: Option<Tls>,
-    insecure: bool,
+    pub(crate) tls: Option<Tls>,
+    pub(crate) insecure: bool,
 }
 
 impl GrpcTransport {
@@ -39,7 +39,8 @@ impl GrpcTransport {
     }
 
     /// Allows plain text on any address. Any machine that can reach the node, or is on the network path to it, can then
-    /// read and send everything. This has no effect if certificates are set.
+    /// read and send everything. A mounted node then admits every client of its server. This has no effect if
+    /// certificates are set.
     #[must_use]
     pub fn insecure(mut self) -> Self {
         self.insecure = true;

@@ -93,6 +93,7 @@
 //! | Feature | Default | Enables |
 //! |---|---|---|
 //! | `grpc` | yes | The gRPC transport, which nodes use by default, and the modules `grpc` and `tls`. |
+//! | `mount` | no | The feature `grpc`, and `GrpcTransport::mounted`, with which a node shares the application's tonic or axum server. |
 //! | `quic` | yes | The QUIC transport ([`Builder::quic`]), and the modules `quic` and `tls`. Nodes use it by default if `grpc` is disabled. |
 //! | `raft` | yes | The Raft membership, which nodes use by default, and the module `raft`. |
 //! | `queue` | yes | Durable job [queues](Node::jobs) on disk. |
@@ -219,6 +220,9 @@ mod pages {
     struct Deploying;
     #[doc = include_str!("../../docs/getting-started.md")]
     struct GettingStarted;
+    #[cfg(feature = "mount")]
+    #[doc = include_str!("../../docs/grpc.md")]
+    struct Grpc;
     #[doc = include_str!("../../docs/incidents.md")]
     struct Incidents;
     #[doc = include_str!("../../docs/jobs.md")]

@@ -6,6 +6,7 @@ mod channel;
 mod framed;
 mod grpc;
 mod in_turn;
+mod mounted;
 mod queue;
 mod quic;
 mod registry;

@@ -9,6 +9,7 @@ use super::{
     Bare, Calls, Contender,
     channel::{Local, Over},
     grpc::{Batch, Item, Streamed, Unary},
+    mounted::Mounted,
     queue::Mpsc,
     quic::Quinn,
 };
@@ -80,6 +81,9 @@ impl Contenders {
         ));
         all.add_channel(Over::new("grpc", "dchan over gRPC", GrpcTransport::new));
         all.add_channel(Over::new("grpc-tls", "The same, with mutual TLS", grpc_with_tls));
+        all.add_channel(Over::new("grpc-mounted", "The same, mounted on a tonic server", || {
+            Mounted
+        }));
         let stalled = Over::new(
             "grpc-stalled",
             "dchan over gRPC, while another channel between the same two nodes has a receiver that takes nothing",

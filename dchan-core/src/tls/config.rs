@@ -12,7 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustls::{ClientConfig, ServerConfig, pki_types::UnixTime};
+use rustls::{
+    ClientConfig, ServerConfig,
+    pki_types::{CertificateDer, UnixTime},
+};
 use tokio::time::Instant;
 
 use super::{TlsError, identity::is_any_host_uri, material::Material};
@@ -273,6 +276,13 @@ impl Tls {
     #[doc(hidden)]
     pub fn open_server(&self, protocol: &[u8]) -> ServerConfig {
         with_protocol(&self.material().open_server, protocol)
+    }
+
+    /// Checks a client's chain as [`server`](Self::server) does, for a connection that another TLS configuration has
+    /// accepted. That one must have checked that the client has the chain's key.
+    #[doc(hidden)]
+    pub fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+        self.material().verify_client(chain)
     }
 
     /// Returns the current certificates. Checks the files first if that was not done recently.

@@ -86,9 +86,15 @@ impl Material {
 
     /// Checks that a peer which trusts the same CAs would accept the node's certificate now.
     pub(super) fn check_own_certificate(&self) -> Result<(), TlsError> {
-        let (own, intermediates) = self.chain.split_first().ok_or(TlsError::Nameless)?;
-        let verified = self.trusted.verify_client_cert(own, intermediates, UnixTime::now());
-        verified.map(drop).map_err(|source| unusable("the certificate", source))
+        self.verify_client(&self.chain)
+            .map_err(|source| unusable("the certificate", source))
+    }
+
+    /// Checks a chain as the configuration for incoming connections does.
+    pub(super) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+        let (own, intermediates) =
+            chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        self.trusted.verify_client_cert(own, intermediates, UnixTime::now()).map(drop)
     }
 
     /// Logs the certificates that are now in use, as a warning if some CAs have expired or are not valid yet. `what`

@@ -9,6 +9,8 @@ mod metrics;
 mod node;
 mod order;
 mod paced_views;
+#[cfg(unix)]
+mod proxies;
 mod queue;
 mod quic;
 mod relays;

@@ -28,6 +28,12 @@ impl Authority {
         this
     }
 
+    /// The directory with the authority's files, and those of its certificates.
+    #[cfg(unix)]
+    pub(crate) fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
     /// The options of a node that has a certificate for these hosts.
     pub(crate) fn options(&self, hosts: &[&str]) -> Vec<String> {
         let done = certs(self.0.path(), &[&["issue"], hosts].concat());

@@ -48,6 +48,8 @@ mod log;
 mod machines;
 #[cfg(unix)]
 mod membership;
+#[cfg(unix)]
+mod mounted;
 #[cfg(target_os = "linux")]
 mod open_files;
 #[cfg(unix)]
