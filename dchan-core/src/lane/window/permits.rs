@@ -57,8 +57,8 @@ impl Window {
                 continue;
             }
 
-            // Backpressure holds while the lane has stored messages, or its permits alone fill the capacity.
-            let has_room = account.is_drained() && account.used().messages < self.capacity.messages;
+            // Backpressure holds while the lane has stored messages, or messages and permits fill the capacity.
+            let has_room = account.is_drained() && self.occupied_for(id) < self.capacity.messages;
             let is_overdrawn = self.overdrafts.messages >= self.capacity.messages;
             if !has_room || is_overdrawn || account.is_asked() {
                 self.overdrafts.blocked.push((id, limit));
@@ -77,5 +77,17 @@ impl Window {
             });
             grants.granted.push(id);
         }
+    }
+
+    /// Returns the messages of credit that are in use, without the standing credit of other lanes than `blocked`.
+    fn occupied_for(&self, blocked: AccountId) -> u64 {
+        let mut occupied = self.used.messages;
+        for (&id, account) in self.accounts.iter() {
+            let unused = account.unused().messages;
+            if id != blocked && unused <= self.division.standing.messages {
+                occupied -= unused;
+            }
+        }
+        occupied
     }
 }

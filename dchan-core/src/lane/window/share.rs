@@ -148,8 +148,11 @@ impl Window {
 
             // Each share that is topped up is a tick of the clock by which the other lanes become idle.
             if self.accounts.get(&id).is_some_and(Account::has_share) {
-                self.tick += 1;
-                self.reclaim_one_idle(&mut grants);
+                // Without a grant, two idle lanes in this process would have each other asked without end.
+                if grants.granted.last() == Some(&id) {
+                    self.tick += 1;
+                    self.reclaim_one_idle(&mut grants);
+                }
                 self.check_newcomer(id, &mut grants);
             }
         }
