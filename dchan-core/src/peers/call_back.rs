@@ -32,7 +32,7 @@ const DIAL: u8 = 2;
 const MAX_FORWARDERS: usize = 3;
 /// How long the peer has to dial this node, before the connection is relayed by the node that forwarded the request.
 const DIRECT_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node that is asked to forward requests to a peer without a connection dials it at most once in this time.
+/// A founder that is asked to forward requests to a peer without a connection dials it at most once in this time.
 const FORWARD_DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for the answer to a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -305,7 +305,9 @@ impl Peer {
         match request {
             CallBackRequest::Forward(to) => {
                 let from = self.id;
-                let listed = self.shared.listed_at(to).filter(|_| to != self.shared.me.id);
+                let me = self.shared.me.id;
+                let may_dial = to != me && self.shared.founders().contains(&me);
+                let listed = self.shared.listed_at(to).filter(|_| may_dial);
                 self.spawn(async move {
                     if let Some(at) = listed {
                         peers.get_or_insert(to).dial_for_other(&at).await;

@@ -131,6 +131,7 @@ fn parse_signal(option: &str) -> Signal {
         "-QUIT" => Signal::QUIT,
         "-STOP" => Signal::STOP,
         "-TERM" => Signal::TERM,
+        "-USR2" => Signal::USR2,
         _ => panic!("{option} is not among the signals that tests send"),
     }
 }

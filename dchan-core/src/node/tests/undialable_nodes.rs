@@ -18,8 +18,8 @@ use crate::node::{
     *,
 };
 use crate::{
-    Client, Faults, Job, Listener, MemoryNetwork, Receiver, RecvError, Sender, StaticMembership,
-    TransportError, Worker,
+    Change, Client, Faults, Founder, Job, Listener, MemoryNetwork, Receiver, RecvError, Sender,
+    StaticMembership, TransportError, Version, Worker,
 };
 
 /// A transport that cannot dial one address, as a firewall blocks it.
@@ -50,6 +50,36 @@ impl Transport for Firewall {
         } else {
             std::future::pending().await
         }
+    }
+}
+
+/// A membership whose node takes itself for a founder.
+#[derive(Debug)]
+struct SoleFounder {
+    member: Arc<dyn Membership>,
+    me: Founder,
+}
+
+#[async_trait]
+impl Membership for SoleFounder {
+    async fn start(&self, context: Context) -> Result<(), MembershipError> {
+        self.member.start(context).await
+    }
+
+    async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {
+        self.member.apply(changes).await
+    }
+
+    fn view(&self) -> watch::Receiver<Arc<View>> {
+        self.member.view()
+    }
+
+    async fn founders(&self) -> Result<Vec<Founder>, MembershipError> {
+        Ok(vec![self.me.clone()])
+    }
+
+    async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
+        self.member.leave(within).await
     }
 }
 
@@ -314,11 +344,15 @@ async fn a_job_stays_with_a_silent_worker_that_one_other_node_reaches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_stays_with_a_silent_worker_that_another_node_can_dial() {
+async fn a_job_stays_with_a_silent_worker_that_a_founder_can_dial() {
     let running = RunningJob::start().await;
     let _receiver = running.sending.receiver::<u8>("new").await.unwrap();
-    let new = node(&running.network, &running.list, "e:1").await;
-    let sender = new.sender::<u8>("new").await.unwrap();
+    let options = NodeOptions::new("e:1".parse().unwrap());
+    let me = Founder::new(options.id, options.listen.clone(), true, true);
+    let membership = Arc::new(SoleFounder { member: running.list.member(), me });
+    let transport = running.network.transport(&options.listen);
+    let founder = Node::start(options, transport, membership).await.unwrap();
+    let sender = founder.sender::<u8>("new").await.unwrap();
     sender.send(0).await.unwrap();
     sleep(Duration::from_secs(2)).await;
 
