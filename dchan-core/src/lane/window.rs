@@ -38,7 +38,7 @@ use litemap::LiteMap;
 
 use self::{
     account::{Account, Reclaim},
-    division::Division,
+    division::{Division, MAX_STANDING, MAX_STANDING_FOR_ANSWERS},
     large::LargeMessages,
     permits::Overdrafts,
     server::Server,
@@ -280,7 +280,9 @@ impl Window {
         });
         self.stored = self.stored.saturating_sub(volume);
 
-        self.enqueue_for_returned(for_others.unwrap_or_default());
+        if !self.wanting.is_empty() {
+            self.enqueue_for_returned(for_others.unwrap_or_default());
+        }
         self.enqueue_if_short(id);
         self.renew_first(id);
     }
@@ -526,10 +528,17 @@ impl Window {
         let is_large = self.capacity.min(DEFAULT_CAPACITY) == DEFAULT_CAPACITY;
         let has_headroom = self.attached > 1 || (is_large && !self.is_worker);
 
+        let takes_answers = self.min_shares > 1 && !self.is_worker;
+        let max_standing = if takes_answers {
+            MAX_STANDING_FOR_ANSWERS
+        } else {
+            MAX_STANDING
+        };
+
         self.division = if self.is_worker && self.server.is_none() {
             Division::without_standing(self.capacity, shares)
         } else {
-            Division::new(self.capacity, lanes, shares, has_headroom)
+            Division::new(self.capacity, max_standing, lanes, shares, has_headroom)
         };
         // Each renewal costs frames, so the only caller of a server has as many standing slots as there may be.
         if self.server.is_some() && self.attached == 1 {
@@ -589,6 +598,7 @@ impl Window {
         account.reclaim = Reclaim::Sent;
         let was_ever_asked = std::mem::replace(&mut account.was_ever_asked, true);
         if self.is_worker {
+            self.bridge_with_slot(id);
             return 1;
         }
 

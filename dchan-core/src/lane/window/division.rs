@@ -5,10 +5,13 @@
 //! ```
 
 use super::Account;
-use crate::lane::{LEAST_CREDIT, Volume};
+use crate::lane::{ACK_BATCH, LEAST_CREDIT, Volume};
 
 /// The most standing credit of a lane. It is renewed when half of it is used, so a light sender never runs out.
-const MAX_STANDING: Volume = Volume { messages: 16, bytes: 4096 };
+pub(super) const MAX_STANDING: Volume = Volume { messages: 16, bytes: 4096 };
+/// The same for the far larger receiver of answers. A renewal then costs no frame beyond that of the acknowledgement.
+pub(super) const MAX_STANDING_FOR_ANSWERS: Volume =
+    Volume { messages: 2 * ACK_BATCH.messages, bytes: 2 * ACK_BATCH.bytes };
 /// The lanes get more standing credit than the least only within this fraction of the capacity.
 const STANDING_DIVISOR: u64 = 8;
 /// The headroom of a large capacity is this fraction of it.
@@ -27,11 +30,17 @@ pub(super) struct Division {
 
 impl Division {
     /// Divides `capacity` among `lanes` that have standing credit, and the rest of it into `shares` parts.
-    pub(super) fn new(capacity: Volume, lanes: u64, shares: u64, has_headroom: bool) -> Self {
+    pub(super) fn new(
+        capacity: Volume,
+        max_standing: Volume,
+        lanes: u64,
+        shares: u64,
+        has_headroom: bool,
+    ) -> Self {
         // Standing credit shrinks only when the number of lanes doubles. Otherwise each new lane would leave all others
         // with credit to return.
         let mut standing =
-            (capacity / (STANDING_DIVISOR * lanes.next_power_of_two())).min(MAX_STANDING);
+            (capacity / (STANDING_DIVISOR * lanes.next_power_of_two())).min(max_standing);
         if standing.messages <= 1 || standing.bytes <= 1 {
             standing = LEAST_CREDIT;
         }

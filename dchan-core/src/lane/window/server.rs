@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 
 use super::{Account, AccountId, Grants, Window};
-use crate::lane::Volume;
+use crate::lane::{LEAST_CREDIT, Volume};
 
 /// A rush ends after this many heartbeats in which no request has waited. The second one shows a whole interval.
 const CALM_HEARTBEATS: u8 = 2;
@@ -239,6 +239,19 @@ impl Window {
             self.grant(id, grant, false, grants);
         }
         true
+    }
+
+    /// Lends a holder a free slot, which it gets behind a `Reclaim`. A lane that is asked returns all its slots, and would
+    /// have none until its answer had brought new ones.
+    pub(super) fn bridge_with_slot(&mut self, id: AccountId) {
+        let is_calm = self.server.as_ref().is_some_and(|server| !server.is_in_rush());
+        let has_standing = |account| self.standing_slots(account).messages > 0;
+        if is_calm
+            && self.free_credit().messages > 0
+            && self.accounts.get(&id).is_some_and(has_standing)
+        {
+            self.change(id, |account| account.grant(LEAST_CREDIT));
+        }
     }
 
     /// Whether a lane gets a slot although none is free.

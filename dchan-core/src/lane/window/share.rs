@@ -126,9 +126,13 @@ impl Window {
 
     /// Puts a lane into the queue for credit, unless it can use none, is there already, or was asked to return some.
     pub(super) fn enqueue(&mut self, id: AccountId) {
-        if let Some(account) = self.accounts.get_mut(&id)
-            && account.may_join_queue()
-        {
+        let Some(account) = self.accounts.get_mut(&id) else {
+            return;
+        };
+
+        // One message can use up all standing bytes of a lane that was asked, which then could not send until it has answered.
+        let lacks_bytes = !self.is_worker && account.used().bytes == 0 && account.can_use_credit();
+        if account.may_join_queue() || (lacks_bytes && !account.is_queued) {
             account.is_queued = true;
             self.credit_waiters.push_back(id);
         }

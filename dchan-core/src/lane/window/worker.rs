@@ -57,6 +57,7 @@ impl Window {
 
     /// Whether a heartbeat may free credit for a lane that lacks some. It ends the rush of a server, finds lanes late
     /// and large messages slow, and lets the slot of a lane that is [limited to one](Self::limit_to_one_slot) be reclaimed.
+    #[inline]
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
         if self.is_in_rush() || self.awaits_late_lane() {
             return true;
