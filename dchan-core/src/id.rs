@@ -161,7 +161,7 @@ pub struct ReceiverId {
     /// The process that opened the receiver.
     pub boot: Boot,
     /// The number of the receiver within its process, starting at 0. For a receiver with
-    /// [`may_miss`](crate::OpenReceiver::may_miss), 2⁴⁰ is added.
+    /// [`may_miss`](crate::OpenReceiver::may_miss), 2⁴⁰ is added, and for that of [subjects](crate::subjects) also 2⁴¹.
     pub counter: u64,
 }
 
@@ -169,10 +169,16 @@ impl ReceiverId {
     /// Added to the counter, so that the view tells senders of a receiver that may miss broadcasts (protocol rule 39). The
     /// sum is still exact in JavaScript.
     pub(crate) const MAY_MISS: u64 = 1 << 40;
+    /// Added instead for the receiver of subjects, which may miss broadcasts and would drop any other message.
+    pub(crate) const SUBJECTS: u64 = 3 << 40;
 
     /// Whether the id says that the receiver may miss broadcasts. The ids of earlier releases never do.
     pub(crate) fn says_may_miss(self) -> bool {
-        self.counter / Self::MAY_MISS == 1
+        self.counter / Self::MAY_MISS == 1 || self.takes_only_broadcasts()
+    }
+
+    pub(crate) fn takes_only_broadcasts(self) -> bool {
+        self.counter / Self::MAY_MISS == Self::SUBJECTS / Self::MAY_MISS
     }
 }
 

@@ -169,6 +169,8 @@ impl Node {
         // So do the requests that quorum calls have left for slow servers.
         let _late = timeout_at(deadlines.finish_work, inner.calls.queues.flush()).await;
 
+        let _late = timeout_at(deadlines.settle, inner.subjects.admit_absences()).await;
+
         // 2. Senders close, and receivers return the messages that the application has not taken.
         inner.termination.announce_open_senders();
         let before = inner.close_channels();

@@ -6,6 +6,7 @@ mod watch;
 
 use std::{any::TypeId, fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
 
+use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +57,13 @@ pub(super) struct OpenNames {
     /// By name and message type. Those that only publish have no type.
     names: Registry<(Namespace, Option<TypeId>), OpenName>,
     publishers: Publishers,
+}
+
+impl OpenNames {
+    /// Lets each publisher [admit](Publisher::admit_absence) that it was out of the view, before the node shuts down.
+    pub(super) async fn admit_absences(&self) {
+        join_all(self.publishers.all().iter().map(|publisher| publisher.admit_absence())).await;
+    }
 }
 
 impl Node {
@@ -175,6 +183,7 @@ impl Node {
 
         inner.shared.spawn_until_stopped(async move {
             closed.cancelled().await;
+            publisher.admit_absence().await;
             publisher.wait_for_last_messages().await;
             drop(listing);
         });
@@ -188,8 +197,8 @@ impl Node {
         message_type: MessageType,
         closed: &CancellationToken,
     ) -> Result<Arc<Table>, OpenError> {
-        let opening = self.receiver::<()>(name.as_str()).may_miss().report_gaps();
-        let receiver = opening.open_raw(message_type.values).await?;
+        let opening = self.receiver::<()>(name.as_str());
+        let receiver = opening.open_for_subjects(message_type.values).await?;
 
         let table = Arc::new(Table::new(receiver.inbox().clone(), Roster::new(self.id())));
         let source = (message_type.into_source)(receiver);

@@ -365,7 +365,7 @@ impl Termination {
 
     /// Brings the view up to date, for at most `time`. Returns the version that the cluster had, if the membership has
     /// found that out.
-    async fn refresh_view(&self, time: Duration) -> Option<Version> {
+    pub(super) async fn refresh_view(&self, time: Duration) -> Option<Version> {
         let deadline = Instant::now() + time;
         let version = timeout_at(deadline, self.membership.refresh_view()).await.ok()??;
 

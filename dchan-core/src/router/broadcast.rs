@@ -381,8 +381,7 @@ impl Router {
 
     /// How many receivers in this process there were a moment ago.
     fn local_receivers(&self) -> usize {
-        self.routes
-            .with_snapshot(|routes| routes.iter().filter(|route| route.is_local_receiver()).count())
+        self.routes.load_all().iter().filter(|route| route.is_local_receiver()).count()
     }
 
     // ---- the retained message ----

@@ -384,7 +384,7 @@ impl Dispatch<'_> {
     /// Updates the list of lanes that senders read.
     fn publish_lanes(&mut self) {
         let router = self.router;
-        let before = router.routes.load();
+        let before = router.routes.load_all();
         let routes = router.ordered(&self.state);
 
         // Only delayed messages need to know which receivers are new: those may be able to decode them.
@@ -508,7 +508,7 @@ impl Effects {
             route.stop();
         }
         // A lane that was just opened need not be among the routes: a queue adds only the lanes to workers.
-        for route in self.opened.iter().chain(router.routes.load().iter()) {
+        for route in self.opened.iter().chain(router.routes.load_all().iter()) {
             route.run_deferred_effects();
         }
 

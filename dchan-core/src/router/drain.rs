@@ -49,7 +49,9 @@ impl Router {
 
     /// Whether a receiver in another process may accept messages. Those of this node accept none during its shutdown.
     fn has_lanes_elsewhere(&self) -> bool {
-        self.state.lock().lanes.values().any(|route| matches!(route, Route::Remote(_)))
+        let state = self.state.lock();
+        let mut routes = state.lanes.values();
+        routes.any(|route| matches!(route, Route::Remote(_)) && !route.takes_only_broadcasts())
     }
 
     /// Gives up all messages in the backlog, because no receiver will get them.

@@ -528,6 +528,7 @@ fn are_owners_final(lanes: &BTreeMap<ReceiverId, Route>) -> bool {
 fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> Option<&Route> {
     lanes
         .values()
+        .filter(|route| !route.takes_only_broadcasts())
         .filter(|route| route.has_ever_answered() || !route.is_unreachable())
         .max_by_key(|route| (!route.is_gone_worker(), rank(slot, route.receiver())))
 }

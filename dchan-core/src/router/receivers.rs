@@ -137,7 +137,7 @@ impl Router {
 
     /// Returns the present lanes, without locking any of them.
     pub(crate) fn lane_snapshot(&self) -> LaneSnapshot {
-        LaneSnapshot(self.routes.load())
+        LaneSnapshot(self.routes.load_all())
     }
 
     /// Waits until the router has no lanes, except ones that it has ended itself.
@@ -219,7 +219,7 @@ impl Router {
     /// would get no other lane.
     pub(crate) fn end_lanes(&self) {
         // The last acknowledgement has let the router get here, and may not have led to this yet.
-        for route in self.routes.load().iter() {
+        for route in self.routes.load_all().iter() {
             self.catch_up(route);
         }
 
@@ -269,7 +269,7 @@ impl Router {
     pub(super) fn reorder(&self) {
         self.change(|dispatch| {
             let routes = self.ordered(&dispatch.state);
-            let before = self.routes.load();
+            let before = self.routes.load_all();
             let is_same = routes.len() == before.len()
                 && routes.iter().zip(before.iter()).all(|(new, old)| new.is(old));
             if !is_same {
@@ -285,7 +285,7 @@ impl Router {
     pub(crate) async fn wait_for_receivers(&self, count: usize) {
         self.changes
             .wait_until(|| {
-                let routes = self.routes.load();
+                let routes = self.routes.load_all();
                 routes.iter().filter(|route| route.is_answered_or_ask()).count() >= count
             })
             .await;
@@ -296,7 +296,7 @@ impl Router {
         self.changes
             .wait_until(|| {
                 let view = self.peers.shared.view.borrow().clone();
-                let routes = self.routes.load();
+                let routes = self.routes.load_all();
                 let mut have_all_answered = true;
                 for (receiver, _) in self.chosen(&view).filter(|(id, _)| id.boot == process) {
                     let route = routes.iter().find(|route| route.receiver() == receiver);
@@ -312,7 +312,7 @@ impl Router {
     pub(crate) async fn wait_for_listed(&self, listed: usize) {
         self.changes
             .wait_until(|| {
-                let routes = self.routes.load();
+                let routes = self.routes.load_all();
                 // The loop does not end early, so that all receivers are asked at once.
                 let mut are_all_known = true;
                 for route in routes.iter() {
@@ -350,6 +350,11 @@ impl State {
 }
 
 impl Route {
+    /// Whether the lane leads to the receiver of subjects, which would drop a message or a job.
+    pub(super) fn takes_only_broadcasts(&self) -> bool {
+        self.receiver().takes_only_broadcasts()
+    }
+
     /// The round trip to the receiver, which is zero within this process. A node that has not answered is the farthest.
     fn distance(&self) -> Duration {
         match self {

@@ -41,6 +41,7 @@ struct ReceiverOptions {
     skip_unreadable: bool,
     may_miss: bool,
     is_tap: bool,
+    is_for_subjects: bool,
 }
 
 impl<T> fmt::Debug for OpenReceiver<T> {
@@ -78,6 +79,7 @@ impl Node {
             skip_unreadable: false,
             may_miss: false,
             is_tap: false,
+            is_for_subjects: false,
         };
         OpenReceiver { options, message: PhantomData }
     }
@@ -129,9 +131,14 @@ impl<T> OpenReceiver<T> {
         self
     }
 
-    /// Opens the receiver without its type. `values_type` is [`Receiver::values_type`] of the type that it will get.
-    pub(in crate::node) fn open_raw(self, values_type: TypeId) -> Opening<RawReceiver> {
-        self.options.open(values_type)
+    /// Opens the receiver of subjects, without its type. `values_type` is [`Receiver::values_type`] of the type that it will
+    /// get.
+    pub(in crate::node) fn open_for_subjects(
+        mut self,
+        values_type: TypeId,
+    ) -> Opening<RawReceiver> {
+        self.options.is_for_subjects = true;
+        self.may_miss().report_gaps().options.open(values_type)
     }
 
     /// Makes this a [tap](Node::tap) of the channel.
@@ -216,7 +223,12 @@ impl ReceiverOptions {
         self.guard.inner().clone().opening(async move {
             let settings = Settings { settle_on_next: self.settle_on_next };
             let inner = self.guard.inner().clone();
-            let id = inner.next_receiver_id(self.may_miss);
+            let flags = match (self.is_for_subjects, self.may_miss) {
+                (true, _) => ReceiverId::SUBJECTS,
+                (false, true) => ReceiverId::MAY_MISS,
+                (false, false) => 0,
+            };
+            let id = inner.next_receiver_id(flags);
             let inbox = inner.add_inbox_with(id, self.name?, self.capacity, self.report_lost)?;
             if self.may_miss {
                 inbox.with(|core| core.set_may_miss());
@@ -251,14 +263,14 @@ impl Inner {
         capacity: Volume,
         report_lost: bool,
     ) -> Result<Arc<Inbox>, OpenError> {
-        self.add_inbox_with(self.next_receiver_id(false), namespace, capacity, report_lost)
+        self.add_inbox_with(self.next_receiver_id(0), namespace, capacity, report_lost)
     }
 
-    fn next_receiver_id(&self, may_miss: bool) -> ReceiverId {
+    fn next_receiver_id(&self, flags: u64) -> ReceiverId {
         let mut counter = self.next_receiver.fetch_add(1, Ordering::Relaxed);
-        // Senders rely on this release's features when they see the flag. Tests switch some off.
-        if may_miss && self.shared.own_features().has(Features::OURS) {
-            counter += ReceiverId::MAY_MISS;
+        // Senders rely on this release's features when they see a flag. Tests switch some off.
+        if self.shared.own_features().has(Features::OURS) {
+            counter += flags;
         }
         ReceiverId { boot: self.shared.me.boot, counter }
     }

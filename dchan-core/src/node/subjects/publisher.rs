@@ -17,9 +17,10 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use crate::{
-    Namespace, NodeId, OpenError, ReceiverId, Version, View,
+    Incarnation, Namespace, NodeId, OpenError, ReceiverId, Version, View,
     backoff::Backoff,
     node::{Inner, node_service::GREETINGS},
     router::Router,
@@ -37,6 +38,8 @@ pub(super) struct Publisher {
     listing: ReceiverId,
     /// `None` if the process only publishes.
     table: Option<Arc<Table>>,
+    /// The incarnation of this node when the name was opened.
+    opened_as: Option<Incarnation>,
     /// No handle exists yet, so nothing was published.
     is_opening: AtomicBool,
 }
@@ -60,6 +63,14 @@ struct Greeting {
 pub(super) enum LanesAnswered {
     BeforePublishing,
     Later,
+    /// The publisher closes, and was out of the view at some time.
+    PerhapsNever,
+}
+
+impl Publishers {
+    pub(super) fn all(&self) -> Vec<Arc<Publisher>> {
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
+    }
 }
 
 impl Publisher {
@@ -72,7 +83,9 @@ impl Publisher {
     ) -> Arc<Self> {
         let listings = router.namespace.publishers();
         let is_opening = AtomicBool::new(true);
-        let publisher = Arc::new(Self { inner, router, listings, listing, table, is_opening });
+        let opened_as = incarnation_in(&inner.shared.view.borrow(), &inner);
+        let publisher =
+            Arc::new(Self { inner, router, listings, listing, table, opened_as, is_opening });
 
         let publishers = &publisher.inner.subjects.publishers;
         publishers.0.lock().insert(listing, Arc::downgrade(&publisher));
@@ -117,14 +130,37 @@ impl Publisher {
         let _late = timeout(GREETING_TIMEOUT, self.router.drain()).await;
     }
 
+    /// Tells the other processes if this one was out of the view. Those that have opened the name meanwhile may never see
+    /// its listing, because it is about to close. Takes a limited time.
+    pub(super) async fn admit_absence(&self) {
+        let inner = &self.inner;
+        inner.termination.refresh_view(inner.shared.config.times.suspect).await;
+        let view = inner.shared.view.borrow().clone();
+        if self.listed_as(&view) == self.opened_as {
+            return;
+        }
+
+        let greetings = self.others(&view).into_iter().map(async |(to, node)| {
+            let lanes = LanesAnswered::PerhapsNever;
+            let greeting = Greeting { from: self.listing, to, version: view.version, lanes };
+            let reply: Result<Option<LanesAnswered>, _> =
+                inner.ask_node(node, GREETINGS, greeting, GREETING_TIMEOUT).await;
+            if let Err(error) = reply {
+                warn!(peer = %node, name = %self.router.namespace, %error, "a subscriber may not learn that it has missed messages");
+            }
+        });
+        join_all(greetings).await;
+    }
+
     /// Returns the listings of other processes, and their nodes.
     pub(super) fn others(&self, view: &View) -> BTreeMap<ReceiverId, NodeId> {
         let all = view.receivers_of(&self.listings);
         all.filter(|(listing, _)| listing.boot != self.listing.boot).collect()
     }
 
-    pub(super) fn is_listed(&self, view: &View) -> bool {
-        self.node_of(view, self.listing).is_some()
+    /// Returns the incarnation of this node, or `None` if the view lacks its listing.
+    pub(super) fn listed_as(&self, view: &View) -> Option<Incarnation> {
+        self.node_of(view, self.listing).and(incarnation_in(view, &self.inner))
     }
 
     fn node_of(&self, view: &View, listing: ReceiverId) -> Option<NodeId> {
@@ -181,6 +217,15 @@ impl Publisher {
     }
 
     async fn reply(&self, greeting: &Greeting) -> LanesAnswered {
+        if greeting.lanes == LanesAnswered::PerhapsNever {
+            if let Some(table) = &self.table
+                && !table.roster.lock().is_confirmed(greeting.from)
+            {
+                table.report_gap();
+            }
+            return LanesAnswered::Later;
+        }
+
         // A publisher that comes later is asked by this process, which then reports a gap.
         let node = self.node_of(&self.inner.shared.view.borrow(), greeting.from);
         if greeting.lanes == LanesAnswered::BeforePublishing
@@ -190,6 +235,10 @@ impl Publisher {
         }
         self.wait_for_lanes(greeting.from).await
     }
+}
+
+fn incarnation_in(view: &View, inner: &Inner) -> Option<Incarnation> {
+    view.nodes.get(&inner.shared.me.id).map(|entry| entry.incarnation)
 }
 
 impl Drop for Publisher {

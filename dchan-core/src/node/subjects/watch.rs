@@ -152,8 +152,6 @@ impl Watch {
 
 impl Check {
     fn of(publisher: &Publisher, view: &View) -> Self {
-        let entry = view.nodes.get(&publisher.inner.shared.me.id);
-        let listed_as = entry.filter(|_| publisher.is_listed(view)).map(|entry| entry.incarnation);
-        Self { at: Instant::now(), version: view.version, listed_as }
+        Self { at: Instant::now(), version: view.version, listed_as: publisher.listed_as(view) }
     }
 }

@@ -87,6 +87,34 @@ async fn each_subscription_gets_the_subjects_that_match_on_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn subscribers_take_no_messages_or_jobs_of_their_channel() {
+    for is_keyed in [false, true] {
+        let Cluster { a, b, c, .. } = &Cluster::start().await;
+        let (here, there) = (open(a).await, open(b).await);
+        let mut all = there.subscribe(">").unwrap();
+        let mut opening = a.sender::<u64>("events");
+        if is_keyed {
+            opening = opening.keyed(|number| *number);
+        }
+        let sender = opening.await.unwrap();
+        assert!(sender.try_send(0).is_err());
+
+        let mut worker = c.worker::<u64>("events").await.unwrap();
+        for number in 0..10 {
+            soon("room", sender.send(number)).await.unwrap();
+            let job = soon("the job", worker.recv()).await.unwrap().unwrap();
+            assert_eq!(*job, number);
+            job.done();
+        }
+
+        let headers = Headers::from_iter([(HEADER, "room")]);
+        assert_eq!(sender.broadcast_with(headers, 0).await.unwrap(), 2);
+        assert_eq!(drain(&mut all, SECOND).await, messages(0..1));
+        drop(here);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_inbox_gets_its_reply_with_the_headers() {
     let (_network, a, b) = two().await;
     let events = open(&a).await;

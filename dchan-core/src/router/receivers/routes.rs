@@ -18,6 +18,7 @@ use crate::{
 };
 
 /// The lanes that accept new messages. They are read for each message, and changed when receivers are added or removed.
+/// Only [`load_all`](Self::load_all) has those that take nothing but broadcasts.
 ///
 /// The fields are in this order so that those read for each message are next to each other, and to those of the router.
 #[repr(C)]
@@ -34,6 +35,7 @@ pub(in crate::router) struct Routes {
     /// A copy for each thread, which can be read without a locked instruction.
     snapshots: ThreadLocal<RefCell<Snapshot>>,
     routes: Mutex<Arc<[Route]>>,
+    all: Mutex<Arc<[Route]>>,
 }
 
 /// A thread's copy of the lanes, which is current while its version is that of the [`Routes`].
@@ -51,11 +53,19 @@ impl Routes {
             version: AtomicU64::new(0),
             snapshots: ThreadLocal::new(),
             routes: Mutex::default(),
+            all: Mutex::default(),
         }
     }
 
     /// Replaces the lanes. The caller holds the lock of the router's state, so that changes do not overlap.
-    pub(in crate::router) fn store(&self, routes: Arc<[Route]>) {
+    pub(in crate::router) fn store(&self, all: Arc<[Route]>) {
+        let routes = if all.iter().any(Route::takes_only_broadcasts) {
+            all.iter().filter(|route| !route.takes_only_broadcasts()).cloned().collect()
+        } else {
+            all.clone()
+        };
+        let _all_before = std::mem::replace(&mut *self.all.lock(), all);
+
         let has_only_first = match &routes[..] {
             // A lane within this process never becomes `first`, where it would keep its receiver's inbox in memory.
             [only @ Route::Remote(_)] => self.first.get_or_init(|| only.clone()).is(only),
@@ -75,6 +85,11 @@ impl Routes {
         self.routes.lock().clone()
     }
 
+    /// The lanes as they are now, also those to the receivers of subjects.
+    pub(in crate::router) fn load_all(&self) -> Arc<[Route]> {
+        self.all.lock().clone()
+    }
+
     /// Returns the lane to a receiver, as it is now.
     pub(in crate::router) fn find(&self, receiver: ReceiverId) -> Option<Route> {
         self.load().iter().find(|route| route.receiver() == receiver).cloned()
@@ -83,7 +98,7 @@ impl Routes {
     /// Makes the inboxes in this process send the notifications that they have deferred while the router's state was
     /// locked.
     pub(in crate::router) fn run_deferred_effects(&self) {
-        for route in self.load().iter() {
+        for route in self.load_all().iter() {
             route.run_deferred_effects();
         }
     }

@@ -406,8 +406,8 @@ pub(crate) struct SendArgs {
     pub(crate) broadcast: bool,
     /// With --broadcast: publish each message to this subject, such as `room.42`
     ///
-    /// The command does not wait for a first subscriber, and no subscriber slows it down. At the end, it waits as long as
-    /// subscribers keep taking their copies. Copies that they miss do not change the exit code.
+    /// The command does not wait for a first subscriber, and no subscriber slows its messages down. A silent one delays
+    /// its start and its end by a few seconds. At the end, it also waits as long as subscribers keep taking their copies. Copies that they miss do not change the exit code.
     #[arg(long, value_name = "SUBJECT", value_parser = subject)]
     pub(crate) subject: Option<String>,
     /// Send each node its copy directly, also when the receiving nodes could relay the broadcasts to each other

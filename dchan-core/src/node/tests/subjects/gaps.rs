@@ -144,6 +144,24 @@ async fn a_publisher_that_was_out_of_the_view_causes_a_gap_without_another_messa
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_publisher_that_ends_while_it_is_out_of_the_view_causes_a_gap() {
+    for shuts_down in [true, false] {
+        let cluster = Cluster::start().await;
+        let stale = node_with_stale_view(&cluster).await;
+        let publisher = open_publisher(&stale).await;
+        remove(&cluster.list, &stale);
+
+        let mut all = open(&cluster.a).await.subscribe(">").unwrap();
+        assert_eq!(publisher.publish("room", 0).await.unwrap(), 0);
+        if shuts_down {
+            stale.clone().shutdown().await.unwrap();
+        }
+        drop(publisher);
+        assert_eq!(drain(&mut all, LONG).await, [Got::Gap]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_subscriber_that_was_out_of_the_view_has_the_publishers_confirm_again() {
     let cluster = Cluster::start().await;
     let events = open(&cluster.a).await;
