@@ -13,7 +13,7 @@ use http::{
     header::{CONTENT_TYPE, TE},
 };
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     codec, connection::Http2Connection, error, h2_future::H2Future, http2, rope::Rope,
@@ -92,13 +92,25 @@ pub(crate) fn check_response(
 ) -> Result<RecvStream, TransportError> {
     let response = response.map_err(|error| error::http_error("dial", to, &error))?;
     let (head, incoming) = response.into_parts();
+    let no_service = |answer: String| {
+        TransportError::new(ErrorKind::Refused, "dial", to).because(error::NoService(answer))
+    };
+
     // A gRPC status belongs in the trailers. In the headers, it means that the server has ended the call at once.
     if let Some(status) = Status::from_header_map(&head.headers) {
-        return Err(error::status_error("dial", to, status));
+        return Err(match status.code() {
+            Code::Unimplemented => no_service(status.to_string()),
+            _ => error::status_error("dial", to, status),
+        });
+    }
+    if head.status == StatusCode::NOT_FOUND {
+        return Err(no_service(format!("HTTP status {}", head.status)));
     }
     if head.status != StatusCode::OK || !is_grpc(&head.headers) {
-        let reason =
-            format!("expected an answer of gRPC, and there was HTTP status {}", head.status);
+        let reason = format!(
+            "expected an answer of gRPC, and there was HTTP status {}: if a proxy is there, its log has the cause",
+            head.status
+        );
         let kind = error::http_status_kind(head.status);
         return Err(TransportError::new(kind, "dial", to).because(reason));
     }

@@ -52,6 +52,7 @@ pub(crate) struct Malformed(String);
 
 /// Takes frames off the front of the batch and encodes them as one message: at least one frame, unless the batch is
 /// empty.
+#[inline]
 pub(crate) fn encode(batch: &mut FrameBatch) -> Rope {
     let size = MessageSize::of_next(batch);
     let mut message = Rope::default();
@@ -163,6 +164,7 @@ pub(crate) struct Decoder {
 
 impl Decoder {
     /// Adds a piece that was received.
+    #[inline]
     pub(crate) fn push(&mut self, piece: Bytes) {
         // A piece that arrives in an empty decoder is never copied, because it usually holds whole messages.
         if self.arrived.has_remaining() && piece.len() < MERGE_BELOW {

@@ -22,6 +22,13 @@ pub(crate) fn status_error(operation: &'static str, peer: &Addr, status: Status)
     TransportError::new(kind, operation, peer).because(status)
 }
 
+/// The reason of an error: the server does not know the transport's method. Contains the server's answer.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the server has no dchan service ({0}): check the address, and that the server of a mounted node has its GrpcService"
+)]
+pub(crate) struct NoService(pub(crate) String);
+
 /// Returns the error kind for an HTTP response that is not gRPC. It is `Refused`, unless the status is one that a proxy
 /// returns for a server that is down, slow or overloaded.
 pub(crate) fn http_status_kind(status: StatusCode) -> ErrorKind {

@@ -65,6 +65,7 @@ impl Buf for Rope {
         filled
     }
 
+    #[inline]
     fn advance(&mut self, mut count: usize) {
         assert!(count <= self.len, "{count} bytes of {}", self.len);
         self.len -= count;

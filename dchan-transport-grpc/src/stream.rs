@@ -137,6 +137,7 @@ impl fmt::Debug for GrpcStream {
 
 /// Adds the frames that have arrived to the batch, a whole message at a time, until it has gained [`BATCH_BYTES`] or
 /// [`MAX_FRAMES`] frames. Returns whether it has gained any.
+#[inline]
 pub(crate) fn decode(
     decoder: &mut Decoder,
     batch: &mut FrameBatch,

@@ -20,6 +20,7 @@ use std::{
     path::PathBuf,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use anyhow::Context as _;
@@ -28,7 +29,7 @@ use dchan::{
     grpc::{GrpcService, GrpcTransport, TlsConnections},
     tls::Tls,
 };
-use tokio::{net::TcpListener, sync::oneshot};
+use tokio::{net::TcpListener, sync::oneshot, time::timeout};
 use tonic::{
     Request, Response, Status,
     body::Body,
@@ -37,6 +38,9 @@ use tonic::{
     transport::Server,
 };
 use tonic_prost::ProstCodec;
+
+/// The server closes the connection of a frozen peer after twice this time. Its shutdown would otherwise wait for that peer.
+const KEEPALIVE: Duration = Duration::from_secs(3);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -58,6 +62,8 @@ pub(crate) async fn run(mut args: impl Iterator<Item = String>) -> anyhow::Resul
     let orders = Orders::default();
     let router = Server::builder()
         .initial_connection_window_size(GrpcService::CONNECTION_WINDOW)
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE))
         .add_service(orders.clone())
         .add_service(health_service)
         .add_service(dchan);
@@ -84,7 +90,8 @@ pub(crate) async fn run(mut args: impl Iterator<Item = String>) -> anyhow::Resul
 
     // The server stops last, because the node hands its work over through it.
     drop(stop_server);
-    Ok(server.await??)
+    let stopped = timeout(4 * KEEPALIVE, server).await;
+    Ok(stopped.context("the server still waits for a client")???)
 }
 
 async fn ship(item: Job<String>) -> Result<(), Infallible> {

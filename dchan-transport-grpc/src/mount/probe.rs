@@ -14,7 +14,7 @@ use tokio::{
 };
 
 /// How long a server may take to accept a connection, or to begin with that.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// The pause between two probes of a server that is starting.
 const START_INTERVAL: Duration = Duration::from_millis(20);
 

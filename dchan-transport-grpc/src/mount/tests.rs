@@ -393,6 +393,32 @@ async fn a_wrong_configuration_is_named() {
     assert!(text.contains("add it to a server"), "{text}");
 }
 
+#[tokio::test]
+async fn a_server_that_cannot_serve_the_node_is_named() {
+    let cluster = Authority::new().unwrap();
+    let (transport, service) = member(&cluster).mounted();
+    let serve = async |app: axum::Router| {
+        let (socket, at) = bind().await;
+        let connections = TlsConnections::new(socket, certified(&cluster, &cluster, HOST)).unwrap();
+        tokio::spawn(axum::serve(connections, app).into_future());
+        at
+    };
+
+    let without_service = serve(axum::Router::new()).await;
+    let without_info = serve(axum::Router::new().route_service(GrpcService::PATH, service)).await;
+    let (other_transport, on_other_tonic) = on_tonic(&cluster, &cluster).await;
+    let _other_listener = other_transport.listen(&on_other_tonic).await.unwrap();
+
+    for (at, expected) in [
+        (without_service, "has no dchan service"),
+        (without_info, "ClientInfo"),
+        (on_other_tonic, "its own server"),
+    ] {
+        let text = reason(transport.listen(&at).await.unwrap_err());
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_that_starts_before_its_server_is_told_so() {
     let (_not_served, bound) = bind().await;

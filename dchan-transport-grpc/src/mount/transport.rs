@@ -8,14 +8,15 @@ use std::{
 
 use async_trait::async_trait;
 use dchan_core::{
-    Addr, Connection, ErrorKind, Expiries, Identity, Incoming, Listener, Transport, TransportError,
+    Addr, Connection, ErrorKind, Expiries, FrameBatch, Identity, Incoming, Listener, Transport,
+    TransportError,
     tls::{Tls, identity_of},
 };
 use futures::future::BoxFuture;
 use http::StatusCode;
 use tokio::{
     sync::{mpsc, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tonic::{Status, body::Body};
 
@@ -25,7 +26,7 @@ use super::{
     sink::{MountedSink, ResponseBody},
     stream::MountedStream,
 };
-use crate::{call::response, http2::MAX_CALLS, transport::GrpcTransport};
+use crate::{call::response, error::NoService, http2::MAX_CALLS, transport::GrpcTransport};
 
 /// How often a listener with open calls checks that the server still accepts connections.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,8 +37,11 @@ const NO_PORT: &str =
     "a mounted node binds no port: give it the address of the application's server";
 const NO_SERVICE: &str = "the GrpcService has been dropped: add it to a server, start that server before the node, and \
     stop it after the node";
-const NO_SERVER: &str = "no server accepts connections there: start the server with the GrpcService before the node, \
-    in a task of its own";
+const NO_SERVER: &str = "no server accepts connections there: check the address, and start the server with the \
+    GrpcService before the node, in a task of its own";
+const OTHER_SERVER: &str = "calls to that address do not reach this node's GrpcService: give the node the address of its own server";
+const NO_CLIENT_INFO: &str = "the server passes no certificates to the GrpcService: with axum, serve \
+    `app.into_make_service_with_connect_info::<ClientInfo>()`";
 
 impl GrpcTransport {
     /// Splits the transport into one that binds no port, and a service for the application's own tonic or axum server.
@@ -78,13 +82,13 @@ impl GrpcTransport {
     ///
     /// # The server's settings
     ///
-    /// Set [`GrpcService::CONNECTION_WINDOW`]. The sockets belong to the server, so only its keepalive closes those of
-    /// hosts that have vanished. A limit on the age of connections makes nodes connect again.
+    /// Set [`GrpcService::CONNECTION_WINDOW`]. The sockets belong to the server, so only its HTTP/2 keepalive closes those
+    /// of peers that are frozen or have vanished. Without one, its graceful shutdown waits for them. A limit on the age of connections makes nodes connect again.
     ///
     /// # Starting and stopping
     ///
-    /// Start the server before the node. If nothing accepts connections at the node's address within 5 s, the start
-    /// fails with an error that says so.
+    /// Start the server before the node. The node calls its own address, and fails to start if nothing accepts
+    /// connections there within 5 s, or if the server there lacks this service.
     ///
     /// Stop the node before the server, whose graceful shutdown waits for the calls of other nodes. While there are such
     /// calls, the node connects to its own address every 2 s. If the server has stopped accepting, the node logs an
@@ -106,6 +110,47 @@ pub struct MountedTransport {
     slot: Weak<ListenerSlot>,
 }
 
+impl MountedTransport {
+    /// Calls the node's own address, and fails if that shows that the service cannot work. The node would otherwise join its
+    /// cluster, although nobody can dial it.
+    async fn check_route(
+        &self,
+        at: &Addr,
+        calls: &mut mpsc::Receiver<MountedCall>,
+    ) -> Result<(), TransportError> {
+        let failed =
+            |reason| TransportError::new(ErrorKind::Address, "listen at", at).because(reason);
+        let calling = async {
+            let mut connection = self.dialler.dial(at).await?;
+            let received = connection.stream.recv(&mut FrameBatch::new()).await;
+            // Another node takes the call, and ends it when no handshake follows.
+            match received {
+                Err(error) if error.kind == ErrorKind::Refused => Err(error),
+                _ => Ok(()),
+            }
+        };
+
+        tokio::select! {
+            biased;
+            // This may also be the call of a peer, which tries again.
+            Some(call) = calls.recv() => {
+                let lacks_info = self.dialler.tls.is_some() && call.peer.is_none();
+                if lacks_info { Err(failed(NO_CLIENT_INFO)) } else { Ok(()) }
+            }
+            called = timeout(probe::PATIENCE, calling) => match called {
+                Ok(Err(error)) if is_without_service(&error) => Err(error),
+                // The certificate need not be for this address, if the node advertises another one.
+                Ok(Err(_)) => Ok(()),
+                Ok(Ok(())) | Err(_) => Err(failed(OTHER_SERVER)),
+            },
+        }
+    }
+}
+
+fn is_without_service(error: &TransportError) -> bool {
+    error.source.as_ref().is_some_and(|source| source.is::<NoService>())
+}
+
 #[async_trait]
 impl Transport for MountedTransport {
     fn name(&self) -> &'static str {
@@ -123,7 +168,7 @@ impl Transport for MountedTransport {
             return Err(failed(ErrorKind::Address, NO_PORT));
         }
 
-        let (sender, calls) = mpsc::channel(MAX_CALLS as usize);
+        let (sender, mut calls) = mpsc::channel(MAX_CALLS as usize);
         {
             let slot = self.slot.upgrade().ok_or_else(|| failed(ErrorKind::Address, NO_SERVICE))?;
             let mut slot = slot.lock();
@@ -139,6 +184,8 @@ impl Transport for MountedTransport {
         if !is_served {
             return Err(failed(ErrorKind::Address, NO_SERVER));
         }
+
+        self.check_route(at, &mut calls).await?;
 
         let cut = watch::Sender::new(());
         let watching = Box::pin(watch_server(at.clone(), cut.clone()));

@@ -98,3 +98,17 @@ fn the_application_its_health_checks_and_its_jobs_share_a_port() {
     stopped.signal("-TERM");
     stopped.ends_with(0);
 }
+
+#[test]
+fn a_frozen_peer_does_not_keep_the_server_from_stopping() {
+    let authority = Authority::new();
+    let mut cluster = Cluster::of::<1>();
+    cluster.options = authority.options(&["127.0.0.1"]);
+    let mut instance = start_instance(&cluster, &authority, 0);
+    until("it serves", || output(&cluster, 0).contains("serving at"));
+
+    let frozen = cluster.recv(&cluster.path("lines"), &[]);
+    frozen.signal("-STOP");
+    instance.signal("-TERM");
+    instance.ends_with(0);
+}

@@ -350,7 +350,7 @@ impl Peer {
             let addr = addr.as_ref().map(tracing::field::display);
             warn!(
                 peer = %self.id, addr, cuts, error = %ErrorChain(cause), suppressed,
-                "connections to the peer keep being cut, so large messages may never arrive: if a proxy is between the nodes, lift its limits on the size and the duration of a request"
+                "connections to the peer keep being cut: unless a proxy between the nodes is being restarted, lift its limits on the size and the duration of a request, or large messages may never arrive"
             );
         }
     }

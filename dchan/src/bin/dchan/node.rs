@@ -266,10 +266,12 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
     ))
 }
 
-/// Returns whether the founder may well be running, because the error comes from the clocks or from a DNS lookup.
+/// Returns whether the founder may well be running, because the error comes from the clocks, a DNS lookup or a proxy.
 fn has_other_cause(error: &FounderError) -> bool {
     matches!(error, FounderError::CertificateNotYetValid(_))
-        || error.to_string().contains(DNS_LOOKUP)
+        || [DNS_LOOKUP, "HTTP status"]
+            .iter()
+            .any(|cause| error.to_string().contains(cause))
 }
 
 /// Whether a restart is useless: the error persists until an operator changes the settings or the files.

@@ -305,7 +305,7 @@ fn faulty_link(first: &str, second: &str, link: &LinkRow) -> Trouble {
     };
 
     let todo = if link.cuts >= MANY_CUTS {
-        "Check the network. Lift a proxy's limits on the size and time of requests."
+        "Check the network, and whether a proxy restarts or limits the size of requests."
     } else {
         "Check the network between the two nodes."
     };
