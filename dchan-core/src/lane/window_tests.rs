@@ -493,6 +493,41 @@ fn a_standing_slot_does_not_move_between_a_server_and_its_local_lane_without_end
 }
 
 #[test]
+fn a_caller_that_is_asked_for_its_slots_gets_one_behind_the_request() {
+    let mut window = window(16, 1 << 20).lends_slots();
+    window.keep_standing_slots();
+    let ids = [window.add(), window.add()];
+    for id in ids {
+        window.attach(id, false);
+        window.offer_standing_slots(id);
+    }
+    window.want_slots(ids[0], true);
+    window.balance();
+    window.want_slots(ids[1], true);
+    window.on_received(ids[1], Volume::new(1, 10)).unwrap();
+    assert_eq!(window.balance().reclaim, [ids[0]]);
+
+    let asked_for = window.announce_limit(ids[0]);
+    assert_eq!(window.take_reclaims(ids[0]), 1);
+    assert_eq!(window.announce_limit(ids[0]), asked_for + Volume::new(1, 1));
+}
+
+#[test]
+fn a_lane_that_was_asked_gets_its_standing_bytes_again_before_it_answers() {
+    let mut window = window(1000, 1 << 20);
+    let id = lanes(&mut window, 1)[0];
+    window.balance();
+    let bytes = window.announce_limit(id).bytes;
+    lanes(&mut window, 1);
+    assert_eq!(window.balance_and_ask().reclaim, [id]);
+
+    window.on_received(id, Volume::new(1, bytes)).unwrap();
+    window.on_taken(id, Volume::new(1, bytes));
+    window.balance();
+    assert!(window.unused(id) > 0);
+}
+
+#[test]
 fn a_local_lane_is_also_overdrawn_in_bytes() {
     let mut window = window(1000, 400);
     let id = lanes(&mut window, 1)[0];

@@ -6,7 +6,10 @@ use fastrand::Rng;
 use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 
-use crate::node::{tests::acknowledgements::settled, tests::node as start, *};
+use crate::node::{
+    tests::{acknowledgements::settled, log_file::LogFile, node as start, two},
+    *,
+};
 use crate::{MemoryNetwork, Receiver, Sender, StaticMembership};
 
 const NAMES: [&str; 3] = ["a:1", "b:1", "c:1"];
@@ -115,4 +118,20 @@ async fn the_receiver_of_an_idle_lane_answers_again_in_a_new_connection() {
     network.cut(a.addr(), b.addr());
     links.wait_for(|epoch| *epoch > before).await.unwrap();
     timeout(SOON, idle.wait_for_receivers(1)).await.expect("an answer").unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_fifth_connection_in_a_row_that_is_cut_gets_a_warning() {
+    let log = LogFile::start();
+    let (network, a, b) = two().await;
+    let mut receiver = b.receiver::<u32>("n").await.unwrap();
+    let sender = a.sender::<u32>("n").await.unwrap();
+
+    for number in 0..5 {
+        sender.send(number).await.unwrap();
+        assert_eq!(receiver.recv().await, Ok(Some(number)));
+        network.cut(a.addr(), b.addr());
+        sleep(Duration::from_secs(1)).await;
+    }
+    log.only_line_with(&format!("peer={} addr={} cuts=", b.id(), b.addr()));
 }
