@@ -30,19 +30,7 @@ pub async fn t_malformed_1(fixture: &dyn TransportFixture) -> Outcome {
     let transport = fixture.transport();
     let mut listener = transport.listen(&fixture.listen_at()).await?;
     let at = listener.local_addr();
-    let before = tasks();
-    ensure!(
-        fixture.garble(&at, 0).await,
-        "nothing was tested: the fixture's `garble` sends no bytes that are no frames, and its \
-         `carries_bytes` does not say that there are none"
-    );
-    // A connection whose peer has hung up fails whatever that peer had sent.
-    ensure!(
-        tasks() > before,
-        "nothing was tested: the fixture's `garble` has hung up before its connection was accepted. It must \
-         leave a task that keeps the socket open until the other side ends the connection"
-    );
-    refuse(&mut listener, 0).await?;
+    expect_lasting_strangers(fixture, &mut listener).await?;
 
     // As long as there are no other connections, the only tasks that come and go are those of strangers.
     let idle = tasks();
@@ -118,6 +106,37 @@ pub async fn t_tidy_1(fixture: &dyn TransportFixture) -> Outcome {
     }
     let peers = "no task is left of peers that were refused, nor of one whose `ready` was dropped";
     eventually(peers, || tasks() <= before).await
+}
+
+/// Checks that the fixture's strangers stay connected. A connection whose peer has hung up fails whatever that peer had sent.
+async fn expect_lasting_strangers(
+    fixture: &dyn TransportFixture,
+    listener: &mut Box<dyn Listener>,
+) -> Outcome {
+    /// Tasks from the listener's start may still be ending, so one stranger need not raise the count.
+    const MAX_STRANGERS: usize = 8;
+
+    let at = listener.local_addr();
+    let before = tasks();
+    let mut strangers = 0;
+    while strangers == 0 || tasks() <= before {
+        ensure!(
+            strangers < MAX_STRANGERS,
+            "nothing was tested: the fixture's `garble` has hung up before its connection was accepted. It must \
+             leave a task that keeps the socket open until the other side ends the connection"
+        );
+        ensure!(
+            fixture.garble(&at, 0).await,
+            "nothing was tested: the fixture's `garble` sends no bytes that are no frames, and its \
+             `carries_bytes` does not say that there are none"
+        );
+        strangers += 1;
+    }
+
+    for _ in 0..strangers {
+        refuse(listener, 0).await?;
+    }
+    Ok(())
 }
 
 fn tasks() -> usize {
