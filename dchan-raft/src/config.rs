@@ -44,6 +44,9 @@ pub struct Times {
     pub election_min: Duration,
     /// The maximum election timeout. Default 600 ms. A follower also refuses to vote for this long after it last heard
     /// from the leader, so leader failover takes about twice this time.
+    ///
+    /// While this and the two times above have their defaults, a killed leader of the replicated queues is replaced after
+    /// only 250 ms.
     pub election_max: Duration,
     /// The timeout after which a request to another node is retried. Default 2 s. Raise it if the round-trip time is
     /// long.

@@ -215,6 +215,13 @@ impl Peers {
         peer.is_presumed_gone() && peer.boot() == Some(process)
     }
 
+    /// Whether `process` is the last process of its node that this node was connected to, and
+    /// [its port is closed](Peer::is_port_closed).
+    pub(crate) fn is_port_closed(&self, node: NodeId, process: Boot) -> bool {
+        self.known(node)
+            .is_some_and(|peer| peer.is_port_closed() && peer.boot() == Some(process))
+    }
+
     /// Waits until a process is presumed gone or has been replaced. A process that was never connected may still start.
     pub(crate) async fn wait_until_replaced_or_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| {

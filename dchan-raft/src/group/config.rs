@@ -4,6 +4,9 @@ use std::{path::PathBuf, time::Duration};
 
 use crate::Times;
 
+/// The lease with the default times. A killed leader has no successor until it has ended.
+const SHORT_LEASE: Duration = Duration::from_millis(250);
+
 /// The settings of a member.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
@@ -30,12 +33,14 @@ impl GroupConfig {
 /// The intervals and timeouts of the group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
-    /// The interval between heartbeats. A follower gets the next one only when the last has been answered or has
-    /// failed.
+    /// The interval between heartbeats, unless the lease is short, and between the leader's other duties. A follower gets
+    /// the next heartbeat only when the last has been answered or has failed.
     pub(crate) heartbeat: Duration,
     pub(crate) election_min: Duration,
-    /// The maximum election timeout, which is also the time for which a follower of a leader refuses to vote.
+    /// The maximum election timeout, which is also the time for which a follower of a connected leader refuses to vote.
     pub(crate) election_max: Duration,
+    /// The time for which this member, as the leader, relies on its followers' promise to vote for nobody.
+    pub(crate) lease: Duration,
     /// The timeout of a small request, and the time for which a node may be silent during a large one.
     pub(crate) request: Duration,
 }
@@ -52,17 +57,33 @@ impl Timing {
         let election_min = times.election_min.max(above_heartbeat);
         let election_max = times.election_max.max(election_min + above_heartbeat);
 
-        Self { heartbeat, election_min, election_max, request: times.request }
+        // Whoever has set the times has done so for a network or disks that the short lease may not fit.
+        let election_times = |of: &Times| (of.heartbeat, of.election_min, of.election_max);
+        let are_default = election_times(times) == election_times(&Times::default());
+        let lease = if are_default { SHORT_LEASE } else { election_max };
+
+        Self { heartbeat, election_min, election_max, lease, request: times.request }
+    }
+
+    pub(crate) fn has_short_lease(&self) -> bool {
+        self.lease < self.election_max
     }
 
     /// Converts the times for openraft. Elections are off until the member switches them on.
     pub(crate) fn for_openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
+        // openraft takes its maximum election timeout for the lease. `Loyalty` keeps it from standing that early.
+        let (heartbeat, election_min) = if self.has_short_lease() {
+            (self.lease * 2 / 5, self.lease * 3 / 5)
+        } else {
+            (self.heartbeat, self.election_min)
+        };
+
         let millis = |time: Duration| time.as_millis() as u64;
         openraft::Config {
             cluster_name: "replicated".into(),
-            heartbeat_interval: millis(self.heartbeat),
-            election_timeout_min: millis(self.election_min),
-            election_timeout_max: millis(self.election_max),
+            heartbeat_interval: millis(heartbeat),
+            election_timeout_min: millis(election_min),
+            election_timeout_max: millis(self.lease),
             max_payload_entries: 4096,
             // openraft's policies count entries and not bytes, so the member takes checkpoints and purges by itself.
             snapshot_policy: openraft::SnapshotPolicy::Never,

@@ -78,6 +78,7 @@ fn check_rpc(local: &LocalState, rpc: &Rpc) {
             assert!(header.applied.is_some() && *header.membership.log_id() <= header.applied);
             check_members(header.membership.membership());
         }
+        Rpc::Lease { vote, .. } => check_sender(local, vote, true),
         Rpc::Begin
         | Rpc::Reverted
         | Rpc::Part { .. }

@@ -227,6 +227,17 @@ impl<S: StateMachine> Term<S> {
         self.leadership.has_lease()
     }
 
+    /// Returns whether a majority has answered lately, so that commits can be expected to succeed. This outlasts the lease,
+    /// and guarantees nothing. It is cheap.
+    pub fn has_majority(&self) -> bool {
+        self.leadership.has_majority()
+    }
+
+    /// Returns the node of the last leader that this member has followed.
+    pub fn predecessor(&self) -> Option<dchan_core::NodeId> {
+        self.leadership.predecessor
+    }
+
     /// Confirms with a majority that this member still leads, so that a following read sees every entry whose
     /// [`commit`](Self::commit) has returned on any member. It waits for no disk, and fails within about a second
     /// otherwise. The term need not have ended then.

@@ -92,7 +92,9 @@ async fn shut_down_when_stopped(shared: Arc<Shared>, raft: Raft, stopped: Cancel
 /// Shortens the election after all voters have restarted, if `last_vote` shows that this node was their leader.
 async fn campaign_if_last_leader(shared: Arc<Shared>, last_vote: Option<Vote>) {
     let raft = shared.raft.wait().await;
-    reelection::run(raft, shared.me.id.0, last_vote, || !shared.peers.is_fenced()).await;
+    let election_min = shared.config.times.election_min;
+    let may_stand = || !shared.peers.is_fenced();
+    reelection::run(raft, shared.me.id.0, last_vote, election_min, may_stand).await;
 }
 
 /// Begins to watch the view of the cluster that this node belongs to.

@@ -24,13 +24,14 @@ pub(crate) async fn run<C: RaftTypeConfig<Term = u64>, S: RaftStateMachine<C>>(
     raft: &Raft<C, S>,
     me: u64,
     stored: Option<Vote>,
+    election_min: Duration,
     may_stand: impl Fn() -> bool,
 ) {
     let Some(vote) = stored.filter(|vote| vote.committed && vote.leader_id.voted_for == me) else {
         return;
     };
 
-    let pause = Duration::from_millis(raft.config().election_timeout_min) / ROUNDS_PER_TIMEOUT;
+    let pause = election_min / ROUNDS_PER_TIMEOUT;
     for _ in 0..ROUNDS {
         sleep(pause).await;
 

@@ -157,6 +157,18 @@ pub(crate) struct Plan {
     pub(crate) has_topics: bool,
     pub(crate) has_batches: bool,
     pub(crate) has_subjects: bool,
+    pub(crate) leader_lease: LeaderLease,
+}
+
+/// The lease on which the leaders of the replicated queues rely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderLease {
+    /// That of the times for a longer round trip.
+    OwnTimes,
+    /// That of the default times.
+    Short,
+    /// Every second process relies on the long lease of release 0.7, so a restart is an upgrade or a step back.
+    Mixed,
 }
 
 /// The names, subjects and patterns of a plan with subjects.
@@ -456,6 +468,7 @@ impl Plan {
             has_topics: false,
             has_batches: false,
             has_subjects: clock == Clock::Real,
+            leader_lease: LeaderLease::OwnTimes,
             features,
         };
         match (clock, fastrand::u8(..100)) {
@@ -800,8 +813,18 @@ impl Plan {
         }
     }
 
-    pub(crate) fn configure_raft(&self, config: &mut RaftConfig) {
-        config.times = dchan::raft::Times::for_round_trip(Duration::from_millis(150));
+    /// Configures the process with this number among those of its machine.
+    pub(crate) fn configure_raft(&self, machine: usize, run: usize, config: &mut RaftConfig) {
+        match self.leader_lease {
+            LeaderLease::OwnTimes => {
+                config.times = dchan::raft::Times::for_round_trip(Duration::from_millis(150));
+            }
+            // Only the default times have the short lease.
+            LeaderLease::Mixed if (machine + run) % 2 == 1 => {
+                config.times.election_min += Duration::from_millis(1);
+            }
+            LeaderLease::Short | LeaderLease::Mixed => {}
+        }
         config.times.removal_after = self.lease();
 
         if self.has(Feature::LowLimits) {

@@ -20,15 +20,16 @@ use crate::{
     coverage::Coverage,
     history::{Entry, Event},
     light_senders, model, operator,
-    plan::{Application, Clock, Focus, Plan},
+    plan::{Application, Clock, Focus, LeaderLease, Plan},
     restores, scenario,
     world::{Scheduler, World},
 };
 
 /// A run that takes this long in real time is in a deadlock or an endless loop.
 const HANG_TIMEOUT: Duration = Duration::from_secs(300);
-/// From this seed on, plans without a focus have subjects. Lower seeds were chosen for what they reach without them.
-const FIRST_SEED_WITH_SUBJECTS: u64 = 2000;
+/// From this seed on, plans without a focus have subjects, and two of three plans have the short lease. Lower seeds were
+/// chosen for what they reach without these.
+const FIRST_LATER_SEED: u64 = 2000;
 const STRESS_THREADS: usize = 4;
 const STACK_BYTES: usize = 16 << 20;
 
@@ -106,7 +107,11 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
             if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
                 plan.focus_on(focus);
             }
-            plan.has_subjects = seed >= FIRST_SEED_WITH_SUBJECTS && plan.focus.is_none();
+            plan.has_subjects = seed >= FIRST_LATER_SEED && plan.focus.is_none();
+            if seed >= FIRST_LATER_SEED {
+                let leases = [LeaderLease::OwnTimes, LeaderLease::Short, LeaderLease::Mixed];
+                plan.leader_lease = leases[(seed % 3) as usize];
+            }
             World::new(plan, Some(scheduler.clone()), Path::new("/"))
         });
         // Whatever runs outside of a task must not reach the real disk either.

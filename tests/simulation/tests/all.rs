@@ -23,6 +23,8 @@ const DISK_SEEDS: Range<u64> = 7..23;
 const RECOVERY_SEEDS: Range<u64> = 4_200_005..4_200_014;
 /// So does this one, in which pushes find no leader.
 const LEADERLESS_SEEDS: Range<u64> = 860_019..860_020;
+/// So do these, most of which have the short lease, or founders with leases of both lengths.
+const LEASE_SEEDS: Range<u64> = 3000..3012;
 /// These seeds always run with the scenario of restored volumes.
 const RESTORE_SEEDS: Range<u64> = 0..20;
 /// These seeds always run with the scenario of bad applications.
@@ -43,6 +45,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(DISK_SEEDS, replicate));
     coverage.add(&run(RECOVERY_SEEDS, replicate));
     coverage.add(&run(LEADERLESS_SEEDS, replicate));
+    coverage.add(&run(LEASE_SEEDS, replicate));
     coverage.add(&run(RESTORE_SEEDS, restore));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {

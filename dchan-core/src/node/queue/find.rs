@@ -133,6 +133,12 @@ impl QueueHost<'_> {
         self.0.inner().peers.is_presumed_gone(node, process)
     }
 
+    /// Returns whether the port of a process is closed, and nobody has reached that process since it fell silent. Unlike
+    /// [`is_presumed_gone`](Self::is_presumed_gone), this leaves no time for a call-back or a relay.
+    pub fn is_port_closed(self, node: NodeId, process: Boot) -> bool {
+        self.0.inner().peers.is_port_closed(node, process)
+    }
+
     /// Returns for how long a node has been silent on its connection, or its port has been closed. Zero if that is unknown.
     pub fn unresponsive_for(self, node: NodeId) -> Duration {
         self.0

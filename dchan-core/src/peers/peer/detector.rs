@@ -178,6 +178,11 @@ impl Presumption {
         self.silent_since.map(|since| since.elapsed())
     }
 
+    /// Whether a dial was refused during this silence, and no witness has reached the peer in it.
+    pub(super) fn is_port_closed(&self) -> bool {
+        self.was_refused && self.witnessed_at < self.silent_since
+    }
+
     pub(super) fn is_gone(&self) -> bool {
         self.is_gone
     }

@@ -52,6 +52,11 @@ impl Peer {
         self.state.lock().detector.presumption.is_gone()
     }
 
+    /// Whether a dial was refused since the peer fell silent, and no witness has reached it in that time.
+    pub(crate) fn is_port_closed(&self) -> bool {
+        self.state.lock().detector.presumption.is_port_closed()
+    }
+
     /// Whether the peer's last process has ended: the peer is presumed gone, and its port was open to this node before.
     pub(crate) fn is_lost(&self) -> bool {
         self.state.lock().detector.is_lost()

@@ -14,15 +14,15 @@ use std::{
 
 use bytes::Bytes;
 use dchan_core::{
-    Addr, Timers,
+    Addr, NodeId, Timers,
     internal::{
         environment,
         environment::{Step, observe},
     },
 };
 use openraft::{
-    LogIdOptionExt, RaftMetrics, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver,
-    errors::ClientWriteError, impls::ProgressResponder,
+    LogIdOptionExt, RaftMetrics, ServerState, async_runtime::watch::WatchReceiver,
+    errors::ClientWriteError, impls::ProgressResponder, raft::linearizable_read::LinearizerOption,
 };
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -57,6 +57,8 @@ pub(crate) struct Leadership {
     pub(super) raft: Raft,
     /// The vote with which this member was elected.
     pub(super) vote: Vote,
+    /// The node of the last leader that this member has followed.
+    pub(crate) predecessor: Option<NodeId>,
     pub(super) group: GroupId,
     pub(super) addr: Addr,
     pub(super) timing: Timing,
@@ -165,22 +167,7 @@ impl Leadership {
 
     /// Returns whether no other leader can have been elected (protocol rule 67).
     pub(crate) fn has_lease(&self) -> bool {
-        let watched = self.raft.metrics();
-        let metrics = watched.borrow_watched();
-
-        // A follower grants no vote for `election_max` after it has answered. A tenth of that time is left for clocks
-        // that run at different rates.
-        let lease = self.timing.election_max * 9 / 10;
-        let age = metrics
-            .last_quorum_acked
-            .as_ref()
-            .map(|acked| openraft::Instant::elapsed(&**acked));
-        let is_fresh = age.is_some_and(|age| age < lease);
-
-        // A sole voter needs no answers. That is checked last, because listing the voters allocates, and this function
-        // runs for each job that is handed out.
-        let has_lease = self.is_current(&metrics)
-            && (is_fresh || metrics.membership_config.voter_ids().eq([self.me()]));
+        let has_lease = self.is_answered_within(self.timing.lease);
         if has_lease {
             // Only a simulation listens to this.
             observe(|| Step::Leased { group: self.group.random, fence: self.fence() });
@@ -188,9 +175,37 @@ impl Leadership {
         has_lease
     }
 
+    /// Returns whether a majority has answered so recently that it is still patient with this leader, if it is connected.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.is_answered_within(self.timing.election_max)
+    }
+
+    /// Returns whether this member leads, and a majority has answered a request that is younger than `time`. A tenth of
+    /// that time is left for clocks that run at different rates.
+    fn is_answered_within(&self, time: Duration) -> bool {
+        let watched = self.raft.metrics();
+        let metrics = watched.borrow_watched();
+
+        let age = metrics
+            .last_quorum_acked
+            .as_ref()
+            .map(|acked| openraft::Instant::elapsed(&**acked));
+        let is_fresh = age.is_some_and(|age| age < time * 9 / 10);
+
+        // A sole voter needs no answers. That is checked last, because listing the voters allocates, and this function
+        // runs for each job that is handed out.
+        self.is_current(&metrics)
+            && (is_fresh || metrics.membership_config.voter_ids().eq([self.me()]))
+    }
+
     /// Confirms with a majority that this member still leads.
     pub(crate) async fn confirm(&self) -> Result<(), Deposed> {
-        let reading = self.scope(self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
+        // No earlier answer counts, so a heartbeat is sent. Its answers may take longer than a short lease.
+        let with_heartbeat = true;
+        let read_index = LinearizerOption::new(Some(Duration::ZERO), with_heartbeat)
+            .with_wait_timeout(self.timing.election_max);
+
+        let reading = self.scope(self.raft.get_read_linearizer(read_index));
         let reading_in_time = timeout(self.timing.election_max * 2, reading);
         let read = self.ended.run_until_cancelled(reading_in_time).await;
         let has_majority = matches!(read, Some(Ok(Ok(_))));

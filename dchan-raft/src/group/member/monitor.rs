@@ -96,7 +96,7 @@ async fn follow_raft(
         });
 
         // openraft names the last leader until another one is elected, however long ago the last one has failed.
-        let silence = running.leader_heard_at.lock().elapsed();
+        let silence = running.loyalty.heard_at().elapsed();
         let is_leader_alive =
             is_elected || silence < engine.timing.election_max * MAX_SILENT_ELECTIONS;
         let leader = match server.current_leader {
@@ -138,16 +138,17 @@ fn other_owner<'a>(
     if is_sole_voter { None } else { Some(owner) }
 }
 
-/// Lets the member stand for election at `quiet_until`. Before its restart, it may have promised a leader not to vote
-/// for a while, on which that leader's lease rests.
+/// Lets the member stand for election, once a lease that it may have granted before its restart has ended.
 async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
-    engine.timers.sleep_until(running.quiet_until).await;
+    engine.timers.sleep_until(running.loyalty.lease_end()).await;
     running.allow_elections(!engine.is_leaving());
 
     let store = &running.store;
     // If this member has led before its restart, it asks for pre-votes more often for a while, which shortens the
     // election after all voters have restarted.
-    reelection::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
+    let election_min = engine.timing.election_min;
+    let may_stand = || !engine.is_leaving();
+    reelection::run(&running.raft, store.member, store.log.vote(), election_min, may_stand).await;
     succession::run(engine, running).await
 }
 
@@ -202,6 +203,7 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
     let term = Arc::new(Leadership {
         raft: running.raft.clone(),
         vote,
+        predecessor: running.last_leader(),
         group: running.store.group,
         addr: engine.node.addr().clone(),
         timing: engine.timing,

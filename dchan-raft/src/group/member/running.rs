@@ -1,14 +1,14 @@
 //! A copy together with its instance of openraft.
 //!
-//! A follower *grants a lease* with each answer to its leader: it promises to vote for nobody during the next
-//! `election_max`. The promise is not stored, so a copy that is opened again must assume that it has made one.
+//! A follower *grants a lease* with each answer to its leader: it promises to vote for nobody for a while. The promise
+//! is not stored, so a copy that is opened again must assume that it has made the longest one.
 
 use std::{
     io,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use dchan_core::Node;
+use dchan_core::{Node, NodeId};
 use openraft::{EntryPayload, RaftMetrics, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -18,12 +18,12 @@ use super::{leadership::Leadership, receiver::SnapshotReceiver};
 use crate::group::{
     clock::Clock,
     config::Timing,
-    network::{followers::Followers, peer::Network, validate::LocalState},
+    network::{followers::Followers, loyalty::Loyalty, peer::Network, validate::LocalState},
     store::{
         Store,
         raft_storage::{Raft, RaftStorage},
     },
-    types::{MemberId, StoredMembership, TypeConfig},
+    types::{Host, MemberId, StoredMembership, TypeConfig},
 };
 
 /// For how many election timeouts a follower may be silent before its leader counts it as missing.
@@ -35,10 +35,7 @@ pub(crate) struct Running {
     pub(super) store: Arc<Store>,
     pub(super) followers: Arc<Followers>,
     pub(super) receiver: SnapshotReceiver,
-    /// Until then the member takes part in no election: before its restart, it may have granted a lease to a leader.
-    pub(super) quiet_until: Instant,
-    /// When the last request of a leader has arrived.
-    pub(super) leader_heard_at: Mutex<Instant>,
+    pub(super) loyalty: Arc<Loyalty>,
     /// The voters in the first entry, if the copy had that entry when it was opened. Otherwise it is empty.
     pub(super) first_voters: Vec<MemberId>,
     /// The term in which this member leads.
@@ -60,8 +57,6 @@ impl Running {
         let me = store.member;
         let follower_timeout = timing.election_max * FOLLOWER_TIMEOUT_ELECTIONS;
         let followers = Arc::new(Followers::new(me, store.disk.clone(), follower_timeout));
-        let network =
-            Network { node, store: store.clone(), timing, clock, followers: followers.clone() };
         let config = Arc::new(timing.for_openraft().map_err(io::Error::other)?);
 
         // A read returns its first entry even with a limit of 0 bytes.
@@ -74,14 +69,23 @@ impl Running {
         // A member that has voted for another one may have granted it a lease. That holds even if the stored vote does
         // not say that the candidate has won, because that fact is not fsynced at once.
         let may_have_followed = store.log.vote().is_some_and(|vote| vote.leader_id.voted_for != me);
-        let mut quiet_until = silent_since;
+        let mut lease_end = silent_since;
         if may_have_followed {
-            quiet_until += timing.election_max;
+            lease_end += timing.election_max;
             // If the vote said that its candidate has won, openraft would wait for a whole lease from now, however long
             // the copy took to load.
             store.log.unconfirm_vote();
         }
 
+        let loyalty = Arc::new(Loyalty::new(timing, lease_end));
+        let network = Network {
+            node,
+            store: store.clone(),
+            timing,
+            clock,
+            followers: followers.clone(),
+            loyalty: loyalty.clone(),
+        };
         let storage = RaftStorage(store.clone());
         // While this flag is set, the storage gives openraft the entries without their batches, which saves memory.
         store.is_starting.store(true, Relaxed);
@@ -93,8 +97,7 @@ impl Running {
             receiver: SnapshotReceiver::new(store.clone()),
             store,
             followers,
-            quiet_until,
-            leader_heard_at: Mutex::new(Instant::now()),
+            loyalty,
             first_voters,
             term: Mutex::new(None),
             stop: CancellationToken::new(),
@@ -109,6 +112,12 @@ impl Running {
     /// Returns the latest configuration, which may not be committed yet.
     pub(super) fn members(&self) -> Arc<StoredMembership> {
         self.metrics(|metrics| metrics.membership_config.clone())
+    }
+
+    /// Returns the node of the last leader that this copy has heard from.
+    pub(super) fn last_leader(&self) -> Option<NodeId> {
+        let leader = self.loyalty.leader()?;
+        self.members().get_node(&leader).map(Host::id)
     }
 
     /// Returns whether this member is in a term as the leader.

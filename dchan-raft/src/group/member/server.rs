@@ -1,7 +1,10 @@
 //! Answers the requests of other members. Requests to the node become orders for the supervisor. Requests to one member
 //! are validated, and passed to its running copy.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use dchan_core::internal::environment::{Step, observe};
@@ -12,6 +15,7 @@ use super::{
     engine::{Engine, Order},
     receiver::OfferOutcome,
     running::Running,
+    succession,
 };
 use crate::{
     group::{
@@ -21,10 +25,13 @@ use crate::{
             validate::CONTRADICTION,
         },
         store::raft_storage::{Snapshot, SnapshotData},
-        types::{GroupId, MemberId, TARGET, batch_of, size_of_entry},
+        types::{GroupId, MemberId, TARGET, Vote, batch_of, size_of_entry},
     },
     types::{answered_vote, wire::AppendEntriesResponse},
 };
+
+/// Why a member that stands by its leader refuses a request for a vote.
+const LOYAL: &str = "it has lately heard from a leader, or has only just started";
 
 /// The response to a request, or the reason why it is refused.
 type Answer = Result<Response, String>;
@@ -103,9 +110,10 @@ fn validate(running: &Running, rpc: &Rpc) -> Result<(), String> {
 
 /// Answers a valid request for the running copy. Call this in a [scope](Engine::scope).
 async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
-    let Running { raft, receiver, store, .. } = running;
-    if matches!(rpc, Rpc::Append(_) | Rpc::Offer { .. } | Rpc::Part { .. }) {
-        *running.leader_heard_at.lock() = Instant::now();
+    let Running { raft, receiver, store, loyalty, .. } = running;
+    if let Some(leader) = current_leader_of(running, &rpc) {
+        let link = succession::link_to(engine, running, leader.leader_id.voted_for);
+        loyalty.on_heard(leader, link.map(|link| link.boot));
     }
 
     let own_vote = || running.metrics(|metrics| metrics.vote);
@@ -113,11 +121,16 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
         // The copy exists by now, which is all that this request is for.
         Rpc::Begin => Ok(Response::Done),
         Rpc::Append(request) => append(engine, running, request).await,
-        // A lease from before the restart may still run. It does not prevent an election that the leader has asked for.
+        Rpc::Lease { vote, millis } => {
+            loyalty.on_announced(vote, Duration::from_millis(millis.into()));
+            Ok(Response::Done)
+        }
+        // Nothing prevents an election that the leader has asked for.
         Rpc::Vote(request) | Rpc::PreVote(request)
-            if !request.leadership_transfer && Instant::now() < running.quiet_until =>
+            if !request.leadership_transfer
+                && (loyalty.is_bound() || succession::is_patient(engine, running)) =>
         {
-            Err("it has only just started".into())
+            Err(LOYAL.into())
         }
         // The hold lasts while openraft waits for a write, such as that of a vote, and for a moment after it. On a slow
         // disk, the next election would otherwise begin before the last one is decided.
@@ -125,8 +138,15 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             Err("it has only just voted".into())
         }
         Rpc::Vote(request) => {
+            let is_transfer = request.leadership_transfer;
             let response = raft.vote(request.for_openraft(own_vote())).await.map_err(refusal)?;
             if response.vote_granted {
+                // A request of the leader may have overtaken this one on its way to openraft.
+                if !is_transfer && loyalty.is_bound() {
+                    return Err(LOYAL.into());
+                }
+
+                loyalty.on_voted();
                 observe(|| Step::Voted {
                     member: store.member,
                     term: response.vote.leader_id.term,
@@ -173,6 +193,18 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
         }
         Rpc::Install { transfer, parts } => install(running, transfer, parts).await,
     }
+}
+
+/// Returns the vote of the leader that has sent a request which openraft may accept. A deposed leader gets no lease, as
+/// it could otherwise prevent elections for as long as the answers do not reach it.
+fn current_leader_of(running: &Running, rpc: &Rpc) -> Option<Vote> {
+    let vote = match rpc {
+        Rpc::Append(append) => append.request.vote,
+        Rpc::Offer { vote, .. } => *vote,
+        _ => return None,
+    };
+    let stored_term = running.store.log.vote().map_or(0, |stored| stored.leader_id.term);
+    (vote.leader_id.term >= stored_term).then_some(vote)
 }
 
 /// Passes entries or a heartbeat to openraft, and takes over what the leader sends along with them.

@@ -1,22 +1,25 @@
 //! Shortens the election after the leader's process has ended (protocol rule 79).
 //!
-//! openraft waits for the lease that a follower has granted, and then for a random election timeout. That timeout lets a
-//! slow leader come back, and keeps the followers from standing at once. If the connection to the leader has broken, it is
-//! not worth waiting for: the followers ask for pre-votes as soon as the lease has ended, in turns.
+//! A follower waits for the lease that it has granted, and is then patient for a while. That lets a slow leader come
+//! back. If the connection to the leader has broken, it is not worth waiting for: the followers ask for pre-votes as soon
+//! as the lease has ended, in turns.
 //!
 //! The lease is never shortened. A follower that alone has lost its connection gets no pre-vote from the others.
 
 use std::convert::Infallible;
 
+use dchan_core::LinkState;
 use tokio::time::Instant;
 
 use super::{engine::Engine, running::Running};
+use crate::group::types::MemberId;
 
 /// The number of turns within the shortest election timeout.
 const TURNS_PER_TIMEOUT: u32 = 6;
 /// The part of a turn that a follower lets pass first, because openraft begins a lease a moment after its request has arrived.
 const MARGIN_DIVISOR: u32 = 5;
-/// How many turns each follower gets. The first may come too early for a follower that has heard from the leader later.
+/// How many turns each follower gets after the longest lease. The first may come too early for a follower that has heard
+/// from the leader later.
 const ROUNDS: u32 = 2;
 
 /// A follower's place among the voters that may succeed the leader.
@@ -27,45 +30,58 @@ struct Place {
 
 /// Stands for election whenever a leader has been silent for a whole lease, and is not connected.
 pub(super) async fn run(engine: &Engine, running: &Running) -> Infallible {
-    let lease = engine.timing.election_max;
     let mut tried_after = None;
     loop {
-        let heard_at = *running.leader_heard_at.lock();
-        let lease_end = heard_at + lease;
+        let lease_end = running.loyalty.lease_end();
         if Instant::now() < lease_end {
             engine.timers.sleep_until(lease_end).await;
-        } else if tried_after == Some(heard_at) {
+        } else if tried_after == Some(lease_end) {
             // Either this member leads, or the election is left to openraft.
-            engine.timers.sleep(lease).await;
+            engine.timers.sleep(engine.timing.lease).await;
         } else {
-            tried_after = Some(heard_at);
-            take_turns(engine, running, heard_at).await;
+            tried_after = Some(lease_end);
+            take_turns(engine, running, lease_end).await;
         }
     }
 }
 
-/// Asks for pre-votes in this member's turns, for as long as the leader that was last heard at that time stays away.
-async fn take_turns(engine: &Engine, running: &Running, heard_at: Instant) {
-    let Some(place) = place_if_leader_is_disconnected(engine, running) else {
+/// Returns whether this member refuses to vote because it has a leader that may only be slow, or is that leader.
+pub(super) fn is_patient(engine: &Engine, running: &Running) -> bool {
+    if let Some(term) = running.term.lock().clone() {
+        return term.has_majority();
+    }
+
+    let loyalty = &running.loyalty;
+    loyalty.leader().is_some()
+        && loyalty.heard_at().elapsed() < engine.timing.election_max
+        && !is_leader_disconnected(engine, running)
+}
+
+/// Asks for pre-votes in this member's turns, for as long as the leader whose lease has ended at that time stays away.
+async fn take_turns(engine: &Engine, running: &Running, lease_end: Instant) {
+    let Some(place) = place(running) else {
         return;
     };
     let turn = engine.timing.election_min / TURNS_PER_TIMEOUT;
-    let first_turn = heard_at + engine.timing.election_max + turn / MARGIN_DIVISOR;
+    let round = turn * place.successors;
 
-    for round in 0..ROUNDS {
-        engine
-            .timers
-            .sleep_until(first_turn + turn * (round * place.successors + place.rank))
-            .await;
+    // Another follower may have granted the longest lease, so the turns go on until that has ended too.
+    let last_turn = running.loyalty.heard_at() + engine.timing.election_max + round * ROUNDS;
+    let mut next_turn = lease_end + turn / MARGIN_DIVISOR + turn * place.rank;
+    while next_turn < last_turn {
+        engine.timers.sleep_until(next_turn).await;
+        next_turn += round;
 
-        let has_heard_again = *running.leader_heard_at.lock() != heard_at;
-        if has_heard_again
-            || engine.is_leaving()
-            || place_if_leader_is_disconnected(engine, running).is_none()
-        {
+        let has_heard_again = running.loyalty.lease_end() != lease_end;
+        let has_election_begun = running.metrics(|metrics| metrics.current_leader.is_none());
+        if has_heard_again || has_election_begun || running.leads() || engine.is_leaving() {
             return;
         }
+        if !is_leader_disconnected(engine, running) {
+            continue;
+        }
 
+        running.loyalty.end_patience();
         let with_pre_vote = true;
         if running.raft.trigger().elect(with_pre_vote).await.is_err() {
             // openraft has ended, which the monitor reports.
@@ -74,21 +90,27 @@ async fn take_turns(engine: &Engine, running: &Running, heard_at: Instant) {
     }
 }
 
-/// Returns `None` unless this member is a voter that follows a leader to which it has no connection. Once an election has
-/// begun, it follows no leader.
-fn place_if_leader_is_disconnected(engine: &Engine, running: &Running) -> Option<Place> {
+/// Returns `None` unless this member is a voter that follows a leader.
+fn place(running: &Running) -> Option<Place> {
     let me = running.store.member;
     let leader = running
         .metrics(|metrics| metrics.current_leader)
         .filter(|leader| *leader != me)?;
 
     let members = running.members();
-    let leader_node = members.get_node(&leader)?.id();
-    if engine.node.links().borrow().get(&leader_node)?.alive {
-        return None;
-    }
-
     let successors: Vec<_> = members.voter_ids().filter(|voter| *voter != leader).collect();
     let rank = successors.iter().position(|voter| *voter == me)?;
     Some(Place { rank: rank as u32, successors: successors.len() as u32 })
+}
+
+/// A supervisor may restart the leader's node before the lease has ended. A connection to that process does not count.
+fn is_leader_disconnected(engine: &Engine, running: &Running) -> bool {
+    let loyalty = &running.loyalty;
+    let link = loyalty.leader().and_then(|leader| link_to(engine, running, leader));
+    link.is_some_and(|link| !link.alive || loyalty.is_replaced_by(link.boot))
+}
+
+pub(super) fn link_to(engine: &Engine, running: &Running, member: MemberId) -> Option<LinkState> {
+    let node = running.members().get_node(&member)?.id();
+    engine.node.links().borrow().get(&node).cloned()
 }

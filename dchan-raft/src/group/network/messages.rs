@@ -105,6 +105,12 @@ pub(crate) enum Rpc {
     /// Tells the member that a leader with a majority lacks entries which the member must keep. Its copy then stops.
     /// Only a node that has announced that it compares logs gets this request.
     Diverged,
+    /// Announces that the leader with this vote relies on a lease of only so many milliseconds. Releases up to 0.7 refuse
+    /// this, and go on granting the longer one.
+    Lease {
+        vote: Vote,
+        millis: u32,
+    },
 }
 
 /// Entries or a heartbeat.

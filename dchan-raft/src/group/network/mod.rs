@@ -1,6 +1,7 @@
 //! The messages between members, and openraft's interface to them.
 
 pub(crate) mod followers;
+pub(crate) mod loyalty;
 pub(crate) mod messages;
 pub(crate) mod peer;
 pub(crate) mod validate;

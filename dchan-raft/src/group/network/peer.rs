@@ -42,6 +42,7 @@ use tokio::time::Instant;
 use super::{
     AskError, ask, comparing_process,
     followers::{Followers, Refused},
+    loyalty::Loyalty,
     messages::{Append, Condition, Request, Response, Rpc},
     validate::{LocalState, check_log_id},
 };
@@ -92,6 +93,7 @@ pub(crate) struct Network {
     pub(crate) timing: Timing,
     pub(crate) clock: Arc<Clock>,
     pub(crate) followers: Arc<Followers>,
+    pub(crate) loyalty: Arc<Loyalty>,
 }
 
 /// Sends openraft's requests to one member.
@@ -157,6 +159,8 @@ impl Peer {
     ///
     /// A member whose log is not covered gets no entries, heartbeats or snapshots, so it keeps all that it has. It is
     /// left to the leader's duties to have that member's copy set aside.
+    ///
+    /// The lease is announced at the same occasions.
     async fn compare_logs(&self, own: &Vote) -> Result<Option<Vote>, AskError> {
         let term = own.leader_id.term;
 
@@ -165,7 +169,10 @@ impl Peer {
         while let Some(process) = comparing_process(&self.network.node, self.node)?
             && *self.compared.lock() != Some((term, process))
         {
-            let theirs = self.summary().await?;
+            let (theirs, announced) = join(self.summary(), self.announce_lease(*own)).await;
+            let theirs = theirs?;
+            announced?;
+
             if self.network.store.summary().covers(&theirs) {
                 *self.compared.lock() = Some((term, process));
             } else if theirs.term > term {
@@ -183,6 +190,22 @@ impl Peer {
         match self.call(Rpc::Summary, self.network.timing.request).await? {
             Response::Summary(summary) => Ok(summary),
             _ => Err(AskError::UNEXPECTED),
+        }
+    }
+
+    /// Tells the member that this leader relies only on a short lease, if it does.
+    async fn announce_lease(&self, vote: Vote) -> Result<(), AskError> {
+        let timing = self.network.timing;
+        if !timing.has_short_lease() {
+            return Ok(());
+        }
+
+        let millis = timing.lease.as_millis() as u32;
+        match self.call(Rpc::Lease { vote, millis }, timing.request).await {
+            // A member that does not know the request grants the long lease, which covers the short one.
+            Ok(Response::Done) | Err(AskError::Refused(_)) => Ok(()),
+            Ok(_) => Err(AskError::UNEXPECTED),
+            Err(error) => Err(error),
         }
     }
 
@@ -502,6 +525,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
+        // A late answer to an earlier round of pre-votes can begin an election during a lease.
+        let loyalty = &self.network.loyalty;
+        if request.leadership_transfer_from.is_none() && loyalty.is_bound() {
+            return Err(unreachable(AskError::Refused("this member has granted a lease".into())));
+        }
+
+        loyalty.on_voted();
         observe(|| Step::Voted {
             member: self.network.store.member,
             term: request.vote.leader_id.term,
@@ -516,6 +546,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
+        if !self.network.loyalty.may_stand() {
+            return Err(unreachable(AskError::Refused("this member waits for its leader".into())));
+        }
+
         // On a slow disk, the next election would otherwise begin before the last one is decided (protocol rule 79).
         if self.network.store.log.election_hold.is_active(self.network.timing.election_min) {
             return Err(unreachable(AskError::Refused("this member has only just voted".into())));

@@ -64,6 +64,7 @@ impl LocalState {
                 check_log_id(request.last_log_id().copied(), request.from_leader())
             }
             Rpc::Offer { vote, header, .. } => self.check_snapshot(vote, header),
+            Rpc::Lease { vote, .. } => self.check_sender(vote, Sender::Leader),
             Rpc::Begin
             | Rpc::Reverted
             | Rpc::Part { .. }

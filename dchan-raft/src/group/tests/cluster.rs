@@ -45,6 +45,8 @@ pub(super) struct Cluster {
     pub(super) segment: u64,
     /// The machines whose nodes do not announce that they compare logs, like those of release 0.5.
     pub(super) old: BTreeSet<u64>,
+    /// The machines that rely on the long lease, like those of release 0.7.
+    pub(super) with_long_lease: BTreeSet<u64>,
     /// The length of the payload of each key that is committed and not removed.
     pub(super) model: BTreeMap<u32, usize>,
     pub(super) added: u64,
@@ -83,6 +85,7 @@ impl Cluster {
             members: BTreeMap::new(),
             segment: SEGMENT,
             old: BTreeSet::new(),
+            with_long_lease: BTreeSet::new(),
             model: BTreeMap::new(),
             added: 0,
             starts: 0,
@@ -106,7 +109,12 @@ impl Cluster {
 
     pub(super) async fn start(&mut self, number: u64) {
         let (process, node) = self.start_node(number, true).await;
-        let config = GroupConfig { segment: self.segment, ..GroupConfig::new(DIR.into()) };
+        let mut config = GroupConfig { segment: self.segment, ..GroupConfig::new(DIR.into()) };
+        if self.with_long_lease.contains(&number) {
+            // Only the default times have the short lease.
+            config.times.election_min += Duration::from_millis(1);
+        }
+
         let (group, term) =
             (process.enter(|| Group::start(&node, config)), Arc::new(Mutex::new(None)));
         let member =

@@ -28,8 +28,89 @@ async fn a_killed_leader_has_a_successor_as_soon_as_its_lease_has_ended() {
         cluster.check().await;
     }
     times.sort();
-    assert!(times[10] < Duration::from_millis(850), "{times:?}");
+    assert!(times[10] < Duration::from_millis(400), "{times:?}");
     cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_restarted_at_once_delays_no_election() {
+    let mut cluster = Cluster::running(3).await;
+    for _ in 0..5 {
+        sleep(secs(2)).await;
+        let (leader, _) = cluster.leader().await;
+
+        let killed = Instant::now();
+        cluster.kill(leader).await;
+        cluster.start(leader).await;
+        cluster.leader().await;
+        assert!(killed.elapsed() < Duration::from_millis(400), "{:?}", killed.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_announced_no_short_lease_gets_the_long_one() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.with_long_lease.extend(1..=3);
+    cluster.start_all(1..=3).await;
+    cluster.add(0..1, 10).await;
+    let ((leader, term), followers) = (cluster.leader().await, cluster.followers().await);
+
+    // The followers are upgraded one by one.
+    for &follower in &followers {
+        cluster.with_long_lease.remove(&follower);
+        cluster.kill(follower).await;
+        cluster.start(follower).await;
+        cluster.check().await;
+    }
+    sleep(secs(2)).await;
+    cluster.add(1..2, 10).await;
+    assert!(term.has_lease(), "there was an election");
+
+    // The wait fails if two members have a lease at any time.
+    cluster.isolate(leader);
+    for &follower in &followers {
+        cluster.network.cut(&addr(leader), &addr(follower));
+    }
+    WAIT.until("another leads", || cluster.leading().is_some_and(|(next, _)| next != leader))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connected_leader_that_is_silent_for_longer_than_its_lease_stays() {
+    let mut cluster = Cluster::running(3).await;
+    let (leader, term) = cluster.leader().await;
+
+    for round in 0..10 {
+        cluster.isolate(leader);
+        sleep(Duration::from_millis(700 + 10 * u64::from(round))).await;
+        assert!(!term.has_lease());
+
+        cluster.network.heal_all();
+        cluster.add(10 + round..11 + round, 10).await;
+        assert_eq!(cluster.leader().await.1.fence(), term.fence());
+        sleep(secs(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_fsyncs_and_the_longest_default_round_trip_let_no_lease_lapse() {
+    let mut cluster = Cluster::running(3).await;
+    let (_, term) = cluster.leader().await;
+    let delay = Duration::from_millis(30)..Duration::from_millis(37);
+    cluster.network.set_faults(Faults { delay, cut_every: 0 });
+    for machine in cluster.machines.values() {
+        machine.state().latency = Duration::from_millis(300);
+    }
+
+    let committing = async {
+        for key in 10..30 {
+            cluster.add(key..key + 1, 10).await;
+        }
+    };
+    tokio::select! {
+        () = committing => {}
+        () = WAIT.until("the lease lapses", || !term.has_lease()) => panic!("the lease has lapsed"),
+    }
 }
 
 #[tokio::test(start_paused = true)]

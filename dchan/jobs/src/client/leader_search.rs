@@ -1,7 +1,8 @@
 //! Sends a request to the leader, and repeats it until a leader has answered.
 //!
 //! The search begins with the last leader, and follows the redirects of the nodes that it asks. In one *round*, it asks
-//! each node that may lead once. While a node is slow to answer, it *probes* the others, in case that node is frozen.
+//! each node that may lead once. While a node is slow to answer or has no connection, it *probes* the others, in case
+//! that node is frozen or gone.
 //!
 //! The nodes that may lead are the *founders* (the Raft voters) and the *members*, which the view shows with a copy of
 //! the queues. A *process* is one run of a node's program, and is named by its `Boot`.
@@ -11,7 +12,7 @@ use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 use dchan_core::{Boot, CallError, Founder, MembershipError, Node, NodeId};
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::ClientError;
 use crate::{
@@ -27,8 +28,10 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time without an answer, the other nodes are asked whether they lead by now.
 const FIRST_PROBE: Duration = Duration::from_millis(700);
-/// The pause between two probes of one node.
-const PROBE_INTERVAL: Duration = Duration::from_millis(150);
+/// The pause between two probes of one node grows by this time with each node of the cluster, as all may probe at once.
+const PROBE_INTERVAL_PER_NODE: Duration = Duration::from_micros(500);
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// The pause after all nodes have been asked in vain.
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
 /// How long a node that has not answered is skipped. During an election, the others still name it as their leader.
@@ -39,6 +42,8 @@ pub(super) struct LeaderSearch {
     node: Node,
     /// The node that has answered last.
     leader: Mutex<Option<NodeId>>,
+    /// Held by the one request that probes for all requests of the node.
+    probing: tokio::sync::Mutex<()>,
     /// A circuit breaker: when each process has last failed to answer. A restarted node is another process.
     failures: Mutex<BTreeMap<Boot, Instant>>,
 }
@@ -84,7 +89,12 @@ impl Attempts {
 
 impl LeaderSearch {
     pub(super) fn new(node: Node) -> Self {
-        Self { node, leader: Mutex::default(), failures: Mutex::default() }
+        Self {
+            node,
+            leader: Mutex::default(),
+            probing: Default::default(),
+            failures: Mutex::default(),
+        }
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -187,28 +197,50 @@ impl LeaderSearch {
         Ok(candidates.into_iter().find(|at| !asked.contains(at)))
     }
 
-    /// Waits until a node other than `old` proves that it leads. If `old` is frozen, the election of its successor is
-    /// over before a request to `old` fails.
+    /// Waits until a node other than `old` proves that it leads. If `old` is frozen or killed, the election of its successor
+    /// is over before a request to `old` fails.
     async fn successor_of(&self, old: NodeId) -> NodeId {
-        sleep(FIRST_PROBE).await;
+        let mut links = self.node.links();
+        let disconnected = async {
+            let found = links.wait_for(|links| links.get(&old).is_some_and(|link| !link.alive));
+            // An error means that the node has stopped, which fails the request itself.
+            let _has_stopped = found.await.is_err();
+        };
+        let _is_slow = timeout(FIRST_PROBE, disconnected).await;
 
         // The usual request is answered before this, and should not pay for the size of this future.
-        Box::pin(async {
-            let view = self.node.view().borrow().clone();
-            let others = members(&view).map(|(id, _)| *id).filter(|id| *id != old);
-            let mut probes: FuturesUnordered<_> = others.map(|at| self.probe(at)).collect();
-            match probes.next().await {
-                Some(successor) => successor,
-                None => pending().await,
-            }
-        })
-        .await
+        Box::pin(self.probe_others(old)).await
+    }
+
+    /// Probes the members other than `old` until one leads, unless another request of this node finds the leader first.
+    async fn probe_others(&self, old: NodeId) -> NodeId {
+        let known = *self.leader.lock();
+        let _probing = self.probing.lock().await;
+        let found = *self.leader.lock();
+        if let Some(successor) = found
+            && found != known
+            && successor != old
+        {
+            return successor;
+        }
+
+        let view = self.node.view().borrow().clone();
+        let interval = (PROBE_INTERVAL_PER_NODE * view.nodes.len() as u32)
+            .clamp(MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL);
+        let others = members(&view).map(|(id, _)| *id).filter(|id| *id != old);
+        let mut probes: FuturesUnordered<_> = others.map(|at| self.probe(at, interval)).collect();
+        let Some(successor) = probes.next().await else {
+            return pending().await;
+        };
+
+        *self.leader.lock() = Some(successor);
+        successor
     }
 
     /// Asks a node again and again until it answers as the leader, which it does only with a majority.
-    async fn probe(&self, at: NodeId) -> NodeId {
+    async fn probe(&self, at: NodeId, interval: Duration) -> NodeId {
         while !matches!(self.ask_if_leader(at).await, Ok(Answer::Generation(_))) {
-            sleep(PROBE_INTERVAL).await;
+            sleep(interval).await;
         }
         at
     }

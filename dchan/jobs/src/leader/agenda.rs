@@ -21,8 +21,8 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
 use super::{
-    action_log::ActionLog, leases::SingletonLeases, lending::Lending, losses, room::Room,
-    timetable::Timetable, topic_activity::TopicActivity, watches::Watches,
+    action_log::ActionLog, busy_nodes::BusyNodes, leases::SingletonLeases, lending::Lending,
+    losses, room::Room, timetable::Timetable, topic_activity::TopicActivity, watches::Watches,
 };
 use crate::{
     entry::{JobNumber, Op, Return, millis},
@@ -50,6 +50,7 @@ pub(super) struct Agenda {
     pub(super) needing_loans: BTreeSet<QueueNumber>,
     /// The requests for the next entries.
     pub(super) requests: VecDeque<(Request, Requester)>,
+    pub(super) busy_nodes: BusyNodes,
     /// The outcomes of jobs for the next entries.
     pub(super) outcomes: VecDeque<Settlement>,
     pub(super) timetable: Timetable,
@@ -147,6 +148,9 @@ impl Agenda {
             return None;
         }
 
+        if let Some(node) = requester.node {
+            self.busy_nodes.on_request(node);
+        }
         self.requests.push_back((request, requester));
         Some(())
     }

@@ -147,7 +147,7 @@ pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
 
     let began = Instant::now();
     while leader.raft.read(is_held_up)
-        && leader.term.has_lease()
+        && leader.term.has_majority()
         && began.elapsed() < STOPPING_TIMEOUT
     {
         sleep(LEASE_CHECK_PERIOD).await;

@@ -176,6 +176,9 @@ impl Lending {
         }
 
         self.window.shrink();
+        // Workers that starve get a job for each free slot, however small the window was.
+        self.window.size = self.window.size.max(self.usable_slots(false).min(MAX_WINDOW));
+
         let round = Round::new(self, state, queue);
         let Choice { turns, best_unlent } = self.choose(&round, queue, most, now);
 

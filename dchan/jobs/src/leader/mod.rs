@@ -36,6 +36,7 @@ mod admission;
 mod agenda;
 mod backups;
 mod browse;
+mod busy_nodes;
 mod canceller;
 mod capacity;
 mod clocks;
@@ -102,7 +103,7 @@ use crate::{
 
 pub(crate) use self::queries::describe_for_export;
 
-/// How often a leader that waits checks that it still has its lease.
+/// How often a leader that waits checks that it still has its lease, or its majority.
 const LEASE_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long a request waits for its commit. Followers whose disks hang or are full still answer heartbeats.
@@ -223,7 +224,7 @@ impl Leader {
 
     /// Puts a request on the agenda, and waits for its entry. Returns `None` like [`answer`](Self::answer).
     async fn commit(&self, request: Request) -> Option<Answer> {
-        if !self.term.has_lease() {
+        if !self.term.has_majority() {
             return None;
         }
         if let Some(refusal) = self.check_format(request.format()).await {
@@ -257,10 +258,10 @@ impl Leader {
         })
     }
 
-    /// Returns once the leader's lease has lapsed, or an entry is stuck on full disks.
+    /// Returns once the leader has lost its majority, or an entry is stuck on full disks.
     async fn wait_until_unable_to_commit(&self) {
         sleep(LEASE_CHECK_PERIOD).await;
-        while self.term.has_lease() && self.why_stuck().is_none() {
+        while self.term.has_majority() && self.why_stuck().is_none() {
             sleep(LEASE_CHECK_PERIOD).await;
         }
     }

@@ -88,6 +88,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
         };
 
         leader.with_mut(|agenda, state| {
+            await_busy_nodes(leader, agenda, &proposal);
             update_agenda(agenda, state, &proposal, &applied);
 
             for key in &applied.schedules {
@@ -118,6 +119,10 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
 
 /// Builds the next entry if there is a reason for one, and otherwise says how long to wait.
 fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
+    if let Some(until) = agenda.busy_nodes.awaited_until() {
+        return Next::Wait(Some(until));
+    }
+
     let deadline = next_deadline(agenda, state, conditions);
     let has_skipped = std::mem::take(&mut agenda.has_skipped);
     let is_due = has_skipped || deadline.is_some_and(|deadline| deadline <= Instant::now());
@@ -138,6 +143,11 @@ fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Cond
     // An entry that is due is committed even if it is empty, because applying it ends delays and removes expired jobs.
     if proposal.is_empty() && !is_due {
         return Next::Wait(deadline);
+    }
+
+    // Requests that did not fit into this entry fill the next one without a wait.
+    if !agenda.requests.is_empty() {
+        agenda.busy_nodes.clear();
     }
 
     agenda.proposed_at = Some(Instant::now());
@@ -181,6 +191,18 @@ fn is_any_running_low(agenda: &Agenda, state: &State) -> bool {
         let lending = agenda.queues.get(queue);
         lending.is_some_and(|lending| lending.is_running_low(state, *queue))
     })
+}
+
+/// Lets the next entry wait for those nodes that are busy, among the ones that a commit is about to answer.
+fn await_busy_nodes(leader: &Leader, agenda: &mut Agenda, proposal: &Proposal) {
+    let commit_time = agenda.proposed_at.map_or(Duration::ZERO, |at| at.elapsed());
+    let links = leader.node.links().borrow().clone();
+
+    for node in proposal.waiters.iter().filter_map(|(_, client)| client.node) {
+        // The leader's own node has no link.
+        let round_trip = links.get(&node).and_then(|link| link.round_trip).unwrap_or_default();
+        agenda.busy_nodes.on_answered(node, round_trip, commit_time);
+    }
 }
 
 /// Updates the agenda after a commit: ends the loans that the entry has settled, holds the jobs that it has lent, and

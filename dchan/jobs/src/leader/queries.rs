@@ -81,7 +81,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
             let answer = ends(leader, &jobs);
 
             // If the term has ended during the wait, this member may have dropped the state that it has just read.
-            if !leader.term.has_lease() {
+            if !leader.term.has_majority() {
                 return None;
             }
             answer

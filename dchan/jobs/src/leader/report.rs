@@ -39,7 +39,7 @@ const MAX_SHOWN_BATCHES: usize = 20;
 impl Leader {
     /// Returns whether a majority follows this leader. Otherwise another leader may report the queues already.
     pub(crate) fn has_majority(&self) -> bool {
-        self.term.has_lease()
+        self.term.has_majority()
     }
 
     /// Returns why pushes are refused, if the disks are too full.

@@ -58,7 +58,7 @@ struct Promise {
 
 /// Holds a request until there is room for it, or for a moment. Returns `None` unless a majority follows this leader.
 pub(super) async fn answer(leader: &Leader, request: RoomRequest) -> Option<Answer> {
-    if !leader.term.has_lease() {
+    if !leader.term.has_majority() {
         return None;
     }
 

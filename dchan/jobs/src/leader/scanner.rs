@@ -101,7 +101,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: PageRequest) -> Option
     }
 
     // A member that no longer leads may have dropped the state that it has just read.
-    leader.term.has_lease().then_some(Answer::Selected(scanner.page))
+    leader.term.has_majority().then_some(Answer::Selected(scanner.page))
 }
 
 fn why_refused(state: &State, request: &PageRequest) -> Option<String> {

@@ -78,6 +78,8 @@ struct Process {
     is_known: bool,
     /// For how long the process had been silent when the search began. The previous leader usually has.
     earlier_silence: Duration,
+    /// The process was the previous leader, and its port is closed. It is not awaited as a bystander.
+    is_fallen_leader: bool,
     /// A question to the process is under way.
     is_asked: bool,
     /// The sought jobs that its workers had at its last answer.
@@ -125,7 +127,7 @@ pub(super) async fn run(leader: &Leader) {
 /// All jobs of earlier leaders count as running until they are accounted for, so they are neither discarded nor listed as
 /// waiting. But most of them were only lent ahead.
 pub(super) async fn wait_for_unclaimed(leader: &Leader, request: &Request) {
-    while leader.began.elapsed() < UNCLAIMED_TIMEOUT && leader.term.has_lease() {
+    while leader.began.elapsed() < UNCLAIMED_TIMEOUT && leader.term.has_majority() {
         if !leader.with(|agenda, state| is_premature(agenda, state, request)) {
             return;
         }
@@ -277,6 +279,9 @@ impl<'a> Search<'a> {
         for (node, entry) in &view.nodes {
             let process = self.processes.entry((*node, entry.boot)).or_default();
 
+            process.is_fallen_leader = self.leader.term.predecessor() == Some(*node)
+                && host.is_port_closed(*node, entry.boot);
+
             // The silence of a node's earlier process says nothing about this one.
             if links.get(node).is_some_and(|link| link.boot == entry.boot && !link.alive) {
                 let silence = host.unresponsive_for(*node).saturating_sub(self.began.elapsed());
@@ -383,9 +388,9 @@ impl<'a> Search<'a> {
 
         // At first, no job is taken for absent until all processes are known, even the bystanders.
         let elapsed = began.elapsed();
-        let awaits_bystander = unknown
-            .iter()
-            .any(|process| process.earlier_silence + elapsed < BYSTANDER_TIMEOUT);
+        let awaits_bystander = unknown.iter().any(|process| {
+            !process.is_fallen_leader && process.earlier_silence + elapsed < BYSTANDER_TIMEOUT
+        });
         let is_failover_young = processes
             .values()
             .all(|process| process.earlier_silence + elapsed < ORDER_TIMEOUT);

@@ -37,6 +37,32 @@ async fn a_slow_job_runs_once_across_failovers_and_no_push_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pushes_and_a_backlog_go_on_within_400_ms_of_a_kill_of_the_leader() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    queue.push_all(0..100).await.unwrap();
+
+    for expected in 0..6 {
+        // A founder that has just started keeps the longest lease.
+        sleep(5 * SECOND).await;
+        let leader = leader(&cluster, &queue).await;
+        let running = next(&mut worker).await;
+        let killed = Instant::now();
+        cluster.kill(leader).await;
+        running.done();
+
+        queue.push(100).await.unwrap();
+        let job = next(&mut worker).await;
+        let pause = killed.elapsed();
+        assert!(pause < Duration::from_millis(400), "{pause:?} of virtual time");
+        assert_eq!(*job, 2 * expected + 1);
+
+        job.done();
+        cluster.restart(leader).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_cut_off_from_the_founders_hands_out_nothing_twice() {
     let (cluster, queue) = start().await;
     let mut worker = worker(&cluster.node(WORKER), 1).await;

@@ -54,6 +54,56 @@ async fn a_killed_leader_fails_no_more_last_attempts_than_workers_have_slots() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_burst_for_idle_slots_begins_within_three_commits() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1000).await;
+    queue.push(0).await.unwrap();
+    next(&mut worker).await.done();
+    slow_down(&cluster);
+    sleep(5 * SECOND).await;
+
+    let began = Instant::now();
+    queue.push_all(0..500).await.unwrap();
+    let mut running = Vec::new();
+    for _ in 0..500 {
+        running.push(next(&mut worker).await);
+    }
+
+    // One round trip is the way to the leader, and from there to the worker.
+    let round_trips = began.elapsed().div_duration_f64(ROUND_TRIP);
+    assert!(round_trips < 4.2, "{round_trips}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_producer_gets_into_each_entry() {
+    let (cluster, queue) = start().await;
+    let leader = leader(&cluster, &queue).await;
+    slow_down(&cluster);
+
+    // These have a request waiting at the end of each commit.
+    for at in (0..5).filter(|at| *at != leader) {
+        let queue = cluster.node(at).jobs::<u32>("q").await.unwrap();
+        cluster.spawn(at, async move {
+            sleep(ROUND_TRIP * at as u32).await;
+            while queue.push(0).await.is_ok() {
+                sleep(ROUND_TRIP / 4 * at as u32).await;
+            }
+        });
+    }
+
+    // These disks take no time, so only the leader's own node is near enough to be awaited.
+    let near = cluster.node(leader).jobs::<u32>("q").await.unwrap();
+    sleep(5 * SECOND).await;
+    let began = Instant::now();
+    for job in 0..100 {
+        near.push(job).await.unwrap();
+    }
+
+    let commits_per_push = began.elapsed().div_duration_f64(ROUND_TRIP * 100);
+    assert!(commits_per_push < 1.2, "{commits_per_push}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_job_of_an_ordered_group_takes_one_commit() {
     let (cluster, queue) = start().await;
     cluster.node(CLIENT).jobs::<u32>("q").at_once_per_group(1).await.unwrap();

@@ -98,6 +98,7 @@ impl Nemesis {
             directions.extend(peers.iter().flat_map(|peer| [(at, *peer), (*peer, at)]));
         }
         self.block(&directions);
+        self.maybe_reject(&directions);
         self.wait(ELECTION_TIME + self.world.plan.up_to(5000)).await;
         self.unblock(&directions);
         faults.into_iter().for_each(|fault| self.end(fault));

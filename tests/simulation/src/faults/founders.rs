@@ -47,6 +47,7 @@ impl Nemesis {
                 peers.iter().flat_map(|peer| [(at, *peer), (*peer, at)]).collect();
             let partition = self.begin(FaultKind::Partition, at, peers);
             self.block(&directions);
+            self.maybe_reject(&directions);
             current.replace((partition, directions)).map(heal);
             self.wait(least + self.world.plan.up_to(further_millis)).await;
         }

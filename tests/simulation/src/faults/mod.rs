@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use self::losses::Losses;
 use crate::{
     history::{Ending, Event, Fault},
-    plan::{FaultKind, Focus},
+    plan::{FaultKind, Focus, LeaderLease},
     random::{chance, pick},
     world::{Machine, Process, World},
 };
@@ -258,6 +258,18 @@ impl Nemesis {
             *self.blocked.lock().entry((from, to)).or_default() += 1;
             let machines = &self.world.machines;
             self.world.network.black_hole(&machines[from].addr, &machines[to].addr);
+        }
+    }
+
+    /// Breaks the connections in these blocked directions half of the time, as a firewall does that rejects packets.
+    fn maybe_reject(&self, directions: &[(usize, usize)]) {
+        if self.world.plan.leader_lease == LeaderLease::OwnTimes || chance(0.5) {
+            return;
+        }
+
+        let machines = &self.world.machines;
+        for (from, to) in directions.iter().copied() {
+            self.world.network.cut(&machines[from].addr, &machines[to].addr);
         }
     }
 

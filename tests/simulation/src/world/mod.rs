@@ -205,6 +205,7 @@ impl World {
     /// Returns the builder for the node of a machine.
     pub(crate) fn builder(&self, machine: &Machine) -> Builder {
         let (plan, own) = (&self.plan, &self.plan.machines[machine.number]);
+        let run = machine.runs.load(Relaxed);
         let mut builder = Node::builder(&machine.addr)
             .transport(self.network.transport(&machine.addr))
             .founders(self.founders.lock().clone())
@@ -212,11 +213,11 @@ impl World {
             .max_memory(plan.has_overload.then_some(overload::MAX_MEMORY))
             .join_unless_founder()
             .config(|config| plan.configure(machine.number, config))
-            .raft(|config| plan.configure_raft(config));
+            .raft(|config| plan.configure_raft(machine.number, run, config));
         if own.has_disk {
             builder = builder.data_dir(&machine.data_dir);
         }
-        if plan.has_old_founder() && machine.number == 0 && machine.runs.load(Relaxed) == 1 {
+        if plan.has_old_founder() && machine.number == 0 && run == 1 {
             builder = builder.replica_format(1);
         }
         if own.is_keeper { builder.keep_queues() } else { builder }
