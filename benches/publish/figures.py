@@ -30,7 +30,7 @@ SYNCING = [DCHAN, "rabbitmq-3", "nats-3", "redis-3", "apalis", "apalis-polling"]
 NOT_SYNCING = ["nats-default", "redis-default"]
 QUEUE_SYSTEMS = SYNCING + NOT_SYNCING
 CURVE_SYSTEMS = [DCHAN, "rabbitmq-3", "nats-3", "redis-3", *NOT_SYNCING]
-FAILOVER_SYSTEMS = [DCHAN, "rabbitmq-3", "nats-3"]
+FAILOVER_SYSTEMS = [DCHAN, "dchan-quic", "rabbitmq-3", "nats-3"]
 # What a power cut of all servers can lose of the confirmed jobs.
 LOSSES = {system: "nothing" for system in SYNCING} | {
     "nats-default": "up to 2 minutes",
@@ -50,6 +50,7 @@ USUAL_RATE = 1000
 
 NAMES = {
     "dchan-3": "dchan",
+    "dchan-quic": "dchan over QUIC",
     "dchan-subscribed": "dchan with 9,970 other subscriptions",
     "dchan-outbox": "dchan's outbox",
     "push-all": "`push_all`",

@@ -90,12 +90,16 @@ def latency_rows(figures):
 
 def failover(figures):
     rows = {f"{what.capitalize()}, leader {fault}": figures[f"{what} {fault}"] for fault in FAULTS for what in ["pushes", "handlers"]}
+    rows["Handlers with a backlog, leader killed"] = figures["handlers backlog"]
     pauses = beside_others("The longest pause, s", rows, DCHAN, FAILOVER_SYSTEMS[1:])
 
-    titles = {"refused": "Pushes that returned an error", "repeated": "Jobs that ran again"}
+    runs = {
+        "Pushes that returned an error": [f"refused {fault}" for fault in FAULTS],
+        "Jobs that ran again": [f"repeated {fault}" for fault in [*FAULTS, "backlog"]],
+    }
     counts = []
-    for what, title in titles.items():
-        totals = [sum(sum(figures[f"{what} {fault}"][system]) for fault in FAULTS) for system in FAILOVER_SYSTEMS]
+    for title, names in runs.items():
+        totals = [sum(sum(figures[name][system]) for name in names) for system in FAILOVER_SYSTEMS]
         counts.append([title, *(f"{total:,.0f}" for total in totals)])
     return pauses + "\n\n" + table(["In all runs together", *(NAMES[system] for system in FAILOVER_SYSTEMS)], counts)
 

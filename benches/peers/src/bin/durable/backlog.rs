@@ -4,7 +4,7 @@ use anyhow::Context;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, Transport},
     job::{Mail, SMALL},
     report::Report,
     server,
@@ -25,7 +25,7 @@ pub(crate) struct Backlog {
 impl Backlog {
     pub(crate) async fn measure(self, restarts: usize) -> anyhow::Result<Report> {
         let mut report = Report::default();
-        let mut cluster = Cluster::start(None)?;
+        let mut cluster = Cluster::start(Transport::Grpc, None)?;
         let node = cluster.join().await?;
         let queue = node.jobs::<Mail>(QUEUE).await?;
         add_memory(&mut report, "memory-empty", &cluster)?;

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, Transport},
     job::{Mail, SMALL},
     report::{Report, median_millis},
     tally::Tally,
@@ -47,7 +47,7 @@ impl Batches {
         let mut report = Report::default();
         for _ in 0..reps {
             // Resident memory does not fall after a drain, so each repetition has new founders.
-            let mut cluster = Cluster::start(None)?;
+            let mut cluster = Cluster::start(Transport::Grpc, None)?;
             self.measure_on(&cluster, &mut report).await?;
             cluster.kill().await?;
         }

@@ -1,12 +1,13 @@
 //! The files for mutual TLS. All servers and clients of a run share one certificate.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, sync::Arc};
 
 use dchan::tls::Authority;
 use tempfile::TempDir;
 
+#[derive(Clone)]
 pub(crate) struct Certificates {
-    dir: TempDir,
+    dir: Arc<TempDir>,
 }
 
 impl Certificates {
@@ -14,7 +15,7 @@ impl Certificates {
         let authority = Authority::new()?;
         let issued = authority.issue(["127.0.0.1", "localhost"])?;
 
-        let files = Self { dir: tempfile::tempdir()? };
+        let files = Self { dir: Arc::new(tempfile::tempdir()?) };
         fs::write(files.ca(), authority.certificate_pem())?;
         fs::write(files.certificate(), issued.certificate_pem())?;
         fs::write(files.key(), issued.key_pem())?;

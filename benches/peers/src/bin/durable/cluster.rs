@@ -19,20 +19,27 @@ const MALLOC_SETTINGS: [(&str, &str); 3] = [
     ("MALLOC_TOP_PAD_", "16777216"),
 ];
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Grpc,
+    Quic,
+}
+
 pub(crate) struct Cluster {
     addresses: [String; 3],
     processes: Vec<Child>,
     dir: TempDir,
+    transport: Transport,
     /// The file for mutual TLS.
     identity: Option<PathBuf>,
 }
 
 impl Cluster {
-    pub(crate) fn start(tls: Option<&Certificates>) -> anyhow::Result<Self> {
+    pub(crate) fn start(transport: Transport, tls: Option<&Certificates>) -> anyhow::Result<Self> {
         let addresses = server::free_ports()?.map(|port| format!("127.0.0.1:{port}"));
         let identity = tls.map(Certificates::identity);
-        let mut cluster =
-            Self { addresses, processes: Vec::new(), dir: tempfile::tempdir()?, identity };
+        let dir = tempfile::tempdir()?;
+        let mut cluster = Self { addresses, processes: Vec::new(), dir, transport, identity };
         cluster.spawn()?;
         Ok(cluster)
     }
@@ -42,6 +49,9 @@ impl Cluster {
         for (number, listen) in self.addresses.iter().enumerate() {
             let mut command = server::command(std::env::current_exe()?);
             command.args(["found", listen]).arg(self.dir.path().join(number.to_string()));
+            if self.transport == Transport::Quic {
+                command.arg("--quic");
+            }
             if let Some(identity) = &self.identity {
                 command.arg("--identity").arg(identity);
             }
@@ -53,7 +63,7 @@ impl Cluster {
 
     /// Starts a node without a disk in this process.
     pub(crate) async fn join(&self) -> anyhow::Result<Node> {
-        let builder = builder("127.0.0.1:0", self.identity.as_deref())?;
+        let builder = builder("127.0.0.1:0", self.transport, self.identity.as_deref())?;
         Ok(builder.founders(&self.addresses).join().start().await?)
     }
 
@@ -76,8 +86,11 @@ impl Cluster {
     }
 }
 
-fn builder(listen: &str, identity: Option<&Path>) -> anyhow::Result<Builder> {
-    let builder = Node::builder(listen);
+fn builder(listen: &str, transport: Transport, identity: Option<&Path>) -> anyhow::Result<Builder> {
+    let builder = match transport {
+        Transport::Grpc => Node::builder(listen),
+        Transport::Quic => Node::builder(listen).quic(),
+    };
     Ok(match identity {
         Some(file) => builder.tls(Tls::from_identity_file(file)?),
         None => builder,
@@ -99,13 +112,17 @@ pub(crate) struct Found {
     dir: PathBuf,
     founders: Vec<String>,
     #[arg(long)]
+    quic: bool,
+    #[arg(long)]
     identity: Option<PathBuf>,
 }
 
 impl Found {
     /// Runs a founder until the process gets SIGTERM.
     pub(crate) async fn run(self) -> anyhow::Result<()> {
-        let builder = builder(&self.listen, self.identity.as_deref())?.founders(self.founders);
+        let transport = if self.quic { Transport::Quic } else { Transport::Grpc };
+        let builder =
+            builder(&self.listen, transport, self.identity.as_deref())?.founders(self.founders);
         let mut terminations = signal(SignalKind::terminate())?;
         let node = builder.data_dir(self.dir).start().await?;
 

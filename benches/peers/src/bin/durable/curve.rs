@@ -48,6 +48,9 @@ pub(crate) struct Curve {
     /// How many jobs wait in another queue
     #[arg(long, default_value_t = 1_000_000)]
     backlog: u64,
+    /// How many producers take turns, each with a connection of its own
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
+    producers: u16,
 }
 
 /// A system that runs, and has its backlog.
@@ -88,7 +91,7 @@ impl Curve {
 
         let mut report = Report::default();
         for rep in 1..=reps {
-            for contender in &contenders {
+            for contender in &mut contenders {
                 self.climb(contender, rep, &mut report).await?;
             }
         }
@@ -112,7 +115,7 @@ impl Curve {
     /// Measures each rate, up to the first at which the system falls behind.
     async fn climb(
         &self,
-        contender: &Contender,
+        contender: &mut Contender,
         rep: usize,
         report: &mut Report,
     ) -> anyhow::Result<()> {
@@ -138,12 +141,21 @@ impl Curve {
         Ok(())
     }
 
-    async fn point(&self, contender: &Contender, rep: usize, step: Step) -> anyhow::Result<Point> {
+    async fn point(
+        &self,
+        contender: &mut Contender,
+        rep: usize,
+        step: Step,
+    ) -> anyhow::Result<Point> {
         let name = format!("steady-{}-{rep}", step.rate);
         let queue = contender.system.queue(&name, Policy::Plain).await?;
+        let mut producers = Vec::new();
+        for number in 0..self.producers {
+            producers.push(contender.system.producer(&name, number.into()).await?);
+        }
 
         let limit = Duration::from_secs(self.period.into()) + OVERTIME;
-        let point = timeout(limit, step.run(&queue, &contender.servers)).await;
+        let point = timeout(limit, step.run(&queue, producers, &contender.servers)).await;
         let point = point.with_context(|| format!("the jobs took more than {limit:?}"))??;
 
         queue.clear().await?;
@@ -153,16 +165,24 @@ impl Curve {
 }
 
 impl Step {
-    async fn run(self, queue: &Arc<dyn Queue>, servers: &BTreeSet<u32>) -> anyhow::Result<Point> {
-        let tally = Tally::new(self.jobs + 1);
+    async fn run(
+        self,
+        queue: &Arc<dyn Queue>,
+        producers: Vec<Arc<dyn Queue>>,
+        servers: &BTreeSet<u32>,
+    ) -> anyhow::Result<Point> {
+        let extra_jobs = producers.len() as u64;
+        let tally = Tally::new(self.jobs + extra_jobs);
 
         let measuring = async {
-            // An extra job shows that the worker is ready.
-            try_join!(queue.push(self.jobs, SMALL), tally.reached(1))?;
+            // An extra job of each producer shows that it and the worker are ready.
+            let extras = producers.iter().zip(self.jobs..);
+            let pushes = extras.map(|(producer, number)| producer.push(number, SMALL));
+            try_join!(try_join_all(pushes), tally.reached(extra_jobs))?;
 
             let time_before = processes::processor_time(servers)?;
             let start = Instant::now();
-            self.push_all(queue, start).await?;
+            self.push_all(producers, start).await?;
             tally.completed().await?;
             let processor_time = processes::processor_time(servers)?.saturating_sub(time_before);
 
@@ -176,26 +196,25 @@ impl Step {
     }
 
     /// Returns once all pushes are confirmed.
-    async fn push_all(self, queue: &Arc<dyn Queue>, start: Instant) -> anyhow::Result<()> {
+    async fn push_all(self, producers: Vec<Arc<dyn Queue>>, start: Instant) -> anyhow::Result<()> {
         // A thread keeps the times, because tokio's timers are up to 2 ms late.
-        let queue = queue.clone();
-        let pushes = spawn_blocking(move || self.spawn_pushes(&queue, start)).await?;
+        let pushes = spawn_blocking(move || self.spawn_pushes(&producers, start)).await?;
         try_join_all(pushes).await?.into_iter().collect()
     }
 
     fn spawn_pushes(
         self,
-        queue: &Arc<dyn Queue>,
+        producers: &[Arc<dyn Queue>],
         start: Instant,
     ) -> Vec<JoinHandle<anyhow::Result<()>>> {
         let mut pushes = Vec::with_capacity(self.jobs as usize);
-        for number in 0..self.jobs {
+        for (number, producer) in (0..self.jobs).zip(producers.iter().cycle()) {
             if let Some(left) = self.due(start, number).checked_duration_since(Instant::now()) {
                 thread::sleep(left.max(SHORTEST_SLEEP));
             }
 
-            let queue = queue.clone();
-            pushes.push(tokio::spawn(async move { queue.push(number, SMALL).await }));
+            let producer = producer.clone();
+            pushes.push(tokio::spawn(async move { producer.push(number, SMALL).await }));
         }
         pushes
     }

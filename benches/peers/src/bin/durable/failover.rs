@@ -36,6 +36,9 @@ const SETTLED: Duration = Duration::from_secs(1);
 const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// The most pushes of a run, which take three minutes.
 const MAX_PUSHES: u64 = 18_000;
+/// The jobs of a backlog, a quarter of which run before the leader is killed.
+const BACKLOG: u64 = 4000;
+const BACKLOG_SLOTS: u16 = 8;
 
 #[derive(clap::Args)]
 pub(crate) struct Failover {
@@ -84,6 +87,11 @@ impl Failover {
                     })?;
                 }
             }
+
+            for &name in names.iter().filter(|_| self.faults.contains(&Fault::Killed)) {
+                let run = run_with_backlog(name, tls, &mut report).await;
+                run.with_context(|| format!("{name} has failed with a backlog"))?;
+            }
         }
         Ok(report)
     }
@@ -123,6 +131,50 @@ async fn run(
     report.add(&format!("repeated {fault}"), "jobs", &name, flow.tally.repeats() as f64);
 
     drop(flow);
+    system.stop().await
+}
+
+/// Kills the leader while a worker drains a backlog, and nobody pushes.
+async fn run_with_backlog(
+    name: Name,
+    tls: Option<&Certificates>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let system = name.start(tls).await?;
+    let (queue, leader) = system.queue_and_leader("failover").await?;
+    queue.push_all(BACKLOG).await?;
+
+    // More than will run, with the repeated ones, so that the worker never ends.
+    let tally = Tally::new(2 * BACKLOG);
+    let failover = async {
+        tally.reached(BACKLOG / 4).await?;
+        kill(Pid::from_raw(leader.try_into()?), Signal::SIGKILL)?;
+
+        let deadline = Instant::now() + REDELIVERY_TIMEOUT;
+        while !(0..BACKLOG).rev().all(|number| tally.has(number)) {
+            anyhow::ensure!(Instant::now() < deadline, "it has lost a confirmed job");
+            sleep(PUSH_INTERVAL).await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = failover => ended?,
+        ended = queue.work(BACKLOG_SLOTS, tally.clone()) => {
+            ended?;
+            anyhow::bail!("the worker has ended early");
+        }
+    }
+
+    // The few jobs that are delivered again after a timeout are no pause of the handlers.
+    let mut times = tally.times();
+    times.sort();
+    times.truncate(times.len() * 3 / 4);
+    let handlers = longest_gap(times);
+    eprintln!("{name}, with a backlog: handlers paused for {handlers:.2} s");
+
+    let name = name.to_string();
+    report.add("handlers backlog", "s", &name, handlers);
+    report.add("repeated backlog", "jobs", &name, tally.repeats() as f64);
     system.stop().await
 }
 

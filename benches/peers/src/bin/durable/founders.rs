@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     certificates::Certificates,
-    cluster::Cluster,
+    cluster::{Cluster, Transport},
     dchan::{join, run_worker, unfinished},
     http,
     job::{Mail, SMALL},
@@ -30,6 +30,8 @@ const OTHER_QUEUES: usize = 100;
 pub(crate) struct Founders {
     pushing: Node,
     working: Node,
+    /// The further nodes that push.
+    producers: Vec<Node>,
     storage: Storage,
 }
 
@@ -49,22 +51,25 @@ impl Founders {
         }
         let pushing = builder.start().await?;
         let working = join(&pushing).await?;
-        Ok(Self { pushing, working, storage: Storage::Here(dir) })
+        Ok(Self { pushing, working, producers: Vec::new(), storage: Storage::Here(dir) })
     }
 
     /// Starts three founders in processes of their own.
-    pub(crate) async fn three(tls: Option<&Certificates>) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(tls)?;
+    pub(crate) async fn three(
+        transport: Transport,
+        tls: Option<&Certificates>,
+    ) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(transport, tls)?;
         let pushing = cluster.join().await?;
         let working = cluster.join().await?;
-        Ok(Self { pushing, working, storage: Storage::Apart(cluster) })
+        Ok(Self { pushing, working, producers: Vec::new(), storage: Storage::Apart(cluster) })
     }
 
     /// Starts three founders with many subscriptions that match no topic of the workloads.
     pub(crate) async fn three_with_subscriptions(
         tls: Option<&Certificates>,
     ) -> anyhow::Result<Self> {
-        let founders = Self::three(tls).await?;
+        let founders = Self::three(Transport::Grpc, tls).await?;
         let queues = (0..OTHER_QUEUES).map(|queue| subscribe_to_others(&founders.pushing, queue));
         try_join_all(queues).await?;
         Ok(founders)
@@ -105,6 +110,23 @@ impl system::System for Founders {
         })
     }
 
+    async fn producer(
+        &mut self,
+        name: &str,
+        number: usize,
+    ) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let Storage::Apart(cluster) = &self.storage else {
+            anyhow::bail!("only the founder itself pushes");
+        };
+        if number == self.producers.len() {
+            self.producers.push(cluster.join().await?);
+        }
+
+        let queue = self.producers[number].jobs(name).await?;
+        let working = self.working.clone();
+        Ok(Arc::new(Mails { name: name.into(), queue, policy: Policy::Plain, working }))
+    }
+
     async fn queue_and_leader(&self, name: &str) -> anyhow::Result<(Arc<dyn system::Queue>, u32)> {
         let Storage::Apart(cluster) = &self.storage else {
             anyhow::bail!("there is no follower");
@@ -134,6 +156,7 @@ impl system::System for Founders {
     }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
+        try_join_all(self.producers.into_iter().map(Node::shutdown)).await?;
         self.working.shutdown().await?;
         self.pushing.shutdown().await?;
         match self.storage {

@@ -94,8 +94,12 @@ impl Server {
         // A new cluster elects a leader first.
         let context = jetstream::new(self.client.clone());
         let stream = server::connect(|| context.create_stream(config.clone())).await?;
+        Ok(self.leader_of(&stream))
+    }
+
+    fn leader_of(&self, stream: &Stream) -> String {
         let leader = stream.cached_info().cluster.clone().and_then(|cluster| cluster.leader);
-        Ok(leader.unwrap_or_else(|| self.client.server_info().server_name))
+        leader.unwrap_or_else(|| self.client.server_info().server_name)
     }
 
     /// Connects the pusher and the worker of a stream to one server.
@@ -133,6 +137,11 @@ impl system::System for Server {
         // The clients save a hop at the stream's leader.
         let leader = self.create_stream(name).await?;
         Ok(Arc::new(self.open(name, policy, &leader).await?))
+    }
+
+    async fn producer(&mut self, name: &str, _: usize) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let stream = jetstream::new(self.client.clone()).get_stream(name).await?;
+        Ok(Arc::new(self.open(name, Policy::Plain, &self.leader_of(&stream)).await?))
     }
 
     async fn queue_and_leader(&self, name: &str) -> anyhow::Result<(Arc<dyn system::Queue>, u32)> {

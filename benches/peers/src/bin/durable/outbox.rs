@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, Transport},
     dchan::{run_worker, unfinished},
     job::Mail,
     postgres::Postgres,
@@ -48,7 +48,7 @@ impl Relayed {
             .execute(&pool)
             .await?;
 
-        let cluster = Cluster::start(None)?;
+        let cluster = Cluster::start(Transport::Grpc, None)?;
         let relaying = cluster.join().await?;
         let working = cluster.join().await?;
         Ok(Self { server, pool, cluster, relaying, working })

@@ -36,6 +36,11 @@ pub(crate) struct Broker {
     server: RabbitMqServer,
     pushing: Connection,
     working: Connection,
+    /// The connections of further producers.
+    producers: Vec<Connection>,
+    /// The address of the first server.
+    at: String,
+    tls: Option<Certificates>,
     /// Two connections to another server than the first, if there is one.
     at_follower: Option<[Connection; 2]>,
     /// The type of its queues.
@@ -61,7 +66,8 @@ impl Broker {
             let at = server.add_node()?;
             at_follower = Some([connect(&at, tls).await?, connect(&at, tls).await?]);
         }
-        Ok(Self { server, pushing, working, at_follower, kind })
+        let tls = tls.cloned();
+        Ok(Self { server, pushing, working, producers: Vec::new(), at, tls, at_follower, kind })
     }
 }
 
@@ -111,6 +117,20 @@ impl system::System for Broker {
         }
         pushing.queue_declare(name.into(), options, arguments).await?;
         Ok(Arc::new(Queue { pushing, working, name: name.into(), policy }))
+    }
+
+    async fn producer(
+        &mut self,
+        name: &str,
+        number: usize,
+    ) -> anyhow::Result<Arc<dyn system::Queue>> {
+        if number == self.producers.len() {
+            self.producers.push(connect(&self.at, self.tls.as_ref()).await?);
+        }
+
+        let pushing = confirming_channel(&self.producers[number]).await?;
+        let working = pushing.clone();
+        Ok(Arc::new(Queue { pushing, working, name: name.into(), policy: Policy::Plain }))
     }
 
     async fn queue_and_leader(&self, name: &str) -> anyhow::Result<(Arc<dyn system::Queue>, u32)> {

@@ -147,6 +147,12 @@ impl system::System for Server {
         Ok(Arc::new(Queue { client, connection, pool: self.pool.clone(), name: name.into() }))
     }
 
+    async fn producer(&mut self, name: &str, _: usize) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let client = self.client.clone();
+        let connection = connect(&client).await?;
+        Ok(Arc::new(Queue { client, connection, pool: self.pool.clone(), name: name.into() }))
+    }
+
     async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {
         for server in &mut self.servers {
             server.kill().await?;

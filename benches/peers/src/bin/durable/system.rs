@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::{
     apalis,
     certificates::Certificates,
+    cluster::Transport,
     dchan,
     founders::Founders,
     http,
@@ -32,6 +33,11 @@ pub(crate) trait System: Send + Sync {
     /// Makes a queue. Those of the previous run have been cleared, and the policy is that of a workload which the
     /// system [has](Name::has).
     async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn Queue>>;
+
+    /// Opens an existing queue for a further producer, which has a connection of its own. Their numbers rise from 0 on.
+    async fn producer(&mut self, _name: &str, _number: usize) -> anyhow::Result<Arc<dyn Queue>> {
+        anyhow::bail!("the system is not set up for several producers")
+    }
 
     /// Makes a queue whose clients can do without its leader, and returns it with the id of the leader's process.
     async fn queue_and_leader(&self, _name: &str) -> anyhow::Result<(Arc<dyn Queue>, u32)> {
@@ -157,7 +163,9 @@ pub(crate) enum Name {
     /// A replicated queue with three founders
     #[value(name = "dchan-3")]
     Dchan3,
-    /// The same, with 9,970 subscriptions to other topics
+    /// The same over QUIC
+    DchanQuic,
+    /// The same over gRPC, with 9,970 subscriptions to other topics
     DchanSubscribed,
     /// A quorum queue with three members
     #[value(name = "rabbitmq-3")]
@@ -185,7 +193,7 @@ impl Name {
     /// Whether it has a counterpart of a workload.
     pub(crate) fn has(self, workload: Workload) -> bool {
         match self {
-            Self::Dchan1 | Self::Dchan3 | Self::DchanSubscribed => true,
+            Self::Dchan1 | Self::Dchan3 | Self::DchanQuic | Self::DchanSubscribed => true,
             _ if workload.subscribers().is_some() => {
                 matches!(self, Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3)
             }
@@ -220,9 +228,8 @@ impl Name {
             Self::Dchan | Self::Dchan1 | Self::DchanHttp if needs_tls => {
                 Some("it is not set up for TLS".into())
             }
-            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 | Self::DchanSubscribed => {
-                None
-            }
+            Self::Dchan | Self::Dchan1 | Self::DchanHttp => None,
+            Self::Dchan3 | Self::DchanQuic | Self::DchanSubscribed => None,
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
             Self::Nats | Self::Nats3 | Self::NatsDefault => missing(nats::SERVER),
             Self::Redis | Self::Redis3 | Self::RedisDefault => missing(redis::SERVER),
@@ -243,7 +250,8 @@ impl Name {
             Self::NatsDefault => Box::new(nats::Server::start(3, Durability::Default, tls).await?),
             Self::Dchan1 => Box::new(Founders::one(None).await?),
             Self::DchanHttp => Box::new(Founders::one(Some(http::TOKEN)).await?),
-            Self::Dchan3 => Box::new(Founders::three(tls).await?),
+            Self::Dchan3 => Box::new(Founders::three(Transport::Grpc, tls).await?),
+            Self::DchanQuic => Box::new(Founders::three(Transport::Quic, tls).await?),
             Self::DchanSubscribed => Box::new(Founders::three_with_subscriptions(tls).await?),
             Self::Redis => Box::new(redis::Server::start(1, Durability::Synced, tls).await?),
             Self::Redis3 => Box::new(redis::Server::start(3, Durability::Synced, tls).await?),
