@@ -109,7 +109,12 @@ impl Cluster {
         Erased::new(async move {
             let storage =
                 Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
-            let process = Process::start(self.prepare(at), storage).await;
+            #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
+            let mut setup = self.prepare(at);
+            #[cfg(feature = "queue")]
+            self.replicas.add_tag(at, &mut setup.options);
+
+            let process = Process::start(setup, storage).await;
             // A founder gets its replica of the queues here.
             #[cfg(feature = "queue")]
             self.replicas.keep(at, &process.node);

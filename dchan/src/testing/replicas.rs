@@ -2,8 +2,9 @@
 
 use std::{path::PathBuf, time::SystemTime};
 
+use dchan_core::NodeOptions;
 use dchan_jobs::internal::WallClock;
-use dchan_raft::internal::GroupConfig;
+use dchan_raft::internal::{GroupConfig, LINEAGE_TAG};
 use tempfile::TempDir;
 
 use crate::Node;
@@ -39,6 +40,13 @@ impl Replicas {
             return None;
         }
         Some(self.root.as_ref()?.join(format!("node-{at}")))
+    }
+
+    /// Gives a founder the tag of a real one, without which leaders would treat it as a node of an old release.
+    pub(super) fn add_tag(&self, at: usize, options: &mut NodeOptions) {
+        if at < self.founders {
+            options.tags.insert(LINEAGE_TAG.into(), "1".into());
+        }
     }
 
     /// Makes a new process of the node with this number keep its copy, if it is a founder.

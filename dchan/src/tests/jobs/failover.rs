@@ -63,6 +63,25 @@ async fn pushes_and_a_backlog_go_on_within_400_ms_of_a_kill_of_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_hundred_clients_go_on_within_half_a_second_of_a_kill_of_the_leader() {
+    let cluster = Cluster::start(203).founders(3).await;
+    let mut queues = Vec::new();
+    for at in 3..203 {
+        let queue = cluster.node(at).jobs("q").await.unwrap();
+        queue.push(0).await.unwrap();
+        queues.push(queue);
+    }
+    sleep(5 * SECOND).await;
+
+    let leader = leader(&cluster, &queues[0]).await;
+    let killed = Instant::now();
+    cluster.kill(leader).await;
+    let pushes = queues.iter().map(|queue| queue.push(1).into_future());
+    futures::future::try_join_all(pushes).await.unwrap();
+    assert!(killed.elapsed() < SECOND / 2, "{:?} of virtual time", killed.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_cut_off_from_the_founders_hands_out_nothing_twice() {
     let (cluster, queue) = start().await;
     let mut worker = worker(&cluster.node(WORKER), 1).await;
