@@ -209,9 +209,15 @@ impl Streams {
 
         let is_duplicate = number < position.after_last_copy;
         let was_counted = number < position.next;
+        let is_first = position.after_last_copy == 0;
         position.after_last_copy = number.saturating_add(1);
         position.next = position.next.max(position.after_last_copy);
         if is_late && (is_duplicate || is_outdated) {
+            // Unless the receiver is new, it has missed this broadcast, and now never gets it.
+            if !was_counted && !is_first {
+                position.missed = position.missed.saturating_add(1);
+                self.found_gap = true;
+            }
             return None;
         }
 
@@ -323,6 +329,21 @@ mod tests {
         // The next one of a stream whose last was left out.
         let next = CopyMark { is_late: false, ..late(8, 10, 70) };
         assert_eq!(copies.on_marked(3, NODE, next), Some(0));
+    }
+
+    #[test]
+    fn a_missed_kept_broadcast_counts_if_a_newer_one_of_another_sender_has_outdated_it() {
+        let kept =
+            |stream, number, time| CopyMark { stream, number, time: Some(time), is_late: false };
+        let copies = MissedBroadcasts::default();
+        copies.report_gaps();
+        assert_eq!(copies.on_marked(1, NODE, kept(7, 1, 10)), Some(0));
+        assert_eq!(copies.on_marked(2, NODE, kept(8, 1, 30)), Some(0));
+
+        let outdated = CopyMark { is_late: true, ..kept(7, 2, 20) };
+        assert_eq!(copies.on_marked(1, NODE, outdated), None);
+        assert!(copies.take_gap());
+        assert_eq!(copies.on_marked(1, NODE, kept(7, 3, 40)), Some(1));
     }
 
     #[test]
