@@ -186,7 +186,7 @@ impl Overview {
             // its end. In the first snapshots, the warm-up, it shows problems at once. The warm-up waits for the
             // replicated queues to elect a leader, and that election must not stay on display as a problem afterwards.
             if self.debouncer.is_warming_up() {
-                self.debouncer.forget(troubles::QUEUES_NO_LEADER);
+                self.debouncer.forget(troubles::Kind::QueuesNoLeader);
             }
             let lasting = self.debouncer.filter(Instant::now(), found);
             snapshot.troubles = troubles::merge_effects(lasting, &snapshot.nodes);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 #[cfg(feature = "queue")]
 pub(in crate::overview) use self::stranded::{stranded_unknown, with_stranded};
-use super::{Trouble, WARNING, cluster::SILENT_SECONDS, list};
+use super::{Kind, Trouble, cluster::SILENT_SECONDS, list};
 use crate::overview::{NodeRow, Snapshot, parts::Parts, units::time};
 
 /// Whether a node has not answered, but has not been silent for long enough to be reported.
@@ -36,7 +36,7 @@ pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
             "Check whether their processes have crashed, or their hosts are cut off.",
         ),
     };
-    let trouble = Trouble::new(WARNING, "lost", what).why(why).todo(todo);
+    let trouble = Trouble::new(Kind::Lost, what).why(why).todo(todo);
     Some(trouble.on_each("node", &addrs))
 }
 
@@ -46,7 +46,7 @@ mod stranded {
     use dchan_local_queue::StrandedJobs;
 
     use super::*;
-    use crate::overview::troubles::{CRITICAL, RESTART_TIME, count, quoted};
+    use crate::overview::troubles::{RESTART_TIME, count, quoted};
 
     /// Adds one problem for each address at which a node has left jobs behind.
     pub(in crate::overview) fn with_stranded(
@@ -65,7 +65,7 @@ mod stranded {
     /// Reports that none of the nodes that remember stranded jobs has answered.
     pub(in crate::overview) fn stranded_unknown(error: &QueueError) -> Trouble {
         let what = "no founder or keeper tells whether jobs are out of reach".into();
-        Trouble::new(WARNING, "stranded-unknown", what)
+        Trouble::new(Kind::StrandedUnknown, what)
             .why(format!("Their last answer is shown, if any. {}", quoted(&error.to_string())))
             .todo("Check that the founders are running and reachable from here.")
     }
@@ -81,18 +81,15 @@ mod stranded {
 
         let has_shut_down = queues.iter().all(|queue| queue.has_shut_down);
         let absent_for = queues.iter().map(|queue| queue.absent_for).max().unwrap_or_default();
-        let level = if has_shut_down && absent_for < RESTART_TIME {
-            WARNING
-        } else {
-            CRITICAL
-        };
+        let may_be_restarting = has_shut_down && absent_for < RESTART_TIME;
 
         let why = format!(
             "The node {} {} ago. Its jobs do not run until its data directory is back.",
             if has_shut_down { "shut down" } else { "was lost" },
             time(absent_for.as_secs_f64())
         );
-        let trouble = Trouble::new(level, "stranded", what)
+        let trouble = Trouble::new(Kind::Stranded, what)
+            .critical_if(!may_be_restarting)
             .why(why)
             .todo("Start it again, or give the jobs up with `dchan jobs --forget ADDR`.");
         trouble.on_each("channel", &names).on("node", addr)

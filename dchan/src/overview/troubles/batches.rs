@@ -1,6 +1,6 @@
 //! Detects batches that nobody has closed.
 
-use super::{Trouble, WARNING};
+use super::{Kind, Trouble};
 use crate::overview::{BatchRow, units::time};
 
 /// Reports the batch that has been abandoned for longest. Any others are part of the same problem.
@@ -19,7 +19,7 @@ pub(super) fn find(batches: &[BatchRow]) -> Option<Trouble> {
     }
 
     let what = format!("the batch {} was never closed", oldest.id);
-    let trouble = Trouble::new(WARNING, "batch-open", what)
+    let trouble = Trouble::new(Kind::BatchOpen, what)
         .why(why)
         .todo(format!("Close it, or run `dchan batch {} --forget`.", oldest.id));
     Some(trouble)

@@ -2,7 +2,7 @@
 //!
 //! This follows the debouncer. An *effect* therefore stays on display until the problem that explains it appears.
 
-use super::{CRITICAL, QUEUES_NO_LEADER, Trouble, replicated::RECOVERY_NOTE, sort};
+use super::{CRITICAL, Kind, Trouble, replicated::RECOVERY_NOTE, sort};
 use crate::overview::NodeRow;
 
 /// Moves each problem that another one explains into that one.
@@ -11,9 +11,11 @@ pub(in crate::overview) fn merge_effects(
     nodes: &[NodeRow],
 ) -> Vec<Trouble> {
     // The widest causes come first.
-    for kind in ["no-leader", QUEUES_NO_LEADER, "copy-missing", "workers-die", "queue-full"] {
+    for kind in
+        [Kind::NoLeader, Kind::QueuesNoLeader, Kind::CopyMissing, Kind::WorkersDie, Kind::QueueFull]
+    {
         let (mut causes, others): (Vec<_>, Vec<_>) =
-            troubles.into_iter().partition(|trouble| trouble.kind == kind);
+            troubles.into_iter().partition(|trouble| trouble.is(kind));
 
         troubles = Vec::new();
         for other in others {
@@ -31,17 +33,22 @@ pub(in crate::overview) fn merge_effects(
 
 fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow]) -> bool {
     let shares_row = effect.on.iter().any(|row| cause.on.contains(row));
-    match (&*cause.kind, &*effect.kind) {
-        ("no-leader", QUEUES_NO_LEADER) => true,
-        ("no-leader" | QUEUES_NO_LEADER, "founder-down" | "copy-missing" | "stranded-unknown") => {
-            true
-        }
-        ("no-leader" | QUEUES_NO_LEADER, "silent") => is_dead_founder(effect, nodes),
-        ("copy-missing", "silent") => shares_row && is_dead_founder(effect, nodes),
-        ("copy-missing", "founder-down") => shares_row,
+    let Some(kinds) = Kind::of(cause).zip(Kind::of(effect)) else {
+        return false;
+    };
+
+    match kinds {
+        (Kind::NoLeader, Kind::QueuesNoLeader) => true,
+        (
+            Kind::NoLeader | Kind::QueuesNoLeader,
+            Kind::FounderDown | Kind::CopyMissing | Kind::StrandedUnknown,
+        ) => true,
+        (Kind::NoLeader | Kind::QueuesNoLeader, Kind::Silent) => is_dead_founder(effect, nodes),
+        (Kind::CopyMissing, Kind::Silent) => shares_row && is_dead_founder(effect, nodes),
+        (Kind::CopyMissing, Kind::FounderDown) => shares_row,
         // Further workers would die too.
-        ("workers-die", "no-workers" | "behind") => shares_row,
-        ("queue-full", "no-workers" | "behind") => shares_row && cause.level == CRITICAL,
+        (Kind::WorkersDie, Kind::NoWorkers | Kind::Behind) => shares_row,
+        (Kind::QueueFull, Kind::NoWorkers | Kind::Behind) => shares_row && cause.level == CRITICAL,
         _ => false,
     }
 }
@@ -53,15 +60,17 @@ fn is_dead_founder(silence: &Trouble, nodes: &[NodeRow]) -> bool {
 }
 
 fn include(cause: &mut Trouble, effect: Trouble) {
-    match &*effect.kind {
-        QUEUES_NO_LEADER => {
+    match Kind::of(&effect) {
+        Some(Kind::QueuesNoLeader) => {
             cause.why += " The replicated queues have no leader either. ";
             cause.why += effect.why.trim_end_matches(RECOVERY_NOTE);
         }
         // The lack of a leader names its founders itself.
-        _ if matches!(&*cause.kind, "no-leader" | QUEUES_NO_LEADER) => {}
+        _ if cause.is(Kind::NoLeader) || cause.is(Kind::QueuesNoLeader) => {}
         // These begin with a name or a number.
-        "silent" | "no-workers" | "behind" => cause.why += &format!(" {}.", effect.what),
+        Some(Kind::Silent | Kind::NoWorkers | Kind::Behind) => {
+            cause.why += &format!(" {}.", effect.what)
+        }
         _ => cause.why += &format!(" Also, {}.", effect.what),
     }
 

@@ -2,7 +2,7 @@
 
 use dchan_core::{Expiries, Expiry};
 
-use super::{CRITICAL, Trouble, WARNING};
+use super::{Kind, Trouble};
 use crate::overview::{parts::Parts, units::time};
 
 const RENEW: &str = "Issue it again with `dchan certs issue`, or by your own CA, and replace the files of each node. \
@@ -15,8 +15,8 @@ pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
     let nodes = due(parts, |expiries| expiries.node);
 
     let mut troubles = Vec::new();
-    troubles.extend(expiring("ca-expires", "the certificate authority", &authorities, REPLACE));
-    troubles.extend(expiring("certificate-expires", "the certificate", &nodes, RENEW));
+    troubles.extend(expiring(Kind::CaExpires, "the certificate authority", &authorities, REPLACE));
+    troubles.extend(expiring(Kind::CertificateExpires, "the certificate", &nodes, RENEW));
     troubles
 }
 
@@ -36,7 +36,7 @@ fn due<'a>(parts: &Parts<'a>, choose: fn(&Expiries) -> Expiry) -> Vec<(&'a str, 
 }
 
 /// Returns one problem for all these nodes, because nodes often share a certificate.
-fn expiring(kind: &str, subject: &str, due: &[(&str, Expiry)], advice: &str) -> Option<Trouble> {
+fn expiring(kind: Kind, subject: &str, due: &[(&str, Expiry)], advice: &str) -> Option<Trouble> {
     let (first, expiry) = due.first()?;
     let distance = time(expiry.remaining_seconds.unsigned_abs() as f64);
     let mut what = if expiry.remaining_seconds < 0 {
@@ -49,9 +49,9 @@ fn expiring(kind: &str, subject: &str, due: &[(&str, Expiry)], advice: &str) -> 
     }
 
     let is_urgent = due.iter().any(|(_, expiry)| expiry.is_urgent());
-    let level = if is_urgent { CRITICAL } else { WARNING };
     let nodes: Vec<&str> = due.iter().map(|(node, _)| *node).collect();
-    let trouble = Trouble::new(level, kind, what)
+    let trouble = Trouble::new(kind, what)
+        .critical_if(is_urgent)
         .on_each("node", &nodes)
         .why("Once it has expired, open connections go on, but the node can make no new one.")
         .todo(advice);

@@ -6,7 +6,7 @@
 
 use dchan_report::internal::QueueReport;
 
-use super::{CRITICAL, Trouble, WARNING, are_waiting, count, failures, quoted, room, workers};
+use super::{Kind, Trouble, are_waiting, count, failures, quoted, room, workers};
 use crate::overview::{
     ChannelRow,
     parts::ChannelParts,
@@ -56,7 +56,7 @@ fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
         queues.find_map(|(node, queue)| Some((*node, queue.refusal.as_ref()?)))?;
 
     let what = format!("{node} is rejecting new jobs for {}", row.name);
-    let trouble = Trouble::new(CRITICAL, "disk-full", what)
+    let trouble = Trouble::new(Kind::DiskFull, what)
         .on("channel", &row.name)
         .on("node", node)
         .why(quoted(refusal))
@@ -71,7 +71,7 @@ fn lacks_memory(row: &ChannelRow) -> Option<Trouble> {
     }
 
     let what = format!("jobs of {} wait for the memory of the founders", row.name);
-    let trouble = Trouble::new(WARNING, "memory-limits-jobs", what)
+    let trouble = Trouble::new(Kind::MemoryLimitsJobs, what)
         .on("channel", &row.name)
         .cells(&["waiting"])
         .why("The leader keeps each running job in memory, and has no room for more of them.")
@@ -98,7 +98,7 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
     };
     let name = &row.name;
     let what = format!("workers cannot decode {} of {name}", count(jobs as u64, "job"));
-    let trouble = Trouble::new(CRITICAL, "unreadable", what)
+    let trouble = Trouble::new(Kind::Unreadable, what)
         .on("channel", name)
         .cells(&["later"])
         .why(why)
@@ -124,7 +124,7 @@ fn skips(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
         row.name,
         worst.skipped
     );
-    let trouble = Trouble::new(WARNING, "skips", what).on("channel", &row.name);
+    let trouble = Trouble::new(Kind::Skips, what).on("channel", &row.name);
     if is_full {
         return Some(trouble.why("Its queue is full.").todo(room::advice_at_bound(row, queue)));
     }
@@ -146,7 +146,7 @@ fn paused(row: &ChannelRow) -> Option<Trouble> {
         return None;
     }
 
-    let trouble = Trouble::new(WARNING, "paused", format!("{} is paused", row.name))
+    let trouble = Trouble::new(Kind::Paused, format!("{} is paused", row.name))
         .on("channel", &row.name)
         .cells(&["waiting"])
         .why(are_waiting(row.waiting, "job", "") + ".")
@@ -166,13 +166,13 @@ fn no_workers(row: &ChannelRow, queue: Option<&QueueReport>) -> Option<Trouble> 
         let what =
             are_waiting(row.waiting, "job", &format!(" of {name}")) + ", but there is no worker";
         let for_subscriber = queue.and_then(|queue| room::advice_if_abandoned(row, queue));
-        Trouble::new(CRITICAL, "no-workers", what)
+        Trouble::new(Kind::NoWorkers, what)
             .why("The jobs are stored on disk, and wait there.")
             .todo(for_subscriber.unwrap_or_else(|| format!("Start a worker for {name}.")))
     } else {
         let what = are_waiting(row.waiting, "message", &format!(" of {name}"))
             + ", but there is no receiver";
-        Trouble::new(CRITICAL, "no-workers", what)
+        Trouble::new(Kind::NoWorkers, what)
             .why("The messages are held in their senders' memory, and are lost if those exit.")
             .todo(format!("Start a receiver for {name}."))
     };
@@ -210,7 +210,7 @@ fn behind(row: &ChannelRow) -> Option<Trouble> {
     };
     let arrived = short(row.arrived);
     let done = short(row.done);
-    let trouble = Trouble::new(WARNING, "behind", what)
+    let trouble = Trouble::new(Kind::Behind, what)
         .on("channel", name)
         .cells(&["waiting"])
         .why(format!("Jobs arrive at {arrived}/s and complete at {done}/s.{oldest}"))

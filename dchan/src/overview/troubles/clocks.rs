@@ -1,6 +1,6 @@
 //! Detects clock skew between the nodes.
 
-use super::{Trouble, WARNING};
+use super::{Kind, Trouble};
 use crate::overview::{parts::Parts, units::time};
 
 /// A wall clock is reported if it differs from the median by this many seconds.
@@ -39,7 +39,7 @@ pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
 fn skewed(node: &str, skew: f64) -> Trouble {
     let direction = if skew > 0.0 { "ahead" } else { "behind" };
     let what = format!("the clock of {node} is {} {direction}", time(skew.abs()));
-    Trouble::new(WARNING, "clock", what)
+    Trouble::new(Kind::Clock, what)
         .on("node", node)
         .why("The wall clock decides about certificates, cron schedules, jobs with `at`, and `keep_last`.")
         .todo("Check the time synchronization (NTP) on its machine.")

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_report::internal::STUCK_MOVE;
 
-use super::{CRITICAL, RESTART_TIME, Trouble, WARNING, count, list};
+use super::{Kind, RESTART_TIME, Trouble, count, list};
 use crate::overview::{
     LinkRow, NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
@@ -89,7 +89,7 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         format!("Start the founders that are down: {}.", list(&down))
     };
 
-    let trouble = Trouble::new(CRITICAL, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
+    let trouble = Trouble::new(Kind::NoLeader, what).cells(&["silent"]).why(why).todo(todo);
     Some(trouble.on_each("node", &silent))
 }
 
@@ -123,7 +123,6 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let quorum = all / 2 + 1;
     let has_spare_vote = running > quorum;
     let is_deploy = running >= quorum && down.iter().all(|addr| may_be_restarting(addr, parts));
-    let level = if has_spare_vote || is_deploy { WARNING } else { CRITICAL };
 
     let risk = if has_spare_vote {
         ""
@@ -132,7 +131,8 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     };
     let why = format!("{running} of {all} founders are running.{risk}");
     Some(
-        Trouble::new(level, "founder-down", what)
+        Trouble::new(Kind::FounderDown, what)
+            .critical_if(!has_spare_vote && !is_deploy)
             .on_each("node", &down)
             .why(why)
             .todo(todo),
@@ -178,7 +178,7 @@ fn without_vote(parts: &Parts<'_>) -> Option<Trouble> {
         [one] => format!("{one} is named as a founder, but has no vote"),
         _ => format!("{} are named as founders, but have no vote", list(&nodes)),
     };
-    let trouble = Trouble::new(WARNING, "no-vote", what)
+    let trouble = Trouble::new(Kind::NoVote, what)
         .why(format!("The cluster has only {}.", count(parts.founders.len() as u64, "founder")))
         .todo("Run `dchan founders add ADDR`, or restart with the current founders.");
     Some(trouble.on_each("node", &nodes))
@@ -191,7 +191,7 @@ fn copies(parts: &Parts<'_>) -> impl Iterator<Item = Trouble> + use<> {
     let pairs: BTreeSet<_> = reported.map(|copy| (copy.addr.clone(), copy.of.clone())).collect();
     pairs.into_iter().map(|(addr, of)| {
         let what = format!("{addr} is shut out, because {of} has its identity");
-        Trouble::new(CRITICAL, "copied", what)
+        Trouble::new(Kind::Copied, what)
             .on("node", &addr)
             .on("node", &of)
             .why("One data directory is a copy of the other. Jobs that are in both run twice.")
@@ -200,7 +200,7 @@ fn copies(parts: &Parts<'_>) -> impl Iterator<Item = Trouble> + use<> {
 }
 
 fn node_fault(node: &str, fault: &str) -> Trouble {
-    Trouble::new(CRITICAL, "fault", format!("{node} has a fault that needs an operator"))
+    Trouble::new(Kind::Fault, format!("{node} has a fault that needs an operator"))
         .on("node", node)
         // The fault is not shortened, because it contains instructions.
         .why(format!("“{fault}”"))
@@ -216,7 +216,7 @@ fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
     };
 
     // The fault is not shortened, because it contains instructions.
-    Trouble::new(CRITICAL, "queue-fault", what)
+    Trouble::new(Kind::QueueFault, what)
         .on("channel", queue)
         .on("node", node)
         .why(format!("“{fault}”"))
@@ -240,7 +240,7 @@ fn silence(node: &NodeRow) -> Trouble {
         format!("Check the network between it and {}.", list(&badly_connected))
     };
 
-    Trouble::new(CRITICAL, "silent", what)
+    Trouble::new(Kind::Silent, what)
         .on("node", &node.name)
         .cells(&["silent"])
         .why(why)
@@ -289,7 +289,7 @@ fn links(snapshot: &Snapshot) -> Vec<Trouble> {
 
 fn unstable_links(node: &str, peers: &[&str]) -> Trouble {
     let what = format!("the connections of {node} to {} are unstable", list(peers));
-    Trouble::new(WARNING, "link", what)
+    Trouble::new(Kind::Link, what)
         .on("node", node)
         .why(format!("Connection status: {JITTER}."))
         .todo("Check the network of that node, and whether it or its peers are overloaded.")
@@ -310,7 +310,7 @@ fn faulty_link(first: &str, second: &str, link: &LinkRow) -> Trouble {
         "Check the network between the two nodes."
     };
 
-    Trouble::new(WARNING, "link", what)
+    Trouble::new(Kind::Link, what)
         .on("node", first)
         .on("node", second)
         .why(format!("Connection status: {}.", link.what))

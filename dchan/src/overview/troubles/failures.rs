@@ -11,7 +11,7 @@ use dchan_report::internal::{
     FailureReport, MISSING_JOB, are_reasons_alike, group_reasons, is_loss, reason_matches,
 };
 
-use super::{CRITICAL, Trouble, WARNING, count, jobs_command, quoted};
+use super::{Kind, Trouble, count, jobs_command, quoted};
 use crate::overview::{ChannelRow, ReasonRow, WorkerRow, parts::ChannelParts, units::short};
 
 /// A worker is examined after this many consecutive failures. A failure rate would not do, because senders have a
@@ -173,7 +173,7 @@ impl<'a> Worker<'a> {
 }
 
 fn all_fail(row: &ChannelRow, failing: &[Worker<'_>]) -> Trouble {
-    Trouble::new(CRITICAL, "all-fail", format!("all jobs of {} are failing", row.name))
+    Trouble::new(Kind::AllFail, format!("all jobs of {} are failing", row.name))
         .on("channel", &row.name)
         .cells(&["failed", "later", "fails"])
         .why(describe_streaks(failing) + &describe_failed(row))
@@ -181,7 +181,7 @@ fn all_fail(row: &ChannelRow, failing: &[Worker<'_>]) -> Trouble {
 }
 
 fn worker_fails(row: &ChannelRow, node: &str, workers: &[Worker<'_>]) -> Trouble {
-    Trouble::new(CRITICAL, "worker-fails", format!("{node} fails every job of {}", row.name))
+    Trouble::new(Kind::WorkerFails, format!("{node} fails every job of {}", row.name))
         .on("channel", &row.name)
         .on("node", node)
         .cells(&["failed", "later", "fails"])
@@ -207,7 +207,7 @@ fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
         "Check the jobs, and fix the reported error.".into()
     };
     let what = format!("some jobs of {} keep failing", row.name);
-    let trouble = Trouble::new(WARNING, "jobs-fail", what)
+    let trouble = Trouble::new(Kind::JobsFail, what)
         .on("channel", &row.name)
         .cells(&["later", "fails"])
         .why(describe_streaks(failing))
@@ -293,9 +293,7 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
 
     let verb = if row.failed == 1 { "has" } else { "have" };
     let what = format!("{} of {} {verb} failed", count(row.failed, "job"), row.name);
-    let trouble = Trouble::new(WARNING, "failed", what)
-        .on("channel", &row.name)
-        .cells(&["failed"]);
+    let trouble = Trouble::new(Kind::Failed, what).on("channel", &row.name).cells(&["failed"]);
 
     let trouble = if row.queue {
         let groups: Vec<_> =
@@ -356,7 +354,7 @@ fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
 
     let jobs = count(largest.count as u64, "job");
     let what = format!("{jobs} of {} are waiting for a retry", row.name);
-    let trouble = Trouble::new(WARNING, "later", what)
+    let trouble = Trouble::new(Kind::Later, what)
         .on("channel", &row.name)
         .cells(&["later"])
         .why(quoted(&largest.reason))

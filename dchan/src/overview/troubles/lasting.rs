@@ -6,7 +6,7 @@ use std::{collections::HashMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Trouble, sort};
+use super::{Kind, Trouble, sort};
 
 /// How long a problem must persist before it is shown.
 const SHOW_DELAY: Duration = Duration::from_secs(5);
@@ -61,8 +61,8 @@ impl Debouncer {
     }
 
     /// Forgets the problems of this kind, so that they are only shown if they are found again.
-    pub(in crate::overview) fn forget(&mut self, kind: &str) {
-        self.troubles.retain(|_, recent| recent.trouble.kind != kind);
+    pub(in crate::overview) fn forget(&mut self, kind: Kind) {
+        self.troubles.retain(|_, recent| !recent.trouble.is(kind));
     }
 
     /// Ends the warm-up, unless the last snapshot was incomplete and is one of the first.

@@ -11,6 +11,7 @@ mod channels;
 mod clocks;
 mod cluster;
 mod failures;
+mod kind;
 mod lasting;
 mod observer;
 mod outboxes;
@@ -27,70 +28,16 @@ use std::time::Duration;
 
 #[cfg(feature = "queue")]
 pub(super) use self::absent::{stranded_unknown, with_stranded};
+use self::kind::Severity;
 pub(super) use self::{
-    absent::is_undecided, causes::merge_effects, lasting::Debouncer, observer::blame_stall,
-    replicated::QUEUES_NO_LEADER,
+    absent::is_undecided, causes::merge_effects, kind::Kind, lasting::Debouncer,
+    observer::blame_stall,
 };
 use super::{
     Snapshot, Trouble,
     other_channels::{MAX_CHANNELS, OTHER_CHANNELS},
     parts::Parts,
 };
-
-/// All kinds of problems. Within a level, earlier kinds are more severe.
-const KINDS: &[&str] = &[
-    "observer-stalled",
-    "no-leader",
-    "queues-no-leader",
-    "fault",
-    "copy-fault",
-    "copied",
-    "queue-fault",
-    "copy-diverged",
-    "disk-full",
-    "memory-full",
-    "queue-full",
-    "too-many-subscribers",
-    "outbox-fault",
-    "restore",
-    "unreadable",
-    "workers-die",
-    "hung",
-    "all-fail",
-    "worker-fails",
-    "no-workers",
-    "holds-up",
-    "silent",
-    "founder-down",
-    "copy-missing",
-    "ca-expires",
-    "certificate-expires",
-    "memory-low",
-    "memory-limits-jobs",
-    "disk-low",
-    "slow-disk",
-    "no-vote",
-    "stranded",
-    "stranded-unknown",
-    "lost",
-    "outbox-waits",
-    "outbox-errors",
-    "no-subscriber",
-    "field-names",
-    "jobs-fail",
-    "failed",
-    "behind",
-    "slow",
-    "later",
-    "producers-wait",
-    "stuck",
-    "skips",
-    "batch-open",
-    "slow-relay",
-    "link",
-    "clock",
-    "paused",
-];
 
 /// The level of a problem that needs action now.
 const CRITICAL: u8 = 2;
@@ -137,7 +84,7 @@ pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
 pub(super) fn many_channels(summed: usize) -> Trouble {
     let plural = if summed == 1 { "" } else { "s" };
     let what = format!("the row {OTHER_CHANNELS} is the sum of at least {summed} channel{plural}");
-    Trouble::new(HINT, "many-channels", what)
+    Trouble::new(Kind::ManyChannels, what)
         .on("channel", OTHER_CHANNELS)
         .why(format!("Only {MAX_CHANNELS} channels are listed: those with problems, and then the busiest."))
         .todo("For a channel for each room or user, consider subjects, which cost the founders nothing.")
@@ -145,16 +92,33 @@ pub(super) fn many_channels(summed: usize) -> Trouble {
 
 /// Sorts by severity. Problems of one kind keep their order from one snapshot to the next.
 fn sort(troubles: &mut [Trouble]) {
-    let rank = |trouble: &Trouble| KINDS.iter().position(|kind| **kind == *trouble.kind);
     troubles.sort_by(|a, b| {
         let by_level = b.level.cmp(&a.level);
-        by_level.then_with(|| (rank(a), &a.on).cmp(&(rank(b), &b.on)))
+        by_level.then_with(|| (Kind::of(a), &a.on).cmp(&(Kind::of(b), &b.on)))
     });
 }
 
 impl Trouble {
-    fn new(level: u8, kind: &str, what: String) -> Self {
-        Self { level, kind: kind.into(), what, ..Self::default() }
+    fn new(kind: Kind, what: String) -> Self {
+        let level = match kind.severity() {
+            Severity::Critical => CRITICAL,
+            Severity::WarningOrCritical | Severity::Warning => WARNING,
+            Severity::Hint => HINT,
+        };
+        Self { level, kind: kind.name().into(), what, ..Self::default() }
+    }
+
+    fn is(&self, kind: Kind) -> bool {
+        self.kind == kind.name()
+    }
+
+    /// Raises a warning to a critical problem. Its kind must allow that, so that the manual says so.
+    fn critical_if(mut self, is_critical: bool) -> Self {
+        debug_assert_eq!(Kind::of(&self).map(Kind::severity), Some(Severity::WarningOrCritical));
+        if is_critical {
+            self.level = CRITICAL;
+        }
+        self
     }
 
     /// Adds an affected row. `table` is `channel`, `service`, `outbox` or `node`.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{CRITICAL, QUEUES_NO_LEADER, Trouble, count};
+use super::{Kind, Trouble, count};
 use crate::overview::{NodeRow, Snapshot, units::millis};
 
 /// Replaces the problems that a `stall` of the observer may have caused with one that says so.
@@ -16,9 +16,9 @@ pub(in crate::overview) fn blame_stall(
     let is_founder_doubtful = doubtful.iter().any(|node| node.votes);
 
     let found = troubles.len();
-    troubles.retain(|trouble| match trouble.kind.as_str() {
-        "silent" => !trouble.on.iter().any(|row| rows.contains(row)),
-        "no-leader" | QUEUES_NO_LEADER | "stranded-unknown" => !is_founder_doubtful,
+    troubles.retain(|trouble| match Kind::of(trouble) {
+        Some(Kind::Silent) => !trouble.on.iter().any(|row| rows.contains(row)),
+        Some(Kind::NoLeader | Kind::QueuesNoLeader | Kind::StrandedUnknown) => !is_founder_doubtful,
         _ => true,
     });
     if troubles.len() < found {
@@ -51,7 +51,7 @@ fn stalled(doubtful: usize, stall: Duration) -> Trouble {
         millis(stall.as_secs_f64() * 1000.0)
     );
 
-    Trouble::new(CRITICAL, "observer-stalled", what)
+    Trouble::new(Kind::ObserverStalled, what)
         .why(why)
         .todo("Check the load of this machine, or run `dchan top` on another one.")
 }
@@ -71,12 +71,12 @@ mod tests {
         ];
         let snapshot = Snapshot { from: "observer".into(), nodes, ..Snapshot::default() };
 
-        let trouble = |kind, node| Trouble::new(CRITICAL, kind, String::new()).on("node", node);
+        let trouble = |kind, node| Trouble::new(kind, String::new()).on("node", node);
         let mut troubles = vec![
-            trouble(QUEUES_NO_LEADER, "founder"),
-            trouble("silent", "founder"),
-            trouble("silent", "worker"),
-            trouble("copied", "worker"),
+            trouble(Kind::QueuesNoLeader, "founder"),
+            trouble(Kind::Silent, "founder"),
+            trouble(Kind::Silent, "worker"),
+            trouble(Kind::Copied, "worker"),
         ];
         blame_stall(&mut troubles, &snapshot, Duration::from_secs(2));
         troubles.into_iter().map(|trouble| trouble.kind).collect()
@@ -86,6 +86,6 @@ mod tests {
     fn a_stall_hides_no_silence_that_the_founders_confirm() {
         assert_eq!(kinds_after_stall("observer", 0), ["copied", "observer-stalled"]);
         assert_eq!(kinds_after_stall("b", 1), ["copied", "observer-stalled"]);
-        assert_eq!(kinds_after_stall("b", 0), [QUEUES_NO_LEADER, "silent", "silent", "copied"]);
+        assert_eq!(kinds_after_stall("b", 0), ["queues-no-leader", "silent", "silent", "copied"]);
     }
 }

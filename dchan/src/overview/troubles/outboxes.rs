@@ -1,6 +1,6 @@
 //! Detects outboxes whose rows do not reach their queues.
 
-use super::{CRITICAL, Trouble, WARNING, count, list};
+use super::{Kind, Trouble, count, list};
 use crate::overview::{OutboxRow, units::time};
 
 /// The age in seconds from which a row is late, even if no relay knows why.
@@ -16,14 +16,16 @@ pub(super) fn find(outbox: &OutboxRow) -> impl Iterator<Item = Trouble> {
 fn fault(outbox: &OutboxRow) -> Option<Trouble> {
     let (node, fault) = outbox.faults.first_key_value()?;
     let name = &outbox.name;
-    let trouble = if outbox.faults.len() == outbox.relays.len() {
-        Trouble::new(CRITICAL, "outbox-fault", format!("The outbox {name} is not relayed"))
+    let have_all_failed = outbox.faults.len() == outbox.relays.len();
+    let what = if have_all_failed {
+        format!("The outbox {name} is not relayed")
     } else {
         let relays = count(outbox.faults.len() as u64, "relay");
-        Trouble::new(WARNING, "outbox-fault", format!("{relays} of the outbox {name} cannot work"))
+        format!("{relays} of the outbox {name} cannot work")
     };
 
-    let trouble = trouble
+    let trouble = Trouble::new(Kind::OutboxFault, what)
+        .critical_if(have_all_failed)
         .cells(&["relays"])
         .why(format!("On {node}, {fault}."))
         .todo("Remove that cause. The rows stay in the table, and the relay keeps trying.");
@@ -45,12 +47,12 @@ fn waiting(outbox: &OutboxRow) -> Option<Trouble> {
         }
 
         let what = format!("Rows for {} wait in the outbox {name}", list(&held));
-        Trouble::new(WARNING, "outbox-waits", what)
+        Trouble::new(Kind::OutboxWaits, what)
             .why(format!("For the {first}, {}.", reason.trim_end_matches('.')))
             .todo("Remove that cause. The rows then follow in their order.")
     } else if outbox.oldest >= LATE_SECONDS && outbox.faults.len() < outbox.relays.len() {
         let what = format!("The outbox {name} is {} behind", time(outbox.oldest));
-        Trouble::new(WARNING, "outbox-waits", what)
+        Trouble::new(Kind::OutboxWaits, what)
             .why("No queue or topic refuses its rows.")
             .todo("Unless it is catching up, look for a frozen relay, or for an old transaction in the database.")
     } else {
@@ -63,7 +65,7 @@ fn failed(outbox: &OutboxRow) -> Option<Trouble> {
     let failure = outbox.failure.as_ref()?;
     let what =
         format!("{} of the outbox {} cannot be pushed", count(outbox.failed, "row"), outbox.name);
-    let trouble = Trouble::new(WARNING, "outbox-errors", what)
+    let trouble = Trouble::new(Kind::OutboxErrors, what)
         .cells(&["failed"])
         .why(format!("The first has the error: {failure}."))
         .todo("Correct the rows and set their column `error` to NULL, or delete them.");

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_report::internal::PositionalReport;
 
-use super::{CRITICAL, Trouble, WARNING};
+use super::{Kind, Trouble};
 use crate::overview::{parts::Parts, units::time};
 
 /// A receiver blocks broadcasts once it has received nothing for this many seconds.
@@ -59,7 +59,7 @@ fn positional_matches(parts: &Parts<'_>) -> Vec<Trouble> {
 
 fn holds_up(channel: &str, node: &str, seconds: f64) -> Trouble {
     let what = format!("a receiver on {node} is blocking the broadcasts of {channel}");
-    Trouble::new(CRITICAL, "holds-up", what)
+    Trouble::new(Kind::HoldsUp, what)
         .on("channel", channel)
         .on("node", node)
         .why(format!(
@@ -71,7 +71,7 @@ fn holds_up(channel: &str, node: &str, seconds: f64) -> Trouble {
 
 fn slow_relay(channel: &str, node: &str) -> Trouble {
     let what = format!("{node} has slowed down the broadcasts of {channel} as a relay");
-    Trouble::new(WARNING, "slow-relay", what)
+    Trouble::new(Kind::SlowRelay, what)
         .on("channel", channel)
         .on("node", node)
         .why("It passed them on much more slowly than the sender could, so it relays nothing for now.")
@@ -85,7 +85,7 @@ fn by_position(node: &str, found: &PositionalReport) -> Trouble {
         &found.name
     };
     let what = format!("{node} matches fields of {name} by position, because their names differ");
-    Trouble::new(WARNING, "field-names", what)
+    Trouble::new(Kind::FieldNames, what)
         .on(if found.is_service { "service" } else { "channel" }, &found.name)
         .on("node", node)
         .why(format!("{}.", found.description))

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use dchan_report::internal::{LeaderReport, Report, ShortageReport};
 
 use super::{
-    CRITICAL, HINT, Trouble, WARNING,
+    Kind, Trouble,
     cluster::{RECOVER, SILENT_SECONDS, leaves_no_majority, may_be_restarting},
     list, room,
 };
@@ -20,7 +20,6 @@ use crate::overview::{
     replicated::Replicated,
 };
 
-pub(in crate::overview) const QUEUES_NO_LEADER: &str = "queues-no-leader";
 /// The leader may need this many seconds to notice that a founder has started.
 const START_SECONDS: f64 = 10.0;
 /// How the fault of a founder that has not been sent a copy begins, in all releases.
@@ -121,7 +120,7 @@ pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
         "They are lost with that disk, although {} founders could keep them.",
         parts.founders.len()
     );
-    let hint = Trouble::new(HINT, "one-disk", what)
+    let hint = Trouble::new(Kind::OneDisk, what)
         .on_each("channel", &names)
         .why(why)
         .todo("Run `dchan jobs NAME --replicate`, or open it with `node.jobs`.");
@@ -138,16 +137,16 @@ fn restore(snapshot: &Snapshot) -> Option<Trouble> {
 
     let trouble = if is_whole {
         let what = format!("the restore of {} is not yet resumed", list(&names));
-        Trouble::new(WARNING, "restore", what)
+        Trouble::new(Kind::Restore, what)
             .why("A restore leaves queues and their schedules paused.")
             .todo("Run `dchan restore --resume` when you are ready.")
     } else {
         let what = format!("the restore of {} is unfinished", list(&names));
-        Trouble::new(CRITICAL, "restore", what)
+        Trouble::new(Kind::Restore, what)
             .why("These queues may lack jobs of their backup, and refuse pushes.")
             .todo("Wait for `dchan restore FILE`, or repeat it. To give up, delete the queues.")
     };
-    Some(trouble.on_each("channel", &names))
+    Some(trouble.critical_if(!is_whole).on_each("channel", &names))
 }
 
 /// Whether the channel has a local queue that is in use, and whose jobs no other node stores as well.
@@ -241,13 +240,13 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated, parts: &Parts<'_>) ->
         _ => format!("Start the founders that are down: {}.", list(&down)),
     };
     let what = "the replicated queues have no leader with a majority".into();
-    Some(Trouble::new(CRITICAL, QUEUES_NO_LEADER, what).why(why).todo(todo))
+    Some(Trouble::new(Kind::QueuesNoLeader, what).why(why).todo(todo))
 }
 
 fn copy_fault(node: &str, fault: &str) -> Trouble {
     let what = format!("the copy of the replicated queues on {node} has a fault");
     // The fault is not shortened, because it contains instructions.
-    Trouble::new(CRITICAL, "copy-fault", what)
+    Trouble::new(Kind::CopyFault, what)
         .on("node", node)
         .cells(&["copy"])
         .why(format!("“{fault}”"))
@@ -258,7 +257,7 @@ fn slow_disk(node: &str, reason: &str) -> Trouble {
     let why = format!(
         "It reports “{reason}”. Pushes and jobs wait for the disks of a majority of the founders."
     );
-    Trouble::new(WARNING, "slow-disk", format!("the disk of {node} is slow"))
+    Trouble::new(Kind::SlowDisk, format!("the disk of {node} is slow"))
         .on("node", node)
         .cells(&["copy"])
         .why(why)
@@ -272,7 +271,7 @@ fn diverged(node: &str, path: &str) -> Trouble {
         "Other founders were started from older files. The lost jobs of all queues are only in {path}. `dchan jobs \
          --from DIR` lists the queues there, and `dchan jobs NAME --export --from DIR` exports one."
     );
-    Trouble::new(CRITICAL, "copy-diverged", what)
+    Trouble::new(Kind::CopyDiverged, what)
         .on("node", node)
         .cells(&["copy"])
         .why(why)
@@ -287,13 +286,22 @@ fn shortages(
     let disk = match &leader.lack_of_room {
         Some(reason) => Some(full(reason, &leader.copies)),
         None => leader.disk.as_ref().map(|report| {
-            shortage("disk", "disk space", report).todo(remedy(report, snapshot, parts))
+            let kind = if report.is_refusing {
+                Kind::DiskFull
+            } else {
+                Kind::DiskLow
+            };
+            shortage(kind, "disk space", report).todo(remedy(report, snapshot, parts))
         }),
     };
-    let memory = leader
-        .memory
-        .as_ref()
-        .map(|report| shortage("memory", "memory", report).todo(remedy(report, snapshot, parts)));
+    let memory = leader.memory.as_ref().map(|report| {
+        let kind = if report.is_refusing {
+            Kind::MemoryFull
+        } else {
+            Kind::MemoryLow
+        };
+        shortage(kind, "memory", report).todo(remedy(report, snapshot, parts))
+    });
     let crowded = leader
         .crowded_topic
         .as_ref()
@@ -301,8 +309,8 @@ fn shortages(
     disk.into_iter().chain(memory).chain(crowded)
 }
 
-/// `kind` begins the kind of the problem, and `resource` names the same thing in a sentence.
-fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
+/// `resource` names what is short, in a sentence.
+fn shortage(kind: Kind, resource: &str, report: &ShortageReport) -> Trouble {
     let mut what = if report.is_refusing {
         format!("the founders are rejecting new jobs for lack of {resource}")
     } else {
@@ -312,11 +320,7 @@ fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
         what += &format!(", and {largest} holds the most");
     }
 
-    let mut trouble = if report.is_refusing {
-        Trouble::new(CRITICAL, &format!("{kind}-full"), what)
-    } else {
-        Trouble::new(WARNING, &format!("{kind}-low"), what)
-    };
+    let mut trouble = Trouble::new(kind, what);
     if let Some(largest) = report.queues.first() {
         trouble = trouble.on("channel", largest);
     }
@@ -348,7 +352,7 @@ fn full(reason: &str, all: &[CopyRow]) -> Trouble {
     } else {
         ""
     };
-    Trouble::new(CRITICAL, "disk-full", "the replicated queues are rejecting new jobs".into())
+    Trouble::new(Kind::DiskFull, "the replicated queues are rejecting new jobs".into())
         .why(format!("“{reason}”"))
         .todo(format!("Free disk space{or_work}. Do not delete queue files."))
 }
@@ -373,15 +377,15 @@ fn missing(copy: &CopyRow, all: &[CopyRow], parts: &Parts<'_>) -> Trouble {
     const REPLACE: &str = "If it is lost, run `dchan founders replace`.";
     const KEEP: &str = "Keep its files: the queues cannot move to another founder now.";
     const LAST: &str = " If another copy fails, the queues stop.";
-    let (level, risk, otherwise) = match spare_votes(all) {
-        None => (CRITICAL, " Too few copies are left, so the queues have stopped.", KEEP),
-        Some(0) if may_be_restarting(&copy.node, parts) => (WARNING, LAST, REPLACE),
-        Some(0) => (CRITICAL, LAST, REPLACE),
-        _ => (WARNING, "", REPLACE),
+    let (is_critical, risk, otherwise) = match spare_votes(all) {
+        None => (true, " Too few copies are left, so the queues have stopped.", KEEP),
+        Some(0) => (!may_be_restarting(&copy.node, parts), LAST, REPLACE),
+        _ => (false, "", REPLACE),
     };
 
     let what = format!("the copy of the replicated queues on {} is missing", copy.node);
-    Trouble::new(level, "copy-missing", what)
+    Trouble::new(Kind::CopyMissing, what)
+        .critical_if(is_critical)
         .on("node", &copy.node)
         .cells(&["copy"])
         .why(format!("Their leader reports “{}”.{risk}", copy.reason))
@@ -393,6 +397,7 @@ mod tests {
     use dchan_report::internal::LeaderReport;
 
     use super::*;
+    use crate::overview::troubles::{CRITICAL, WARNING};
 
     fn voter(node: &str, state: CopyState, founder: bool) -> CopyRow {
         let mut row = CopyRow::default();

@@ -2,7 +2,7 @@
 
 use dchan_report::internal::{ByteSize, QueueReport};
 
-use super::{CRITICAL, HINT, Trouble, WARNING, jobs_command, list, quoted, shell_quoted};
+use super::{Kind, Trouble, jobs_command, list, quoted, shell_quoted};
 use crate::overview::{ChannelRow, parts::Parts};
 
 /// Reports a replicated queue that is short of room.
@@ -18,7 +18,7 @@ pub(super) fn shortage(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble>
     }
 
     let hint =
-        Trouble::new(HINT, "producers-wait", format!("producers wait for room in {}", row.name))
+        Trouble::new(Kind::ProducersWait, format!("producers wait for room in {}", row.name))
             .on("channel", &row.name)
             .why("They add jobs as quickly as the queue gets room for them.")
             .todo("Nothing, unless they should be quicker. Then the workers must be.");
@@ -38,12 +38,12 @@ fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
         return None;
     }
 
-    let (level, what) = if only_makes_wait(queue) {
-        (CRITICAL, format!("producers wait for room in {}, where no job completes", row.name))
+    let (is_critical, what) = if only_makes_wait(queue) {
+        (true, format!("producers wait for room in {}, where no job completes", row.name))
     } else if is_full(queue) {
-        (CRITICAL, format!("{} is full, and is rejecting new jobs", row.name))
+        (true, format!("{} is full, and is rejecting new jobs", row.name))
     } else {
-        (WARNING, format!("{} is nearly full", row.name))
+        (false, format!("{} is nearly full", row.name))
     };
     let mut why = format!(
         "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
@@ -53,7 +53,9 @@ fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
         why += &format!(" While it is full, no queue gets the events of {}.", quoted(pattern));
     }
 
-    let trouble = Trouble::new(level, "queue-full", what).on("channel", &row.name);
+    let trouble = Trouble::new(Kind::QueueFull, what)
+        .critical_if(is_critical)
+        .on("channel", &row.name);
     Some(trouble.why(why).todo(advice_at_bound(row, queue)))
 }
 
@@ -134,7 +136,7 @@ pub(super) fn set_aside(parts: &Parts<'_>) -> Option<Trouble> {
     copies.sort_unstable();
     let names: Vec<&str> = copies.iter().rev().map(|(_, name)| &**name).collect();
     let hint =
-        Trouble::new(HINT, "set-aside", "the replicas that were set aside take disk space".into())
+        Trouble::new(Kind::SetAside, "the replicas that were set aside take disk space".into())
             .why(format!("Set aside, and no longer used: {}.", list(&names)))
             .todo("Export any jobs that you need from what was set aside, and delete it.");
     Some(hint)
@@ -147,7 +149,7 @@ pub(super) fn name_set_aside(troubles: &mut [Trouble], parts: &Parts<'_>) {
     let slow: Vec<&str> = slow.map(|(node, _)| *node).collect();
 
     for trouble in troubles {
-        if !matches!(&*trouble.kind, "disk-full" | "disk-low") {
+        if !matches!(Kind::of(trouble), Some(Kind::DiskFull | Kind::DiskLow)) {
             continue;
         }
 

@@ -1,6 +1,6 @@
 //! Detects problems of services.
 
-use super::{CRITICAL, Trouble, WARNING, are_waiting};
+use super::{Kind, Trouble, are_waiting};
 use crate::overview::{ServiceRow, parts::ServiceParts, units::millis};
 
 /// A service is slow if its p99 latency is at least this multiple of the usual one, and at least [`MIN_SLOW_MILLIS`].
@@ -20,7 +20,7 @@ fn no_servers(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trou
 
     let what =
         are_waiting(waiting, "call", &format!(" to {}", row.name)) + ", but there is no server";
-    let trouble = Trouble::new(CRITICAL, "no-workers", what)
+    let trouble = Trouble::new(Kind::NoWorkers, what)
         .on("service", &row.name)
         .cells(&["places"])
         .why("The calls fail when their timeouts expire.")
@@ -36,9 +36,7 @@ fn slow(row: &ServiceRow) -> Option<Trouble> {
     }
 
     let what = format!("{} is slow: its p99 latency is {}", row.name, millis(p99));
-    let trouble = Trouble::new(WARNING, "slow", what)
-        .on("service", &row.name)
-        .cells(&["p99", "busy"]);
+    let trouble = Trouble::new(Kind::Slow, what).on("service", &row.name).cells(&["p99", "busy"]);
     let before = format!("The usual p99 is {}.", millis(usual));
     Some(if row.busy >= row.places {
         trouble

@@ -27,7 +27,6 @@ fn read_shop() -> Snapshot {
 fn found(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<[String; 4]> {
     let troubles = find(snapshot, parts).into_iter().inspect(|trouble| {
         // A terminal has 80 columns.
-        assert!(KINDS.contains(&&*trouble.kind), "{trouble:?}");
         assert!(trouble.todo.chars().count() <= 75 && trouble.todo.ends_with('.'), "{trouble:?}");
     });
     troubles

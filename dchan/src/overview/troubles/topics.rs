@@ -1,6 +1,6 @@
 //! Detects events that have reached no queue.
 
-use super::{CRITICAL, Trouble, WARNING, count, list};
+use super::{Kind, Trouble, count, list};
 use crate::overview::{TopicRow, units::time};
 
 /// For how many seconds a topic is reported after its last publish without a subscriber. A new subscriber does not end
@@ -32,7 +32,7 @@ pub(super) fn find(topics: &[TopicRow]) -> Option<Trouble> {
     let what = format!("{} of {} had no subscriber", count(events, "event"), list(&names));
     let why =
         format!("Such events are not stored. The last one was published {} ago.", time(last_ago));
-    let trouble = Trouble::new(WARNING, "no-subscriber", what)
+    let trouble = Trouble::new(Kind::NoSubscriber, what)
         .why(why)
         .todo("Check the topic's name, or run `dchan jobs NAME --subscribe PATTERN`.");
     Some(trouble)
@@ -41,7 +41,7 @@ pub(super) fn find(topics: &[TopicRow]) -> Option<Trouble> {
 /// Reports a topic that has `excess` more subscribers than an event can have.
 pub(super) fn crowded(topic: &str, excess: usize) -> Trouble {
     let queues = count(excess as u64, "queue");
-    Trouble::new(CRITICAL, "too-many-subscribers", format!("the topic {topic} refuses all events"))
+    Trouble::new(Kind::TooManySubscribers, format!("the topic {topic} refuses all events"))
         .why("More queues subscribe to it than one event can reach.")
         .todo(format!("Run `dchan jobs NAME --unsubscribe PATTERN` for at least {queues}."))
 }

@@ -4,7 +4,7 @@
 
 use dchan_report::internal::QueueReport;
 
-use super::{Trouble, WARNING, are_waiting, jobs_command, list, quoted};
+use super::{Kind, Trouble, are_waiting, jobs_command, list, quoted};
 use crate::overview::{ChannelRow, WorkerRow, parts::ChannelParts, units::time};
 
 /// A job is stuck if it runs for longer than this many seconds, and [`STUCK_FACTOR`] times longer than the average job.
@@ -38,7 +38,7 @@ pub(super) fn crash_loop(queue: &QueueReport) -> Option<Trouble> {
     };
 
     let trouble =
-        Trouble::new(WARNING, "workers-die", format!("the workers of {} keep dying", queue.name))
+        Trouble::new(Kind::WorkersDie, format!("the workers of {} keep dying", queue.name))
             .on("channel", &queue.name)
             .cells(&["workers"])
             .why(format!("A worker was lost at least {} times. {evidence}", report.crashes))
@@ -78,7 +78,7 @@ pub(super) fn hung(row: &ChannelRow, parts: &ChannelParts<'_>) -> Option<Trouble
         are_waiting(row.waiting, "job", &format!(" of {}", row.name)) + ", and no running job ends";
 
     // The node is no affected row. Each change of the oldest job would otherwise be debounced as a new problem.
-    let trouble = Trouble::new(WARNING, "hung", what)
+    let trouble = Trouble::new(Kind::Hung, what)
         .on("channel", &row.name)
         .cells(&["waiting", "running"])
         .why(format!("The job {id} has been running on {node} for {}, the longest.", time(age)))
@@ -129,7 +129,7 @@ fn stuck_job(row: &ChannelRow, worker: &WorkerRow, parts: Option<&ChannelParts<'
         _ => quoted(&worker.job),
     };
 
-    Trouble::new(WARNING, "stuck", what)
+    Trouble::new(Kind::Stuck, what)
         .on("channel", &row.name)
         .on("node", &worker.node)
         .cells(&["age"])
