@@ -4,10 +4,11 @@ pub use crate::{
     admin::{
         export::{Export, ExportSource},
         founders::change_founders,
+        near_miss::NearMiss,
         stopped::StoppedQueues,
         workers::WorkerSearch,
     },
-    api::backup::{check_backup, resume_restored},
+    api::backup::{check_backup, export_backup, resume_restored},
     base::{
         content::{self, PART_LEN},
         hash::hash_u64,
@@ -30,7 +31,7 @@ pub use crate::{
             FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion, ReasonCache, ReasonChange,
         },
         listed::{FoundJob, JobList, JobView, Listed, Listing, MAX_COUNTED, MAX_SHOWN_RUNNING},
-        selection::{Bookmark, Change, Condition, Selection, WaitingFollowUp},
+        selection::{Bookmark, Change, Condition, Field, Selection, WaitingFollowUp},
         short_id::ShortId,
         truncated,
     },

@@ -101,6 +101,35 @@ pub fn reason_matches(pattern: &str, reason: &str) -> bool {
     rest.is_empty()
 }
 
+/// Returns whether any part of a reason equals `pattern`, in which `<*>` stands for any variable.
+pub fn reason_contains(pattern: &str, reason: &str) -> bool {
+    if reason.contains(pattern) {
+        return true;
+    }
+    let Some((before, after)) = pattern.split_once(WILDCARD) else {
+        return false;
+    };
+    // Most other reasons are ruled out without being split.
+    if !pattern.split(WILDCARD).all(|piece| reason.contains(piece)) {
+        return false;
+    }
+
+    let variables = Template::of(reason).ends_of_variables();
+    let matches_from = |first: usize| {
+        let mut at = first;
+        for piece in after.split(WILDCARD) {
+            match variables.get(&at) {
+                Some(&end) if reason[end..].starts_with(piece) => at = end + piece.len(),
+                _ => return false,
+            }
+        }
+        true
+    };
+    variables
+        .keys()
+        .any(|&start| reason[..start].ends_with(before) && matches_from(start))
+}
+
 impl<'a> Template<'a> {
     pub(crate) fn of(reason: &'a str) -> Self {
         let mut fixed = Vec::new();
@@ -146,6 +175,18 @@ impl<'a> Template<'a> {
 
         fixed.push(&reason[start..]);
         Self { fixed, variables }
+    }
+
+    /// Returns where each variable ends in the reason, by where it begins.
+    fn ends_of_variables(&self) -> BTreeMap<usize, usize> {
+        let mut ends = BTreeMap::new();
+        let mut end = 0;
+        for (fixed, variable) in self.fixed.iter().zip(&self.variables) {
+            let start = end + fixed.len();
+            end = start + variable.len();
+            ends.insert(start, end);
+        }
+        ends
     }
 
     /// Joins the fixed texts and the variables again.
@@ -250,8 +291,20 @@ mod tests {
                 reason_matches(common, a) && reason_matches(common, b) && !reason_matches(a, b),
                 "{common}"
             );
+            assert!(reason_contains(common, a) && reason_contains(common, b), "{common}");
         }
         assert!(!reason_matches("status 1: order <*>", "status 2: order 17"));
+    }
+
+    #[test]
+    fn a_wildcard_in_a_part_of_a_reason_stands_for_one_variable() {
+        let reason = "status 1: order 17 of 'a b' is gone";
+        for part in ["order <*> of", "<*> of '<*>' is", "status <*>", "17 of"] {
+            assert!(reason_contains(part, reason), "{part}");
+        }
+        for part in ["order <*> is gone", "is <*>", "<*> of <*> is", "status <*> of"] {
+            assert!(!reason_contains(part, reason), "{part}");
+        }
     }
 
     #[test]

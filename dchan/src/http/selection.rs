@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use dchan_core::Namespace;
-use dchan_jobs::internal::{Change, Client, ClientError, Condition, Scan, Selection};
+use dchan_jobs::internal::{Change, Client, ClientError, Condition, NearMiss, Scan, Selection};
 use hyper::{StatusCode, http::request::Parts};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -27,9 +27,15 @@ use crate::{
 /// After this time, a step of a change takes no further page. It takes several, as each step costs the founders a session.
 const CHANGE_STEP_TIME: Duration = Duration::from_millis(500);
 
-/// Lists the next matches up to the number `list`. Without that parameter, it only counts them.
+/// Lists the next matches up to the number `list`. Without that parameter, it only counts them. With
+/// `near-miss=true`, it looks for a job that nearly matches instead.
 pub(super) async fn search(overview: &Overview, mut params: Params) -> Result<Value, Problem> {
     let selection = take_selection(&mut params)?;
+    if params.take("near-miss", str::parse)? == Some(true) {
+        params.finish()?;
+        return near_miss(overview.client(), &selection).await;
+    }
+
     let mut scan = Scan::new(overview.client(), selection);
     if let Some(job) = params.take("after", str::parse)? {
         scan = scan.after(job);
@@ -52,6 +58,18 @@ pub(super) async fn search(overview: &Overview, mut params: Params) -> Result<Va
     let mut step = describe_step(&scan);
     step["jobs"] = describe_views(overview.node(), &jobs).await.into();
     Ok(step)
+}
+
+async fn near_miss(client: &Client, selection: &Selection) -> Result<Value, Problem> {
+    let found = NearMiss::find(client, selection).await.map_err(Problem::unavailable)?;
+    let job = found.map(|job| {
+        json!({
+            "id": job.id.to_string(),
+            "state": Condition::State(job.state).to_string(),
+            "difference": job.difference,
+        })
+    });
+    Ok(json!({"job": job}))
 }
 
 /// Lists the next jobs that have a short id.
@@ -110,17 +128,27 @@ fn take_selection(params: &mut Params) -> Result<Selection, Problem> {
     let conditions = [
         params.take("state", parse_state)?.map(Condition::State),
         params.take("contains", str::parse)?.map(Condition::Contains),
-        params.take("reason", str::parse)?.map(Condition::Reason),
+        params.take("reason", str::parse)?.map(Condition::reason),
         params.take("group", str::parse)?.map(Condition::Group),
         params.take("batch", job_id)?.map(Condition::Batch),
         params.take("older-than", age)?.map(Condition::OlderThan),
         params.take("newer-than", age)?.map(Condition::NewerThan),
+        params.take("failed-for", age)?.map(Condition::FailedFor),
+        params.take("retrying", parse_retrying)?,
         params.take("allows", parse_change)?.map(Condition::Allows),
     ];
 
     let selection = Selection { queue, conditions: conditions.into_iter().flatten().collect() };
     selection.check().map_err(Problem::invalid)?;
     Ok(selection)
+}
+
+fn parse_retrying(text: &str) -> Result<Condition, &'static str> {
+    match text {
+        "true" => Ok(Condition::Retrying),
+        "false" => Ok(Condition::Scheduled),
+        _ => Err("expected true for retries, or false for the other delayed jobs"),
+    }
 }
 
 fn parse_change(text: &str) -> Result<Change, &'static str> {

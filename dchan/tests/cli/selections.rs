@@ -57,6 +57,16 @@ fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
         assert_eq!(dry_run["count"], expected, "{action}");
     }
 
+    let retries = jobs(&cluster, "--retrying --run-now all --dry-run");
+    assert!(retries.out.contains("1 job would be made ready"), "{retries:?}");
+    assert_said(&retries, 0, "spares 1 scheduled job");
+    let cleared = jobs(&cluster, "--failed-for 1h --discard all");
+    assert_eq!(cleared.out, "0 jobs discarded\n");
+    assert!(
+        cleared.err.contains("all but its age") && !cleared.err.contains("running"),
+        "{cleared:?}"
+    );
+
     assert_eq!(jobs(&cluster, "--reason 503 --retry failed").out, "2 jobs requeued\n");
     assert_eq!(jobs(&cluster, "--reason 503 --run-now all").out, "1 job made ready\n");
     let waiting = json(&cluster, "jobs q --state waiting --newer-than 1h --json");
@@ -110,6 +120,128 @@ fn any_text_is_found_and_shown_as_text() {
 }
 
 #[test]
+fn what_is_shown_of_a_job_can_be_pasted_into_its_search() {
+    let (cluster, _node) = one();
+    let padding = "x".repeat(90);
+    let contents = format!("C:\\new\t{padding}-a.png\nC:\\new\t{padding}-b.png\nother\n");
+    ok(&cluster, "push q --replicated --job-attempts 1", &contents);
+    let script = r#"printf 'cannot\topen %s' "$(cut -f2)" >&2; exit 1"#;
+    let _worker = work(&cluster, &["q", "--", "sh", "-c", script], Stdio::null());
+
+    let reason = until("top counts the failures", || {
+        let top = json(&cluster, "top --json");
+        let reasons = top["channels"][0]["reasons"].as_array()?;
+        let row = reasons.iter().find(|row| row["count"] == 2)?;
+        Some(row["reason"].as_str()?.to_owned())
+    });
+    until("all have failed", || count(&cluster, "failed") == 3);
+    assert!(reason.contains("<*>"), "{reason}");
+    assert_eq!(count_with(&cluster, "--reason", &reason), 2);
+
+    let list = jobs(&cluster, "--state failed").out;
+    let row = list.lines().find(|line| line.contains("-a.png")).unwrap();
+    let cells: Vec<_> = row.splitn(3, '\'').collect();
+    assert_eq!(count_with(&cluster, "--contains", cells[1]), 2, "{row}");
+    assert_eq!(count_with(&cluster, "--reason", cells[2].trim()), 1, "{row}");
+
+    for text in ["new", "-b.png"] {
+        let list = jobs(&cluster, &format!("--contains={text}")).out;
+        let excerpt = list.split('\'').nth(1).unwrap();
+        assert!(excerpt.contains('…'), "{list}");
+        assert!(count_with(&cluster, "--contains", excerpt) > 0, "{list}");
+    }
+
+    for options in ["--contains OTHER", "--reason CANNOT --retry failed", "--reason Open --export"]
+    {
+        assert_said(&jobs(&cluster, options), 0, "has the text in another case");
+    }
+    assert_said(&jobs(&cluster, "--contains other --state waiting"), 0, "but the failed job");
+}
+
+/// Counts the jobs that an option selects, whose text may have spaces.
+fn count_with(cluster: &Cluster, option: &str, text: &str) -> u64 {
+    let output = cluster.path("count");
+    let args = ["jobs", "q", "--dry-run", "--json", option, text];
+    let mut process = cluster.run(&args, Stdio::null(), File::create(&output).unwrap().into());
+    assert!(process.wait().success(), "{}", process.stderr());
+
+    let dry_run: Value = serde_json::from_slice(&fs::read(output).unwrap()).unwrap();
+    dry_run["count"].as_u64().unwrap()
+}
+
+#[test]
+fn discarded_jobs_come_back_from_a_backup_as_they_were() {
+    let (cluster, node) = one();
+    ok(&cluster, "push q --replicated --job-attempts 1", "lost-failed\n");
+    ok(&cluster, "push q --replicated --retry-after 1h..1h", "lost-retrying\n");
+    let worker = work(&cluster, &["q", "--", "false"], Stdio::null());
+    until("both have failed", || count(&cluster, "failed") == 1 && count(&cluster, "delayed") == 1);
+    jobs(&cluster, "--pause");
+    drop(worker);
+
+    let large = format!("{}lost-large\n", "x".repeat(600_000));
+    ok(&cluster, "push q --replicated", &format!("{large}kept\n"));
+    let options =
+        format!("--id {ID} --remember 1h --after 7d --group g --priority low --header a=b");
+    ok(&cluster, &format!("push q --replicated --unique k {options}"), "lost-delayed\n");
+    ok(&cluster, &format!("push other --batch {ID}"), "lost-member\n");
+    ok(&cluster, &format!("push other --after-batch {ID}"), "follow-up\n");
+
+    let file = cluster.path("backup").display().to_string();
+    ok(&cluster, &format!("backup {file}"), "");
+    let before = jobs(&cluster, "--contains lost --export").out;
+    assert_eq!(jobs(&cluster, "--contains lost --discard all").out, "4 jobs discarded\n");
+
+    let lost = jobs(&cluster, &format!("--export --from {file} --contains lost")).out;
+    assert_eq!(lasting_fields(&lost), lasting_fields(&before));
+    ok(&cluster, "push q --import --revive", &lost);
+    let after = jobs(&cluster, "--contains lost --export").out;
+    assert_eq!(lasting_fields(&after), lasting_fields(&before));
+    assert!(json(&cluster, "jobs q --group g --json")[0]["due_in"].as_u64().unwrap() > 600_000);
+
+    let others = ok(&cluster, &format!("jobs other --export --from {file}"), "");
+    assert!(
+        others.out.lines().count() == 1 && others.err.contains("leaves out 1 job"),
+        "{others:?}"
+    );
+    assert_eq!(ok(&cluster, &format!("jobs --from {file}"), "").out, "other\nq\n");
+    assert_said(&run(&cluster, &format!("jobs r --export --from {file}"), ""), 1, "it has 'q'");
+
+    drop(node);
+    for files in [file.clone(), cluster.data(0).display().to_string()] {
+        let export = |options| jobs(&cluster, &format!("--export --from {files} {options}"));
+        for (options, expected) in [
+            ("--newer-than 1h", 5),
+            ("--older-than 1h", 0),
+            ("--state delayed", 2),
+            ("--retrying", 1),
+            ("--failed-for 1h", 0),
+            ("--reason status", 2),
+            ("--group g --contains a=b", 1),
+        ] {
+            assert_eq!(export(options).out.lines().count(), expected, "{files} {options}");
+        }
+        assert_said(&export("--contains KEPT"), 0, "has the text in another case");
+    }
+
+    let bytes = fs::read(&file).unwrap();
+    fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+    assert_said(&run(&cluster, &format!("jobs q --export --from {file}"), ""), 4, "cut off");
+}
+
+/// Returns the jobs of an export, without what changes with time or with a revival.
+fn lasting_fields(export: &str) -> Vec<Value> {
+    let mut jobs = Vec::new();
+    for line in export.lines() {
+        let mut job: Value = serde_json::from_str(line).unwrap();
+        job["id"].take();
+        job["due_in_ms"].take();
+        jobs.push(job);
+    }
+    jobs
+}
+
+#[test]
 fn no_text_of_a_job_commands_the_terminal_and_its_content_is_not_logged() {
     let (cluster, node) = one();
     let text = String::from_iter(DISRUPTIVE);
@@ -158,7 +290,8 @@ fn a_selection_that_cannot_be_honoured_changes_nothing() {
         ("--older-than 2h --newer-than 1h --discard all", 2, "no job can be both"),
         ("--cancel 4f2a9c", 2, "a short id with at least 10"),
         ("--state waiting --retry failed", 2, "no job can be in such a state"),
-        ("--contains a --export --from d", 2, "only by --state"),
+        ("--export --from d --dry-run", 2, "has no --dry-run"),
+        ("--retrying --retry failed", 2, "no job can be in such a state"),
         (&format!("--discard {ID} --dry-run"), 2, "would not limit"),
         (&format!("--batch {ID} --cancel all"), 1, "there is no batch"),
     ] {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use dchan::{Dashboard, Job, JobId, JobStatus, Node, ReplicatedQueue, Worker};
-use dchan_test_support::{Wait, soon};
+use dchan_test_support::{PATIENCE, Wait, soon};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -48,11 +48,18 @@ async fn each_condition_limits_a_search() {
         ("older-than=1h", "old"),
         ("newer-than=1h", "new"),
         ("allows=run-now", "new"),
+        ("reason=status%20%3C*%3E", "old"),
+        ("failed-for=1h", "old"),
+        ("retrying=false", "new"),
     ] {
         let step = browse(&dashboard, &format!("search?queue=q&list=9&{condition}")).await;
         assert_eq!(step["matched"], 1, "{condition}");
         assert_eq!(step["jobs"][0]["excerpt"], expected, "{condition}");
     }
+
+    assert_eq!(browse(&dashboard, "search?queue=q&retrying=true").await["matched"], 0);
+    let near_miss = browse(&dashboard, "search?queue=q&contains=OLD&near-miss=true").await;
+    assert_eq!(near_miss["job"]["id"], id.to_string());
 
     let unknown_batch = format!("/browse/search?queue=q&batch={}", JobId(8));
     assert_eq!(fetch(&dashboard, &unknown_batch).await.0, 422);
@@ -136,7 +143,7 @@ async fn a_change_is_refused_unless_all_of_it_is_understood_and_allowed() {
     assert_eq!(change(&acting, &params, ("content-type", "text/plain")).await.0, 415);
     assert_eq!(change(&acting, &params, ("sec-fetch-site", "cross-site")).await.0, 403);
     assert_eq!(fetch(&acting, &format!("/change?{params}")).await.0, 405);
-    for wrong in ["priority=low", "contains=", "older-than=soon"] {
+    for wrong in ["priority=low", "contains=", "older-than=soon", "retrying=", "near-miss=true"] {
         assert_eq!(change(&acting, &format!("{params}&{wrong}"), JSON).await.0, 400, "{wrong}");
     }
     assert_eq!(change(&acting, "queue=q&change=cancel&most=1", JSON).await.0, 400);
@@ -168,6 +175,7 @@ async fn an_operator_finds_and_changes_jobs_in_a_browser() {
     a_short_id_leads_to_its_job(&browser);
     a_later_job_does_not_take_the_place_of_a_counted_one(&browser, &queue).await;
     a_match_stays_text_and_its_follow_up_is_named(&browser, &node).await;
+    retries_are_counted_and_run_apart(&browser, &node).await;
     a_change_that_meets_an_old_node_says_how_far_it_came(&browser, &queue).await;
 
     browser.open(&format!("{site}/support#jobs/q?state=all&contains=alike"));
@@ -236,6 +244,28 @@ async fn a_match_stays_text_and_its_follow_up_is_named(browser: &Browser, node: 
     // JSON has escaped this text, and the excerpt ends within it.
     let pattern = r"patternOf('a\n\u202e(🙂bc').exec('…xa\\n\\u202e(🙂b…')[0]";
     assert_eq!(browser.value(pattern), r"a\n\u202e(🙂b");
+}
+
+async fn retries_are_counted_and_run_apart(browser: &Browser, node: &Node) {
+    let queue = node.jobs::<String>("s").retry_after(DAY..=DAY).await.unwrap();
+    queue.push_all(["a".into(), "b".into()]).after(7 * DAY).await.unwrap();
+    let retry = queue.push("retry".into()).await.unwrap().id();
+    let mut worker = node.worker::<String>("s").await.unwrap();
+    next(&mut worker).await.fail("timeout");
+    let has_failed = async || queue.state(retry).await.unwrap() == JobStatus::Delayed;
+    Wait::at_most(PATIENCE).until_async("it has failed", has_failed).await;
+
+    go(browser, "jobs/s?state=delayed&reason=Timeout");
+    browser.shows("has the text in another case");
+
+    go(browser, "jobs/s?state=delayed");
+    click(browser, "Run all now…");
+    browser.shows("1 job to be retried, and 2 jobs pushed or snoozed for later");
+    click(browser, "Only the retries…");
+    click(browser, "Run 1 job now");
+    browser.shows("1 job made ready.");
+    assert_eq!(queue.counts().await.unwrap().delayed, 2);
+    browser.assert_sound();
 }
 
 async fn a_change_that_meets_an_old_node_says_how_far_it_came(

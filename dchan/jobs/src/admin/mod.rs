@@ -2,5 +2,6 @@
 
 pub(crate) mod export;
 pub(crate) mod founders;
+pub(crate) mod near_miss;
 pub(crate) mod stopped;
 pub(crate) mod workers;

@@ -1,15 +1,19 @@
 //! Reads and salvages the replicated queues in the files of a stopped founder, or in a copy that was set aside.
 
-use std::{io, path::Path};
+use std::{io, path::Path, time::Duration};
 
+use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{DIR_NAME, StoppedCopy};
 
 use crate::{
     JobState,
-    base::content,
     entry::JobNumber,
-    info::exported::ExportedJob,
+    info::{
+        exported::ExportedJob,
+        file_filter::{FileFilter, FiledJob},
+        selection::{Selection, is_retry},
+    },
     leader::describe_for_export,
     state::{Job, Phase, State, raft_time},
 };
@@ -85,15 +89,17 @@ impl StoppedQueues {
             .collect()
     }
 
-    /// Reads the jobs of a queue in push order. None of them is running, as only a leader knows that. A last attempt that
-    /// a worker may have had is failed.
+    /// Reads the selected jobs in push order. None of them is running, as only a leader knows that. A last attempt that a
+    /// worker may have had is failed.
     pub fn jobs(
         &self,
-        queue: &Namespace,
+        selection: &Selection,
     ) -> impl Iterator<Item = (JobId, io::Result<ExportedJob>)> {
-        self.numbers(queue).into_iter().filter_map(move |number| {
+        let filter = FileFilter::new(selection);
+        self.numbers(&selection.queue).into_iter().filter_map(move |number| {
             let job = self.0.state().jobs().get(number)?;
-            Some((job.id(), self.read(number, job)))
+            let selected = filter.export(self.describe(number, job), || self.read(number, job));
+            Some((job.id(), selected.transpose()?))
         })
     }
 
@@ -116,18 +122,21 @@ impl StoppedQueues {
         numbers
     }
 
-    /// Reads one job with its content.
-    fn read(&self, number: JobNumber, job: &Job) -> io::Result<ExportedJob> {
+    /// Reads the content of a job.
+    fn read(&self, number: JobNumber, job: &Job) -> io::Result<Bytes> {
         let mut whole = Vec::new();
         for blob in job.blobs(number) {
             let part =
                 self.0.read_blob(blob)?.ok_or_else(|| io::Error::other("its content is lost"))?;
             whole.extend_from_slice(&part);
         }
-        let (headers, message) = content::decode(&whole.into())
-            .ok_or_else(|| io::Error::other("its content is malformed"))?;
+        Ok(whole.into())
+    }
 
+    fn describe(&self, number: JobNumber, job: &Job) -> FiledJob {
         let state = self.0.state();
+        let now = raft_time(self.0.now());
+
         // A worker may have had this last attempt. `describe_for_export` turns a running last attempt into a failed
         // job.
         let shown = if state.is_last_loan(number, job) {
@@ -135,8 +144,18 @@ impl StoppedQueues {
         } else {
             job.phase.idle_state()
         };
-        let description = describe_for_export(state, number, job, shown, raft_time(self.0.now()));
-        let retries = state.jobs().retries(number).clone();
-        Ok(ExportedJob::new(description, retries, headers, message))
+        let failed_at = if job.phase == Phase::Failed { job.time } else { now };
+
+        let described = describe_for_export(state, number, job, shown, now);
+        let policy = state.retry_policy(number, job);
+        let is_retrying = described.reason.is_some()
+            && is_retry(&policy, described.attempts, Some(job.loans()), described.due_in);
+
+        FiledJob {
+            job: described,
+            retries: state.jobs().retries(number).clone(),
+            failed_for: Duration::from_millis(now.saturating_sub(failed_at)),
+            is_retrying,
+        }
     }
 }

@@ -260,6 +260,11 @@ impl LeaderSearch {
                     Some(entry) => entry.addr.to_string(),
                     None => format!("node {at}"),
                 };
+                if let Some(feature) = request.selection().and_then(|it| it.feature_of_0_8()) {
+                    return Ok(Answer::Refused(format!(
+                        "{feature} needs dchan 0.8 or later on the leader: upgrade {leader}"
+                    )));
+                }
                 if let Some(feature) = request.feature_of_0_7() {
                     return Ok(Answer::Refused(format!(
                         "{feature} needs dchan 0.7 or later on the leader: upgrade {leader}"

@@ -12,7 +12,6 @@ use dchan_core::{
 
 use super::{Client, ClientError, decode_content, window::new_session};
 use crate::{
-    base::content,
     entry::{BundleId, Outcome},
     info::{
         exported::ExportedJob,
@@ -21,15 +20,13 @@ use crate::{
             Bookmark, Change, Condition, Match, PageChange, PageRequest, Purpose, Selection, Start,
             WaitingFollowUp,
         },
-        text_search::{Shown, TextSearch},
+        text_search::TextSearch,
     },
     protocol::{Action, Answer, Command, Query, Request},
 };
 
 /// How many follow-ups a scan notes.
 pub const MAX_FOLLOW_UPS: usize = 100;
-/// The longest JSON that a client makes of a job to search it, in bytes. The command shows no longer one.
-const MAX_JSON_LEN: usize = 256 << 20;
 
 /// A job of an export, or why it cannot be read.
 pub type ExportedOrError = Result<ExportedJob, (JobId, ClientError)>;
@@ -122,7 +119,7 @@ impl<'a> Scan<'a> {
         &self.progress
     }
 
-    /// Returns `false` if the leader runs a release without selections.
+    /// Returns `false` if the leader runs a release without selections, or without one of these conditions.
     pub async fn is_supported(&self) -> Result<bool, ClientError> {
         let answer = self.client.ask_if_known(self.request(Purpose::Count, 0)).await?;
         Ok(answer.is_some())
@@ -280,7 +277,7 @@ impl<'a> Scan<'a> {
             let search = self.search.clone();
             let key = details.view.job.unique.clone();
             let searching =
-                environment::spawn_reading(move || find(&search, key.as_deref(), &content));
+                environment::spawn_reading(move || search.find_in_stored(&content, key.as_deref()));
             details.view.excerpt =
                 searching.await.map_err(|error| ClientError::NoQuorum(error.to_string()))?;
             if details.view.excerpt.is_none() {
@@ -309,18 +306,4 @@ impl ScanProgress {
             self.follow_ups.push(follow_up);
         }
     }
-}
-
-/// Returns the excerpt of a job that matches. What cannot be shown is searched as it is stored, which still has its strings.
-fn find(search: &TextSearch, key: Option<&str>, content: &Bytes) -> Option<String> {
-    let Some((headers, message)) = content::decode(content) else {
-        return search.find(
-            &Shown::<MAX_JSON_LEN>::Plain(content.clone()),
-            key,
-            &Default::default(),
-        );
-    };
-
-    let value = Shown::<MAX_JSON_LEN>::of(&message).unwrap_or(Shown::Plain(message.value));
-    search.find(&value, key, &headers)
 }

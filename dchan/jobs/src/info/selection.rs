@@ -3,10 +3,14 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{JobId, Namespace};
+use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 use serde::{Deserialize, Serialize};
 
-use super::{listed::JobView, short_id::ShortId};
+use super::{
+    listed::JobView,
+    pasted::{reason_has, resembles},
+    short_id::ShortId,
+};
 use crate::{JobState, base::millis::Millis, options::retry::Retries};
 
 const MAX_CONDITIONS: usize = 16;
@@ -29,7 +33,7 @@ pub enum Condition {
     State(JobState),
     /// It is in this group.
     Group(String),
-    /// The reason of its last failure contains this text.
+    /// The reason of its last failure contains this text, which may be [pasted](super::pasted).
     Reason(String),
     /// Its content, its unique key or one of its headers contains this text.
     Contains(String),
@@ -50,6 +54,29 @@ pub enum Condition {
     },
     /// It is in a state in which this change has an effect.
     Allows(Change),
+
+    // Release 0.7 cannot decode these.
+    /// It had been failed for at least this long when the scan began.
+    FailedFor(Duration),
+    /// It is delayed, and waits for the attempt after a failed one.
+    Retrying,
+    /// It is delayed until a time that its producer has chosen, or its worker by a snooze.
+    Scheduled,
+    /// Like `Reason`, for a text with `<*>`, which release 0.7 would take literally.
+    ReasonPattern(String),
+    /// It has this text, apart from case, spaces and punctuation.
+    Resembles(Field, String),
+}
+
+/// A part of a job that can be searched for a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Field {
+    /// Its content, its unique key and its headers.
+    Content,
+    /// The reason of its last failure.
+    Reason,
+    /// The name of its group.
+    Group,
 }
 
 /// What is done to the selected jobs.
@@ -181,7 +208,8 @@ impl Selection {
         self.check_ages()?;
         if self.states().is_empty() {
             return Err(format!(
-                "no job can be in such a state: {self}. Retries are for failed jobs, and only a cancellation stops running ones"
+                "no job can be in such a state: {self}. Retries are for failed jobs, retrying jobs are delayed, and only a \
+                 cancellation stops running ones"
             ));
         }
         Ok(())
@@ -212,12 +240,45 @@ impl Selection {
     }
 
     /// Returns the states in which a job can match.
-    pub(crate) fn states(&self) -> Vec<JobState> {
+    pub fn states(&self) -> Vec<JobState> {
         let mut states = JobState::ALL.to_vec();
         for condition in &self.conditions {
             states.retain(|state| condition.admits(*state));
         }
         states
+    }
+
+    /// Returns whether the selection asks for a reason. A snooze keeps the reason of an earlier failure, so such a selection
+    /// runs only the jobs that are [retrying](Condition::Retrying).
+    pub(crate) fn has_reason(&self) -> bool {
+        let mut conditions = self.conditions.iter();
+        conditions.any(|it| matches!(it, Condition::Reason(_) | Condition::ReasonPattern(_)))
+    }
+
+    /// Returns the scheduled jobs that [`Change::RunNow`] leaves alone although all else matches, if it leaves any alone.
+    pub fn spared_by_run_now(&self) -> Option<Self> {
+        if !self.has_reason() && !self.conditions.contains(&Condition::Retrying) {
+            return None;
+        }
+
+        let mut spared = self.clone();
+        spared
+            .conditions
+            .retain(|it| !matches!(it, Condition::Retrying | Condition::Allows(_)));
+        Some(spared.and(Condition::Scheduled))
+    }
+
+    /// Names what the selection asks for, if that needs a leader of release 0.8.
+    pub(crate) fn feature_of_0_8(&self) -> Option<&'static str> {
+        self.conditions.iter().find_map(|condition| match condition {
+            Condition::FailedFor(_) => Some("selecting jobs by the time of their failure"),
+            Condition::Retrying | Condition::Scheduled => {
+                Some("telling retries from scheduled jobs")
+            }
+            Condition::ReasonPattern(_) => Some("searching for a reason with `<*>`"),
+            Condition::Resembles(..) => Some("searching for a similar text"),
+            _ => None,
+        })
     }
 
     /// Returns whether it matters if a lent job is waiting or running, which a new leader must first find out.
@@ -240,11 +301,20 @@ impl fmt::Display for Selection {
 }
 
 impl Condition {
+    /// Returns the condition that the reason of a job's last failure contains a text.
+    pub fn reason(text: String) -> Self {
+        if text.contains("<*>") {
+            Self::ReasonPattern(text)
+        } else {
+            Self::Reason(text)
+        }
+    }
+
     fn check(&self) -> Result<(), String> {
         let (name, text) = match self {
             Self::Group(text) => ("the name of the group", text),
-            Self::Reason(text) => ("the reason to search for", text),
-            Self::Contains(text) => ("the text to search for", text),
+            Self::Reason(text) | Self::ReasonPattern(text) => ("the reason to search for", text),
+            Self::Contains(text) | Self::Resembles(_, text) => ("the text to search for", text),
             Self::Id(id) => return id.check(),
             // Jobs can fail with an empty reason, and then have a row of their own.
             Self::Counted { reason, .. } if !reason.is_empty() => ("the reason", reason),
@@ -262,9 +332,25 @@ impl Condition {
     pub(crate) fn admits(&self, state: JobState) -> bool {
         match self {
             Self::State(wanted) => state == *wanted,
-            Self::Counted { .. } | Self::Allows(Change::Retry) => state == JobState::Failed,
-            Self::Allows(Change::RunNow) => state == JobState::Delayed,
+            Self::Counted { .. } | Self::FailedFor(_) | Self::Allows(Change::Retry) => {
+                state == JobState::Failed
+            }
+            Self::Retrying | Self::Scheduled | Self::Allows(Change::RunNow) => {
+                state == JobState::Delayed
+            }
             Self::Allows(Change::Discard) => state != JobState::Running,
+            _ => true,
+        }
+    }
+
+    /// Returns whether the condition can hold for a job with this id, group and reason.
+    pub(crate) fn admits_names(&self, id: JobId, group: Option<&str>, reason: &str) -> bool {
+        match self {
+            Self::Id(digits) => digits.matches(id),
+            Self::Group(name) => group == Some(name.as_str()),
+            Self::Reason(text) | Self::ReasonPattern(text) => reason_has(reason, text),
+            Self::Resembles(Field::Group, name) => resembles(group.unwrap_or_default(), name),
+            Self::Resembles(Field::Reason, text) => resembles(reason, text),
             _ => true,
         }
     }
@@ -275,11 +361,15 @@ impl fmt::Display for Condition {
         match self {
             Self::State(state) => f.write_str(&format!("{state:?}").to_lowercase()),
             Self::Group(name) => write!(f, "in the group {name:?}"),
-            Self::Reason(reason) | Self::Counted { reason, .. } => {
+            Self::Reason(reason) | Self::ReasonPattern(reason) | Self::Counted { reason, .. } => {
                 write!(f, "with the reason {reason:?}")
             }
             // The text is a part of jobs, which the log must not have.
             Self::Contains(text) => write!(f, "containing a text of {} bytes", text.len()),
+            Self::Resembles(_, text) => write!(f, "resembling a text of {} bytes", text.len()),
+            Self::FailedFor(time) => write!(f, "failed for {time:?}"),
+            Self::Retrying => f.write_str("retrying"),
+            Self::Scheduled => f.write_str("scheduled"),
             Self::Batch(id) => write!(f, "in the batch {id}"),
             Self::OlderThan(age) => write!(f, "older than {age:?}"),
             Self::NewerThan(age) => write!(f, "newer than {age:?}"),
@@ -290,6 +380,25 @@ impl fmt::Display for Condition {
             Self::Allows(Change::Cancel) => f.write_str("unfinished"),
         }
     }
+}
+
+/// Returns whether a delayed job that has a reason is [retrying](Condition::Retrying). `loans` is `None` if it is unknown how
+/// often the job was lent.
+///
+/// A snooze keeps the old reason and stores only a time, so the state does not say. But it takes a loan that is no attempt.
+/// Loans are also lost in other ways, so a job counts too if its delay can be a backoff. A short snooze passes for one.
+pub(crate) fn is_retry(
+    policy: &RetryPolicy,
+    attempts: u32,
+    loans: Option<u32>,
+    due_in: Duration,
+) -> bool {
+    let has_never_snoozed = attempts > 0 && loans == Some(attempts);
+
+    // Jitter adds up to a quarter, and the due time is rounded up.
+    let backoff = policy.backoff.after(attempts);
+    let longest = backoff.saturating_add(backoff / 4 + Duration::from_millis(1));
+    has_never_snoozed || due_in <= longest
 }
 
 impl Bookmark {

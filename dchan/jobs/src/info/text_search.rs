@@ -9,21 +9,40 @@ use serde::{Deserialize, Deserializer};
 
 use super::{
     excerpt::EXCERPT_CHARS,
-    selection::{Condition, Selection},
+    pasted::{Quotes, compact_json, resembles, uncut, unescape},
+    selection::{Condition, Field, Selection},
 };
+use crate::base::content;
 
 /// How many characters an excerpt shows before a match.
 const LEADING_CHARS: usize = 20;
+/// The longest JSON that a client makes of a job to search it, in bytes. The command shows no longer one.
+const MAX_CLIENT_JSON_LEN: usize = 256 << 20;
+
+/// What an excerpt begins with if the match is not in the content.
+const KEY_LABEL: &str = "(key) ";
+const HEADER_LABEL: &str = "(header) ";
 
 /// The texts that a job must contain.
 pub(crate) struct TextSearch {
     needles: Vec<Needle>,
+    /// The texts that it must only [resemble](resembles).
+    resembled: Vec<String>,
 }
 
 struct Needle {
+    /// The text as it stands, and what it means if it was [pasted](super::pasted). Any of them will do.
+    readings: Vec<Reading>,
+    /// The text without its escapes, if it has any.
+    unescaped: Option<String>,
+}
+
+struct Reading {
     plain: String,
     /// The text with the escapes that JSON has for invisible characters. Quotes stay, as they may be those of the JSON.
     in_json: String,
+    /// The text had the label of a key or a header, so it is not sought in the content.
+    is_beside: bool,
 }
 
 /// The value of a job: a text or bytes as they are, and any other value as JSON of up to `MAX_LEN` bytes.
@@ -35,16 +54,19 @@ pub(crate) enum Shown<const MAX_LEN: usize> {
 impl TextSearch {
     pub(crate) fn new(selection: &Selection) -> Self {
         let mut needles = Vec::new();
+        let mut resembled = Vec::new();
         for condition in &selection.conditions {
-            if let Condition::Contains(text) = condition {
-                needles.push(Needle { plain: text.clone(), in_json: escape_invisible(text) });
+            match condition {
+                Condition::Contains(text) => needles.push(Needle::new(text)),
+                Condition::Resembles(Field::Content, text) => resembled.push(text.clone()),
+                _ => {}
             }
         }
-        Self { needles }
+        Self { needles, resembled }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.needles.is_empty()
+        self.needles.is_empty() && self.resembled.is_empty()
     }
 
     /// Returns an excerpt around a match if a job contains all texts. Without any texts, that is the start of the job.
@@ -58,18 +80,88 @@ impl TextSearch {
             Shown::Plain(bytes) => lossy(bytes),
             Shown::Json(json) => Cow::from(json),
         };
+        let is_json = matches!(value, Shown::Json(_));
+
+        for wanted in &self.resembled {
+            let is_resembled = resembles(&text, wanted)
+                || key.is_some_and(|key| resembles(key, wanted))
+                || headers.iter().any(|(name, value)| resembles(&[name, value].concat(), wanted));
+            if !is_resembled {
+                return None;
+            }
+        }
 
         let mut excerpt = None;
         for needle in &self.needles {
-            let in_value = match value {
-                Shown::Plain(_) => &needle.plain,
-                Shown::Json(_) => &needle.in_json,
-            };
-            let found =
-                find_in(&text, in_value).or_else(|| find_beside(key, headers, &needle.plain))?;
-            excerpt = Some(found);
+            excerpt = Some(needle.find(&text, is_json, key, headers)?);
         }
         Some(excerpt.unwrap_or_else(|| excerpt_at(&text, 0)))
+    }
+
+    /// Like [`find`](Self::find), for a job of any size. What cannot be shown is searched as it is stored, which still has
+    /// its strings.
+    pub(crate) fn find_in_stored(&self, content: &Bytes, key: Option<&str>) -> Option<String> {
+        type AnyValue = Shown<MAX_CLIENT_JSON_LEN>;
+
+        let Some((headers, message)) = content::decode(content) else {
+            return self.find(&AnyValue::Plain(content.clone()), key, &Headers::default());
+        };
+        let value = AnyValue::of(&message).unwrap_or(Shown::Plain(message.value));
+        self.find(&value, key, &headers)
+    }
+}
+
+impl Needle {
+    fn new(text: &str) -> Self {
+        let labelled = text.strip_prefix(KEY_LABEL).or_else(|| text.strip_prefix(HEADER_LABEL));
+        let whole = uncut(labelled.unwrap_or(text));
+        let unescaped = unescape(whole, Quotes::Kept);
+
+        // `dchan jobs NAME ID` indents the lines of a content.
+        let mut meanings = vec![whole.to_owned(), unescaped.clone(), whole.replace("\n  ", "\n")];
+        meanings.extend(compact_json(whole));
+
+        let mut readings = vec![Reading::new(text.into(), false)];
+        for meaning in meanings {
+            let is_new = readings.iter().all(|reading| reading.plain != meaning);
+            if is_new && !meaning.trim_matches(' ').is_empty() {
+                readings.push(Reading::new(meaning, labelled.is_some()));
+            }
+        }
+
+        let has_escapes = labelled.is_none() && unescaped != whole;
+        Self { readings, unescaped: has_escapes.then_some(unescaped) }
+    }
+
+    /// Returns an excerpt around a match. `text` is the content.
+    fn find(
+        &self,
+        text: &str,
+        is_json: bool,
+        key: Option<&str>,
+        headers: &Headers,
+    ) -> Option<String> {
+        for reading in &self.readings {
+            let in_content = if is_json { &reading.in_json } else { &reading.plain };
+            if !reading.is_beside
+                && let Some(found) = find_in(text, in_content)
+            {
+                return Some(found);
+            }
+            if let Some(found) = find_beside(key, headers, &reading.plain) {
+                return Some(found);
+            }
+        }
+
+        // Not all views double a backslash. The content's own ones are then read as escapes on both sides.
+        let needle = self.unescaped.as_ref().filter(|_| !is_json && text.contains('\\'))?;
+        find_in(&unescape(text, Quotes::Kept), needle)
+    }
+}
+
+impl Reading {
+    fn new(plain: String, is_beside: bool) -> Self {
+        Self { in_json: escape_invisible(&plain), plain, is_beside }
     }
 }
 
@@ -101,13 +193,13 @@ fn lossy(bytes: &[u8]) -> Cow<'_, str> {
 
 fn find_beside(key: Option<&str>, headers: &Headers, needle: &str) -> Option<String> {
     if let Some(found) = key.and_then(|key| find_in(key, needle)) {
-        return Some(format!("(key) {found}"));
+        return Some(format!("{KEY_LABEL}{found}"));
     }
 
     let found = headers
         .iter()
         .find_map(|(name, value)| find_in(&format!("{name}={value}"), needle))?;
-    Some(format!("(header) {found}"))
+    Some(format!("{HEADER_LABEL}{found}"))
 }
 
 fn find_in(text: &str, needle: &str) -> Option<String> {

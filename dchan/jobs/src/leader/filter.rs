@@ -8,7 +8,7 @@ use super::lending::Lending;
 use crate::{
     JobState,
     entry::{JobNumber, Role, Step},
-    info::selection::{Change, Condition, Selection, Start},
+    info::selection::{Change, Condition, Selection, Start, is_retry},
     state::{Job, Phase, QueueNumber, State, raft_time},
 };
 
@@ -122,16 +122,39 @@ impl<'a> Filter<'a> {
             Condition::Counted { reason: pattern, until } => {
                 job.time <= *until && reason_matches(pattern, reason)
             }
-            Condition::Allows(Change::RunNow) => job.awaited_batch().is_none(),
-            Condition::Group(name) => {
-                self.state.jobs().options(number).group.as_deref() == Some(name)
+            Condition::FailedFor(least) => {
+                let failed_for = self.start.raft_time.checked_sub(job.time);
+                failed_for.is_some_and(|time| Duration::from_millis(time) >= *least)
             }
-            Condition::Reason(text) => reason.contains(text),
+            Condition::Retrying => self.is_retrying(number, job),
+            Condition::Scheduled => job.awaited_batch().is_none() && !self.is_retrying(number, job),
+            Condition::Allows(Change::RunNow) if self.selection.has_reason() => {
+                self.is_retrying(number, job)
+            }
+            Condition::Allows(Change::RunNow) => job.awaited_batch().is_none(),
+            Condition::Id(_)
+            | Condition::Group(_)
+            | Condition::Reason(_)
+            | Condition::ReasonPattern(_)
+            | Condition::Resembles(..) => {
+                let group = self.state.jobs().options(number).group.as_deref();
+                condition.admits_names(job.id(), group, reason)
+            }
             Condition::Batch(id) => job.role() == Some(&Role::Member(*id)),
             Condition::OlderThan(least) => age >= *least,
             Condition::NewerThan(limit) => age < *limit,
-            Condition::Id(digits) => digits.matches(job.id()),
             Condition::State(_) | Condition::Allows(_) | Condition::Contains(_) => true,
         }
+    }
+
+    /// Returns whether a delayed job waits for the attempt after a failed one.
+    fn is_retrying(&self, number: JobNumber, job: &Job) -> bool {
+        if job.reason().is_none() || job.awaited_batch().is_some() {
+            return false;
+        }
+
+        let attempts = self.state.jobs().attempts(number, job);
+        let due_in = Duration::from_millis(job.time.saturating_sub(self.start.raft_time));
+        is_retry(&self.state.retry_policy(number, job), attempts, Some(job.loans()), due_in)
     }
 }

@@ -253,20 +253,25 @@ pub(crate) enum CertsCommand {
         #[command(flatten)]
         dir: CertsDir,
     },
-    /// Issue a certificate for hosts (HOST.pem and HOST.key, named after the first host), or for any host
+    /// Issue a certificate for hosts (HOST.pem and HOST.key, named after the first host), for any host, or for a viewer
     #[command(
-        override_usage = "dchan certs issue <HOST>... [OPTIONS]\n       dchan certs issue --any-host [--cluster NAME] [OPTIONS]"
+        override_usage = "dchan certs issue <HOST>... [OPTIONS]\n       dchan certs issue --any-host [--cluster NAME] [OPTIONS]\n       dchan certs issue --viewer [--cluster NAME] [OPTIONS]"
     )]
     Issue {
         /// The DNS names or IP addresses under which the node advertises itself
-        #[arg(value_name = "HOST", required_unless_present = "any_host")]
+        #[arg(value_name = "HOST", required_unless_present_any = ["any_host", "viewer"])]
         hosts: Vec<String>,
         /// Issue one certificate that all nodes of a cluster can share, as one file for --identity
         ///
         /// Its holder may advertise any address. Nodes of dchan 0.3 or earlier refuse it.
         #[arg(long, conflicts_with = "hosts")]
         any_host: bool,
-        /// With --any-host: the name of the cluster [default: $DCHAN_CLUSTER, or dchan]
+        /// Issue a certificate for a browser (viewer.pem and viewer.key), which opens the dashboard without its actions
+        ///
+        /// No node accepts it as a peer. With any other certificate, its holder can change all queues.
+        #[arg(long, conflicts_with_all = ["hosts", "any_host"])]
+        viewer: bool,
+        /// With --any-host or --viewer: the name of the cluster [default: $DCHAN_CLUSTER, or dchan]
         #[arg(long, value_name = "NAME", conflicts_with = "hosts", value_parser = cluster_name)]
         cluster: Option<String>,
         #[command(flatten)]

@@ -1,7 +1,10 @@
 //! `dchan jobs --export`: writes the jobs of a queue to stdout.
 
+mod files;
+
 use std::{
     io::{self, IsTerminal},
+    ops::ControlFlow,
     path::Path,
     pin::pin,
 };
@@ -9,15 +12,16 @@ use std::{
 use anyhow::anyhow;
 use dchan::{
     JobId, JobState, Namespace, QueueError,
-    internal::{Export, ExportedJob, StoppedQueues},
+    internal::{Export, ExportedJob},
 };
 use dchan_jobs::internal::{Client, ClientError, Condition, ExportedOrError, Scan, Selection};
 use futures::{StreamExt, future::join};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tracing::{error, warn};
 
+use self::files::Files;
 use crate::{
-    escape::{Escaped, Quoted, escape_json},
+    escape::{Escaped, escape_json},
     exit::{Exit, Failure},
     job_line,
     jobs::count_jobs,
@@ -137,32 +141,36 @@ impl<'a> Exporter<'a> {
         Ok(Ok(()))
     }
 
-    /// Writes the jobs of a replicated queue from the files in `dir`.
+    /// Writes the selected jobs of a replicated queue from the files at `path`.
     pub(crate) async fn export_files(
         mut self,
-        dir: &Path,
-        queue: &Namespace,
+        path: &Path,
+        selection: Selection,
     ) -> Result<Exit, Failure> {
         // Reading the files blocks, so a thread does it and passes the jobs on one by one.
         let (sender, mut jobs) = mpsc::channel(1);
-        let dir = dir.to_owned();
-        let queue = queue.clone();
+        let path = path.to_owned();
         let reading = spawn_blocking(move || {
-            let queues = open(&dir, &queue)?;
-            for job in queues.jobs(&queue) {
-                let sent = sender.blocking_send(job);
-                if sent.is_err() {
+            let files = Files::open(path)?;
+            let mut has_match = false;
+            let damage = files.read(&selection, |id, job| {
+                has_match = true;
+                match sender.blocking_send((id, job)) {
+                    Ok(()) => ControlFlow::Continue(()),
                     // The export was stopped, or stdout has failed. That is reported instead.
-                    break;
+                    Err(_) => ControlFlow::Break(()),
                 }
+            })?;
+
+            if !has_match && damage.is_none() {
+                files.report_near_miss(&selection)?;
             }
-            Ok::<_, Failure>(queues.damage().map(String::from))
+            Ok::<_, Failure>(damage)
         });
 
         while let Some((id, job)) = jobs.recv().await {
             match job {
-                Ok(job) if self.is_wanted(job.state) => self.write(job).await?,
-                Ok(_) => {}
+                Ok(job) => self.write(job).await?,
                 Err(error) => self.skip(id, &error.to_string()),
             }
         }
@@ -170,9 +178,14 @@ impl<'a> Exporter<'a> {
         let damage = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
         self.finish(damage.is_none()).await?;
         match damage {
-            Some(damage) => Err(read_up_to(&damage)),
+            Some(damage) => Err(damage),
             None => Ok(Exit::Done),
         }
+    }
+
+    /// Returns whether no job was written, and none left out.
+    pub(crate) fn has_met_no_job(&self) -> bool {
+        self.written + self.skipped + self.follow_ups == 0
     }
 
     /// Writes the remaining lines, and a summary to stderr. `is_complete` says whether all queues could be read. Fails
@@ -300,58 +313,20 @@ async fn may_run_last_attempt(client: &Client, all: &Selection) -> bool {
     false
 }
 
-/// Prints the names of the replicated queues whose files are in `dir`, one on each line.
-pub(crate) async fn list_files(dir: &Path, stop: &Stop) -> Result<Exit, Failure> {
-    let dir = dir.to_owned();
-    let reading = spawn_blocking(move || read_files(&dir));
-    let queues = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
+/// Prints the names of the replicated queues in the files at `path`, one on each line.
+pub(crate) async fn list_files(path: &Path, stop: &Stop) -> Result<Exit, Failure> {
+    let path = path.to_owned();
+    let opening = spawn_blocking(move || Files::open(path));
+    let files = opening.await.map_err(|error| Failure::new(Exit::Broken, error))??;
 
     let mut lines = String::new();
-    for name in queues.names() {
+    for name in files.names().await? {
         lines += &format!("{}\n", Escaped(name.as_str()));
     }
     write_to_stdout(lines, stop).await?;
 
-    match queues.damage() {
-        Some(damage) => Err(read_up_to(damage)),
+    match files.damage_of_copy() {
+        Some(damage) => Err(damage),
         None => Ok(Exit::Done),
     }
-}
-
-/// Returns the failure for files that could be read only in part.
-fn read_up_to(damage: &str) -> Failure {
-    let error =
-        anyhow!("the copy was read up to its damage, so later changes are missing: {damage}");
-    Failure::new(Exit::Broken, error)
-}
-
-/// Reads a founder's copy of the replicated queues from `dir`. Blocks.
-fn read_files(dir: &Path) -> Result<StoppedQueues, Failure> {
-    StoppedQueues::open(dir).map_err(|error| {
-        let context = format!("cannot read the replicated queues in {}", dir.display());
-        Failure::new(Exit::Broken, anyhow!(error).context(context))
-    })
-}
-
-/// Like [`read_files`], and checks that the copy has this queue.
-fn open(dir: &Path, queue: &Namespace) -> Result<StoppedQueues, Failure> {
-    let queues = read_files(dir)?;
-
-    let names = queues.names();
-    if names.contains(queue) {
-        return Ok(queues);
-    }
-
-    let names: Vec<_> = names.iter().map(|name| Quoted(name.as_str()).to_string()).collect();
-    let others = if names.is_empty() {
-        "none".into()
-    } else {
-        names.join(", ")
-    };
-    let error = anyhow!(
-        "{} has no replicated queue {}: it has {others}",
-        dir.display(),
-        Quoted(queue.as_str())
-    );
-    Err(Failure::new(Exit::Incomplete, error))
 }

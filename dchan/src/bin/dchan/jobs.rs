@@ -17,6 +17,7 @@ mod change;
 mod errors;
 mod job_rows;
 mod list;
+mod near_miss;
 mod plain;
 mod queue_rows;
 mod queues;
@@ -31,7 +32,9 @@ use dchan_report::internal::{Style, Text};
 use tracing::warn;
 
 use self::{change::Changer, errors::Errors, plain::PlainChange, queues::Queues, search::Search};
-pub(crate) use self::{job_rows::name_of_worker, search::complete_id};
+pub(crate) use self::{
+    job_rows::name_of_worker, near_miss::log as log_near_miss, search::complete_id,
+};
 use crate::{
     args::JobsArgs,
     exit::{Exit, Failure},
@@ -59,12 +62,12 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     };
 
     // Files need no cluster.
-    if let Some(dir) = &args.from {
-        let Some(queue) = &args.queue else {
-            return stop.interrupt(crate::export::list_files(dir, &stop), if_stopped).await?;
+    if let Some(path) = &args.from {
+        let Some(selection) = args.selection() else {
+            return stop.interrupt(crate::export::list_files(path, &stop), if_stopped).await?;
         };
-        let exporter = Exporter::new(args.state.map(Into::into), &stop);
-        return stop.interrupt(exporter.export_files(dir, queue), if_stopped).await?;
+        let exporter = Exporter::new(None, &stop);
+        return stop.interrupt(exporter.export_files(path, selection), if_stopped).await?;
     }
 
     let node = start_viewer(&args.node, &stop).await?;
@@ -133,14 +136,19 @@ async fn read_selected(
     let queue = queues.only_replicated(&selection.queue)?;
 
     if args.scan.dry_run {
-        return Search::new(node, queue, args).dry_run(selection).await;
+        return Search::new(node, queue, args).dry_run(selection, stop).await;
     }
     if !args.export {
         return Search::new(node, queue, args).list(selection, stop).await;
     }
 
     let mut exporter = Exporter::new(None, stop);
-    let exported = exporter.export_selected(internal::queue_client(node), selection).await?;
+    let client = internal::queue_client(node);
+    let exported = exporter.export_selected(client, selection.clone()).await?;
+    if exported.is_ok() && exporter.has_met_no_job() {
+        near_miss::report(client, &selection, stop).await;
+    }
+
     errors.record_replicated(exported);
     finish_export(&queues, exporter, errors).await
 }
@@ -184,7 +192,7 @@ async fn dispatch(
     if let Some(change) = args.queue_change() {
         return Changer { queues: &queues, errors }.change(name, &change).await;
     }
-    list::show(queues, name, args, errors).await
+    list::show(queues, name, args, errors, stop).await
 }
 
 /// Writes the jobs of all queues with this name to stdout. There is nothing else to print, so the text is empty.

@@ -9,7 +9,7 @@ const CHANGES = {
 };
 const SHOWN_FOLLOW_UPS = 5;
 
-/** The change that is being counted or waits for its confirmation: { change, selection, counting, found }. */
+/** The change that is being counted or waits for its confirmation: { change, selection, counting, found, scheduled }. */
 let proposal = null;
 /** The change that is under way: { isStopped }. It goes on in other views. */
 let changing = null;
@@ -24,12 +24,12 @@ function changeButtons(state) {
     el("button", { key: change, disabled: changing && "", onclick: () => propose(change) }, `${label("all")}…`)));
 }
 
-async function propose(change) {
+async function propose(change, selection = listSelection()) {
   withdrawProposal();
   // A condition that is only typed would not limit the change, so its jobs are shown first.
   if (Object.keys(editedConditions()).length) return find("#selection").requestSubmit();
 
-  const own = { change, selection: listSelection(), counting: new AbortController(), found: { isPartial: true } };
+  const own = { change, selection, counting: new AbortController(), found: { isPartial: true } };
   proposal = own;
   render();
 
@@ -37,6 +37,16 @@ async function propose(change) {
     own.found = found;
     render();
   }
+  if (change === "run-now" && own.found.start && !own.counting.signal.aborted) await countScheduled(own);
+}
+
+/** Counts the delayed jobs of the selection that are no retries: they were pushed or snoozed for later. */
+async function countScheduled(own) {
+  const selection = { ...own.selection, retrying: "false", from: own.found.start };
+  for await (const found of scan(selection, 0, own.counting.signal)) {
+    if (!found.isPartial) own.scheduled = found;
+  }
+  render();
 }
 
 function withdrawProposal() {
@@ -47,7 +57,7 @@ function withdrawProposal() {
 function proposalBox() {
   if (!proposal) return null;
 
-  const { change, selection, found } = proposal;
+  const { change, selection, found, scheduled } = proposal;
   const close = () => {
     withdrawProposal();
     render();
@@ -55,17 +65,31 @@ function proposalBox() {
   const box = (text, confirm) =>
     el("header", { id: "proposal" }, el("div", { role: "status" }, text), buttons(el("button", { onclick: close }, "Back"), confirm));
   if (found.error) return box(el("p.fault", prose(`Nothing has changed. Error: ${found.error}`)));
-  if (found.isPartial) return box(scanProgress("Counting", found));
+  if (found.isPartial || (change === "run-now" && !scheduled)) return box(scanProgress("Counting", found));
 
   const { label, which } = CHANGES[change];
   const terms = el("p.soft",
     `State: ${selection.state || which}`,
     Object.entries(CONDITIONS).map(([name, label]) => selection[name] && [` · ${label}: `, el("code", selection[name])]));
-  if (!found.matched) return box([el("strong", "This applies to none of these jobs."), terms]);
+  const delays = scheduled && delaysApart(proposal);
+  if (!found.matched) return box([el("strong", "This applies to none of these jobs."), terms, delays]);
 
   const question = label(exactJobs(found.matched));
   const removal = DESTRUCTIVE_ACTS.includes(change) && el("p", "This cannot be undone.", followUpWarning([...found.followUps.values()]));
-  return box([el("strong", `${question}?`), terms, removal], el("button.armed", { onclick: () => confirmProposal(proposal) }, question));
+  return box([el("strong", `${question}?`), terms, removal, delays], el("button.armed", { onclick: () => confirmProposal(proposal) }, question));
+}
+
+/** Says how many of the jobs to run are retries, and offers to run only those. */
+function delaysApart({ change, selection, found, scheduled }) {
+  if (scheduled.error) return el("p.fault", prose(`Some may have been pushed or snoozed for later: ${scheduled.error}`));
+
+  const later = `${exactJobs(scheduled.matched)} pushed or snoozed for later`;
+  // A snoozed job keeps its reason, so the leader runs only the retries among the jobs that a reason selects.
+  if (selection.reason || selection.retrying === "true") return el("p", `This is only for retries, and spares ${later}.`);
+
+  const retries = Math.max(0, found.matched - scheduled.matched);
+  const onlyRetries = el("button", { onclick: () => propose(change, { ...selection, retrying: "true" }) }, "Only the retries…");
+  return el("p", `Among them: ${exactJobs(retries)} to be retried, and ${later}. `, retries > 0 && scheduled.matched > 0 && onlyRetries);
 }
 
 /** A batch ends when its last member is removed, just as if that were done. */

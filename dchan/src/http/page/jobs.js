@@ -82,17 +82,33 @@ function listView({ name: channel, state = "waiting", after }) {
 function noJobs(channel, state, after) {
   const no = after ? "No more" : "No";
   if (!isSearch()) return `${no} ${state} jobs.`;
-  if (state === "all") return `${no} jobs match.`;
-  return [`${no} ${state} jobs match. `, el("a", { href: listAddress({ channel, state: "all" }, conditions()) }, "Search all states")];
+  if (state === "all") return [`${no} jobs match. `, nearMissHint(channel)];
+
+  const allStates = el("a", { href: listAddress({ channel, state: "all" }, conditions()) }, "Search all states");
+  return [`${no} ${state} jobs match. `, nearMissHint(channel), allStates];
+}
+
+function nearMissHint(channel) {
+  const { job, error } = loadedJobs().nearMiss ?? {};
+  if (error) return `It is unknown whether a job nearly matches: ${error}. `;
+  return job && [`But the ${job.state} job `, el("a", { href: jobAddress({ channel, id: job.id }) }, shortId(job.id)), ` ${job.difference}. `];
 }
 
 function listTools(channel, state) {
   const hasConditions = Object.keys(conditions()).length > 0;
   return el("header", { id: "list-tools" },
     searchStatus(),
+    retryingLink(channel, state),
     hasConditions && el("a", { href: listAddress({ channel, state }) }, "Clear the search"),
     !hasConditions && state === "failed" && el("a", { href: reasonsAddress(channel) }, "Show by reason"),
     changeButtons(state));
+}
+
+function retryingLink(channel, state) {
+  const { retrying, ...others } = conditions();
+  const link = (text, value) => el("a", { href: listAddress({ channel, state }, { ...others, retrying: value }) }, text);
+  if (retrying) return el("span", `Only ${retrying === "true" ? "retries" : "scheduled jobs"}. `, link("Show the others too"));
+  return state === "delayed" && link("Show only retries", true);
 }
 
 /** The columns cannot be sorted, because the page has only a part of the list. */
@@ -163,7 +179,7 @@ function jobCards(job, content) {
     ["Last error", job.reason],
     ["Content", text && indented(text)],
     ["The content cannot be shown", error ?? (text === null && "It can only be read with its type.")],
-    ["Headers", headers.map(([key, value]) => visible(`${key}: ${value}`)).join("\n")],
+    ["Headers", headers.map(([key, value]) => visible(`${key}=${value}`)).join("\n")],
   ];
   return [
     card(heading, facts([state, ...jobFacts(job)])),

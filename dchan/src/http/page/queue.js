@@ -49,7 +49,7 @@ function queueTabs(queue, current) {
     const count = counts?.[state] ?? (hasConditions ? null : jobCount(queue, state));
     let text = count === null ? !hasConditions && UNKNOWN : whole(count);
     if (most && count >= most) text = `${whole(most)}+`;
-    return tab(state, listAddress({ channel: queue.name, state }, given), text);
+    return tab(state, listAddress({ channel: queue.name, state }, conditionsFor(state)), text);
   });
   states.push(tab("all", listAddress({ channel: queue.name, state: "all" }, given)));
   return el("nav", { id: "tabs", "aria-label": "Jobs by state" }, tab("overview", address(`channel/${queue.name}`)), states);

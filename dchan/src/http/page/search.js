@@ -8,8 +8,18 @@ const CONDITIONS = {
   batch: "Batch",
   "older-than": "Older than",
   "newer-than": "Newer than",
+  "failed-for": "Failed for",
+  retrying: "Retrying",
 };
-const PLACEHOLDERS = { contains: "text, key or header", batch: "id", "older-than": "e.g. 30d", "newer-than": "e.g. 2h" };
+/** The conditions that can hold in only one state. */
+const ONLY_IN_STATE = { "failed-for": "failed", retrying: "delayed" };
+const PLACEHOLDERS = {
+  contains: "text, key or header",
+  batch: "id",
+  "older-than": "e.g. 30d",
+  "newer-than": "e.g. 2h",
+  "failed-for": "e.g. 30d",
+};
 const PAGE_JOBS = 50;
 /** As in the server's excerpts: how many characters one has, and how many of them come before the match. */
 const EXCERPT_CHARS = 80;
@@ -17,6 +27,11 @@ const LEADING_CHARS = 20;
 
 /** The conditions that the present address has. */
 const conditions = () => Object.fromEntries(Object.entries(route()).filter(([name, text]) => Object.hasOwn(CONDITIONS, name) && text));
+
+const fitsState = (name, state) => state === "all" || (ONLY_IN_STATE[name] ?? state) === state;
+
+/** The present conditions that a link to the list of another state keeps. */
+const conditionsFor = (state) => Object.fromEntries(Object.entries(conditions()).filter(([name]) => fitsState(name, state)));
 
 /** The parameters that select the jobs of the present list. */
 function listSelection() {
@@ -51,8 +66,14 @@ async function* scan(selection, most, signal) {
 }
 
 async function* searchList(signal) {
-  for await (const found of scan({ ...listSelection(), after: route().after }, PAGE_JOBS, signal)) {
+  const selection = listSelection();
+  const { after } = route();
+  for await (const found of scan({ ...selection, after }, PAGE_JOBS, signal)) {
     yield { ...found, next: found.matched > PAGE_JOBS && found.jobs.at(-1).number };
+
+    if (found.matched === 0 && !found.isPartial && !after) {
+      yield { ...found, nearMiss: await ask(`browse/search?${query({ ...selection, "near-miss": true })}`, signal) };
+    }
   }
 }
 
@@ -86,7 +107,9 @@ function selectionForm(channel, state) {
     if (location.hash === before) loadJobs();
   };
 
-  const fields = Object.entries(CONDITIONS).map(([name, label]) => el("label", el("small", label), el("input", {
+  // `retrying` has no text, so a link sets it.
+  const withText = Object.entries(CONDITIONS).filter(([name]) => name !== "retrying" && (given[name] || fitsState(name, state)));
+  const fields = withText.map(([name, label]) => el("label", el("small", label), el("input", {
     type: "search",
     name,
     value: given[name],

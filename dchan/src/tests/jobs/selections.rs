@@ -1,7 +1,7 @@
 //! Selections of jobs. The simulation has them under failovers, beside jobs that change all the time.
 
 use dchan_core::JobId;
-use dchan_jobs::internal::{Change, Condition, Scan, Selection};
+use dchan_jobs::internal::{Change, Condition, NearMiss, Scan, Selection};
 use futures::join;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -51,6 +51,14 @@ async fn a_text_is_found_wherever_a_job_has_it() {
     assert_eq!(ids(mails.select().contains("4711").contains(":8")).await, [2, 3]);
     assert_eq!(ids(mails.select().contains("ë\t<b>\u{202e}")).await, [3]);
     assert_eq!(ids(mails.select().contains("customer=47")).await, [3]);
+
+    // These are as the dashboard and the command show them.
+    assert_eq!(ids(mails.select().contains("\"version\": 7,\n  \"body\": \"for")).await, [1]);
+    assert_eq!(ids(mails.select().contains(r#"says \\"version\\":7"#)).await, [2]);
+    assert_eq!(ids(mails.select().contains("(key) customer 4711")).await, [2]);
+    assert_eq!(ids(mails.select().contains("(header) 4711")).await, [2, 3]);
+    // A quote within a string is still another text than one that ends it.
+    assert_eq!(ids(mails.select().contains(r#"\"version\":7"#)).await, [2]);
 
     let selection = Selection::new(mails.name().clone()).and(Condition::Contains("é4711".into()));
     let listed = Scan::new(node.replicated().client(), selection).list_next().await.unwrap();
@@ -112,6 +120,92 @@ async fn retries_run_now_with_their_attempts_but_later_jobs_wait() {
     assert_eq!((*job, job.attempt()), (2, 2));
     job.done();
     assert_idle(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_of_a_failure_counts_from_the_failure_also_at_another_leader() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    fail(&queue, &mut worker, 1, "old").await;
+    queue.push(2).id(JobId(2)).after(HOUR).await.unwrap();
+    queue.push(3).id(JobId(3)).after(9 * HOUR).await.unwrap();
+    cluster.skip(2 * HOUR).await;
+    next(&mut worker).await.refuse("fresh");
+    reaches(&queue, JobId(2), JobStatus::Failed).await;
+
+    cluster.kill(leader(&cluster, &queue).await).await;
+    assert_eq!(ids(queue.select().older_than(HOUR)).await, [1, 2, 3]);
+    assert_eq!(queue.select().failed_for(HOUR).discard().await, Ok(1));
+    assert_eq!(ids(queue.select()).await, [2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_has_snoozed_since_its_failure_is_no_retry() {
+    let (cluster, _) = start().await;
+    let queue = cluster.node(CLIENT).jobs::<u32>("q").retry_after(HOUR..=HOUR).await.unwrap();
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let week = 168 * HOUR;
+
+    // The first job fails and then snoozes.
+    queue.push(1).id(JobId(1)).await.unwrap();
+    next(&mut worker).await.retry_in(Duration::ZERO);
+    next(&mut worker).await.snooze(week);
+    // The second one snoozes, and then waits out its backoff.
+    queue.push(2).id(JobId(2)).await.unwrap();
+    next(&mut worker).await.snooze(SECOND);
+    next(&mut worker).await.retry();
+    // The worker of the third one asks for much more than the backoff.
+    queue.push(3).id(JobId(3)).await.unwrap();
+    next(&mut worker).await.retry_in(week);
+    queue.push(4).id(JobId(4)).after(HOUR).await.unwrap();
+    for id in 1..=3 {
+        reaches(&queue, JobId(id), JobStatus::Delayed).await;
+    }
+
+    assert_eq!(ids(queue.select().reason("asked for")).await, [1, 2, 3]);
+    assert_eq!(ids(queue.select().retrying()).await, [2, 3]);
+
+    queue.pause().await.unwrap();
+    assert_eq!(queue.select().reason("asked for").run_now().await, Ok(2));
+    assert_eq!(queue.select().retrying().run_now().await, Ok(0));
+    assert_eq!(ids(queue.select().state(JobState::Delayed)).await, [1, 4]);
+    assert_eq!(queue.select().run_now().await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_selection_has_a_near_miss() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    fail(&queue, &mut worker, 4711, "Connection refused").await;
+    queue.push(5).id(JobId(5)).group("acme").after(HOUR).await.unwrap();
+
+    let contains = |text: &str| Condition::Contains(text.into());
+    let reason = |text: &str| Condition::reason(text.into());
+    let group = |name: &str| Condition::Group(name.into());
+    let node = cluster.node(CLIENT);
+    for (conditions, id, difference) in [
+        (vec![contains("4711"), Condition::State(JobState::Waiting)], 4711, "its state"),
+        (vec![contains("5"), Condition::Allows(Change::Retry)], 5, "its state"),
+        (vec![reason("connection <*>"), Condition::Retrying], 4711, "another case"),
+        (vec![contains("'4711'")], 4711, "punctuation"),
+        (vec![contains("refused")], 4711, "in its last error, and"),
+        (vec![reason("4711")], 4711, "in its content, and"),
+        (vec![contains(&JobId(5).to_string())], 5, "as its id"),
+        (vec![contains("acme")], 5, "as its group"),
+        (vec![group("ACME")], 5, "similar name"),
+        (vec![group("acme"), contains("4711")], 4711, "but its group"),
+        (vec![Condition::FailedFor(HOUR)], 4711, "its age"),
+    ] {
+        let selection = Selection { queue: queue.name().clone(), conditions };
+        let found = NearMiss::find(node.replicated().client(), &selection).await.unwrap().unwrap();
+        assert!(
+            found.id == JobId(id) && found.difference.contains(difference),
+            "{selection}: {found}"
+        );
+    }
+
+    let selection = Selection::new(queue.name().clone()).and(contains("nowhere"));
+    assert!(NearMiss::find(node.replicated().client(), &selection).await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]

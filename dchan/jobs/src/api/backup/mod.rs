@@ -1,8 +1,9 @@
 //! Backups of all queues, and their restore.
 //!
 //! A backup is a head, followed by *frames*. A frame has *sections*, each of which has some *records* of one queue. The
-//! frame without sections ends the backup. `take` writes such a `file`, and `restore` reads it.
+//! frame without sections ends the backup. `take` writes such a `file`, and `restore` and `export` read it.
 
+mod export;
 mod file;
 mod restore;
 mod take;
@@ -18,7 +19,10 @@ use std::{
 
 use dchan_core::{JobId, Namespace, Node};
 
-pub use self::restore::{check_backup, resume_restored};
+pub use self::{
+    export::export_backup,
+    restore::{check_backup, resume_restored},
+};
 use crate::{
     QueueError,
     client::ClientError,

@@ -19,14 +19,15 @@ use crate::{
 /// ```
 /// # async fn example(mails: dchan::ReplicatedQueue<String>) -> Result<(), dchan::QueueError> {
 /// let month = std::time::Duration::from_secs(30 * 86_400);
-/// let cleared = mails.select().state(dchan::JobState::Failed).older_than(month).discard().await?;
+/// let cleared = mails.select().failed_for(month).discard().await?;
 /// # Ok(()) }
 /// ```
 ///
 /// # Errors
 ///
 /// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is unknown, the
-/// change is not for jobs in the selected state, or the leader runs dchan 0.6 or earlier. A change that fails partway
+/// change is not for jobs in the selected state, or the leader is too old. Selections need dchan 0.7 there, and
+/// [`failed_for`](Self::failed_for), [`retrying`](Self::retrying) and a reason with `<*>` need 0.8. A change that fails partway
 /// returns [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
 ///
 /// # Cancel safety
@@ -51,8 +52,11 @@ impl JobSelection {
     }
 
     /// Selects only the jobs whose last error contains this text. Upper and lower case differ.
+    ///
+    /// The text may be as `dchan top` or the dashboard shows it: cut with `…`, with escapes such as `\n`, or with `<*>`, which
+    /// stands for one name or number.
     pub fn reason(self, text: impl Into<String>) -> Self {
-        self.and(Condition::Reason(text.into()))
+        self.and(Condition::reason(text.into()))
     }
 
     /// Selects only the jobs that have this text in their content, their unique key, or a header as `name=value`.
@@ -60,6 +64,8 @@ impl JobSelection {
     /// A job that is a string or bytes is searched as it is. Any other is searched as compact JSON, such as
     /// `{"version":7}`, in whose strings a quote is `\"`. Upper and lower case differ. Jobs above 256 KiB are sent to this
     /// node to be searched, one at a time.
+    ///
+    /// The text may be as `dchan jobs` or the dashboard shows it: cut with `…`, with escapes such as `\n`, or indented.
     pub fn contains(self, text: impl Into<String>) -> Self {
         self.and(Condition::Contains(text.into()))
     }
@@ -78,6 +84,20 @@ impl JobSelection {
     /// Selects only the jobs that are not [`older_than`](Self::older_than) this.
     pub fn newer_than(self, age: Duration) -> Self {
         self.and(Condition::NewerThan(age))
+    }
+
+    /// Selects only the jobs that have failed for good at least this long ago, however long before that they were pushed.
+    ///
+    /// An imported job counts from its import, and a restored one at most from the beginning of its new cluster.
+    pub fn failed_for(self, time: Duration) -> Self {
+        self.and(Condition::FailedFor(time))
+    }
+
+    /// Selects only the delayed jobs that wait after a failed attempt, and not those that were pushed or snoozed for later.
+    ///
+    /// A job that has failed and then snoozed counts too, once the rest of its delay is no longer than its backoff.
+    pub fn retrying(self) -> Self {
+        self.and(Condition::Retrying)
     }
 
     /// Returns the number of selected jobs.
@@ -101,6 +121,8 @@ impl JobSelection {
 
     /// Ends the delays of the selected jobs, and returns their number. They keep their attempts and their expiry, and a
     /// follow-up goes on waiting for its batch. All founders must run dchan 0.6 or later.
+    ///
+    /// With a [`reason`](Self::reason), this is only for the jobs that are [`retrying`](Self::retrying).
     pub async fn run_now(&self) -> Result<usize, QueueError> {
         self.change(Change::RunNow).await
     }

@@ -17,8 +17,18 @@ const CHANGES: [&str; 9] =
     ["retry", "run-now", "discard", "cancel", "delete", "pause", "resume", "replicate", "forget"];
 
 /// The options of `dchan jobs` that apply only to a selection of jobs.
-const SELECTING: [&str; 8] =
-    ["state", "group", "reason", "contains", "batch", "older-than", "newer-than", "dry-run"];
+const SELECTING: [&str; 10] = [
+    "state",
+    "group",
+    "reason",
+    "contains",
+    "batch",
+    "older-than",
+    "newer-than",
+    "failed-for",
+    "retrying",
+    "dry-run",
+];
 
 /// Returns the warnings for a command, or its usage error. `definition` and `matches` are those of the whole program.
 pub(super) fn check(
@@ -113,10 +123,8 @@ fn check_jobs(args: &JobsArgs, given: &mut GivenOptions) -> Result<(), String> {
     if args.needs_scan()
         && let Some(mut selection) = args.selection()
     {
-        if args.from.is_some() {
-            return Err(
-                "an export with --from can select only by --state, and has no --dry-run".into()
-            );
+        if args.from.is_some() && args.scan.dry_run {
+            return Err("an export with --from has no --dry-run, and changes nothing anyway".into());
         }
         selection.conditions.extend(args.change_of_many().map(Condition::Allows));
         selection.check()?;

@@ -28,7 +28,10 @@ const OTHER_COMMANDS: [&str; 12] = [
 /// The words that stand for others in [`FORMS`]. `--peers` represents all options of a node, which apply together.
 const ABBREVIATIONS: [(&str, &str); 8] = [
     ("STATE", "--state=failed --state=waiting"),
-    ("SELECT", "--group=g --reason=r --contains=c --batch=ID --older-than=1h --newer-than=2h"),
+    (
+        "SELECT",
+        "--group=g --reason=r --contains=c --batch=ID --older-than=1h --newer-than=2h --failed-for=1h --retrying",
+    ),
     ("PUSH", "--attempts=2 --header=a=b INPUT HTTP NODE"),
     ("JOB", "--replicated --priority=low --group=g --job-attempts=2 --retry-after=1s"),
     ("INPUT", "--json --text --null --file=f"),
@@ -65,6 +68,8 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --cancel=all --batch=ID", "STATE SELECT NODE"),
     ("jobs q --cancel=all --older-than=1h", "STATE SELECT NODE"),
     ("jobs q --cancel=all --newer-than=2h", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --failed-for=1h", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --retrying", "STATE SELECT NODE"),
     ("jobs q --cancel=ID", "NODE"),
     ("jobs q --wait=ID", "NODE"),
     ("jobs q --subscribe=t", "--may-miss NODE"),
@@ -76,7 +81,7 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --forget=a:1", "NODE"),
     ("jobs q --export", "STATE SELECT NODE"),
     ("jobs --from=d", "--timeout=1s"),
-    ("jobs q --export --from=d", "--state=failed --state=waiting --timeout=1s"),
+    ("jobs q --export --from=d", "STATE SELECT --timeout=1s"),
     (
         "jobs q",
         "--at-once=1 --at-once-per-group=1 --rate=1/s --rate-per-group=1/s --at-most=1 --clear-limits NODE",

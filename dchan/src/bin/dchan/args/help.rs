@@ -231,22 +231,23 @@ Examples:
   dchan jobs pictures --cancel \"$id\"
   dchan jobs pictures --group acme --cancel all
   dchan jobs pictures --contains 4711
-  dchan jobs pictures --reason timeout --run-now all
-  dchan jobs pictures --older-than 30d --discard failed --dry-run
+  dchan jobs pictures --retrying --run-now all
+  dchan jobs pictures --failed-for 30d --discard failed --dry-run
   dchan jobs pictures --at-once 8 --at-once-per-group 2 --rate 10/s
   dchan jobs pictures --at-most 1000000
   dchan jobs stock --subscribe 'order.*'
   dchan jobs pictures --export > pictures.jsonl
+  dchan jobs pictures --export --from queues.backup --contains 4711
   dchan jobs pictures --replicate
       moves the jobs from the disks of single nodes into one replicated queue
   dchan jobs pcitures --delete
-      deletes a queue that was created by a typo
+      deletes a queue that was created by a typo, with its jobs: let a worker finish those first
   dchan jobs --forget 10.0.0.4:7001
       stops reporting the jobs of a node that will not return
 
---state, --group, --reason, --contains, --batch, --older-than and --newer-than select the jobs of a replicated queue
-for a list, --export, --retry, --run-now, --discard and --cancel. All that are given must hold. A change leaves out the
-jobs that are pushed after it has begun, and is safe to repeat.
+The options that select the jobs of a replicated queue apply to a list, --export, --retry, --run-now, --discard and
+--cancel. All that are given must hold. A change leaves out the jobs that are pushed after it has begun, and is safe to
+repeat. If no job matches, the command names one that nearly does.
 
 A replicated queue is listed once. Any other row is the local queue of one node, whose jobs are lost with its disk:
 see `dchan help push` for when that is the better choice.
@@ -275,6 +276,7 @@ With --keep-running, the command reads one line for each job, and writes and flu
   {\"id\": ID, \"attempt\": 1, \"idempotency_key\": KEY, \"headers\": {}, \"job\": VALUE}, with a \"topic\" if it was published
   {\"id\": ID, \"outcome\": \"done\"}, or \"fail\" or \"refuse\" with a \"reason\", or \"snooze\" with \"seconds\"
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that job. If it ends, it is started again.
+It finds DCHAN_KEEP_RUNNING=1 in its environment. The node is ready once the command has run for 1 s.
 
 `{}` may be a whole argument or part of one, and the job is never split into several arguments. If a job can
 begin with `-`, put `--` before `{}` (if the command supports it). `{}` inside a shell script would execute the
@@ -333,6 +335,7 @@ With --keep-running, the command reads one line for each call, and writes and fl
   {\"id\": ID, \"attempt\": 1, \"headers\": {}, \"job\": REQUEST}
   {\"id\": ID, \"outcome\": \"done\", \"answer\": VALUE}, or \"fail\" with a \"reason\"
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that call. If it ends, it is started again.
+It finds DCHAN_KEEP_RUNNING=1 in its environment. The node is ready once the command has run for 1 s.
 
 `{}` may be a whole argument or part of one, and the request is never split into several arguments. If a request can
 begin with `-`, put `--` before `{}` (if the command supports it). `{}` inside a shell script would execute the
@@ -413,6 +416,8 @@ Examples:
       makes certs/identity.pem, which all nodes can use with --identity
   dchan certs issue 10.0.0.1
       makes a certificate for one host, for --ca, --cert and --key
+  dchan certs issue --viewer
+      makes a certificate with which a browser sees the dashboard, and changes nothing
 
 Exit codes:
   0    success

@@ -20,7 +20,9 @@ use super::{
     header,
     limit::Limit,
     path::path,
-    selection::{GivenId, MIN_DIGITS_FOR_CHANGE, ScanArgs, WITHOUT_SELECTION},
+    selection::{
+        CHANGE, EXPORT, GivenId, MIN_DIGITS_FOR_CHANGE, QUEUE, SELECT, ScanArgs, WITHOUT_SELECTION,
+    },
     timeout::TimeoutArgs,
 };
 
@@ -175,10 +177,10 @@ pub(crate) struct JobsArgs {
     #[arg(value_name = "ID", value_parser = GivenId::parse, conflicts_with_all = ["change", "state", "group", "count", "LimitArgs"])]
     pub(crate) job: Option<GivenId>,
     /// Select the jobs in this state
-    #[arg(long, value_enum, value_name = "STATE", requires = "queue")]
+    #[arg(long, value_enum, value_name = "STATE", requires = "queue", help_heading = SELECT)]
     pub(crate) state: Option<ShownState>,
     /// Select the jobs of this group
-    #[arg(long, value_name = "GROUP", value_parser = short_name, requires = "queue", conflicts_with_all = WITHOUT_SELECTION, conflicts_with = "LimitArgs")]
+    #[arg(long, value_name = "GROUP", value_parser = short_name, requires = "queue", conflicts_with_all = WITHOUT_SELECTION, conflicts_with = "LimitArgs", help_heading = SELECT)]
     pub(crate) group: Option<String>,
     #[command(flatten)]
     pub(crate) scan: ScanArgs,
@@ -187,16 +189,18 @@ pub(crate) struct JobsArgs {
     #[arg(long, value_name = "N", default_value_t = 20, requires = "queue")]
     pub(crate) count: usize,
     /// Retry a failed or delayed job now and reset its attempt count; JOB is a job id, or `failed` for all failed jobs
-    #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change")]
+    #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) retry: Option<WhichJobs>,
     /// End the delay of a job of a replicated queue, or of `all` that are selected. They keep their attempt counts
-    #[arg(long, value_name = "JOB", value_parser = AllOrOne::parse, requires = "queue", group = "change")]
+    ///
+    /// With --reason, this is only for the jobs that are --retrying, because a job that has snoozed since keeps its reason.
+    #[arg(long, value_name = "JOB", value_parser = AllOrOne::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) run_now: Option<AllOrOne>,
     /// Delete jobs permanently; JOB is a job id, `failed`, `waiting`, `delayed` or `all`. Running jobs are not affected
-    #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change")]
+    #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) discard: Option<Discarded>,
     /// Cancel a job of a replicated queue, or `all` that are selected. A running one is stopped by its worker, and is not retried
-    #[arg(long, value_name = "ID", value_parser = AllOrOne::parse, requires = "queue", group = "change")]
+    #[arg(long, value_name = "ID", value_parser = AllOrOne::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) cancel: Option<AllOrOne>,
 
     /// Wait for the end of a job of a replicated queue. The exit code is 0 only if it is done, and 4 if the
@@ -208,40 +212,41 @@ pub(crate) struct JobsArgs {
     /// Give the queue a job for each event whose topic matches, and create it as a replicated queue if necessary
     ///
     /// In a PATTERN, `*` stands for one part between dots, and a final `>` for one or more. Quote it for the shell.
-    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"])]
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"], help_heading = QUEUE)]
     pub(crate) subscribe: Option<String>,
     /// With --subscribe: while the queue is full, it misses events instead of making their publish fail
-    #[arg(long)]
+    #[arg(long, help_heading = QUEUE)]
     pub(crate) may_miss: bool,
     /// Remove the subscription with exactly this pattern. Its jobs stay
-    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"])]
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"], help_heading = QUEUE)]
     pub(crate) unsubscribe: Option<String>,
     /// Delete the queue permanently, with all of its jobs, settings, schedules and subscriptions. If jobs are running,
-    /// pause it first
-    #[arg(long, requires = "queue", group = "change")]
+    /// pause it first. A refusal changes nothing
+    #[arg(long, requires = "queue", group = "change", help_heading = QUEUE)]
     pub(crate) delete: bool,
     /// Pause the queue: stop delivering its jobs to workers. The pause survives a restart
-    #[arg(long, requires = "queue", group = "change")]
+    #[arg(long, requires = "queue", group = "change", help_heading = QUEUE)]
     pub(crate) pause: bool,
     /// Resume a paused queue
-    #[arg(long, requires = "queue", group = "change")]
+    #[arg(long, requires = "queue", group = "change", help_heading = QUEUE)]
     pub(crate) resume: bool,
     /// Make NAME a replicated queue, and move the jobs that single nodes have under this name into it
     ///
     /// This waits for their running jobs to end. From then on, keepers pass pushes on to the replicated queue. It is safe
     /// to repeat.
-    #[arg(long, requires = "queue", group = "change")]
+    #[arg(long, requires = "queue", group = "change", help_heading = QUEUE)]
     pub(crate) replicate: bool,
     /// Write the jobs with their states to stdout as JSON lines, for `dchan push NAME --import`. The jobs stay in the queue
-    #[arg(long, requires = "queue", conflicts_with = "count", group = "change")]
+    #[arg(long, requires = "queue", conflicts_with = "count", group = "change", help_heading = EXPORT)]
     pub(crate) export: bool,
-    /// Export a replicated queue from files instead of the cluster: from the data directory of a stopped founder, or from
-    /// a copy that was set aside in its subdirectory `replicated`. Without NAME and --export, list the queues there
-    #[arg(long, value_name = "DIR", value_parser = path())]
+    /// Export a replicated queue from files instead of the cluster: from a backup, from the data directory of a stopped
+    /// founder, or from a copy that was set aside in its subdirectory `replicated`. Without NAME and --export, list the
+    /// queues there
+    #[arg(long, value_name = "PATH", value_parser = path(), help_heading = EXPORT)]
     pub(crate) from: Option<PathBuf>,
     /// Stop reporting the jobs that are out of reach on the absent node with this address; NAME limits this to one
     /// queue. No job is deleted
-    #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change")]
+    #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change", help_heading = QUEUE)]
     pub(crate) forget: Option<Addr>,
     /// Print a list, a job or a dry run as machine-readable JSON
     #[arg(long, conflicts_with_all = WITHOUT_SELECTION)]
@@ -271,23 +276,23 @@ impl JobsArgs {
 #[group(multiple = true, requires = "queue", conflicts_with_all = ["change", "json", "state", "count"])]
 pub(crate) struct LimitArgs {
     /// Let at most N jobs of a replicated queue run at a time, in the whole cluster
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = QUEUE)]
     pub(crate) at_once: Option<u32>,
     /// Let at most N jobs of each group run at a time. A limit of 1 also keeps the order of each group
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = QUEUE)]
     pub(crate) at_once_per_group: Option<u32>,
     /// Let at most N attempts begin in any such time, in the whole cluster, such as 10/s or 500/15m
-    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    #[arg(long, value_name = "N/TIME", value_parser = rate, help_heading = QUEUE)]
     pub(crate) rate: Option<(u32, Duration)>,
     /// Like --rate, for each group by itself
-    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    #[arg(long, value_name = "N/TIME", value_parser = rate, help_heading = QUEUE)]
     pub(crate) rate_per_group: Option<(u32, Duration)>,
     /// Refuse pushes while the queue has N unfinished jobs, failed ones included; `none` removes this bound
-    #[arg(long, value_name = "N", value_parser = Limit::jobs)]
+    #[arg(long, value_name = "N", value_parser = Limit::jobs, help_heading = QUEUE)]
     pub(crate) at_most: Option<Limit>,
 
     /// Remove the limits of the queue, other than --at-most and those that this command sets
-    #[arg(long)]
+    #[arg(long, help_heading = QUEUE)]
     pub(crate) clear_limits: bool,
 }
 

@@ -13,6 +13,12 @@ use super::{AllOrOne, Discarded, JobsArgs, WhichJobs};
 /// As many as a narrow list shows.
 pub(super) const MIN_DIGITS_FOR_CHANGE: usize = 10;
 
+/// The headings in the help of `dchan jobs`.
+pub(super) const SELECT: &str = "Selecting jobs";
+pub(super) const CHANGE: &str = "Changing jobs";
+pub(super) const QUEUE: &str = "Changing the queue";
+pub(super) const EXPORT: &str = "Exporting jobs";
+
 /// The options that are for a whole queue, or wait for one job.
 pub(super) const WITHOUT_SELECTION: [&str; 8] =
     ["wait", "subscribe", "unsubscribe", "delete", "pause", "resume", "replicate", "forget"];
@@ -22,25 +28,33 @@ pub(super) const WITHOUT_SELECTION: [&str; 8] =
 #[group(multiple = true, requires = "queue", conflicts_with_all = WITHOUT_SELECTION, conflicts_with_all = ["job", "LimitArgs"])]
 pub(crate) struct ScanArgs {
     /// Select the jobs whose last error contains this text
-    #[arg(long, value_name = "TEXT", value_parser = search_text)]
+    ///
+    /// Paste it as `dchan top` or a list shows it. `<*>` stands for one name or number.
+    #[arg(long, value_name = "TEXT", value_parser = search_text, help_heading = SELECT)]
     reason: Option<String>,
     /// Select the jobs that have this text in their content, their unique key, or a header as KEY=VALUE
     ///
     /// A value from a Rust program or from `push --json` is searched as compact JSON, such as {"version":7}. Upper and
-    /// lower case differ, and there are no wildcards.
-    #[arg(long, value_name = "TEXT", value_parser = search_text)]
+    /// lower case differ, and there are no wildcards. The text may be pasted from a list, with its escapes and its `…`.
+    #[arg(long, value_name = "TEXT", value_parser = search_text, help_heading = SELECT)]
     pub(crate) contains: Option<String>,
     /// Select the members of this batch
-    #[arg(long, value_name = "ID", value_parser = job_id)]
+    #[arg(long, value_name = "ID", value_parser = job_id, help_heading = SELECT)]
     batch: Option<JobId>,
     /// Select the jobs that were pushed at least this long ago, such as 30d
-    #[arg(long, value_name = "TIME", value_parser = age)]
+    #[arg(long, value_name = "TIME", value_parser = age, help_heading = SELECT)]
     older_than: Option<Duration>,
     /// Select the jobs that were pushed less than this long ago
-    #[arg(long, value_name = "TIME", value_parser = age)]
+    #[arg(long, value_name = "TIME", value_parser = age, help_heading = SELECT)]
     newer_than: Option<Duration>,
+    /// Select the jobs that have failed for good at least this long ago, such as 30d
+    #[arg(long, value_name = "TIME", value_parser = age, help_heading = SELECT)]
+    failed_for: Option<Duration>,
+    /// Select the delayed jobs that wait after a failed attempt, and not those that were pushed or snoozed for later
+    #[arg(long, help_heading = SELECT)]
+    retrying: bool,
     /// Print the number of jobs that would be listed, exported or changed, and a few of them. Nothing changes
-    #[arg(long)]
+    #[arg(long, help_heading = SELECT)]
     pub(crate) dry_run: bool,
 }
 
@@ -79,11 +93,13 @@ impl JobsArgs {
         let conditions = [
             self.state.map(|state| Condition::State(state.into())),
             self.group.clone().map(Condition::Group),
-            self.scan.reason.clone().map(Condition::Reason),
+            self.scan.reason.clone().map(Condition::reason),
             self.scan.contains.clone().map(Condition::Contains),
             self.scan.batch.map(Condition::Batch),
             self.scan.older_than.map(Condition::OlderThan),
             self.scan.newer_than.map(Condition::NewerThan),
+            self.scan.failed_for.map(Condition::FailedFor),
+            self.scan.retrying.then_some(Condition::Retrying),
         ];
         conditions.into_iter().flatten().collect()
     }

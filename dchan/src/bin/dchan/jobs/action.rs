@@ -12,7 +12,7 @@ use futures::{FutureExt, future::join_all};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::count_jobs;
+use super::{count_jobs, near_miss};
 use crate::{
     escape::Quoted,
     exit::{Exit, Failure},
@@ -55,13 +55,32 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut scan = Scan::new(client, selection.clone());
     let ended = change_pages(&mut scan, change, stop).await;
-    if change == Change::Discard && ended.is_ok() {
-        with_grace(warn_of_running(client, selection, &scan), stop).await;
+    if ended.is_ok() {
+        explain_omissions(client, selection, change, &scan, stop).await;
     }
 
     let ScanProgress { changed, follow_ups, .. } = scan.progress().clone();
     let tally = Tally { change, changed, follow_ups, is_removal_lazy: false, ended };
     tally.report(client, stop).await
+}
+
+/// Says which jobs a finished change has spared or, if it has found none at all, which one nearly matches.
+async fn explain_omissions(
+    client: &Client,
+    selection: Selection,
+    change: Change,
+    scan: &Scan<'_>,
+    stop: &Stop,
+) {
+    let has_spared = match change {
+        Change::Discard => with_grace(warn_of_running(client, selection.clone(), scan), stop).await,
+        Change::RunNow => with_grace(warn_of_scheduled(client, &selection, scan), stop).await,
+        Change::Retry | Change::Cancel => Some(false),
+    };
+
+    if scan.progress().matched == 0 && has_spared == Some(false) {
+        near_miss::report(client, &selection.and(Condition::Allows(change)), stop).await;
+    }
 }
 
 /// Like [`run`], but cancels a whole group in one step, because its later jobs would begin between two pages. `scan` goes
@@ -81,6 +100,7 @@ pub(super) async fn cancel_group(
         ended: Err(EarlyEnd::Stopped),
     };
 
+    let can_scan = scan.is_some();
     if let Some(scan) = scan {
         tokio::select! {
             biased;
@@ -95,6 +115,10 @@ pub(super) async fn cancel_group(
         Some(Ok(jobs)) => {
             tally.changed = jobs;
             tally.ended = Ok(());
+            if jobs == 0 && can_scan {
+                let selection = Selection::new(queue.clone()).and(Condition::Group(group.into()));
+                near_miss::report(client, &selection, stop).await;
+            }
         }
         Some(Err(error @ ClientError::Unconfirmed(_))) => {
             tally.ended = Err(EarlyEnd::Failed(error));
@@ -246,15 +270,15 @@ fn name_of(job: &WaitingFollowUp) -> String {
     format!("the follow-up {} in {} of the batch {}", job.id, Quoted(job.queue.as_str()), job.batch)
 }
 
-/// Says how many jobs of the selection the scan of a discard has left out, because they are running.
-pub(super) async fn warn_of_running(client: &Client, selection: Selection, discard: &Scan<'_>) {
-    // The state of a discard is never `running`.
-    if selection
-        .conditions
-        .iter()
-        .any(|condition| matches!(condition, Condition::State(_)))
-    {
-        return;
+/// Says how many jobs of the selection the scan of a discard has left out, because they are running. Returns whether
+/// there are any.
+pub(super) async fn warn_of_running(
+    client: &Client,
+    selection: Selection,
+    discard: &Scan<'_>,
+) -> bool {
+    if !selection.states().contains(&JobState::Running) {
+        return false;
     }
 
     // `--cancel all` needs a selection.
@@ -272,7 +296,7 @@ pub(super) async fn warn_of_running(client: &Client, selection: Selection, disca
     while !scan.is_over() {
         if let Err(error) = scan.count_next().await {
             warn!(target: TARGET, "it is unknown whether running jobs match, which a discard spares: {error}");
-            return;
+            return false;
         }
     }
 
@@ -280,6 +304,37 @@ pub(super) async fn warn_of_running(client: &Client, selection: Selection, disca
     if running > 0 {
         warn!(target: TARGET, "the discard spares {}: {remedy}", plural::count(running, "running job"));
     }
+    running > 0
+}
+
+/// Says how many delayed jobs the scan of `--run-now` has left out, because they are no retries. Returns whether there are
+/// any.
+pub(super) async fn warn_of_scheduled(
+    client: &Client,
+    selection: &Selection,
+    run_now: &Scan<'_>,
+) -> bool {
+    let Some(spared) = selection.spared_by_run_now() else {
+        return false;
+    };
+    let mut scan = Scan::new(client, spared);
+    if let Some(bookmark) = run_now.bookmark() {
+        scan = scan.resume_at(bookmark.rewound());
+    }
+
+    while !scan.is_over() {
+        if let Err(error) = scan.count_next().await {
+            warn!(target: TARGET, "it is unknown whether jobs match that are no retries, such as snoozed ones: {error}");
+            return false;
+        }
+    }
+
+    let scheduled = scan.progress().matched as u64;
+    if scheduled > 0 {
+        let jobs = plural::count(scheduled, "scheduled job");
+        warn!(target: TARGET, "--run-now spares {jobs}, pushed or snoozed for later: it runs those only without --reason and --retrying");
+    }
+    scheduled > 0
 }
 
 /// Returns whether a change can end a batch.

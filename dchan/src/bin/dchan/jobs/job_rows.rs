@@ -133,6 +133,10 @@ impl JobRow {
         ]
     }
 
+    fn is_unreadable(&self) -> bool {
+        self.reason.as_ref().is_some_and(|reason| reason.starts_with(UNREADABLE_REASON))
+    }
+
     fn needs_column(&self, column: &str) -> bool {
         match column {
             "PRIORITY" | "GROUP" => self.priority.is_some() || self.group.is_some(),
@@ -181,29 +185,28 @@ pub(crate) fn name_of_worker(node: &NodeEntry) -> String {
     name_with_addr(node_name(node), node.addr.as_str())
 }
 
-/// Gives the jobs that no worker can read a more precise reason. The queue does not learn why a worker cannot read a job,
-/// but the worker reports that to the overview.
-pub(super) async fn explain_unreadable(node: &Node, queue: &Namespace, rows: &mut [JobRow]) {
-    let vague_reasons: Vec<&mut String> = rows
-        .iter_mut()
-        .filter_map(|row| row.reason.as_mut())
-        .filter(|reason| reason.starts_with(UNREADABLE_REASON))
-        .collect();
-    if vague_reasons.is_empty() {
-        return;
+/// Returns why no worker can read some of these jobs. The queue does not learn that, but the worker reports it to the overview.
+pub(super) async fn why_unreadable(
+    node: &Node,
+    queue: &Namespace,
+    rows: &[JobRow],
+) -> Option<String> {
+    if !rows.iter().any(JobRow::is_unreadable) {
+        return None;
     }
 
     // A trouble is a problem that `dchan top` would show. `on` names what it concerns, and `why` its cause.
     let troubles = node.overview().next().await.troubles;
     let channel = format!("channel/{}", queue.as_str());
     let trouble = troubles
-        .iter()
-        .find(|trouble| trouble.kind == "unreadable" && trouble.on.contains(&channel));
-    let Some(trouble) = trouble else {
-        return;
-    };
+        .into_iter()
+        .find(|trouble| trouble.kind == "unreadable" && trouble.on.contains(&channel))?;
+    Some(trouble.why)
+}
 
-    for reason in vague_reasons {
-        reason.clone_from(&trouble.why);
+/// Gives the jobs that no worker can read this more precise reason.
+pub(super) fn explain_unreadable(rows: &mut [JobRow], why: &str) {
+    for row in rows.iter_mut().filter(|row| row.is_unreadable()) {
+        row.reason = Some(why.into());
     }
 }

@@ -7,13 +7,18 @@ use tracing::info;
 
 use super::{
     errors::Errors,
-    job_rows::{JobRow, JobTable, add_workers, explain_unreadable},
-    queue_rows,
+    job_rows::{JobRow, JobTable, add_workers, explain_unreadable, why_unreadable},
+    near_miss, queue_rows,
     queues::{FoundQueue, Queues},
 };
 use crate::{
-    args::JobsArgs, escape::to_json, exit::Failure, job_control, log::TARGET,
+    args::JobsArgs,
+    escape::{Escaped, to_json},
+    exit::Failure,
+    job_control,
+    log::TARGET,
     queue_store::QueueStore,
+    stop::Stop,
 };
 
 /// Lists the jobs of the queues that were found. As text, the list follows the job counts of these queues.
@@ -22,6 +27,7 @@ pub(super) async fn show(
     name: &Namespace,
     args: &JobsArgs,
     errors: &mut Errors,
+    stop: &Stop,
 ) -> Result<String, Failure> {
     let node = queues.node;
     if let Some(group) = &args.group {
@@ -43,16 +49,30 @@ pub(super) async fn show(
             rows.extend(listed);
         }
     }
-    explain_unreadable(node, name, &mut rows).await;
+    let has_empty_group =
+        args.group.is_some() && rows.is_empty() && args.count > 0 && !queues.found.is_empty();
+    if has_empty_group && let Some(selection) = args.selection() {
+        near_miss::report(internal::queue_client(node), &selection, stop).await;
+    }
+
+    let why_unreadable = why_unreadable(node, name, &rows).await;
     add_workers(&mut WorkerSearch::new(node), &mut rows).await;
 
     if args.json {
+        if let Some(why) = &why_unreadable {
+            explain_unreadable(&mut rows, why);
+        }
         return Ok(to_json(&rows));
     }
     let mut text = queue_rows::show(&queues, false, errors).await;
     if !rows.is_empty() {
         text.push('\n');
         text += &JobTable::default().add(&rows);
+    }
+
+    // The table keeps the stored reason, because `--reason` finds only that.
+    if let Some(why) = &why_unreadable {
+        text += &format!("\nWhy no worker can read them: {}\n", Escaped(why));
     }
     Ok(text)
 }

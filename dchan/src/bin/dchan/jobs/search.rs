@@ -6,10 +6,13 @@ use serde::Serialize;
 use tracing::info;
 
 use super::{
-    action::{past_participle, removes_jobs, warn_of_follow_ups, warn_of_running},
+    action::{
+        past_participle, removes_jobs, warn_of_follow_ups, warn_of_running, warn_of_scheduled,
+    },
     count_jobs,
     job_rows::{JobRow, JobTable, add_workers},
     list::payload,
+    near_miss,
     queues::FoundQueue,
 };
 use crate::{
@@ -53,7 +56,8 @@ impl<'a> Search<'a> {
         stop: &Stop,
     ) -> Result<String, Failure> {
         let count = self.args.count;
-        let mut scan = Scan::new(internal::queue_client(self.node), selection).at_most(count);
+        let client = internal::queue_client(self.node);
+        let mut scan = Scan::new(client, selection.clone()).at_most(count);
 
         let mut table = JobTable::default();
         let mut json_rows = Vec::new();
@@ -69,23 +73,32 @@ impl<'a> Search<'a> {
         if !scan.has_seen_all() {
             info!(target: TARGET, "--count has ended the list after {}, and more may match: --dry-run counts them", count_jobs(count));
         }
+        let has_no_match = scan.has_seen_all() && scan.progress().matched == 0;
+        if has_no_match {
+            near_miss::report(client, &selection, stop).await;
+        }
+
         if self.args.json {
             return Ok(to_json(&json_rows));
         }
-        if scan.has_seen_all() && scan.progress().matched == 0 {
+        if has_no_match {
             return Ok("No job matches.\n".into());
         }
         Ok(String::new())
     }
 
     /// Counts the jobs that the command is for, and returns the text to print.
-    pub(super) async fn dry_run(mut self, selection: Selection) -> Result<String, Failure> {
+    pub(super) async fn dry_run(
+        mut self,
+        selection: Selection,
+        stop: &Stop,
+    ) -> Result<String, Failure> {
         let client = internal::queue_client(self.node);
         let change = self.args.change_of_many();
         let mut affected = selection.clone();
         affected.conditions.extend(change.map(Condition::Allows));
 
-        let mut scan = Scan::new(client, affected);
+        let mut scan = Scan::new(client, affected.clone());
         let mut jobs = Vec::new();
         while !scan.is_over() && jobs.len() < DRY_RUN_JOBS {
             jobs.extend(self.next_rows(&mut scan, DRY_RUN_JOBS - jobs.len()).await?);
@@ -101,11 +114,17 @@ impl<'a> Search<'a> {
         if change.is_some_and(removes_jobs) {
             warn_of_follow_ups(&scan.progress().follow_ups);
         }
-        if change == Some(Change::Discard) {
-            warn_of_running(client, selection, &scan).await;
-        }
+        let has_spared = match change {
+            Some(Change::Discard) => warn_of_running(client, selection, &scan).await,
+            Some(Change::RunNow) => warn_of_scheduled(client, &selection, &scan).await,
+            _ => false,
+        };
 
         let count = scan.progress().matched;
+        if count == 0 && !has_spared {
+            near_miss::report(client, &affected, stop).await;
+        }
+
         if self.args.json {
             return Ok(to_json(&DryRun { count, jobs }));
         }

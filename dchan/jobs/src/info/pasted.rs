@@ -1,0 +1,190 @@
+//! Undoes what the command and the dashboard do to a text when they show it, so that it can be pasted into a search.
+//!
+//! They cut a long text, escape invisible characters, join or indent lines, and put `<*>` where reasons differ. A search also
+//! finds its text as it stands, because a job may well contain an ellipsis or a backslash.
+
+use dchan_report::internal::reason_contains;
+
+/// A shorter text has not been cut, so its ellipsis is its own.
+const MIN_CUT_CHARS: usize = 16;
+
+/// What becomes of `\"`.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Quotes {
+    /// In JSON, it differs from the quote that ends a string.
+    Kept,
+    Unescaped,
+}
+
+/// Returns whether a reason contains a text, as it stands or as it is shown.
+pub(crate) fn reason_has(reason: &str, text: &str) -> bool {
+    if reason.contains(text) {
+        return true;
+    }
+
+    let text = uncut(text);
+    if reason_contains(text, reason) {
+        return true;
+    }
+
+    if text.contains('\\') {
+        // Not all views double a backslash. The reason's own ones are then read as escapes on both sides.
+        let plain = unescape(text, Quotes::Unescaped);
+        if reason_contains(&plain, reason)
+            || reason_contains(&plain, &unescape(reason, Quotes::Unescaped))
+        {
+            return true;
+        }
+    }
+
+    let has_layout = reason.contains(['\n', '\t']) || reason.contains("  ");
+    let has_words = text.trim().contains(char::is_whitespace);
+    has_layout && has_words && reason_contains(&on_one_line(text), &on_one_line(reason))
+}
+
+/// Returns whether a text has the letters and digits of `wanted` in a row, in any case. `<*>` stands for any others.
+pub(crate) fn resembles(text: &str, wanted: &str) -> bool {
+    let text = letters(text);
+    let mut rest = text.as_str();
+    for piece in unescape(wanted, Quotes::Unescaped).split("<*>") {
+        match rest.split_once(&letters(piece)) {
+            Some((_, after)) => rest = after,
+            None => return false,
+        }
+    }
+
+    // A text without any letter or digit resembles nothing.
+    rest.len() < text.len()
+}
+
+/// Returns a text without the ellipses that stand for the rest of it.
+pub(super) fn uncut(text: &str) -> &str {
+    let rest = text.strip_prefix('…').unwrap_or(text);
+    let rest = match rest.strip_suffix('…') {
+        // The cut may have split an escape or a `<*>`.
+        Some(start) => start.trim_end_matches(['\\', '<', '*']),
+        None => rest,
+    };
+
+    if rest.trim().chars().count() < MIN_CUT_CHARS {
+        text
+    } else {
+        rest
+    }
+}
+
+/// Replaces escapes such as `\n` and `\u{1b}` by their characters. Any other backslash stays.
+pub(super) fn unescape(text: &str, quotes: Quotes) -> String {
+    let mut plain = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((before, escape)) = rest.split_once('\\') {
+        let (char, after) = read_escape(escape, quotes).unwrap_or(('\\', escape));
+        plain += before;
+        plain.push(char);
+        rest = after;
+    }
+    plain + rest
+}
+
+/// Returns a part of indented JSON without the white space between its tokens. It must begin with a name or a bracket.
+pub(super) fn compact_json(text: &str) -> Option<String> {
+    if !text.trim_start().starts_with(['"', '{', '[']) || !text.contains("\":") {
+        return None;
+    }
+
+    let mut compact = String::new();
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    for char in text.chars() {
+        if char == '"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
+        is_escaped = char == '\\' && !is_escaped;
+
+        if is_in_string || !char.is_whitespace() {
+            compact.push(char);
+        }
+    }
+    Some(compact)
+}
+
+/// Reads what follows a backslash. Returns the character, and the rest of the text.
+fn read_escape(text: &str, quotes: Quotes) -> Option<(char, &str)> {
+    if let Some(rest) = text.strip_prefix("u{") {
+        let (digits, rest) = rest.split_at(rest.find(|char: char| !char.is_ascii_hexdigit())?);
+        let char = char::from_u32(u32::from_str_radix(digits, 16).ok()?)?;
+        return Some((char, rest.strip_prefix('}')?));
+    }
+
+    let mut chars = text.chars();
+    let char = match chars.next()? {
+        'n' => '\n',
+        'r' => '\r',
+        't' => '\t',
+        '0' => '\0',
+        '\\' => '\\',
+        '"' if quotes == Quotes::Unescaped => '"',
+        _ => return None,
+    };
+    Some((char, chars.as_str()))
+}
+
+/// Replaces each run of white space by one space.
+fn on_one_line(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for char in text.chars() {
+        if !char.is_whitespace() {
+            line.push(char);
+        } else if !line.ends_with(' ') {
+            line.push(' ');
+        }
+    }
+    line
+}
+
+fn letters(text: &str) -> String {
+    text.chars()
+        .filter(|char| char.is_alphanumeric())
+        .flat_map(char::to_lowercase)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_found_in_each_form_in_which_it_is_shown() {
+        let reason = "cannot open \"C:\\new\\17.png\":\n\tno such file\u{1b}[0m";
+        for shown in [
+            r#"cannot open "C:\\new\\17.png":\n\tno such file\u{1b}[0m"#,
+            r#"cannot open \"C:\\new\\17.png\""#,
+            r#"C:\new\17.png":\n\tno"#,
+            r#"cannot open "<*>":\n\tno such file"#,
+            r#"cannot open "<*>":\n\tno su…"#,
+            r#"cannot open "<*>":\n\…"#,
+            r#"17.png": no such file"#,
+            "17.png\":\n  \tno such file",
+        ] {
+            assert!(reason_has(reason, shown), "{shown}");
+        }
+    }
+
+    #[test]
+    fn no_reading_of_a_text_matches_every_reason() {
+        let spaces = format!("{}…", " ".repeat(40));
+        let cut_marks = format!("{}…", "*".repeat(40));
+        for text in ["…", "……", "no…", &spaces, &cut_marks, "\\", "\r", r"\u{", r"\u{d800}", "<*>"]
+        {
+            assert!(!reason_has("no  ink\n", text), "{text:?}");
+        }
+        assert!(!resembles("no ink", "<*>: -"));
+    }
+
+    #[test]
+    fn only_the_white_space_between_tokens_is_dropped() {
+        let indented = "{\n  \"to\": \"a \\\" b\",\n  \"n\": 7";
+        assert_eq!(compact_json(indented).unwrap(), r#"{"to":"a \" b","n":7"#);
+        assert_eq!(compact_json("[urgent] mail"), None);
+    }
+}
